@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use ovid::agent::Key;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -242,4 +243,24 @@ fn configuration_errors_say_what_to_change() {
     locks.configuration =
         json!({"locks": {"type": "locks", "box": "127.0.0.1:1", "attrs": {"log": "local"}}});
     locks.command(&["grid", "check"]).run().fails(1, &["replace \"box\" with a list"]);
+}
+
+#[test]
+fn resharding_waits_at_a_key_that_is_too_large_and_keeps_serving_it() {
+    let mut locks = Locks::new(&json!({"idempotency_ms": 1}));
+    locks.start();
+    let key = (0..99).map(|number| format!("key-{number}")).find(|key| Key::of(key).shard(2) == 1).unwrap();
+    // The command fits the limit for requests, but its state and scheduled release exceed the one for moves.
+    let owner = "x".repeat(512 * 1024 - 60);
+    fs::write(locks.folder.path().join("large.json"), acquire(&key, &owner, LONG).to_string()).unwrap();
+    locks.call(0, "/command", &["-o", "/dev/null", "-w", "null\n%{http_code}", "-d", "@large.json"]);
+    locks.configuration["locks"]["shards"] = json!(2);
+    let _reload = locks.command(&["grid", "reload"]).start();
+    wait_until("the move waits", || {
+        locks.agent(0, "locks-1").to_string().contains("resharding waits until the key")
+    });
+    let released = json!({"owner": null, "token": 1});
+    assert_eq!(locks.apply(1, "1", &json!({"Release": {"lock": key, "token": 1}})), released);
+    wait_until("the key has moved", || locks.agent(0, "locks-1.s2")["counters"]["keys"] == 1);
+    assert_eq!(locks.get(2, &key), released);
 }

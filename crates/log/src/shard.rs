@@ -103,6 +103,12 @@ pub trait Divisible: Agent {
         None
     }
 
+    /// Returns the size of the largest key that can move. A move waits at a larger key, which stays in service.
+    #[doc(hidden)]
+    fn key_bytes_max() -> usize {
+        usize::MAX
+    }
+
     /// Returns the number of shards before the first move. Only older `kvs` stores started with more than
     /// one.
     #[doc(hidden)]
@@ -420,7 +426,9 @@ impl<A: Divisible> Agent for Shard<A> {
     }
 
     fn about(&self) -> Option<String> {
-        self.service.about()
+        let why =
+            |key| format!("resharding waits until the key {key:?} has at most {} bytes", A::key_bytes_max());
+        self.ownership.oversized().map(why).or_else(|| self.service.about())
     }
 
     fn halted(&self) -> Option<&str> {

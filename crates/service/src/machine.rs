@@ -1,12 +1,15 @@
 //! The interface that a builder implements.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+
+use crate::json;
 
 /// The state of a replicated service, and the rules that change it.
 ///
@@ -89,9 +92,8 @@ pub(crate) struct Effect<R> {
 impl<R: Serialize> Effect<R> {
     /// Everything that the call has produced, in a form that a simulation can compare and show.
     pub(crate) fn results(&self, state: &impl Serialize) -> Result<Value, String> {
-        let reply =
-            serde_json::to_value(&self.reply).map_err(|error| format!("the reply is not JSON: {error}"))?;
-        let state = serde_json::to_value(state).map_err(|error| format!("the state is not JSON: {error}"))?;
+        let reply = json::to_value(&self.reply).map_err(|error| format!("the reply is not JSON: {error}"))?;
+        let state = json::to_value(state).map_err(|error| format!("the state is not JSON: {error}"))?;
         Ok(serde_json::json!({"state": state, "reply": reply, "scheduled": self.scheduled}))
     }
 }
@@ -108,15 +110,16 @@ pub(crate) fn apply<S: StateMachine>(
     let reply = catch(|| state.apply(parsed, &mut cx))
         .map_err(|panic| format!("`apply` panicked at the command {}: {panic}", shown()))?;
     let scheduled = cx.scheduled.iter().map(|(due_ms, command)| {
-        let json = serde_json::to_string(command);
+        let json = json::to_string(command);
         Ok((*due_ms, json.map_err(|error| format!("cannot serialize a scheduled command: {error}"))?))
     });
     Ok(Effect { reply, scheduled: scheduled.collect::<Result<_, String>>()? })
 }
 
 /// Returns the key of a command that is given as JSON, which also validates the command.
-pub(crate) fn key_of<S: StateMachine>(command: &str) -> Result<std::sync::Arc<str>, String> {
+pub(crate) fn key_of<S: StateMachine>(command: &str) -> Result<Arc<str>, String> {
     let command: S::Command = serde_json::from_str(command).map_err(|error| error.to_string())?;
+    json::check(&command, json::COMMAND_DEPTH_MAX).map_err(|error| error.to_string())?;
     catch(|| S::KEY.map_or("", |key| key(&command)).into())
 }
 

@@ -58,7 +58,7 @@ impl<S: StateMachine> Configure for Replica<S> {
                 "this service cannot be sharded, because its state machine defines no `KEY`".to_owned();
             return Err(Mistake { field: vec!["shards".to_owned()], what });
         }
-        let (mut rng, keeps_rows) = (setup.rng(), setup.log_keeps_rows());
+        let (mut rng, keeps_rows) = (crate::unique_ids(setup), setup.log_keeps_rows());
         Ok(Self {
             state: State::new(rng.number(), keeps_rows),
             reads: Reads::default(),
@@ -281,6 +281,10 @@ impl<S: StateMachine> Divisible for Replica<S> {
         Some(Routed::Request { key: Some(key), call: *call })
     }
 
+    fn key_bytes_max() -> usize {
+        MOVED_BYTES_MAX
+    }
+
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
         self.state.keys_from(first)
     }
@@ -299,6 +303,8 @@ impl<S: StateMachine> Divisible for Replica<S> {
     }
 }
 
+/// The largest key that can move. Together with the sessions, it must fit into a record of 1 MiB.
+const MOVED_BYTES_MAX: usize = 512 * 1024;
 /// The thresholds for the warnings in the status.
 const CLOCK_BEHIND_MS_MAX: u64 = 5000;
 const STATE_BYTES_MAX: usize = 1024 * 1024;

@@ -7,6 +7,7 @@
 //!   therefore stays as it was exported.
 
 mod idempotency;
+mod long_rows;
 mod parcel;
 mod rows;
 mod sessions;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use ovid_agent::hash::fnv;
 
 use self::idempotency::Remembered;
+use self::long_rows::LongRows;
 use self::sessions::{Admission, Sessions};
 use self::timers::Timers;
 use crate::machine::{self, Context, StateMachine};
@@ -40,6 +42,7 @@ pub(crate) struct State<S> {
     timers: Timers,
     sessions: Sessions,
     remembered: Remembered,
+    long_rows: LongRows,
     /// The size of the largest state in any snapshot of this incarnation, excluding its tables.
     largest_bytes: usize,
     applied: u64,
@@ -77,6 +80,7 @@ impl<S: StateMachine> State<S> {
             timers: Timers::new(keeps_rows),
             sessions: Sessions::new(keeps_rows),
             remembered: Remembered::new(keeps_rows),
+            long_rows: LongRows::default(),
             largest_bytes: 0,
             applied: 0,
             executions: None,

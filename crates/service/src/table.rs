@@ -18,6 +18,7 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
+use crate::json;
 use crate::tracked::Tracked;
 
 /// An ordered map for large states. A snapshot writes only the entries that have changed, whereas it writes
@@ -139,7 +140,7 @@ type Garbage = Mutex<Vec<EntryKey>>;
 #[derive(Default)]
 pub(crate) struct TableStore {
     last_id: u64,
-    /// The IDs of the tables in the state that is being saved or loaded.
+    /// The IDs of the tables in the state that is being saved or loaded. Stored lists are sorted.
     ids: Vec<u64>,
     changes: BTreeMap<EntryKey, Option<Bytes>>,
     /// The keys and values of the restored rows that no state has claimed yet.
@@ -159,8 +160,11 @@ impl TableStore {
 
     /// Serializes a state without the entries of its tables. Also returns the IDs of the tables.
     pub(crate) fn save_state(&mut self, state: &impl Serialize) -> serde_json::Result<(Vec<u8>, Vec<u64>)> {
-        let json = self.lend(|| serde_json::to_vec(state));
-        let ids = std::mem::take(&mut self.ids);
+        let json = self.lend(|| json::to_string(state).map(String::into_bytes));
+        // The check and the serialization have each visited every table.
+        let mut ids = std::mem::take(&mut self.ids);
+        ids.sort_unstable();
+        ids.dedup();
         Ok((json?, ids))
     }
 
@@ -193,7 +197,7 @@ impl TableStore {
 
     /// Replaces the table IDs in the JSON of a state with the tables' entries, for a migration.
     pub(crate) fn inline(&self, state: &mut Value, ids: &[u64]) -> serde_json::Result<()> {
-        if let Some(id) = state.as_u64().filter(|id| ids.contains(id)) {
+        if let Some(id) = state.as_u64().filter(|id| ids.binary_search(id).is_ok()) {
             let mut map = Map::new();
             for (key, value) in self.restored.get(&id).into_iter().flatten() {
                 let key = match serde_json::from_slice(key)? {
@@ -235,7 +239,7 @@ impl TableStore {
         self.ids.push(id);
         let changed = table.entries.take_changed();
         for key in is_new.then(|| table.keys()).into_iter().flatten().chain(&changed) {
-            let value = table.get(key).map(serde_json::to_vec).transpose()?;
+            let value = table.get(key).map(json::to_string).transpose()?;
             self.changes.insert((id, serde_json::to_vec(key)?.into()), value.map(Bytes::from));
         }
         Ok(id)
@@ -245,7 +249,7 @@ impl TableStore {
         &self,
         id: u64,
     ) -> serde_json::Result<Table<K, V>> {
-        if !self.ids.contains(&id) {
+        if self.ids.binary_search(&id).is_err() {
             return Err(serde::de::Error::custom("expected a table, found a number"));
         }
         let rows = self.restored.get(&id).into_iter().flatten();

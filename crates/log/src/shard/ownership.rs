@@ -67,6 +67,12 @@ impl Ownership {
         self.last.as_ref()?.first.as_ref().map(|_| self.batches)
     }
 
+    /// Returns the key at which the move is waiting, because the key is too large. The batch is then empty.
+    pub(super) fn oversized(&self) -> Option<&str> {
+        let last = self.last.as_ref()?;
+        last.first.as_deref().filter(|_| last.first == last.end)
+    }
+
     /// Returns where shard `own` should send a request for `key`.
     pub(super) fn find(&self, key: &str, own: u32, progress: Progress) -> KeyLocation {
         let before = Key::of(key).shard(progress.from);
@@ -106,7 +112,7 @@ impl Ownership {
         self.freeze_next(service);
     }
 
-    fn freeze_next(&mut self, service: &impl Divisible) {
+    fn freeze_next<A: Divisible>(&mut self, service: &A) {
         let Some(last) = &mut self.last else { return };
         last.first = last.end.take();
         let Some(first) = &last.first else { return };
@@ -114,7 +120,8 @@ impl Ownership {
         let mut total = 0;
         let next_batch = service.keys_from(first).enumerate().find(|(count, (key, bytes))| {
             total += if last.moves(key) { key.len() + bytes + KEY_OVERHEAD_BYTES } else { 0 };
-            *count > 0 && (*count >= last.size.keys || total > last.size.bytes)
+            let is_full = *count > 0 && (*count >= last.size.keys || total > last.size.bytes);
+            is_full || *bytes > A::key_bytes_max() && last.moves(key)
         });
         last.end = next_batch.map(|(_, (key, _))| key.to_owned());
     }

@@ -28,7 +28,10 @@ impl<A: Divisible> Shard<A> {
             let unconfirmed = unsent.by_ref().take(UNCONFIRMED_MAX).collect();
             Transfer { batch, unconfirmed, unsent, retransmit_at: now + RETRANSMIT_TIMEOUT }
         });
-        self.send_unconfirmed(out);
+        // An empty batch waits for the retransmission, so that the move does not spin at an oversized key.
+        if self.ownership.oversized().is_none() {
+            self.send_unconfirmed(out);
+        }
     }
 
     /// Retransmits the unacknowledged parcels once the timeout has expired. Each retransmission is relayed by

@@ -69,7 +69,8 @@ impl Queries {
         if now < wait_until && *query.etag.get_or_insert(etag) == etag {
             return self.add(now, exchange, query, wait_until.since(now), out);
         }
-        out.respond(exchange, http::response(response).with_header("etag", format!("\"{etag:016x}\"")));
+        let response = http::response(response).with_header("etag", format!("\"{etag:016x}\""));
+        out.respond(exchange, response.with_header("access-control-expose-headers", "etag"));
     }
 
     /// Forgets the query of a client that has disconnected.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ovid_agent::{HttpAccess, HttpSettings, Mistake, Setup};
 
+use super::PENDING_MAX;
 use super::http::WAIT_MAX;
 use crate::message::REQUEST_BYTES_MAX;
 
@@ -43,7 +44,8 @@ impl Settings {
             tls: setup.attr_or("tls", false)?,
             access,
             body_bytes_max: REQUEST_BYTES_MAX,
-            connections_max: 4096,
+            // A connection beyond this limit would wait, instead of getting status 429.
+            connections_max: PENDING_MAX + 1024,
             // The gateway's own timeout, which has a more helpful message, must come first.
             time_max: WAIT_MAX + timeout + Duration::from_secs(5),
         };

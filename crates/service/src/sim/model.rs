@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Step, Workload};
+use crate::json;
 use crate::machine::{self, Context, StateMachine, catch};
 use crate::state::Execution;
 
@@ -46,12 +47,12 @@ impl<S: StateMachine> Model<S> {
         let effect = applied.map_err(|what| (DETERMINISTIC, what))?;
         let results = effect.results(state).map_err(|what| (SERIALIZABLE, what))?;
         round_trip(state).map_err(|(name, what)| (name, format!("after {execution}, {what}")))?;
-        compare(replica, execution, "a second execution", &results)?;
+        compare::<S>(replica, execution, "a second execution", &results)?;
         let parsed = serde_json::from_str(command).expect("it has just been applied");
         let step =
             Step { before: &before, command: &parsed, after: state, reply: &effect.reply, now_ms: *now_ms };
         if let Some((name, _)) = workload.invariants.iter().find(|(_, holds)| !holds(&step)) {
-            let before = serde_json::to_value(&before).unwrap_or_default();
+            let before = json::to_value(&before).unwrap_or_default();
             let (after, reply) = (&results["state"], &results["reply"]);
             let what = format!("{execution} changed {before} to {after} and replied {reply}");
             return Err((name, what));
@@ -65,7 +66,7 @@ impl<S: StateMachine> Model<S> {
         let default = S::default();
         let state = self.states.get(key).unwrap_or(&default);
         let reply = serde_json::from_str(query).ok().and_then(|query| catch(|| state.query(query)).ok());
-        reply.and_then(|reply| serde_json::to_value(reply).ok()).unwrap_or_default()
+        reply.and_then(|reply| json::to_value(&reply).ok()).unwrap_or_default()
     }
 
     /// The earliest scheduled command that has not been applied.
@@ -92,13 +93,17 @@ impl<S: StateMachine> Model<S> {
 }
 
 /// Checks that `other` got the same `results` as `replica`.
-pub(super) fn compare(
+pub(super) fn compare<S: StateMachine>(
     replica: &str,
     execution: &Execution,
     other: &str,
     results: &Value,
 ) -> Result<(), Failure> {
-    let differs = |part: &&str| execution.results[part] != results[part];
+    // Equal states can have different JSON, if they contain a `HashSet`.
+    let parse = |results: &Value| S::deserialize(&results["state"]).ok();
+    let has_same_state = || parse(results).is_some_and(|state| Some(state) == parse(&execution.results));
+    let differs =
+        |part: &&str| execution.results[part] != results[part] && !(*part == "state" && has_same_state());
     let Some(part) = ["state", "reply", "scheduled"].into_iter().find(differs) else { return Ok(()) };
     let what = format!(
         "the results of {execution} differ: {replica} has {part} {}, but {other} has {}. `apply` must not depend on a \
@@ -110,7 +115,7 @@ pub(super) fn compare(
 
 /// Copies a state through JSON, as a snapshot does, and checks that nothing is lost.
 fn round_trip<S: StateMachine>(state: &S) -> Result<S, Failure> {
-    let json = serde_json::to_string(state).map_err(|error| (SERIALIZABLE, error.to_string()))?;
+    let json = json::to_string(state).map_err(|error| (SERIALIZABLE, error.to_string()))?;
     let why = match serde_json::from_str(&json) {
         Ok(copy) if copy == *state => return Ok(copy),
         Ok(_) => "the copy is different".to_owned(),

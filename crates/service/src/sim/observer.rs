@@ -63,9 +63,10 @@ impl<S: StateMachine> Observer<S> {
                 };
                 let first = &self.replicas[first].0;
                 for (expected, execution) in expected.iter().zip(&executions) {
-                    compare(first, expected, name, &execution.results)?;
+                    compare::<S>(first, expected, name, &execution.results)?;
                 }
-                if *expected != executions {
+                let input = |it: &Execution| (it.command.clone(), it.now_ms, it.version);
+                if !expected.iter().map(input).eq(executions.iter().map(input)) {
                     let what = format!("{first} and {name} applied different commands for record {index}");
                     return Err((LINEARIZABLE, what));
                 }

@@ -17,6 +17,10 @@ struct Bank<const IS_KEYED: bool, const BUG: u8> {
     #[serde(skip)]
     unsaved: u64,
     extra: u64,
+    /// This type and the next need care in comparisons through JSON.
+    #[expect(clippy::disallowed_types, reason = "`apply` does not depend on its order")]
+    unordered: std::collections::HashSet<u64>,
+    narrow: f32,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -62,6 +66,8 @@ impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
             *self = Self::default();
             return 0;
         }
+        self.unordered.insert(to);
+        self.narrow += 0.1;
         let target = self.query(to);
         *self.balances.get_or_default(from) -= amount;
         let target = if BUG == SELF_TRANSFER { target } else { self.query(to) };

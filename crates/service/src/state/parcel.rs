@@ -12,6 +12,7 @@ use super::State;
 use super::idempotency::{self, Reply, ReplyKey};
 use super::rows::migrate;
 use super::sessions::Session;
+use crate::json;
 use crate::machine::StateMachine;
 
 /// A parcel is stored in the log of the new shard, so its encoding must never change.
@@ -49,21 +50,23 @@ impl<S: StateMachine> State<S> {
         })
     }
 
-    /// Returns an error if a state cannot be serialized.
+    /// `keys` must be sorted. Returns an error if a state cannot be serialized.
     pub(crate) fn export(&self, keys: &[&str]) -> serde_json::Result<Vec<u8>> {
         let mut moved = Vec::new();
         for (key, state) in keys.iter().filter_map(|key| self.states.get_key_value(*key)) {
             let timers = self.timers.of(key);
             moved.push(MovedKey {
                 key: Arc::clone(key),
-                json: serde_json::to_vec(state)?.into(),
+                json: json::to_string(state)?.into(),
                 timers: timers
                     .map(|(at, command)| MovedTimer { due_ms: at.due_ms, command: command.clone() })
                     .collect(),
                 replies: self.remembered.of(key).map(|(at, reply)| (at.clone(), reply.clone())).collect(),
             });
         }
-        let sessions = self.sessions.export();
+        // A key without a state may also be moving.
+        let sessions =
+            self.sessions.export(|key| keys.binary_search(&key).is_ok() || !self.states.contains_key(key));
         Ok(Parcel { version: S::VERSION, now_ms: self.now_ms, sessions, keys: moved }.encoded())
     }
 
@@ -72,8 +75,13 @@ impl<S: StateMachine> State<S> {
         self.now_ms = self.now_ms.max(parcel.now_ms);
         self.sessions.import(parcel.sessions);
         for MovedKey { key, json, timers, replies } in parcel.keys {
-            let json = serde_json::from_slice(&json).map_err(|error| WireError::new(error.to_string()))?;
-            let state = migrate(parcel.version, json).map_err(WireError::new)?;
+            let invalid = |error: serde_json::Error| WireError::new(error.to_string());
+            let state = if parcel.version == S::VERSION {
+                serde_json::from_slice(&json).map_err(invalid)?
+            } else {
+                migrate(parcel.version, serde_json::from_slice(&json).map_err(invalid)?)
+                    .map_err(WireError::new)?
+            };
             for timer in timers {
                 self.timers.add(&key, timer.due_ms, timer.command);
             }

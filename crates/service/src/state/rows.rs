@@ -54,35 +54,42 @@ impl<S: StateMachine> State<S> {
         if std::mem::replace(&mut self.stored_ms, self.now_ms) != self.now_ms {
             rows.push(Row { key: Bytes::from_static(&[CLOCK]), value: Some(self.now_ms.encoded().into()) });
         }
+        self.long_rows.split(&mut rows);
         Ok(rows)
     }
 
     /// Loads one chunk of a snapshot. After an error, the replica must halt.
     pub(crate) fn restore(&mut self, rows: &[Row], is_last: bool) -> Result<(), String> {
-        for row in rows {
-            let value = row.value.as_deref().unwrap_or_default();
-            match row.key.split_first() {
-                Some((&TABLE, key)) => {
-                    let TableRowKey { table, json } = decode(key)?;
-                    self.tables.restore_row((table, json), Bytes::copy_from_slice(value));
-                }
-                Some((&STATE, key)) => {
-                    let key: Arc<str> = decode(key)?;
-                    self.restore_state(&key, &decode(value)?)
-                        .map_err(|error| format!("cannot restore the state of {key:?}: {error}"))?;
-                }
-                Some((&TIMER, key)) => self.timers.load(decode(key)?, decode(value)?),
-                Some((&REPLY, key)) => self.remembered.load(decode(key)?, decode(value)?),
-                Some((&SESSION, key)) => self.sessions.0.load(decode(key)?, decode(value)?),
-                Some((&CLOCK, [])) => {
-                    self.now_ms = decode(value)?;
-                    self.stored_ms = self.now_ms;
-                }
-                _ => return Err(ovid_agent::unknown_data::error(format_args!("the row {:?}", row.key))),
+        for row in rows.iter().map(Some).chain(is_last.then_some(None)) {
+            if let Some((key, value)) = self.long_rows.join(row) {
+                self.restore_row(&key, value)?;
             }
         }
         if is_last {
             self.tables.finish_restore();
+        }
+        Ok(())
+    }
+
+    fn restore_row(&mut self, key: &Bytes, value: Vec<u8>) -> Result<(), String> {
+        match key.split_first() {
+            Some((&TABLE, key)) => {
+                let TableRowKey { table, json } = decode(key)?;
+                self.tables.restore_row((table, json), value.into());
+            }
+            Some((&STATE, key)) => {
+                let key: Arc<str> = decode(key)?;
+                self.restore_state(&key, &decode(&value)?)
+                    .map_err(|error| format!("cannot restore the state of {key:?}: {error}"))?;
+            }
+            Some((&TIMER, key)) => self.timers.load(decode(key)?, decode(&value)?),
+            Some((&REPLY, key)) => self.remembered.load(decode(key)?, decode(&value)?),
+            Some((&SESSION, key)) => self.sessions.0.load(decode(key)?, decode(&value)?),
+            Some((&CLOCK, [])) => {
+                self.now_ms = decode(&value)?;
+                self.stored_ms = self.now_ms;
+            }
+            _ => return Err(ovid_agent::unknown_data::error(format_args!("the row {key:?}"))),
         }
         Ok(())
     }
@@ -101,14 +108,12 @@ impl<S: StateMachine> State<S> {
     }
 }
 
-/// Deserializes a state that `version` has written.
-pub(super) fn migrate<S: StateMachine>(version: u8, mut json: Value) -> Result<S, String> {
+/// Deserializes a state that another version has written.
+pub(super) fn migrate<S: StateMachine>(version: u8, json: Value) -> Result<S, String> {
     if version > S::VERSION {
         return Err(later_version::<S>(version));
     }
-    if version < S::VERSION {
-        json = catch(|| S::migrate(version, json))??;
-    }
+    let json = catch(|| S::migrate(version, json))??;
     serde_json::from_value(json).map_err(|error| format!("{error}; {UNVERSIONED}"))
 }
 

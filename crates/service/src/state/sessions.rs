@@ -2,6 +2,7 @@
 //! incarnation of a gateway has one session (Ongaro's Raft thesis, section 6.3).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ovid_agent::codec::encoded;
 
@@ -15,11 +16,18 @@ pub(super) struct Session {
     /// Batches with lower numbers are finished, and are never applied from now on.
     floor: u64,
     used_ms: u64,
-    /// The responses to the applied batches from `floor` on.
-    responses: BTreeMap<u64, Vec<Response>>,
+    /// The applied batches from `floor` on, by number.
+    applied: BTreeMap<u64, Applied>,
 }
 
-encoded! { struct Session { floor, used_ms, responses } }
+#[derive(Clone)]
+struct Applied {
+    key: Arc<str>,
+    responses: Vec<Response>,
+}
+
+encoded! { struct Session { floor, used_ms, applied } }
+encoded! { struct Applied { key, responses } }
 
 pub(super) enum Admission {
     New,
@@ -37,26 +45,31 @@ impl Sessions {
         let session = self.open(batch.session());
         session.used_ms = now_ms;
         session.raise_floor(batch.floor);
-        let is_settled = |number: u64| number < session.floor || session.responses.contains_key(&number);
-        match session.responses.get(&batch.number) {
-            Some(responses) => Admission::Duplicate(responses.clone()),
+        let is_settled = |number: u64| number < session.floor || session.applied.contains_key(&number);
+        match session.applied.get(&batch.number) {
+            Some(applied) => Admission::Duplicate(applied.responses.clone()),
             None if !is_settled(batch.number) && batch.after.is_none_or(is_settled) => Admission::New,
             None => Admission::Dropped,
         }
     }
 
     pub(super) fn finish(&mut self, batch: &Batch, responses: Vec<Response>) {
-        self.open(batch.session()).responses.insert(batch.number, responses);
+        self.open(batch.session())
+            .applied
+            .insert(batch.number, Applied { key: Arc::clone(&batch.key), responses });
     }
 
-    /// Copies all sessions for another shard. Responses beyond [`EXPORT_BYTES_MAX`] are left out, but their
-    /// batches still count as applied.
-    pub(super) fn export(&self) -> BTreeMap<u64, Session> {
+    /// Copies the sessions for another shard, with the batches for the keys that `may_move`. Responses beyond
+    /// [`EXPORT_BYTES_MAX`] are left out, but their batches still count as applied.
+    pub(super) fn export(&self, may_move: impl Fn(&str) -> bool) -> BTreeMap<u64, Session> {
         let (mut sessions, mut bytes) = (self.0.clone(), 0);
-        for responses in sessions.values_mut().flat_map(|session| session.responses.values_mut()) {
-            bytes += responses.iter().map(|response| response.body.len() + 4).sum::<usize>();
-            if bytes > EXPORT_BYTES_MAX {
-                responses.clear();
+        for session in sessions.values_mut() {
+            session.applied.retain(|_, batch| may_move(&batch.key));
+            for Applied { key, responses } in session.applied.values_mut() {
+                bytes += key.len() + responses.iter().map(|response| response.body.len() + 8).sum::<usize>();
+                if bytes > EXPORT_BYTES_MAX {
+                    responses.clear();
+                }
             }
         }
         sessions
@@ -66,10 +79,9 @@ impl Sessions {
         for (id, theirs) in sessions {
             let session = self.open(id);
             session.used_ms = session.used_ms.max(theirs.used_ms);
-            for (number, responses) in theirs.responses {
-                let own = session.responses.entry(number).or_default();
-                if own.is_empty() {
-                    *own = responses;
+            for (number, batch) in theirs.applied {
+                if session.applied.get(&number).is_none_or(|own| own.responses.is_empty()) {
+                    session.applied.insert(number, batch);
                 }
             }
             session.raise_floor(theirs.floor);
@@ -91,7 +103,7 @@ impl Sessions {
 impl Session {
     fn raise_floor(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
-        while let Some(first) = self.responses.first_entry().filter(|first| *first.key() < self.floor) {
+        while let Some(first) = self.applied.first_entry().filter(|first| *first.key() < self.floor) {
             first.remove();
         }
     }

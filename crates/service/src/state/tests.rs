@@ -233,3 +233,29 @@ fn the_stored_formats_do_not_change() {
         assert!((0..bytes.len()).all(|len| Message::decode(Port(1), &bytes[..len]).is_err()));
     }
 }
+
+#[test]
+fn a_long_value_takes_several_rows() {
+    let (mut state, mut disk) = (State::<Shop>::new(1, true), Disk::default());
+    let mut later = batch(1, &json!({"AddLater": "a".repeat(1_500_000)}));
+    apply(&mut state, &later);
+    disk.save(&mut state);
+    assert!(disk.0.values().all(|value| value.len() <= 512 * 1024));
+    let mut restored = disk.load::<Shop>().unwrap();
+    later.stamp.unix_ms = 5000;
+    restored.tick(&later.key, later.stamp).unwrap();
+    assert_eq!(restored.get("k").stock.keys().map(String::len).sum::<usize>(), 1_500_000);
+    disk.save(&mut restored);
+    assert!(disk.0.keys().all(|key| key[0] != 3), "all rows of the timer are deleted");
+}
+
+#[test]
+fn values_that_json_cannot_restore_are_never_stored() {
+    let mut state = State::<Shop>::new(1, true);
+    state.states.get_or_default("k".into()).price = f64::INFINITY;
+    assert_eq!(state.take_rows().unwrap_err(), "cannot serialize the state of \"k\": JSON cannot store inf");
+    let nested = |depth| (0..depth).fold(Value::Null, |inner, _| json!([inner]));
+    let json = crate::json::to_string(&nested(crate::json::DEPTH_MAX)).unwrap();
+    assert!(serde_json::from_str::<Value>(&json).is_ok());
+    assert!(crate::json::to_string(&Ok::<_, ()>(nested(crate::json::DEPTH_MAX))).is_err());
+}

@@ -1,0 +1,131 @@
+//! Serialization that refuses what could not be deserialized again. JSON has no NaN and no infinity, which
+//! `serde_json` writes as `null`, and its parser limits nesting to 128 levels.
+
+use serde::Serialize;
+use serde::ser::{self, Error as _};
+use serde_json::{Error, Result, Value};
+
+/// The nesting limit for a command. It leaves room for the state that stores a part of the command.
+pub(crate) const COMMAND_DEPTH_MAX: usize = 64;
+pub(crate) const DEPTH_MAX: usize = 120;
+
+pub(crate) fn to_string(value: &impl Serialize) -> Result<String> {
+    check(value, DEPTH_MAX)?;
+    serde_json::to_string(value)
+}
+
+/// The value that a client would parse. `serde_json::to_value` would widen an `f32` instead.
+pub(crate) fn to_value(value: &impl Serialize) -> Result<Value> {
+    serde_json::from_str(&serde_json::to_string(value)?)
+}
+
+/// Checks that all numbers in `value` are finite, and that it has at most `depth_max` levels.
+pub(crate) fn check(value: &impl Serialize, depth_max: usize) -> Result<()> {
+    value.serialize(Check(depth_max))
+}
+
+/// A serializer without output. It holds the number of levels that are left.
+#[derive(Clone, Copy)]
+struct Check(usize);
+
+impl Check {
+    fn nested(self, levels: usize) -> Result<Self> {
+        self.0.checked_sub(levels).map(Self).ok_or_else(|| Error::custom("it is nested too deeply"))
+    }
+}
+
+macro_rules! accept {
+    ($($method:ident($($type:ty),*);)*) => {$(
+        fn $method(self, $(_: $type),*) -> Result<()> {
+            Ok(())
+        }
+    )*};
+}
+
+macro_rules! open {
+    ($($method:ident($($type:ty),*) => $levels:literal;)*) => {$(
+        fn $method(self, $(_: $type),*) -> Result<Self> {
+            self.nested($levels)
+        }
+    )*};
+}
+
+impl ser::Serializer for Check {
+    type Ok = ();
+    type Error = Error;
+    type SerializeSeq = Self;
+    type SerializeTuple = Self;
+    type SerializeTupleStruct = Self;
+    type SerializeTupleVariant = Self;
+    type SerializeMap = Self;
+    type SerializeStruct = Self;
+    type SerializeStructVariant = Self;
+
+    accept! {
+        serialize_bool(bool); serialize_char(char); serialize_str(&str); serialize_bytes(&[u8]);
+        serialize_i8(i8); serialize_i16(i16); serialize_i32(i32); serialize_i64(i64); serialize_i128(i128);
+        serialize_u8(u8); serialize_u16(u16); serialize_u32(u32); serialize_u64(u64); serialize_u128(u128);
+        serialize_none(); serialize_unit(); serialize_unit_struct(&'static str);
+        serialize_unit_variant(&'static str, u32, &'static str);
+    }
+
+    open! {
+        serialize_seq(Option<usize>) => 1; serialize_map(Option<usize>) => 1; serialize_tuple(usize) => 1;
+        serialize_struct(&'static str, usize) => 1; serialize_tuple_struct(&'static str, usize) => 1;
+        serialize_tuple_variant(&'static str, u32, &'static str, usize) => 2;
+        serialize_struct_variant(&'static str, u32, &'static str, usize) => 2;
+    }
+
+    fn serialize_f32(self, number: f32) -> Result<()> {
+        self.serialize_f64(number.into())
+    }
+
+    fn serialize_f64(self, number: f64) -> Result<()> {
+        if number.is_finite() { Ok(()) } else { Err(Error::custom(format!("JSON cannot store {number}"))) }
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<()> {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Result<()> {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        _: u32,
+        _: &'static str,
+        value: &T,
+    ) -> Result<()> {
+        value.serialize(self.nested(1)?)
+    }
+}
+
+macro_rules! compound {
+    ($($trait:ident { $($method:ident($($type:ty)?);)* })*) => {$(
+        impl ser::$trait for Check {
+            type Ok = ();
+            type Error = Error;
+
+            $(fn $method<T: Serialize + ?Sized>(&mut self, $(_: $type,)? value: &T) -> Result<()> {
+                value.serialize(*self)
+            })*
+
+            fn end(self) -> Result<()> {
+                Ok(())
+            }
+        }
+    )*};
+}
+
+compound! {
+    SerializeSeq { serialize_element(); }
+    SerializeTuple { serialize_element(); }
+    SerializeTupleStruct { serialize_field(); }
+    SerializeTupleVariant { serialize_field(); }
+    SerializeMap { serialize_key(); serialize_value(); }
+    SerializeStruct { serialize_field(&'static str); }
+    SerializeStructVariant { serialize_field(&'static str); }
+}

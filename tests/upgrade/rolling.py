@@ -121,7 +121,7 @@ def replace_all(load: Load, program: Path) -> None:
 
 
 def check_level(load: Load, level: int) -> None:
-    """Checks the feature level on server 0, and that only level 1 lets a chat user change a password."""
+    """Checks the feature level on server 0, and that level 0 does not let a chat user change a password."""
     cluster = load.cluster
     if type(cluster) not in (Store, Chat):
         return
@@ -136,9 +136,14 @@ def check_level(load: Load, level: int) -> None:
             client.register()
             try:
                 client.change_password("another")
-                assert level == 1, "a password was changed while a server would skip the record"
+                assert level >= 1, "a password was changed while a server would skip the record"
             except ovid_chat.Forbidden as error:
                 assert level == 0 and "upgraded" in str(error), error
+
+
+def final_level(load: Load) -> int:
+    """The feature level once all servers are upgraded. No release can open a log above level 1."""
+    return 2 if isinstance(load.cluster, Chat) else 1
 
 
 def rolling(load: Load, release: str, old: Path, new: Path) -> None:
@@ -150,8 +155,8 @@ def rolling(load: Load, release: str, old: Path, new: Path) -> None:
         replace(load, 1, old, signal.SIGTERM)
         replace(load, 1, new, signal.SIGTERM)
     replace(load, 2, new, signal.SIGTERM)
-    check_level(load, 1)
-    replace_all(load, new if is_first else old)
+    check_level(load, final_level(load))
+    replace_all(load, new if is_first or final_level(load) > 1 else old)
 
 
 def at_once(load: Load, _release: str, _old: Path, new: Path) -> None:
@@ -159,7 +164,7 @@ def at_once(load: Load, _release: str, _old: Path, new: Path) -> None:
     for _ in range(2):
         load.await_writes(NODES)
     replace_all(load, new)
-    check_level(load, 1)
+    check_level(load, final_level(load))
 
 
 def main() -> int:

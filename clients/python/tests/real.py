@@ -60,14 +60,15 @@ class Servers:
         }
         self.authority = folder / "tls" / "authority.pem"
         """Vouches for the servers, if they encrypt."""
+        settings: dict[str, object] = {}
         if tls:
             subprocess.run(
                 [OVID_BIN, "cert", "--out", str(folder / "tls")], check=True, stdout=subprocess.DEVNULL
             )
             files = {name: f"tls/{name}.pem" for name in ("certificate", "key", "authority")}
-            for name, box in zip(names, self._boxes):
-                settings = {"tls": {**files, "links": True}}
-                entries[f"box-{name}"] = {"type": "box", "box": box, "attrs": settings}
+            settings["tls"] = {**files, "links": True}
+        for name, box, control in zip(names, self._boxes, self._controls):
+            entries[f"box-{name}"] = {"type": "box", "box": box, "attrs": {**settings, "control": control}}
         self._file = folder / "chat.json"
         self._file.write_text(json.dumps(entries))
         self._data = folder / "data"
@@ -81,11 +82,16 @@ class Servers:
         command = [OVID_BIN, "grid", "run", str(self._file), self._boxes[number], "--data", str(self._data)]
         with self._logs[number].open("ab") as log:
             self._processes[number] = subprocess.Popen(
-                [*command, "--control", self._controls[number]],
+                command,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
             )
+
+    def admin(self, *arguments: str) -> str:
+        """Runs `ovid chat admin`, and returns its output."""
+        command = [OVID_BIN, "chat", "admin", *arguments, "--nodes", str(self._file)]
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
     def number(self, address: object) -> int:
         """Which server this is the address of."""

@@ -15,13 +15,14 @@ from ovid_chat.arguments import name_of, text_of
 from ovid_chat.contract import Arrived, Event, Phase, Settings, Settled
 from ovid_chat.core import Core
 from ovid_chat.driver import Driver
-from ovid_chat.errors import Busy, ChatError, Unknown, Unreachable
+from ovid_chat.errors import Busy, ChatError, Invalid, Unknown, Unreachable
 from ovid_chat.model import (
     Address,
     Conversation,
     Found,
     Happening,
     History,
+    Invitation,
     Message,
     Sent,
     Stopped,
@@ -37,6 +38,8 @@ MESSAGES_MAX = 10_000
 """When so many messages wait to be read by the user, the client reads no more of them until half are left."""
 READ_S_MAX = 1.0
 """So long a client that closes waits until what was read is stored."""
+BLOCKED, INVITATIONS = "(blocked)", "(invitations)"
+"""In a request about a group, the names of the user's lists."""
 
 
 class AsyncClient:
@@ -48,7 +51,7 @@ class AsyncClient:
     certificates have to name the addresses at which they are reached, or all of them `tls_name`. `echo` asks for what
     the user sends elsewhere, too. `timeout` is in seconds and holds for each call. `on_event` is told what happens in
     between (`Up`, `Down`, `Stopped`, `Online`, `Read`,
-    `Membership`), on the event loop. Chance (back-off, the client's name) comes
+    `Membership`, `Invitation`), on the event loop. Chance (back-off, the client's name) comes
     from `rng`.
 
     Use it by `async with`. The first call that needs it logs in.
@@ -144,11 +147,15 @@ class AsyncClient:
 
     # The user.
 
-    async def register(self, email: str | None = None, exist_ok: bool = False) -> None:
-        """Registers the user, and logs in. Raises `NameTaken`; with `exist_ok` only if the password is another one."""
+    async def register(
+        self, email: str | None = None, exist_ok: bool = False, *, invitation: str | None = None
+    ) -> None:
+        """Registers the user, and logs in. Raises `NameTaken`; with `exist_ok` only if the password is another one.
+        Raises `Forbidden` if registration is closed, or needs an `invitation` code and this is not a valid one."""
         if email is not None:
             email = name_of("the email address", email)
-        await self._ask(lambda now, ticket: self._core.register(now, ticket, email, exist_ok))
+        code = name_of("the invitation code", invitation or "")
+        await self._ask(lambda now, ticket: self._core.register(now, ticket, email, exist_ok, code))
 
     async def log_in(self) -> None:
         """Logs in. Every other call does so by itself. Raises `WrongPassword`."""
@@ -284,17 +291,40 @@ class AsyncClient:
         """Ends a group for all. Raises `Forbidden` for whoever has not made it."""
         await self._group(name, pb.Group.DELETE)
 
-    async def add_to_group(self, name: str, user: str) -> None:
-        """Takes somebody into a group that the user belongs to."""
-        await self._group(name, pb.Group.ADDUSER, name_of("the user name", user))
+    async def add_to_group(self, name: str, user: str) -> bool:
+        """Adds a user to a group and returns True, or returns False if the chat has only invited them."""
+        answer = await self._group(name, pb.Group.ADDUSER, name_of("the user name", user))
+        return answer.response.message != "invited"
+
+    async def join_group(self, name: str) -> None:
+        """Accepts an invitation. Raises `Forbidden` if there is none."""
+        await self._group(name, pb.Group.ADDUSER)
+
+    async def invitations(self) -> list[Invitation]:
+        """The user's open invitations."""
+        answer = await self._group(INVITATIONS, pb.Group.ADDUSER, reads=True)
+        return [Invitation(entry.name, entry.members[0]) for entry in answer.conversations.entries]
 
     async def remove_from_group(self, name: str, user: str) -> None:
         """Takes somebody out of a group."""
         await self._group(name, pb.Group.REMOVEUSER, name_of("the user name", user))
 
     async def leave_group(self, name: str) -> None:
-        """Leaves a group."""
+        """Leaves a group, or declines an invitation to it."""
         await self._group(name, pb.Group.REMOVEUSER)
+
+    async def block(self, user: str) -> None:
+        """Refuses direct messages and invitations from a user. Raises `NotFound`."""
+        await self._change_block_list(pb.Group.ADDUSER, user)
+
+    async def unblock(self, user: str) -> None:
+        """Accepts direct messages and invitations from a user again."""
+        await self._change_block_list(pb.Group.REMOVEUSER, user)
+
+    async def blocked(self) -> list[str]:
+        """The names that the user has blocked."""
+        answer = await self._group(BLOCKED, pb.Group.ADDUSER, reads=True)
+        return [entry.name for entry in answer.conversations.entries]
 
     async def conversations(self) -> list[Conversation]:
         """All whom the user writes with, and the user's groups."""
@@ -312,11 +342,22 @@ class AsyncClient:
 
     # How it is done.
 
-    async def _group(self, name: str, action: pb.Group.Action, user: str | None = None) -> None:
+    async def _change_block_list(self, action: pb.Group.Action, user: str) -> None:
+        # A request without a name would only read the list.
+        if not user:
+            raise Invalid("the user name is empty")
+        await self._group(BLOCKED, action, name_of("the user name", user))
+
+    async def _group(
+        self, name: str, action: pb.Group.Action, user: str | None = None, reads: bool = False
+    ) -> pb.Route:
         group = pb.Group(gname=name_of("the group name", name), action=action)
         if user is not None:
             group.username = user
-        await self._request(pb.Route(path=pb.Route.GROUP, group=group), reads=False)
+        answer: pb.Route = await self._request(
+            pb.Route(path=pb.Route.GROUP, group=group), lambda it: it, reads
+        )
+        return answer
 
     async def _request(
         self, route: pb.Route, value: Callable[[pb.Route], Any] = lambda _: None, reads: bool = True

@@ -14,7 +14,7 @@ from typing import Any, Callable, TypeVar
 from ovid_chat.aio import MESSAGES_MAX, POSTS_MAX, AsyncClient
 from ovid_chat.arguments import name_of, text_of
 from ovid_chat.errors import Busy, ChatError, Unknown, Unreachable
-from ovid_chat.model import Address, Conversation, Found, Happening, History, Message, Sent
+from ovid_chat.model import Address, Conversation, Found, Happening, History, Invitation, Message, Sent
 from ovid_chat.tls import Tls
 
 T = TypeVar("T")
@@ -118,9 +118,12 @@ class Client:
         """How many messages wait to be accepted."""
         return self._client.under_way
 
-    def register(self, email: str | None = None, exist_ok: bool = False) -> None:
-        """Registers the user, and logs in. Raises `NameTaken`; with `exist_ok` only if the password is another one."""
-        self._wait(self._client.register(email, exist_ok))
+    def register(
+        self, email: str | None = None, exist_ok: bool = False, *, invitation: str | None = None
+    ) -> None:
+        """Registers the user, and logs in. Raises `NameTaken`; with `exist_ok` only if the password is another one.
+        Raises `Forbidden` if registration is closed, or needs an `invitation` code and this is not a valid one."""
+        self._wait(self._client.register(email, exist_ok, invitation=invitation))
 
     def log_in(self) -> None:
         """Logs in. Every other call does so by itself. Raises `WrongPassword`."""
@@ -228,17 +231,37 @@ class Client:
         """Ends a group for all. Raises `Forbidden` for whoever has not made it."""
         self._wait(self._client.delete_group(name))
 
-    def add_to_group(self, name: str, user: str) -> None:
-        """Takes somebody into a group that the user belongs to."""
-        self._wait(self._client.add_to_group(name, user))
+    def add_to_group(self, name: str, user: str) -> bool:
+        """Adds a user to a group and returns True, or returns False if the chat has only invited them."""
+        return self._wait(self._client.add_to_group(name, user))
+
+    def join_group(self, name: str) -> None:
+        """Accepts an invitation. Raises `Forbidden` if there is none."""
+        self._wait(self._client.join_group(name))
+
+    def invitations(self) -> list[Invitation]:
+        """The user's open invitations."""
+        return self._wait(self._client.invitations())
 
     def remove_from_group(self, name: str, user: str) -> None:
         """Takes somebody out of a group."""
         self._wait(self._client.remove_from_group(name, user))
 
     def leave_group(self, name: str) -> None:
-        """Leaves a group."""
+        """Leaves a group, or declines an invitation to it."""
         self._wait(self._client.leave_group(name))
+
+    def block(self, user: str) -> None:
+        """Refuses direct messages and invitations from a user. Raises `NotFound`."""
+        self._wait(self._client.block(user))
+
+    def unblock(self, user: str) -> None:
+        """Accepts direct messages and invitations from a user again."""
+        self._wait(self._client.unblock(user))
+
+    def blocked(self) -> list[str]:
+        """The names that the user has blocked."""
+        return self._wait(self._client.blocked())
 
     def conversations(self) -> list[Conversation]:
         """All whom the user writes with, and the user's groups."""

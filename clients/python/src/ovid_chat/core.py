@@ -30,6 +30,7 @@ from ovid_chat.login import LogIn, Refusal
 from ovid_chat.model import (
     Address,
     Down,
+    Invitation,
     Membership,
     Online,
     Position,
@@ -110,7 +111,9 @@ class Core:
         self._login.want(ticket)
         self._begin(now)
 
-    def register(self, now: float, ticket: object, email: str | None, exist_ok: bool) -> None:
+    def register(
+        self, now: float, ticket: object, email: str | None, exist_ok: bool, invitation: str | None = None
+    ) -> None:
         """Registers the user and logs in: the value is None. With `exist_ok` a name that is taken is no error if the
         password is right."""
         if self.phase is Phase.READY:
@@ -118,7 +121,7 @@ class Core:
                 Settled(ticket, None, error_of(pb.NAME_TAKEN, "the user is already logged in"))
             )
             return
-        self._login.want_registration(ticket, email, exist_ok)
+        self._login.want_registration(ticket, email, exist_ok, invitation)
         self._begin(now)
 
     def change_password(self, now: float, ticket: object, new: str, old: str | None = None) -> None:
@@ -488,6 +491,8 @@ class Core:
             self._take_answer(now, route)
         elif route.HasField("messagesResponse"):
             self._take_pushes(now, route)
+        elif route.HasField("group"):
+            self._events.append(Invitation(route.group.gname, route.group.username))
         elif route.HasField("response") and not route.response.success:
             # A server says why it closes the connection.
             self._lose(now, route.response.message)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import enum
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ovid_chat import chat_pb2 as pb
@@ -29,6 +29,7 @@ class _Registration:
     ticket: Any
     email: str | None
     exist_ok: bool
+    invitation: str | None = field(repr=False)
 
 
 @dataclass(frozen=True)
@@ -90,9 +91,11 @@ class LogIn:
         """Somebody waits for the log-in."""
         self._tickets.append(ticket)
 
-    def want_registration(self, ticket: object, email: str | None, exist_ok: bool) -> None:
+    def want_registration(
+        self, ticket: object, email: str | None, exist_ok: bool, invitation: str | None = None
+    ) -> None:
         """Somebody waits for the user to be registered, and logged in."""
-        self._registration, self._doubtful = _Registration(ticket, email, exist_ok), False
+        self._registration, self._doubtful = _Registration(ticket, email, exist_ok, invitation), False
 
     def wants_registration(self) -> bool:
         """Whether the user is to be registered, or is just being."""
@@ -141,6 +144,8 @@ class LogIn:
         login = pb.Login(client=self._client, echo=settings.echo, have=have)
         if self._by_token:
             login.token = self._token
+        elif self._registration is not None and self._registration.invitation:
+            login.token = self._registration.invitation.encode()
         if cluster:
             login.cluster = cluster
         route = pb.Route(id=route_id, path=pb.Route.USER, user=user, login=login)

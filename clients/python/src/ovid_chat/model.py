@@ -169,7 +169,15 @@ class Membership:
     belongs: bool
 
 
-Happening = Union[Up, Down, Stopped, Online, Read, Membership]
+@dataclass(frozen=True)
+class Invitation:
+    """The user is invited to a group. Open invitations are reported again after each log-in."""
+
+    group: str
+    by: str
+
+
+Happening = Union[Up, Down, Stopped, Online, Read, Membership, Invitation]
 """What a client tells without being asked."""
 
 

@@ -15,6 +15,7 @@ from ovid_chat.model import (
     Conversation,
     Down,
     Happening,
+    Invitation,
     Membership,
     Message,
     Online,
@@ -63,6 +64,7 @@ class Talk:
         self._own: dict[asyncio.Future[Sent], _Own] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_lost = False
+        self._invited: set[Room] = set()
         client.on_message = self._on_message
         client.on_event = self._on_event
         self._commands: dict[str, Callable[[list[str], str], Awaitable[None]]] = {
@@ -71,6 +73,8 @@ class Talk:
             "/create": self._create,
             "/add": self._add,
             "/part": self._part,
+            "/block": self._block,
+            "/unblock": self._unblock,
             "/groups": self._groups,
             "/who": self._who,
             "/history": self._history,
@@ -165,7 +169,16 @@ class Talk:
             return
         room = Room(words[0].lstrip("#"), True)
         await self._learn()
-        if room not in self._known:
+        if room not in self._known and room in self._invited:
+            try:
+                await self._client.join_group(room.name)
+            except (Forbidden, NotFound):
+                self._say(f"* the invitation to {clean(str(room))} is no longer valid")
+                self._invited.discard(room)
+                return
+            self._invited.discard(room)
+            await self._learn()
+        elif room not in self._known:
             try:
                 await self._client.create_group(room.name)
             except NameTaken:
@@ -194,10 +207,13 @@ class Talk:
             room = self.room
             belonged = room in self._known and user in self._known[room].members
             try:
-                await self._client.add_to_group(room.name, user)
+                is_member = await self._client.add_to_group(room.name, user)
             except ChatError as error:
                 self._say(f"* cannot add {clean(user)}: {clean(str(error))}")
             else:
+                if not is_member:
+                    self._say(f"* invited {clean(user)} to {room}")
+                    continue
                 if belonged:
                     self._say(f"* {clean(user)} is already a member of {room}")
                 self._on_membership(Membership(room.name, user, True))
@@ -207,12 +223,26 @@ class Talk:
         if room is None:
             self._say("* no conversation is open; usage: /part NAME")
             return
-        if room.is_group:
+        if room in self._invited and room not in self._known:
+            await self._client.leave_group(room.name)
+            self._invited.discard(room)
+            self._say(f"* declined the invitation to {clean(str(room))}")
+        elif room.is_group:
             self._known.setdefault(room, Known())
             await self._client.leave_group(room.name)
             self._on_membership(Membership(room.name, self._client.user, False))
         if room == self.room:
             self.room = None
+
+    async def _block(self, words: list[str], _: str) -> None:
+        for user in words:
+            await self._client.block(user)
+        self._say(f"* blocked: {clean(', '.join(await self._client.blocked())) or 'nobody'}")
+
+    async def _unblock(self, words: list[str], line: str) -> None:
+        for user in words:
+            await self._client.unblock(user)
+        await self._block([], line)
 
     async def _groups(self, _: list[str], __: str) -> None:
         for one in await self._learn():
@@ -276,7 +306,11 @@ class Talk:
 
     def _room(self, name: str) -> Room:
         group = Room(name.lstrip("#"), True)
-        return group if name.startswith("#") or group in self._known else Room(name, False)
+        return (
+            group
+            if name.startswith("#") or group in self._known or group in self._invited
+            else Room(name, False)
+        )
 
     async def _learn(self) -> list[Conversation]:
         conversations = await self._client.conversations()
@@ -455,6 +489,12 @@ class Talk:
             self._on_read(event)
         elif isinstance(event, Membership):
             self._on_membership(event)
+        elif isinstance(event, Invitation):
+            self._invited.add(Room(event.group, True))
+            name = clean(event.group)
+            self._say(
+                f"* {clean(event.by)} invites you to #{name}; /join {name} accepts, /part {name} declines"
+            )
 
     def _on_online(self, event: Online) -> None:
         before = self.online.get(event.user)

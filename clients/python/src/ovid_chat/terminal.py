@@ -43,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     is_plain = options.plain or not (sys.stdin.isatty() and sys.stdout.isatty())
     read = (None if is_plain else _nicely()) or _plain
     try:
-        return asyncio.run(_until_ctrl_c(_run(client, read, options.register)))
+        return asyncio.run(_until_ctrl_c(_run(client, read, options.register, options.invitation)))
     except (KeyboardInterrupt, asyncio.CancelledError):
         return 130
 
@@ -73,6 +73,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--group-tag", default="", metavar="TAG", help="the group tag of the cluster to discover"
     )
     parser.add_argument("--register", action="store_true", help="register the user if the name is not taken")
+    parser.add_argument("--invitation", metavar="CODE", help="register with this code; implies --register")
     parser.add_argument("--tls", action="store_true", help="encrypt the connection")
     parser.add_argument(
         "--ca", metavar="FILE", help="trust only the CA certificate in this PEM file; implies --tls"
@@ -84,6 +85,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--plain", action="store_true", help="read plain lines, without prompt_toolkit")
     options = parser.parse_args(arguments)
+    options.register |= options.invitation is not None
     if not options.server and not options.discovery:
         parser.error("either --server HOST:PORT or --discovery HOST:PORT is required")
     if not options.server and not os.environ.get("OVID_CHAT_SECRET"):
@@ -132,13 +134,18 @@ async def _until_ctrl_c(run: Coroutine[None, None, int]) -> int:
         signal.signal(signal.SIGINT, before)
 
 
-async def _run(client: AsyncClient, read: Callable[[Talk], Awaitable[None]], register: bool) -> int:
+async def _run(
+    client: AsyncClient,
+    read: Callable[[Talk], Awaitable[None]],
+    register: bool,
+    invitation: str | None = None,
+) -> int:
     talk = Talk(client, lambda line: print(line, flush=True))
     async with client:
         slow = asyncio.get_running_loop().call_later(SLOW_AFTER_S, _tell_slow, client)
         try:
             if register:
-                await client.register(exist_ok=True)
+                await client.register(exist_ok=True, invitation=invitation)
             else:
                 await client.log_in()
             slow.cancel()

@@ -8,10 +8,12 @@ from ovid_chat.rooms import Room
 
 HELP = {
     "/msg NAME [TEXT]": "message a user or group; opens the conversation if TEXT is omitted or none is open",
-    "/join NAME": "open a group, creating it if it does not exist",
+    "/join NAME": "open a group, accept an invitation to it, or create it if it does not exist",
     "/create NAME": "create a group",
-    "/add USER": "add a user to the open group",
-    "/part [NAME]": "leave a group, or close a direct conversation",
+    "/add USER": "add or invite a user to the open group",
+    "/part [NAME]": "leave a group, decline an invitation, or close a direct conversation",
+    "/block [USER]": "refuse direct messages and invitations from a user, or list the blocked users",
+    "/unblock USER": "lift a block",
     "/groups": "list your groups and direct conversations, with unread counts",
     "/who [NAME...]": "show who is online (default: the open group's members, or else all your contacts)",
     "/history [COUNT]": "show older messages of the open conversation; repeat to go further back",
@@ -35,7 +37,7 @@ def completions(text: str, rooms: Iterable[Room], online: Iterable[str]) -> list
         choices = groups
     elif words[0] == "/msg" and len(words) == 2:
         choices = [*users, *groups]
-    elif words[0] in ("/who", "/add"):
+    elif words[0] in ("/who", "/add", "/block", "/unblock"):
         choices = users
     else:
         return []

@@ -215,6 +215,17 @@ fn log_in_falls_back_to_the_password_and_stops_if_it_is_wrong() {
 }
 
 #[test]
+fn a_banned_user_is_told_instead_of_trying_other_servers() {
+    let mut harness = Harness::logged_in(2);
+    harness.break_link();
+    harness.wait(100);
+    assert!(harness.open());
+    let asked = harness.sent.pop().expect("a log-in request");
+    harness.receive(&answer(asked.id, Some(ErrorCode::Forbidden)));
+    assert_eq!(harness.events.pop(), Some(ClientEvent::LogInFailed { why: "why".into() }));
+}
+
+#[test]
 fn unanswered_messages_are_sent_again_with_their_numbers_and_reported_once() {
     let mut harness = Harness::logged_in(2);
     let tickets: Vec<u64> = ["a", "b", "c"].map(|text| harness.send(text)).into();

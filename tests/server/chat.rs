@@ -1,5 +1,6 @@
 //! Tests `ovid chat`: servers from a nodes file, and the demonstration with two clusters.
 
+mod admin;
 mod archive;
 pub(crate) mod backup;
 mod cases;

@@ -27,6 +27,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
         r#"{{
   "groupTag": "chat",
   "secret": "{secret}",
+  "accounts": {{"registration": "invitation", "passwordLengthMin": 8, "groupInvitations": true}},
   "nodes": [
     {{"id": 1, "host": "127.0.0.1", "internalPort": 4101, "clientPort": 4201}},
     {{"id": 2, "host": "127.0.0.1", "internalPort": 4102, "clientPort": 4202}},
@@ -48,6 +49,8 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let nodes = if is_default { String::new() } else { format!(" --nodes {}", shell_quote(&args.path)) };
     let mut lines = vec![format!("wrote {path}. Start each server in its own terminal:")];
     lines.extend((1..=3).map(|id| format!("  ovid chat serve{nodes} --id {id}")));
+    lines.push("Once all three are running, print an invitation code for each new user:".to_owned());
+    lines.push(format!("  ovid chat admin invite{nodes}"));
     show(&lines)?;
     Ok(ExitCode::SUCCESS)
 }

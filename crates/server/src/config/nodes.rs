@@ -24,6 +24,7 @@
 //! - `discoveryPort`: 8888 by default. With `tls` and without `ask`, discovery is off by default.
 //! - `clusters`: the client addresses of other clusters' servers.
 //! - `ask`: the discovery ports of other clusters.
+//! - `accounts`: restrictions on registration, passwords and groups.
 //! - `archive` (a database URL), `log` (to keep the replicated log in NATS JetStream), `backup` and `tls`.
 //!
 //! Keys ignore case, `-` and `_`, and some have aliases (`nodeId`, `address`, `group`, `servers`).
@@ -78,6 +79,7 @@ pub struct NodesFile {
     /// that is generated from this file.
     log: Map<String, serde_json::Value>,
     backup: Option<serde_json::Value>,
+    accounts: Option<serde_json::Value>,
 }
 
 /// One server.
@@ -100,7 +102,7 @@ pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
     read_nodes_file(text, format).map(|file| file.nodes)
 }
 
-/// Like [`read_nodes`], but also returns the archive, log and backup settings.
+/// Like [`read_nodes`], but also returns the archive, log, backup and account settings.
 pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Finding>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let line_index = LineIndex::new(text);
@@ -114,14 +116,15 @@ pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Find
     let archive = reader.archive(&root);
     let log = reader.log(&root);
     let backup = reader.backup(&root, &nodes.group_tag);
+    let accounts = reader.accounts(&root);
     if let Some(warning) = reader.finish()? {
         warn!("config: unknown fields in the file of chat servers: {warning}");
     }
-    Ok(NodesFile { nodes, archive, log, backup })
+    Ok(NodesFile { nodes, archive, log, backup, accounts })
 }
 
 impl NodesFile {
-    /// Like [`Nodes::configuration`], but includes the archive, log and backup settings.
+    /// Like [`Nodes::configuration`], but includes the archive, log, backup and account settings.
     pub fn configuration<E>(
         &self,
         quirks: bool,
@@ -135,6 +138,9 @@ impl NodesFile {
             }
         }
         for node in &self.nodes.nodes {
+            if let Some(accounts) = &self.accounts {
+                json[Nodes::agent(&node.id)]["attrs"]["accounts"] = accounts.clone();
+            }
             for (name, value) in &self.log {
                 json[Nodes::agent(&node.id)]["attrs"]["log"][name] = value.clone();
             }

@@ -38,6 +38,7 @@ const NODES: [&str; 2] = ["nodes", "servers"];
 const CLUSTERS: [&str; 2] = ["clusters", "otherclusters"];
 const ASK: [&str; 1] = ["ask"];
 const ARCHIVE: [&str; 1] = ["archive"];
+const ACCOUNTS: [&str; 1] = ["accounts"];
 const ID: [&str; 2] = ["id", "nodeid"];
 const HOST: [&str; 4] = ["host", "address", "nodeaddress", "ip"];
 const INTERNAL_PORT: [&str; 3] = ["internalport", "nodeport", "serverport"];
@@ -91,7 +92,7 @@ impl<'a> Reader<'a> {
                 empty
             }
         };
-        let known: [&[&str]; 11] = [
+        let known: [&[&str]; 12] = [
             &GROUP_TAG,
             &SECRET,
             &CLUSTER_SECRET,
@@ -103,6 +104,7 @@ impl<'a> Reader<'a> {
             &TLS,
             &LOG,
             &[BACKUP_ATTR],
+            &ACCOUNTS,
         ];
         self.check_field_names(members, &[], &known);
         self.common(members, &[]);
@@ -153,6 +155,12 @@ impl<'a> Reader<'a> {
             self.report(member.node.at, &[&member.name], what);
         }
         Some(url)
+    }
+
+    /// The `accounts` attribute for all servers. The chat validates it.
+    pub(super) fn accounts(&mut self, root: &Node) -> Option<serde_json::Value> {
+        let member = find(root.members()?, &ACCOUNTS)?;
+        Some(member.node.json(self.line_index, &mut vec![member.name.clone()], &mut self.findings))
     }
 
     /// The `log` field, if it selects JetStream. Any other `log` field is ignored, because other programs may

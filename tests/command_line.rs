@@ -101,6 +101,7 @@ fn chat_init_writes_a_private_file_with_a_new_secret_and_replaces_nothing() {
     assert!(run(&["chat", "init", "other.conf"]).ok().contains("serve --nodes other.conf --id 3"));
     let first = read("nodes.conf");
     assert_ne!(first, read("other.conf"));
+    assert!(first.contains(r#""invitation", "passwordLengthMin": 8, "groupInvitations": true"#), "{first}");
     let mode = fs::metadata(folder.path().join("nodes.conf")).expect("it exists").permissions().mode();
     assert_eq!(mode & 0o077, 0);
     run(&["chat", "init"]).fails(2, &["nodes.conf already exists"]);

@@ -1,5 +1,6 @@
 //! `ovid chat admin`: manages registration and accounts on a running chat.
 
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -35,8 +36,8 @@ enum AdminCommand {
     /// Print a new invitation code, with which people can register
     Invite {
         /// How many people can register with the code
-        #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
-        uses: u64,
+        #[arg(long, value_name = "COUNT", default_value = "1")]
+        uses: NonZeroU64,
         /// How long the code is valid, such as 30m, 12h or 7d
         #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = milliseconds)]
         expires: u64,
@@ -79,7 +80,7 @@ pub(super) fn run(args: &AdminArgs, registry: &Registry) -> anyhow::Result<ExitC
     server.administer(&AccessCommand::Barrier).context("nothing was changed")?;
     let lines = match &args.command {
         AdminCommand::Registration { mode } => vec![registration(server, *mode)?],
-        AdminCommand::Invite { uses, expires } => vec![invite(server, *uses, *expires)?],
+        AdminCommand::Invite { uses, expires } => vec![invite(server, uses.get(), *expires)?],
         AdminCommand::Revoke { code, .. } => vec![revoke(server, code.as_deref())?],
         AdminCommand::Users => users(server)?,
         AdminCommand::ResetPassword { name } => vec![reset_password(server, name)?],

@@ -93,7 +93,8 @@ impl Session {
         Ok(Profile { email, conversations })
     }
 
-    /// Fetches the names that the user has blocked. Older servers have no block lists, and refuse the request.
+    /// Fetches the names that the user has blocked. Older servers have no block lists, and refuse the
+    /// request.
     pub(super) fn blocked(&mut self) -> anyhow::Result<Vec<String>> {
         let list =
             Group { gname: BLOCKED.to_owned(), action: group::Action::Adduser.into(), ..Group::default() };

@@ -81,8 +81,8 @@ impl Missing {
     }
 }
 
-/// The names within one file may differ only by case, because older chats allowed that. A resumed import finds
-/// some of them in the chat already.
+/// The names within one file may differ only by case, because older chats allowed that. A resumed import
+/// finds some of them in the chat already.
 fn ignoring_own_names(plan: &Plan, finding: Finding) -> Finding {
     match finding {
         Finding::OtherCase { name } if plan.names.contains(&name) => Finding::New,

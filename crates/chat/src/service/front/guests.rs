@@ -7,8 +7,8 @@
 //! the password with them and sends the hash to the home cluster, which confirms or rejects it. Once
 //! confirmed, the user is a *guest*: a local user whose home cluster verifies every password log-in. Between
 //! password log-ins, a log-in token from this cluster is accepted for [`TOKEN_GUEST_MS`], unless it is
-//! [revoked](super::revocation). While the home cluster is unreachable, the last password that it confirmed is
-//! accepted.
+//! [revoked](super::revocation). While the home cluster is unreachable, the last password that it confirmed
+//! is accepted.
 //!
 //! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. The
 //! guest receives that message in their home cluster.

@@ -76,8 +76,8 @@ pub(in crate::service) enum OnCommit {
 }
 
 impl OnCommit {
-    /// What [`Refused::Forbidden`](crate::service::Refused::Forbidden) means for this request, if its own text
-    /// does not say it.
+    /// What [`Refused::Forbidden`](crate::service::Refused::Forbidden) means for this request, if its own
+    /// text does not say it.
     pub(super) fn why_forbidden(&self) -> Option<&'static str> {
         Some(match self {
             Self::Posted(message::Type::Single) => "the recipient does not accept messages from you",

@@ -1,7 +1,7 @@
 //! The protocol between `ovid chat admin` and a server's control port.
 //!
-//! `admin apply COMMAND` proposes an [`AccessCommand`]. `admin status`, `admin user NAME` and `admin users ID`
-//! read the server's state, so the caller first applies [`AccessCommand::Barrier`].
+//! `admin apply COMMAND` proposes an [`AccessCommand`]. `admin status`, `admin user NAME` and `admin users
+//! ID` read the server's state, so the caller first applies [`AccessCommand::Barrier`].
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -112,8 +112,8 @@ impl Feed {
         }
     }
 
-    /// The chat's feature level. It takes a majority of the members, because one that has just started may not
-    /// have heard from an older front yet.
+    /// The chat's feature level. It takes a majority of the members, because one that has just started may
+    /// not have heard from an older front yet.
     pub(super) fn level(&self) -> u8 {
         let lowest = self.members.keys().map(|member| self.levels.get(member).copied().unwrap_or(1)).min();
         lowest.filter(|_| self.members.len() > self.routes.len() / 2).unwrap_or(1)

@@ -58,8 +58,8 @@ pub enum Request {
         position: u64,
         wanted: ReadRequest,
     },
-    /// Tells the directory the front's feature level, and requests the chat's. Members and fronts that support
-    /// only level 1 do not know this request.
+    /// Tells the directory the front's feature level, and requests the chat's. Members and fronts that
+    /// support only level 1 do not know this request.
     Level {
         supported: u8,
     },

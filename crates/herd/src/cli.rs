@@ -32,10 +32,10 @@ pub struct HerdArgs {
 enum HerdCommand {
     /// Run the node of this machine; the same as `ovid herd` without a command
     Serve(Box<serve::ServeArgs>),
-    /// Show the counters of the running node
+    /// Show whether the running node is connected, and its counters
     Status(client::NodeArgs),
     /// Follow a group, by name or by invitation
-    Follow(client::GroupArgs),
+    Follow(client::FollowArgs),
     /// Stop following a group
     Leave(client::GroupArgs),
     /// Send a message to a group; `-` reads the text from standard input
@@ -46,12 +46,16 @@ enum HerdCommand {
     Groups(client::ListArgs),
     /// Show who is online in a group
     Who(client::WhoArgs),
+    /// List the members of a private group, including those who are offline
+    Members(client::WhoArgs),
     /// Show the latest messages of a group
     Log(client::LogArgs),
     /// Create a group that you moderate
     Found(client::FoundArgs),
     /// Print an invitation to a private group
-    Invite(client::GroupArgs),
+    Invite(client::InviteArgs),
+    /// Close an invitation to a private group, or all of them
+    Close(client::CloseArgs),
     /// Send another command: topic, mute, unmute, remove, readmit, moderator, dismiss, nick, ignore or
     /// unignore
     Tell(client::TellArgs),
@@ -65,15 +69,17 @@ pub fn run(args: &HerdArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
         HerdCommand::Serve(args) => return serve::run(args, registry),
         HerdCommand::Manager(args) => return manager::run(args, registry),
         HerdCommand::Status(node) => client::status(node),
-        HerdCommand::Follow(args) => client::group(args, "follow"),
-        HerdCommand::Leave(args) => client::group(args, "leave"),
+        HerdCommand::Follow(args) => client::follow(args),
+        HerdCommand::Leave(args) => client::leave(args),
         HerdCommand::Say(args) => client::say(args, "say"),
         HerdCommand::To(args) => client::say(args, "to"),
         HerdCommand::Groups(args) => client::groups(args),
-        HerdCommand::Who(args) => client::who(args),
+        HerdCommand::Who(args) => client::who(args, "who"),
+        HerdCommand::Members(args) => client::who(args, "members"),
         HerdCommand::Log(args) => client::log(args),
         HerdCommand::Found(args) => client::found(args),
-        HerdCommand::Invite(args) => client::group(args, "invite"),
+        HerdCommand::Invite(args) => client::invite(args),
+        HerdCommand::Close(args) => client::close(args),
         HerdCommand::Tell(args) => client::tell(args),
     }?;
     Ok(ExitCode::SUCCESS)

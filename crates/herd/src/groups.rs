@@ -17,6 +17,7 @@ pub mod packet;
 pub mod person;
 pub mod policy;
 pub mod presence;
+mod relay;
 pub mod secrets;
 pub mod stored;
 #[cfg(test)]

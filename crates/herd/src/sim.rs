@@ -1,5 +1,5 @@
 //! The `herd` scenario: users follow and leave groups, write to groups and to each other, and create and
-//! moderate groups.
+//! moderate groups. Nodes 0 and 1 are the relays, and each other node is behind NAT in half of the runs.
 //!
 //! The checked properties are:
 //! - *once*: a node shows each message at most once between restarts. After a restart, it does not show the
@@ -13,7 +13,12 @@
 //! - *for whom*: no node shows a direct message between other users, or has its plaintext on disk.
 //! - *members*: a message in a private group cannot be read by a user who was never a member, or by a user
 //!   whom its author knew to be removed. Every other user who is a member at the end of the run can read it.
-//!   The message's plaintext is not on any disk.
+//!   The same holds for topics. The message's plaintext is not on any disk, even if its author followed the
+//!   group by name.
+//! - *revoked*: once a founder's node knows of a removal or a closed invitation, the removal holds until
+//!   someone readmits the user, and the invitation stays closed.
+//! - *delivered*: a direct message is reported as delivered only after its recipient's node has shown it, and
+//!   in the end it is.
 //! - *agree*: all followers of a group have the same settings, and know who is online under which nickname.
 //!
 //! As an exception to *kept*, a message does not have to reach all followers if its author is not allowed to
@@ -25,6 +30,7 @@ mod checkers;
 mod journal;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -43,11 +49,11 @@ use ovid_sim::{
 use ovid_trace::Event;
 use serde_json::json;
 
-use self::checkers::{Agree, Called, ForWhom, Kept, Members, Once, Order};
-use self::journal::{Entry, Journal, Secret, add};
+use self::checkers::{Agree, Called, Delivered, ForWhom, Kept, Members, Once, Order, Revoked};
+use self::journal::{Entry, Journal, add};
 use crate::groups::Herd;
 use crate::groups::console::Answer;
-use crate::groups::group::{Access, GroupRef, INVITATION_PREFIX};
+use crate::groups::group::{GroupRef, INVITATION_PREFIX};
 use crate::groups::person::{Identity, PersonId};
 
 const PORT: u16 = 7870;
@@ -109,6 +115,8 @@ struct People<A> {
     /// Each machine's initial wall-clock time, in Unix milliseconds.
     clocks: Vec<u64>,
     drifts: Vec<i32>,
+    /// Whether each node is behind NAT.
+    has_nat: Vec<bool>,
     /// Whether the run injects disk loss.
     loses_disks: bool,
     /// The public groups, both open and founded.
@@ -150,7 +158,9 @@ impl<A> People<A> {
         let groups = ["mercury", "venus"].into_iter().map(str::to_owned).chain(founded).collect();
         let loses_disks = plan.faults.contains(&Fault::Damage);
         let (journal, invitations) = (Arc::default(), Vec::new());
-        Self { journal, seeds, ids, clocks, drifts, loses_disks, groups, invitations, host }
+        let has_nat =
+            (0..plan.servers).map(|peer| peer >= 2 && rng.chance(Probability::percent(50))).collect();
+        Self { journal, seeds, ids, clocks, drifts, has_nat, loses_disks, groups, invitations, host }
     }
 }
 
@@ -170,7 +180,10 @@ impl<A: HasHerd + 'static> Service for People<A> {
 
     fn make(&mut self, peer: Peer, seed: u64) -> A {
         let at = |peer: Peer| SocketAddr::new(address_of(peer), PORT);
+        // A node behind NAT advertises an address that nobody can connect to.
+        let home = SocketAddr::from(([192, 168, seed_of(peer.0)[0], 10], PORT));
         let attrs = json!({
+            "advertise": if self.has_nat[peer.index()] { home } else { at(peer) },
             "identity": BASE32_NOPAD.encode(&self.seeds[peer.index()]),
             "nick": format!("n{peer}"),
             "at": at(peer),
@@ -204,23 +217,12 @@ impl<A: HasHerd + 'static> Service for People<A> {
         }
         let groups = agent.herd().node().groups().map(|(_, group)| group.label().to_string());
         let followed: Vec<String> = groups.filter(|label| !label.is_empty()).collect();
-        let line = if rng.chance(Probability::percent(20)) {
-            self.private_command(peer, &followed, step, rng)
+        let line = if rng.chance(Probability::percent(30)) {
+            self.private_command(agent.herd().node(), peer, &followed, step, rng)
         } else {
             self.command(peer, &followed, step, rng)
         };
-        let secret = self.secret(agent.herd(), &line);
-        let outcome = world.command(peer, Session(step), &line);
-        if let Some(mut secret) = secret {
-            secret.removed.take_if(|_| outcome == CommandOutcome::Later);
-            add(&self.journal, Entry::Secret(secret));
-        }
-        for answer in &world.happened().answers {
-            match serde_json::from_str(&answer.line) {
-                Ok(Answer::Done(text)) if text.starts_with(INVITATION_PREFIX) => self.invitations.push(text),
-                _ => {}
-            }
-        }
+        self.run(world, peer, step, &line);
     }
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<A>>> {
@@ -231,7 +233,9 @@ impl<A: HasHerd + 'static> Service for People<A> {
             Box::new(Kept::new(journal())),
             Box::new(ForWhom::new(journal(), self.ids.clone())),
             Box::new(Members::new(journal(), self.ids.clone())),
+            Box::new(Revoked::new(journal())),
             Box::new(Called),
+            Box::new(Delivered::new(journal(), self.ids.clone())),
             Box::new(Agree),
         ]
     }
@@ -252,6 +256,24 @@ impl<A: HasHerd + 'static> Service for People<A> {
 }
 
 impl<A: HasHerd + 'static> People<A> {
+    /// Gives a node a command, and records it for the checkers.
+    fn run(&mut self, world: &mut World<A>, peer: Peer, step: u64, line: &str) {
+        let Some(agent) = world.agent(peer) else { return };
+        let secret = self.secret(agent.herd(), line);
+        add(&self.journal, Entry::Command(line.to_owned()));
+        let outcome = world.command(peer, Session(step), line);
+        if let Some(mut secret) = secret {
+            secret.removed.take_if(|_| outcome == CommandOutcome::Later);
+            add(&self.journal, Entry::Secret(secret));
+        }
+        for answer in &world.happened().answers {
+            match serde_json::from_str(&answer.line) {
+                Ok(Answer::Done(text)) if text.starts_with(INVITATION_PREFIX) => self.invitations.push(text),
+                _ => {}
+            }
+        }
+    }
+
     /// Wipes a node's disk. The user keeps their key.
     fn replace_disk(&mut self, world: &mut World<A>, peer: Peer) {
         world.crash(peer);
@@ -259,66 +281,5 @@ impl<A: HasHerd + 'static> People<A> {
         add(&self.journal, Entry::DiskLost(peer));
         let agent = self.make(peer, world.seed_for(peer));
         world.restart(peer, agent);
-    }
-
-    /// The next random command of a user who follows these groups.
-    fn command(&self, peer: Peer, followed: &[String], step: u64, rng: &mut Rng) -> String {
-        let (kind, other) = (rng.below(100), rng.index(self.ids.len()));
-        let (key, any) = (self.ids[other], rng.pick(&self.groups).expect("there are some"));
-        let Some(group) = rng.pick(followed) else { return format!("follow {any}") };
-        let court = followed.iter().find(|group| group.contains('.')).unwrap_or(group);
-        match kind {
-            0..45 if group.starts_with(DEN) => format!("say {group} {}", ForWhom::group_text(step)),
-            0..45 => format!("say {group} m{step}"),
-            45..65 => format!("to {key} {}", ForWhom::text(peer, other, step)),
-            65..75 => format!("follow {any}"),
-            75..80 => format!("leave {group}"),
-            80..84 => format!("nick n{peer}-{}", step % 4),
-            84..87 => format!("topic {court} t{step}"),
-            87..90 => format!("mute {court} {key}"),
-            90..92 => format!("unmute {court} {key}"),
-            92..94 => format!("remove {court} {key}"),
-            94..97 => format!("readmit {court} {key}"),
-            97..99 => format!("moderator {court} {key}"),
-            _ => format!("dismiss {court} {key}"),
-        }
-    }
-
-    /// The next random command that creates, joins or uses a private group.
-    fn private_command(&self, peer: Peer, followed: &[String], step: u64, rng: &mut Rng) -> String {
-        let (kind, key) = (rng.below(100), self.ids[rng.index(self.ids.len())]);
-        let dens: Vec<&String> = followed.iter().filter(|label| label.starts_with(DEN)).collect();
-        let latest = &self.invitations[self.invitations.len().saturating_sub(3)..];
-        match (rng.pick(&dens), rng.pick(latest)) {
-            (None, _) if peer.0 < 2 => format!("found private {DEN}"),
-            (None, None) => self.command(peer, followed, step, rng),
-            (None, Some(invitation)) => format!("follow {invitation}"),
-            (Some(_), Some(invitation)) if kind < 10 => format!("follow {invitation}"),
-            (Some(den), _) => match kind {
-                0..50 => format!("say {den} {}", ForWhom::group_text(step)),
-                50..75 => format!("invite {den}"),
-                75..87 => format!("remove {den} {key}"),
-                87..95 => format!("readmit {den} {key}"),
-                _ => format!("moderator {den} {key}"),
-            },
-        }
-    }
-
-    /// Describes the message that a command writes, if it goes to a private group.
-    fn secret(&self, herd: &Herd, line: &str) -> Option<Secret> {
-        let (label, text) = line.strip_prefix("say ")?.split_once(' ')?;
-        let group = herd.node().find_group(label).ok()?;
-        let policy = herd.node().group(group)?.follower().policy();
-        let Access::Private { founder, .. } = *policy.group().access() else { return None };
-        let author = herd.node().me().identity.id();
-        let members = policy.members().keys().copied().filter(|member| *member != author);
-        let removed = self.ids.iter().copied().filter(|person| policy.is_removed(*person));
-        Some(Secret {
-            text: text.to_owned(),
-            group,
-            author,
-            members: members.chain([founder]).collect(),
-            removed: Some(removed.collect()),
-        })
     }
 }

@@ -1,6 +1,7 @@
 //! The subcommands that send a request to a running node.
 
-use std::io::{Read as _, Write as _, stdin};
+use std::collections::BTreeMap;
+use std::io::{Read as _, Write as _, stderr, stdin};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use ovid_grid::grid::table;
 use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request};
 
 use super::{HTTP, HTTP_FALLBACK};
-use crate::groups::console::{Answer, GroupLine, MessageLine, PersonLine};
+use crate::groups::console::{Answer, GroupLine, MessageLine, OFFLINE, PersonLine};
+use crate::groups::node::Delivery;
 
 // Which node to talk to. (A `///` comment here would replace the descriptions of the commands that embed this
 // struct.)
@@ -34,12 +36,43 @@ pub(super) struct GroupArgs {
 }
 
 #[derive(Debug, Args)]
+pub(super) struct FollowArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    /// Follow the public group, even if you have an invitation to a private group of this name
+    #[arg(long)]
+    public: bool,
+    /// The name of the group, or an invitation
+    group: String,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct InviteArgs {
+    #[command(flatten)]
+    group: GroupArgs,
+    /// Admit at most this many users. With a limit, users join only when your node is online
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    uses: Option<u32>,
+    /// Admit users only for this long
+    #[arg(long, value_name = "MINUTES", value_parser = clap::value_parser!(u32).range(1..))]
+    minutes: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CloseArgs {
+    #[command(flatten)]
+    group: GroupArgs,
+    /// The invitation to close [default: all]
+    invitation: Option<String>,
+}
+
+#[derive(Debug, Args)]
 pub(super) struct SayArgs {
     #[command(flatten)]
     node: NodeArgs,
     /// The group or user to write to
     to: String,
-    /// The text. Put options before it, because everything from here on is sent
+    /// The text. Everything from here on is sent, except a final `--http ADDRESS`
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     text: Vec<String>,
 }
@@ -95,25 +128,59 @@ pub(super) struct TellArgs {
 /// The timeout is long because listing all groups takes a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often, and at what interval, a new message's state is checked before it is reported as waiting.
+const DELIVERY_POLLS: u32 = 30;
+const DELIVERY_INTERVAL: Duration = Duration::from_millis(50);
+
 pub(super) fn status(node: &NodeArgs) -> anyhow::Result<()> {
-    show_done(node.send("status")?, true)
+    show_done(node.send("status")?)?;
+    node.note("connection");
+    Ok(())
 }
 
-pub(super) fn group(args: &GroupArgs, verb: &str) -> anyhow::Result<()> {
-    show_done(args.node.send(&format!("{verb} {}", args.group))?, true)
+pub(super) fn follow(args: &FollowArgs) -> anyhow::Result<()> {
+    enter(&args.node, &format!("follow {}{}", if args.public { "public " } else { "" }, args.group))
 }
 
 pub(super) fn found(args: &FoundArgs) -> anyhow::Result<()> {
-    let private = if args.private { "private " } else { "" };
-    show_done(args.node.send(&format!("found {private}{}", args.name))?, true)
+    enter(&args.node, &format!("found {}{}", if args.private { "private " } else { "" }, args.name))
+}
+
+/// Sends a command whose response ends in a group's name, and says who can read that group.
+fn enter(node: &NodeArgs, line: &str) -> anyhow::Result<()> {
+    let Answer::Done(text) = node.send(line)? else { bail!(NO_NODE) };
+    show_done(Answer::Done(text.clone()))?;
+    node.note(&format!("about {}", text.rsplit(' ').next().unwrap_or_default()));
+    Ok(())
+}
+
+pub(super) fn leave(args: &GroupArgs) -> anyhow::Result<()> {
+    show_done(args.node.send(&format!("leave {}", args.group))?)
+}
+
+pub(super) fn invite(args: &InviteArgs) -> anyhow::Result<()> {
+    let limit = |name, limit: Option<u32>| limit.map(|limit| format!(" {name} {limit}")).unwrap_or_default();
+    let line =
+        format!("invite {}{}{}", args.group.group, limit("uses", args.uses), limit("minutes", args.minutes));
+    show_done(args.group.node.send(&line)?)
+}
+
+pub(super) fn close(args: &CloseArgs) -> anyhow::Result<()> {
+    let invitation = args.invitation.as_deref().unwrap_or_default();
+    show_done(args.group.node.send(&format!("close {} {invitation}", args.group.group))?)
 }
 
 pub(super) fn tell(args: &TellArgs) -> anyhow::Result<()> {
-    show_done(args.node.send(&args.command.join(" "))?, true)
+    let (node, words) = args.node.with_final_option(&args.command)?;
+    match words {
+        [verb, _, ..] if verb == "follow" || verb == "found" => enter(&node, &words.join(" ")),
+        _ => show_done(node.send(&words.join(" "))?),
+    }
 }
 
 pub(super) fn say(args: &SayArgs, verb: &str) -> anyhow::Result<()> {
-    let mut text = args.text.join(" ");
+    let (node, words) = args.node.with_final_option(&args.text)?;
+    let mut text = words.join(" ");
     if text == "-" {
         text.clear();
         stdin().read_to_string(&mut text).context("standard input")?;
@@ -122,7 +189,36 @@ pub(super) fn say(args: &SayArgs, verb: &str) -> anyhow::Result<()> {
     if args.to.contains(char::is_whitespace) {
         bail!("{:?} is not a valid name: names cannot contain spaces", args.to);
     }
-    show_done(args.node.send(&format!("{verb} {} {text}", args.to))?, false)
+    let node = NodeArgs { http: Some(node.address()) };
+    let Answer::Done(id) = node.send(&format!("{verb} {} {text}", args.to))? else { bail!(NO_NODE) };
+    // A group may have the same name as a user, so mark the name as a user's.
+    let group = if verb == "to" { format!("@{}", args.to) } else { args.to.clone() };
+    report_delivery(&node, &group, &id);
+    Ok(())
+}
+
+/// Says how far a new message has got. A connected node gets a moment to pass it on.
+#[expect(clippy::disallowed_methods, reason = "a command polls the node")]
+fn report_delivery(node: &NodeArgs, group: &str, id: &str) {
+    let (waiting, mut polls) = (Delivery::Waiting.to_string(), 0);
+    while let Some(state) = node.deliveries(group, 20).remove(id) {
+        if state != waiting {
+            return print_note(&state);
+        }
+        if polls == 0
+            && !matches!(node.send("status"), Ok(Answer::Done(line)) if line.contains(" connected=1"))
+        {
+            print_note(&state);
+            return node.note("connection");
+        }
+        if polls == DELIVERY_POLLS {
+            return print_note(
+                "waiting: no other node has confirmed the message yet. Keep this node running",
+            );
+        }
+        polls += 1;
+        std::thread::sleep(DELIVERY_INTERVAL);
+    }
 }
 
 pub(super) fn groups(args: &ListArgs) -> anyhow::Result<()> {
@@ -135,19 +231,25 @@ pub(super) fn groups(args: &ListArgs) -> anyhow::Result<()> {
             group.people.map_or_else(|| "not followed".to_owned(), |people| format!("{people} online"));
         let messages =
             if group.people.is_some() { format!("{} messages", group.messages) } else { String::new() };
-        vec![group.name.clone(), people, messages, group.topic.clone()]
+        let access = if group.is_private { "private" } else { "public" };
+        vec![group.name.clone(), people, messages, access.to_owned(), group.topic.clone()]
     };
     print_lines(&table::lines(&groups.iter().map(row).collect::<Vec<_>>()))
 }
 
-pub(super) fn who(args: &WhoArgs) -> anyhow::Result<()> {
-    let Answer::People(people) = args.list.node.send(&format!("who {}", args.group))? else { bail!(NO_NODE) };
+pub(super) fn who(args: &WhoArgs, verb: &str) -> anyhow::Result<()> {
+    let Answer::People(people) = args.list.node.send(&format!("{verb} {}", args.group))? else {
+        bail!(NO_NODE)
+    };
     if args.list.json {
         return print_json(&people);
     }
     let row = |person: &PersonLine| {
         let role = if person.role == "member" { "" } else { &person.role };
-        let away = person.away.as_ref().map_or_else(String::new, |away| format!("away: {away}"));
+        let away = match person.away.as_deref() {
+            Some(OFFLINE) if verb == "members" => OFFLINE.to_owned(),
+            away => away.map(|away| format!("away: {away}")).unwrap_or_default(),
+        };
         vec![person.name.clone(), role.to_owned(), away]
     };
     print_lines(&table::lines(&people.iter().map(row).collect::<Vec<_>>()))
@@ -156,6 +258,11 @@ pub(super) fn who(args: &WhoArgs) -> anyhow::Result<()> {
 pub(super) fn log(args: &LogArgs) -> anyhow::Result<()> {
     let line = format!("log {} {}", args.group, args.last);
     let Answer::Messages(messages) = args.list.node.send(&line)? else { bail!(NO_NODE) };
+    let mut states = args.list.node.deliveries(&args.group, args.last);
+    let messages: Vec<LogLine> = messages
+        .into_iter()
+        .map(|message| LogLine { delivery: states.remove(&message.id), message })
+        .collect();
     if args.list.json {
         return print_json(&messages);
     }
@@ -164,12 +271,21 @@ pub(super) fn log(args: &LogArgs) -> anyhow::Result<()> {
     print_lines(&lines)
 }
 
+#[derive(serde::Serialize)]
+struct LogLine {
+    #[serde(flatten)]
+    message: MessageLine,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delivery: Option<String>,
+}
+
 /// Formats a message for the terminal. Continuation lines are indented.
-fn shown(message: &MessageLine, zone: &TimeZone) -> String {
+fn shown(LogLine { message, delivery }: &LogLine, zone: &TimeZone) -> String {
     let time = i64::try_from(message.time_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let time = time
         .map_or_else(String::new, |time| time.to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M").to_string());
     let text = printable(&message.text, "\n\t").replace('\n', "\n    ");
+    let time = delivery.as_ref().map_or_else(|| time.clone(), |state| format!("{time} [{state}]"));
     if message.is_action {
         format!("{time} * {} {text}", message.from)
     } else {
@@ -178,6 +294,28 @@ fn shown(message: &MessageLine, zone: &TimeZone) -> String {
 }
 
 impl NodeArgs {
+    /// Takes `--http ADDRESS` from the end of a text, where the parser does not look for options.
+    fn with_final_option<'w>(&self, words: &'w [String]) -> anyhow::Result<(Self, &'w [String])> {
+        let all: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+        let (http, words) = final_option(&all[..all.len().saturating_sub(words.len())], words)?;
+        Ok((Self { http: http.or(self.http) }, words))
+    }
+
+    /// The delivery states among the latest messages of a group, by message id. Older nodes report none.
+    fn deliveries(&self, group: &str, count: usize) -> BTreeMap<String, String> {
+        match self.send(&format!("delivery {group} {count}")) {
+            Ok(Answer::Messages(lines)) => lines.into_iter().map(|line| (line.id, line.text)).collect(),
+            _ => BTreeMap::new(),
+        }
+    }
+
+    /// Prints the response to a command as a remark, unless the node is too old to know the command.
+    fn note(&self, line: &str) {
+        if let Ok(Answer::Done(text)) = self.send(line) {
+            print_note(&text);
+        }
+    }
+
     fn address(&self) -> SocketAddr {
         let is_node = |at: &SocketAddr| {
             let status = request(*at, "POST", "/v1/command", Bytes::from_static(b"status"), PROBE_TIMEOUT);
@@ -208,10 +346,40 @@ impl NodeArgs {
 const NO_NODE: &str =
     "this port does not belong to a Herd node: `ovid herd` starts one, and --http names another port";
 
-/// Prints the text of a successful response if `is_shown` is set.
-fn show_done(answer: Answer, is_shown: bool) -> anyhow::Result<()> {
+/// Splits a final `--http ADDRESS` off `words`. It stays text if the arguments `before` them have `--http` or
+/// `--`.
+fn final_option<'w>(
+    before: &[String],
+    words: &'w [String],
+) -> anyhow::Result<(Option<SocketAddr>, &'w [String])> {
+    let (address, text) = match words {
+        _ if before.iter().any(|word| word == "--" || word == "--http" || word.starts_with("--http=")) => {
+            return Ok((None, words));
+        }
+        [text @ .., option, address] if option == "--http" => (address.as_str(), text),
+        [text @ .., option] if option.starts_with("--http=") => (&option["--http=".len()..], text),
+        _ => return Ok((None, words)),
+    };
+    match address.parse() {
+        Ok(address) => Ok((Some(address), text)),
+        // A mistyped address must not send the text through another node.
+        Err(_) if address.rsplit(':').next().is_some_and(|port| port.parse::<u16>().is_ok()) => {
+            bail!(
+                "--http {address}: expected `IP:port`. To send these words as text, put `--` before the text"
+            )
+        }
+        Err(_) => Ok((None, words)),
+    }
+}
+
+/// Prints a remark to standard error, which scripts do not read.
+fn print_note(text: &str) {
+    let _ = writeln!(stderr(), "{}", printable(text, ""));
+}
+
+fn show_done(answer: Answer) -> anyhow::Result<()> {
     match answer {
-        Answer::Done(text) if text.is_empty() || !is_shown => Ok(()),
+        Answer::Done(text) if text.is_empty() => Ok(()),
         Answer::Done(text) => print_lines(&[printable(&text, "").into_owned()]),
         other => print_json(&other),
     }
@@ -227,4 +395,30 @@ fn print_lines(lines: &[String]) -> anyhow::Result<()> {
         writeln!(out, "{line}").context("standard output")?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn split(before: &str, text: &str) -> Result<(Option<u16>, String), String> {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let text = words(text);
+        let (address, rest) = final_option(&words(before), &text).map_err(|error| error.to_string())?;
+        Ok((address.map(|address| address.port()), rest.join(" ")))
+    }
+
+    #[test]
+    fn an_address_after_the_text_selects_the_node() {
+        for text in ["hi ben --http 127.0.0.1:9", "hi ben --http=127.0.0.1:9"] {
+            assert_eq!(split("say ben", text), Ok((Some(9), "hi ben".to_owned())));
+            for before in ["say ben --", "say --http 127.0.0.1:8 ben", "say --http=127.0.0.1:8 ben"] {
+                assert_eq!(split(before, text), Ok((None, text.to_owned())), "{before}");
+            }
+        }
+        for text in ["try --http instead", "try --http", "--http 127.0.0.1:9 is mine", "-"] {
+            assert_eq!(split("say ben", text), Ok((None, text.to_owned())));
+        }
+        assert!(split("say ben", "hi --http localhost:9").is_err_and(|why| why.contains("IP:port")));
+    }
 }

@@ -80,7 +80,8 @@ impl Configure for Herd {
         };
         // The first IRC client can replace the default nickname.
         let nick_default = setup.attr_or("nick_default", setup.id().to_owned())?;
-        let nick: String = setup.attr_or("nick", nick_default)?;
+        let nick: Option<String> = setup.attr("nick")?;
+        let (has_own_nick, nick) = (nick.is_some(), nick.unwrap_or(nick_default));
         if !super::names::is_nick(&nick) {
             return Err(Mistake::in_attr("nick", super::node::CommandError::Nick.to_string()));
         }
@@ -119,6 +120,7 @@ impl Configure for Herd {
             log_keeps_rows: setup.log_keeps_rows(),
         };
         let mut node = Node::new(settings, setup_of_node);
+        node.has_own_nick = has_own_nick;
         node.lan_interface = setup.attr_or("lan_interface", 0)?;
         node.tls_links = setup.attr_or("tls_links", false)?;
         Ok(Self {
@@ -222,6 +224,7 @@ impl Herd {
 
     fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         loop {
+            self.node.settle_relays(now);
             while let Some(event) = self.node.next_event() {
                 if let Some(watcher) = &mut self.watcher {
                     watcher(&event);
@@ -229,7 +232,7 @@ impl Herd {
                 self.clients.on_node_event(now, &mut self.node, &event);
                 self.node_event(event, out);
             }
-            if !self.clients.relay(now, &mut self.node, out) {
+            if !self.clients.relay(now, &mut self.node, out) && self.node.are_relays_settled() {
                 break;
             }
         }

@@ -1,13 +1,17 @@
 //! The text commands that a Herd node accepts from the `ovid herd` subcommands, from terminals and from
 //! simulations.
 
+mod moderation;
+
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
 
-use super::group::Access;
-use super::message::{GroupId, Kind};
+use super::follower::WriteError;
+use super::group::{Access, GroupRef, InvitationError};
+use super::message::{GroupId, Kind, MessageId};
 use super::node::{CommandError, Node};
-use super::policy::{FOR_GOOD, PolicyChange, Role};
+use super::person::PersonId;
+use super::policy::Role;
 use crate::dht::Search;
 
 /// The response to a command.
@@ -66,6 +70,8 @@ pub enum Outcome {
 
 /// How many messages `log` shows by default.
 const LOG_DEFAULT: usize = 50;
+/// The away message of a member who is not online.
+pub(crate) const OFFLINE: &str = "offline";
 
 impl Node {
     /// Runs one command. If the command writes a message, the resulting event carries the token `writer`, so
@@ -93,7 +99,27 @@ impl Node {
             self.find_group(name).map_err(text_of)?
         };
         let kind = if verb == "do" { Kind::Action } else { Kind::Text };
-        self.write(now, group, kind, text, writer).map(drop).map_err(text_of)
+        self.write(now, group, kind, text, writer).map(drop).map_err(|error| match error {
+            CommandError::Write(WriteError::Forbidden) => format!("{error}. {}", self.about(group)),
+            error => text_of(error),
+        })
+    }
+
+    fn follow_command(&mut self, now: Time, rest: &str) -> Result<GroupId, String> {
+        if let Some(name) = rest.strip_prefix("public ") {
+            return self.follow_public(now, name.trim()).map_err(text_of);
+        }
+        self.follow(now, rest).map_err(|error| match (error, rest.trim().trim_start_matches('#').parse::<GroupRef>()) {
+            (CommandError::Invitation(InvitationError::Other), Ok(group)) => {
+                let senders: Vec<String> = self.invitations_named(group.name()).map(|(from, _)| self.name_of(from)).collect();
+                format!(
+                    "you have invitations to different private groups of this name, from {}: follow the whole \
+                     invitation that you want",
+                    senders.join(" and ")
+                )
+            }
+            (error, _) => text_of(error),
+        })
     }
 
     fn immediate_command(&mut self, now: Time, verb: &str, rest: &str) -> Result<Answer, String> {
@@ -101,7 +127,7 @@ impl Node {
         let done = |text: String| Ok(Answer::Done(text));
         match verb {
             "follow" => {
-                let id = self.follow(now, rest).map_err(text_of)?;
+                let id = self.follow_command(now, rest)?;
                 done(format!("you follow {}", self.label(id)))
             }
             "leave" => {
@@ -114,22 +140,26 @@ impl Node {
                 let id = self.found(now, name, is_private).map_err(text_of)?;
                 done(format!("you have founded {}", self.label(id)))
             }
-            "invite" => {
+            "about" => done(self.about(self.find_group(rest).map_err(text_of)?)),
+            "connection" => done(self.connection().to_string()),
+            "members" => {
                 let id = self.find_group(rest).map_err(text_of)?;
-                done(self.invite(now, id).map_err(text_of)?.to_string())
+                let members = self.members(id).into_iter().map(|member| member.person);
+                Ok(Answer::People(self.lines_of(id, members)))
             }
             "who" => {
                 let id = self.find_group(rest).map_err(text_of)?;
                 Ok(Answer::People(self.person_lines(id)))
             }
-            "log" => {
+            "log" | "delivery" => {
                 let id = self.find_group(first).map_err(text_of)?;
                 let count = if second.is_empty() {
                     LOG_DEFAULT
                 } else {
                     second.parse().map_err(|_| format!("{second:?} is not a number of messages"))?
                 };
-                Ok(Answer::Messages(self.message_lines(id, count)))
+                let lines = if verb == "log" { Self::message_lines } else { Self::delivery_lines };
+                Ok(Answer::Messages(lines(self, id, count)))
             }
             "nick" if rest.is_empty() => done(self.me().nick.clone()),
             "nick" => self.rename(now, rest).map(|()| Answer::Done(String::new())).map_err(text_of),
@@ -138,10 +168,10 @@ impl Node {
                 self.ignore(person, verb == "ignore");
                 done(String::new())
             }
-            "topic" | "mute" | "unmute" | "remove" | "readmit" | "moderator" | "dismiss" => {
+            "invite" | "close" | "topic" | "mute" | "unmute" | "remove" | "readmit" | "moderator"
+            | "dismiss" => {
                 let id = self.find_group(first).map_err(text_of)?;
-                self.policy_command(now, id, verb, second)?;
-                done(String::new())
+                done(self.policy_command(now, id, verb, second)?)
             }
             "status" => {
                 let counters = self.counters().into_iter().map(|(name, value)| format!("{name}={value}"));
@@ -150,28 +180,6 @@ impl Node {
             "key" => done(self.me().identity.id().to_string()),
             _ => Err(format!("unknown command {verb:?}; the commands are {COMMANDS}")),
         }
-    }
-
-    fn policy_command(&mut self, now: Time, id: GroupId, verb: &str, rest: &str) -> Result<(), String> {
-        let change = if verb == "topic" {
-            PolicyChange::Topic(rest.to_owned())
-        } else {
-            let (name, minutes) = split(rest);
-            let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
-            match verb {
-                "mute" if minutes.is_empty() => PolicyChange::Muted { person, until_ms: FOR_GOOD },
-                "mute" => {
-                    let minutes: u64 =
-                        minutes.parse().map_err(|_| format!("{minutes:?} is not a number of minutes"))?;
-                    let until_ms = self.at(now).unix_ms.saturating_add(minutes.saturating_mul(60_000));
-                    PolicyChange::Muted { person, until_ms }
-                }
-                "unmute" => PolicyChange::Muted { person, until_ms: 0 },
-                "remove" | "readmit" => PolicyChange::Removed { person, yes: verb == "remove" },
-                _ => PolicyChange::Moderator { person, yes: verb == "moderator" },
-            }
-        };
-        self.change_policy(now, id, change).map_err(text_of)
     }
 }
 
@@ -200,10 +208,14 @@ impl Node {
     }
 
     pub fn person_lines(&self, id: GroupId) -> Vec<PersonLine> {
+        let online = self.group(id).into_iter().flat_map(|group| group.follower().people().online());
+        self.lines_of(id, online.map(|(person, _)| person))
+    }
+
+    fn lines_of(&self, id: GroupId, people: impl Iterator<Item = PersonId>) -> Vec<PersonLine> {
         let Some(group) = self.group(id) else { return Vec::new() };
-        let people = group.follower().people().online();
         let mut lines: Vec<PersonLine> = people
-            .map(|(person, known)| PersonLine {
+            .map(|person| PersonLine {
                 name: self.name_of(person),
                 key: person.to_string(),
                 role: match group.role(person) {
@@ -213,7 +225,10 @@ impl Node {
                     Role::Outsider => "outsider",
                 }
                 .to_owned(),
-                away: known.away.clone(),
+                away: match group.follower().people().get(person).filter(|known| known.is_online) {
+                    Some(known) => known.away.clone(),
+                    None => Some(OFFLINE.to_owned()),
+                },
             })
             .collect();
         lines.sort_by(|one, other| one.name.cmp(&other.name));
@@ -221,6 +236,20 @@ impl Node {
     }
 
     pub fn message_lines(&self, id: GroupId, count: usize) -> Vec<MessageLine> {
+        self.latest_lines(id, count, |_, text| Some(text))
+    }
+
+    /// Those of the latest `count` messages that have a delivery state, with that state as their text.
+    fn delivery_lines(&self, id: GroupId, count: usize) -> Vec<MessageLine> {
+        self.latest_lines(id, count, |message, _| Some(self.delivery(id, message)?.to_string()))
+    }
+
+    fn latest_lines(
+        &self,
+        id: GroupId,
+        count: usize,
+        text_of: impl Fn(MessageId, String) -> Option<String>,
+    ) -> Vec<MessageLine> {
         use std::ops::Bound::Unbounded;
         let Some(group) = self.group(id) else { return Vec::new() };
         let shown = group
@@ -229,12 +258,14 @@ impl Node {
             .filter(|(message, _)| !self.is_ignored(message.id.stream.author));
         let mut lines: Vec<MessageLine> = shown
             .take(count)
-            .map(|(message, content)| MessageLine {
-                id: message.id.to_string(),
-                time_ms: message.time_ms,
-                from: self.name_of(message.id.stream.author),
-                is_action: content.kind == Kind::Action,
-                text: content.text,
+            .filter_map(|(message, content)| {
+                Some(MessageLine {
+                    id: message.id.to_string(),
+                    time_ms: message.time_ms,
+                    from: self.name_of(message.id.stream.author),
+                    is_action: content.kind == Kind::Action,
+                    text: text_of(message.id, content.text)?,
+                })
             })
             .collect();
         lines.reverse();
@@ -242,8 +273,9 @@ impl Node {
     }
 }
 
-const COMMANDS: &str = "follow, leave, found, invite, groups, who, log, say, do, to, topic, mute, \
-    unmute, remove, readmit, moderator, dismiss, ignore, unignore, nick, status and key";
+const COMMANDS: &str = "follow, leave, found, invite, close, groups, about, who, members, log, delivery, \
+    say, do, to, topic, mute, unmute, remove, readmit, moderator, dismiss, ignore, unignore, nick, connection, \
+    status and key";
 
 /// Splits a line into its first word and the rest.
 fn split(line: &str) -> (&str, &str) {

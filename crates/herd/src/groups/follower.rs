@@ -10,9 +10,12 @@
 //! an inventory is a short list of ranges even if a few messages are missing.
 
 mod encryption;
+mod inputs;
+mod mail;
 mod repair;
 #[cfg(test)]
 mod tests;
+mod topic;
 mod unread;
 
 use std::collections::VecDeque;
@@ -21,16 +24,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ovid_agent::codec::Encoded;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use thiserror::Error;
 
 use self::encryption::Encryption;
+use self::mail::Mail;
+pub(super) use self::mail::Receipts;
 use self::repair::Repair;
 use super::clock::Moment;
-use super::group::{Access, GroupRef, Invitation};
-use super::history::{AHEAD_MS_MAX, History, Limits, Refused};
+use super::group::{GroupRef, Invitation};
+use super::history::{AHEAD_MS_MAX, History, Limits};
 use super::keys::SealError;
 use super::message::{AFTER_MAX, Content, GroupId, Message, MessageId, Place, Stream, TEXT_BYTES_MAX};
 use super::packet::Packet;
@@ -61,6 +65,7 @@ pub struct Follower {
     encryption: Encryption,
     people: People,
     repair: Repair,
+    mail: Mail,
     /// The number of messages that this node has written.
     written: u64,
     /// How many of the `written` messages date from before the user last left the group.
@@ -129,6 +134,7 @@ impl Follower {
             encryption: Encryption::new(&group, secrets),
             people: People::default(),
             repair: Repair::new(rng, now),
+            mail: Mail::default(),
             written: 0,
             written_before: 0,
             last_own: None,
@@ -219,10 +225,13 @@ impl Follower {
 
     /// Applies and broadcasts a policy change, if the user is allowed to make it.
     pub fn change_policy(&mut self, at: Moment, me: &Me, change: PolicyChange) -> Result<(), PolicyError> {
-        let settings = self.policy.set(&me.identity, at.unix_ms, change)?;
+        self.publish_settings(at, self.policy.set(&me.identity, at.unix_ms, change)?);
+        Ok(())
+    }
+
+    pub(super) fn publish_settings(&mut self, at: Moment, settings: Vec<Setting>) {
         self.take_settings(at, settings.clone());
         self.send_to_all(&Packet::Settings { settings, wants_yours: false });
-        Ok(())
     }
 
     /// Makes the user a member of a private group, either as its founder or as the holder of an invitation.
@@ -233,8 +242,7 @@ impl Follower {
         invitation: Option<&Invitation>,
     ) -> Result<(), PolicyError> {
         let setting = self.policy.introduce(&me.identity, at.unix_ms, &me.nick, invitation)?;
-        self.take_settings(at, vec![setting.clone()]);
-        self.send_to_all(&Packet::Settings { settings: vec![setting], wants_yours: false });
+        self.publish_settings(at, vec![setting]);
         Ok(())
     }
 
@@ -246,8 +254,7 @@ impl Follower {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
         if !settings.is_empty() {
-            self.take_settings(at, settings.clone());
-            self.send_to_all(&Packet::Settings { settings, wants_yours: false });
+            self.publish_settings(at, settings);
         }
         let messages = self.history.take_back(me.identity.id(), latest_ms);
         self.last_own = None;
@@ -299,6 +306,7 @@ impl Follower {
         self.announce_at = at.now + period;
         let lasts = period * 5 / 2 + period / 4;
         self.broadcast_presence(at, me, u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
+        self.apply(me);
     }
 
     /// Announces that the user is leaving.
@@ -327,183 +335,6 @@ impl Follower {
     }
 }
 
-/// Inputs.
-impl Follower {
-    pub fn link_up(&mut self, at: Moment, me: &Me, neighbour: SocketAddr) {
-        if self.repair.link_up(neighbour) {
-            // This is the first neighbour, so earlier announcements reached no one.
-            self.announce(at, me);
-        }
-        self.expire_at = self.expire_at.min(at.now + EXPIRE_PERIOD);
-        self.encryption.reset_backoff(at.now);
-        self.compare(at);
-    }
-
-    pub fn link_down(&mut self, neighbour: SocketAddr) {
-        self.repair.link_down(neighbour);
-    }
-
-    /// Handles a broadcast. A broadcast never gets a reply, because its source can be forged.
-    pub fn received_by_all(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
-        match self.encryption.read_packet(bytes) {
-            Some(Packet::Message(message)) => {
-                self.take(at, message, false);
-            }
-            Some(Packet::Presence(presence)) => self.handle_presence(at, presence),
-            Some(Packet::Settings { settings, wants_yours: false }) => self.take_settings(at, settings),
-            _ => self.counts.misunderstood += 1,
-        }
-        self.settle(at, me);
-    }
-
-    /// Handles a packet that was sent directly. Only neighbours may send such packets.
-    pub fn received(&mut self, at: Moment, me: &Me, from: SocketAddr, bytes: &Bytes) {
-        let packet = self.encryption.read_packet(bytes).filter(|_| self.repair.is_neighbour(from));
-        match packet {
-            Some(Packet::People(people)) => {
-                for presence in people {
-                    self.handle_presence(at, presence);
-                }
-            }
-            Some(Packet::Settings { settings, wants_yours }) => {
-                self.take_settings(at, settings);
-                if wants_yours {
-                    self.send_settings(from, false);
-                }
-            }
-            Some(Packet::KeyRequest(request)) => {
-                for keys in self.encryption.answer(&self.policy, &request) {
-                    self.send(from, &Packet::Keys(keys));
-                }
-            }
-            Some(Packet::Keys(keys)) => self.take_keys(at.now, me, &keys),
-            Some(packet) => self.repair_packet(at, from, packet),
-            None => self.counts.misunderstood += 1,
-        }
-        self.settle(at, me);
-    }
-
-    pub fn timeout(&mut self, at: Moment, me: &Me) {
-        if self.announce_at <= at.now {
-            self.announce(at, me);
-        }
-        if self.expire_at <= at.now {
-            let is_alone = !self.repair.has_neighbours() && self.people.online().count() <= 1;
-            self.expire_at = at.now + if is_alone { PERIOD_ALONE } else { EXPIRE_PERIOD };
-            let left = self.people.expire(at.unix_ms);
-            self.events.extend(left.into_iter().map(FollowerEvent::People));
-            self.history.trim(at.unix_ms);
-            self.encryption.clean(at.now, &self.policy, &self.history);
-        }
-        self.history.timeout(at.now, at.unix_ms);
-        self.request_keys(at, me);
-        self.compare(at);
-        self.settle(at, me);
-    }
-
-    /// The time at which [`Follower::timeout`] must be called next.
-    pub fn deadline(&self) -> Time {
-        let due = self.announce_at.min(self.expire_at);
-        [self.history.deadline(), self.repair.deadline(), self.encryption.deadline()]
-            .into_iter()
-            .flatten()
-            .fold(due, Time::min)
-    }
-
-    pub fn next_transmission(&mut self) -> Option<Transmission> {
-        self.sends.pop_front()
-    }
-
-    pub fn next_event(&mut self) -> Option<FollowerEvent> {
-        self.events.pop_front()
-    }
-
-    /// The messages that were evicted from the history and must be deleted from disk.
-    pub fn take_dropped(&mut self) -> Vec<MessageId> {
-        self.history.take_dropped()
-    }
-}
-
-impl Follower {
-    /// Offers a message to the history, and returns whether it was new.
-    fn take(&mut self, at: Moment, message: Message, is_repair: bool) -> bool {
-        let author = message.id.stream.author;
-        // A broadcast message is accepted only if its author may write now. A message from anti-entropy is
-        // accepted if its author was allowed to write at the message's timestamp.
-        let is_allowed = if is_repair {
-            self.policy.could_write(author, message.time_ms)
-        } else {
-            self.policy.may_write(author, at.unix_ms)
-        };
-        if !is_allowed {
-            self.counts.forbidden += 1;
-            return false;
-        }
-        match self.history.accept(at.now, at.unix_ms, message) {
-            Ok(()) => {
-                self.repair.reset_backoff(at.now);
-                return true;
-            }
-            Err(Refused::Forged) => self.counts.forged += 1,
-            Err(Refused::Ahead) => self.counts.from_future += 1,
-            Err(Refused::Known | Refused::Old) => {}
-        }
-        false
-    }
-
-    fn take_settings(&mut self, at: Moment, settings: Vec<Setting>) {
-        let changes = self.policy.merge(settings, at.unix_ms);
-        for change in &changes.list {
-            // Drop a removed user's messages in a moderated public group, where moderators want them gone.
-            // Keep them in a private group, where the remaining conversation would make no sense without
-            // them.
-            if let policy::Change::Removed { person, yes: true } = change
-                && *self.group.access() == Access::Founded
-            {
-                self.history.drop_author(*person);
-            }
-        }
-        if changes.is_news {
-            self.events.push_back(FollowerEvent::Charter(changes.list));
-        }
-    }
-
-    fn send_settings(&mut self, to: SocketAddr, wants_yours: bool) {
-        let settings: Vec<Setting> = self.policy.all_settings().cloned().collect();
-        for part in settings.chunks(SETTINGS_MAX) {
-            self.send(to, &Packet::Settings { settings: part.to_vec(), wants_yours: false });
-        }
-        if wants_yours {
-            self.send(to, &Packet::Settings { settings: Vec::new(), wants_yours: true });
-        }
-    }
-
-    fn handle_presence(&mut self, at: Moment, presence: Presence) {
-        if !self.people.is_new(at.unix_ms, &presence) {
-            return;
-        }
-        if !presence.is_genuine(self.id) {
-            self.counts.forged += 1;
-            return;
-        }
-        let (person, calls) = (presence.from.author, presence.calls.clone());
-        self.events.extend(self.people.accept(at.unix_ms, presence).map(FollowerEvent::People));
-        if !calls.is_empty() {
-            self.events.push_back(FollowerEvent::Calls(person, calls));
-        }
-    }
-
-    fn send_to_all(&mut self, packet: &Packet) {
-        let bytes = self.encryption.seal_packet(packet.encoded());
-        self.sends.push_back(Transmission::ToAll(bytes));
-    }
-
-    fn send(&mut self, to: SocketAddr, packet: &Packet) {
-        let bytes = self.encryption.seal_packet(packet.encoded());
-        self.sends.push_back(Transmission::To(to, bytes));
-    }
-}
-
 impl Me {
     pub fn stream(&self) -> Stream {
         Stream { author: self.identity.id(), start: self.start }
@@ -513,5 +344,3 @@ impl Me {
 const EXPIRE_PERIOD: Duration = Duration::from_secs(5);
 /// How often a node without neighbours announces its presence and expires old state.
 const PERIOD_ALONE: Duration = Duration::from_secs(1_800);
-/// The maximum number of settings per packet.
-const SETTINGS_MAX: usize = 500;

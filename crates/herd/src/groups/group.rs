@@ -139,6 +139,11 @@ impl GroupRef {
         self.secret().is_some()
     }
 
+    /// Whether this is a private group, as opposed to a public group or a direct conversation.
+    pub fn is_private(&self) -> bool {
+        matches!(self.access, Access::Private { .. })
+    }
+
     /// The secret that only invited users know, or `None` for a public group.
     pub(super) fn secret(&self) -> Option<&GroupSecret> {
         match &self.access {

@@ -10,17 +10,20 @@
 //!   half of the capacity. All followers order messages identically, so followers with the same limits keep
 //!   the same messages.
 
+mod inventory;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ovid_agent::codec::encoded;
 use ovid_agent::hash::scramble;
 use ovid_agent::time::{POSSIBLE_FROM_MS, Time};
 use thiserror::Error;
 
+pub use self::inventory::{Inventory, Run};
+pub(super) use self::inventory::{covers, runs_of};
 use super::message::{AFTER_MAX, GroupId, Message, MessageId, MessageName, Place, Stream};
 use super::person::PersonId;
 
@@ -91,30 +94,6 @@ pub enum Refused {
     #[error("the message's signature is invalid")]
     Forged,
 }
-
-/// Describes which messages a follower has and which it has evicted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Inventory {
-    /// The messages that the follower has, as sorted runs. The order is not validated, because a neighbour
-    /// that sends unsorted runs merely receives too many or too few messages.
-    pub runs: Vec<Run>,
-    /// The follower does not want messages up to this position.
-    pub horizon: Option<Place>,
-    /// Like `horizon`, for individual authors.
-    pub horizons: BTreeMap<PersonId, Place>,
-}
-
-/// A range of consecutive message numbers in one stream (the messages that one node has written since it
-/// started).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Run {
-    pub stream: Stream,
-    pub first: u64,
-    pub last: u64,
-}
-
-encoded! { struct Run { stream, first, last } }
-encoded! { struct Inventory { runs, horizon, horizons } }
 
 /// How far a message's timestamp may be ahead of the local clock.
 pub const AHEAD_MS_MAX: u64 = 5 * 60_000;
@@ -259,7 +238,7 @@ impl History {
     /// Shows the waiting messages that appear in `inventory`.
     pub fn release_all_in(&mut self, inventory: &Inventory) {
         let waiting = self.all.difference(&self.shown).map(|place| place.id);
-        for id in waiting.filter(|id| inventory.has(*id)).collect::<Vec<_>>() {
+        for id in waiting.filter(|id| covers(&inventory.runs, *id)).collect::<Vec<_>>() {
             self.show_waiting(id);
         }
     }
@@ -489,21 +468,20 @@ impl History {
         range.into_iter().flatten().map(|place| &self.held[&place.id].message)
     }
 
-    fn runs(&self) -> Vec<Run> {
-        let mut runs: Vec<Run> = Vec::new();
-        for id in self.held.keys() {
-            match runs.last_mut() {
-                Some(run) if run.stream == id.stream && run.last + 1 == id.number => run.last = id.number,
-                _ => runs.push(Run { stream: id.stream, first: id.number, last: id.number }),
-            }
-        }
-        runs
+    /// One author's messages, in order.
+    pub(super) fn written_by(&self, author: PersonId) -> impl DoubleEndedIterator<Item = &Message> {
+        let places = self.authors.get(&author).into_iter().flat_map(|author| &author.messages);
+        places.map(|place| &*self.held[&place.id].message)
     }
 
     /// Describes which messages are stored, and up to which positions messages have been evicted.
     pub fn inventory(&self) -> Inventory {
         let horizons = self.authors.iter().filter_map(|(id, author)| Some((*id, author.horizon?)));
-        Inventory { runs: self.runs(), horizon: self.horizon, horizons: horizons.collect() }
+        Inventory {
+            runs: runs_of(self.held.keys().copied()),
+            horizon: self.horizon,
+            horizons: horizons.collect(),
+        }
     }
 
     /// The messages that a follower with this inventory lacks and would accept, oldest first.
@@ -512,15 +490,8 @@ impl History {
             let author = other.horizons.get(&place.id.stream.author).copied();
             Some(*place) <= other.horizon || Some(*place) <= author
         };
-        let lacking = self.all.iter().filter(|place| !is_past(place) && !other.has(place.id));
+        let lacking = self.all.iter().filter(|place| !is_past(place) && !covers(&other.runs, place.id));
         lacking.map(|place| &self.held[&place.id].message).collect()
-    }
-}
-
-impl Inventory {
-    fn has(&self, id: MessageId) -> bool {
-        let behind = self.runs.partition_point(|run| (run.stream, run.first) <= (id.stream, id.number));
-        behind > 0 && self.runs[behind - 1].stream == id.stream && self.runs[behind - 1].last >= id.number
     }
 }
 

@@ -3,12 +3,18 @@
 //! For each group, the node has a [`Follower`](super::follower::Follower), which holds the group's state, and
 //! takes part in the group's broadcast overlay. All overlays of a node share one address. The node finds its
 //! first peers in a group through the DHT, which uses the same port number over UDP ([`discovery`]).
+//! Followers that cannot connect to each other meet at a relay ([`relaying`]).
 //!
 //! [`Node`] knows nothing about clients. They call its methods and display its [events](NodeEvent).
 
+mod contacts;
 mod discovery;
 mod groups;
 mod inputs;
+mod invitations;
+mod machines;
+mod relaying;
+mod status;
 mod subscriptions;
 mod writes;
 
@@ -25,10 +31,15 @@ use ovid_agent::{NetworkRequest, PortId};
 use ovid_overlay::{MemberId, Members};
 use thiserror::Error;
 
+pub(super) use self::contacts::Contact;
 pub use self::groups::Group;
+pub use self::invitations::InvitationLimits;
+pub(super) use self::invitations::Limited;
+pub use self::status::{Connection, Delivery, Membership, StatusEvent};
+use self::writes::Deferred;
 use super::clock::{Clock, Moment};
 use super::follower::{Me, WriteError};
-use super::group::{GroupRef, InvitationError, NameError};
+use super::group::{GroupRef, Invitation, InvitationError, NameError};
 use super::history::Limits;
 use super::lan::Lan;
 use super::message::{Content, GroupId, Message, MessageId};
@@ -36,6 +47,7 @@ use super::names::Names;
 use super::person::{Identity, PersonId};
 use super::policy::{self, PolicyError};
 use super::presence;
+use super::relay::{Relay, Relays, Topic};
 use super::secrets::Secrets;
 use super::stored::Stored;
 use crate::dht::keys::{NodeKey, Scheme};
@@ -71,6 +83,7 @@ pub struct NodeSetup {
     pub log_keeps_rows: bool,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Node {
     settings: NodeSettings,
     me: Me,
@@ -94,7 +107,30 @@ pub struct Node {
     searches: BTreeMap<Search, GroupId>,
     /// The directory reads in progress, with the names found so far.
     lists: BTreeMap<Search, BTreeSet<String>>,
+    /// The DHT contacts to fall back on if the bootstrap nodes are gone, and the time from which to use them.
+    peers: Vec<SocketAddr>,
+    peers_from: Time,
+    /// When a datagram last arrived, if that was recently.
+    dht_heard_at: Option<Time>,
+    relay: Relay,
+    relays: Relays,
+    by_topic: BTreeMap<Topic, GroupId>,
+    /// How many of the groups in `by_topic` are public.
+    public_topics: usize,
+    /// The topic of the user's machines, and the time at which this machine updates its list there.
+    machines: Option<Topic>,
+    list_at: Option<Time>,
+    /// The groups that the user has left, which other machines' lists must not bring back.
+    abandoned: BTreeSet<GroupId>,
+    /// The groups that have a neighbour. `links` also counts the relays and their clients.
+    linked: BTreeSet<GroupId>,
+    links: usize,
+    connection: Connection,
+    status: BTreeSet<StatusEvent>,
     names: Names,
+    contacts: BTreeMap<PersonId, Contact>,
+    /// The invitations that each user has sent privately, newest first.
+    invitations: BTreeMap<PersonId, VecDeque<Invitation>>,
     ignored: BTreeSet<PersonId>,
     has_log: bool,
     pub(super) stored: Stored,
@@ -102,8 +138,12 @@ pub struct Node {
     /// restore it.
     pub(super) for_clients: BTreeMap<String, Bytes>,
     has_chosen_nick: bool,
+    /// Whether the nickname was chosen or configured, rather than being the default.
+    pub(super) has_own_nick: bool,
     /// For each group that this node has left since it started, the number of messages that it wrote there.
     left: BTreeMap<GroupId, u64>,
+    /// The timestamp of the last message that this node wrote.
+    written_ms: u64,
     /// The time of the next attempt to re-sign messages that have wrong timestamps. `redated` holds the
     /// re-signed messages, which must not be shown a second time.
     redate_at: Option<Time>,
@@ -111,6 +151,8 @@ pub struct Node {
     /// The messages that must be written to disk before they are sent. The key is the storage token, a
     /// sequence number.
     unsent: BTreeMap<u64, (GroupId, Message)>,
+    /// The other actions that wait for the disk, by storage token.
+    deferred: BTreeMap<u64, Deferred>,
     /// The writer token of each local message that has not been shown yet. A client passes this token to
     /// `write`, and recognizes the resulting event by it.
     writers: BTreeMap<(GroupId, MessageId), u64>,
@@ -202,11 +244,13 @@ impl Node {
     /// Creates a node. Its persistent state must be loaded into [`Node::stored`] before it starts.
     pub fn new(settings: NodeSettings, setup: NodeSetup) -> Self {
         let NodeSetup { identity, nick, secret, rng, calendar, has_log, log_keeps_rows } = setup;
+        let mut secrets = Secrets::new(secret);
         Self {
+            relay: Relay::new(Secrets::new(secrets.fresh())),
             me: Me { identity, start: 0, nick, away: None, calls: Vec::new() },
             clock: Clock::new(calendar),
             rng,
-            secrets: Secrets::new(secret),
+            secrets,
             groups: BTreeMap::new(),
             labels: BTreeMap::new(),
             by_member: BTreeMap::new(),
@@ -218,16 +262,34 @@ impl Node {
             tls_links: false,
             searches: BTreeMap::new(),
             lists: BTreeMap::new(),
+            peers: Vec::new(),
+            peers_from: Time::ZERO,
+            dht_heard_at: None,
+            relays: Relays::default(),
+            by_topic: BTreeMap::new(),
+            public_topics: 0,
+            machines: None,
+            list_at: None,
+            abandoned: BTreeSet::new(),
+            linked: BTreeSet::new(),
+            links: 0,
+            connection: Connection::default(),
+            status: BTreeSet::new(),
             names: Names::default(),
+            contacts: BTreeMap::new(),
+            invitations: BTreeMap::new(),
             ignored: BTreeSet::new(),
             has_log,
             stored: Stored::new(log_keeps_rows),
             for_clients: BTreeMap::new(),
             has_chosen_nick: false,
+            has_own_nick: false,
             left: BTreeMap::new(),
+            written_ms: 0,
             redate_at: None,
             redated: BTreeSet::new(),
             unsent: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             writers: BTreeMap::new(),
             next_token: 0,
             last_token: 0,
@@ -277,6 +339,11 @@ impl Node {
             ("from_future", sum(|group| group.follower.counts().from_future)),
             ("forbidden", sum(|group| group.follower.counts().forbidden)),
             ("misunderstood", sum(|group| group.follower.counts().misunderstood)),
+            ("connected", self.connection.is_connected.into()),
+            ("relays", self.connection.relays as u64),
+            ("relay_clients", self.relay.clients() as u64),
+            ("relay_items", self.relay.held().0 as u64),
+            ("relay_bytes", self.relay.held().1 as u64),
         ]
     }
 
@@ -322,7 +389,8 @@ impl Node {
             return Err(CommandError::Nick);
         }
         if nick != self.me.nick || !self.has_chosen_nick {
-            self.has_chosen_nick = true;
+            (self.has_chosen_nick, self.has_own_nick) = (true, true);
+            self.list_at.get_or_insert(now);
             nick.clone_into(&mut self.me.nick);
             let unix_ms = self.at(now).unix_ms;
             self.names.note(self.me.identity.id(), nick, unix_ms);

@@ -83,7 +83,7 @@ impl Groups<'_> {
 
 impl control::Node for Groups<'_> {
     fn follow(&mut self, group: &str) -> bool {
-        group.parse::<GroupRef>().is_ok() && self.node.follow(self.now, group).is_ok()
+        group.parse::<GroupRef>().is_ok() && self.node.follow_public(self.now, group).is_ok()
     }
 
     fn unfollow(&mut self, group: &str) -> bool {

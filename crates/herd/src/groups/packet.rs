@@ -1,10 +1,12 @@
 //! The packets that the nodes of a group exchange over the group's overlay.
 
 use bytes::Bytes;
-use ovid_agent::codec::{Fixed, encoded};
+use ovid_agent::WireError;
+use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 
-use super::history::Inventory;
-use super::message::Message;
+use super::history::{Inventory, Run};
+use super::message::{GroupId, Message};
+use super::person::{Identity, PersonId, Signature};
 use super::policy::Setting;
 use super::presence::Presence;
 
@@ -64,5 +66,48 @@ encoded! {
         8 => Settings { settings, wants_yours },
         9 => KeyRequest(request),
         10 => Keys(keys),
+    }
+}
+
+/// The packets that were added after version 0.1, whose nodes ignore them. The tags continue those of
+/// [`Packet`], which is a released type and cannot grow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Extension {
+    /// Broadcast: the messages that the author has stored and can read.
+    Receipt(Signed<Vec<Run>>),
+    /// Precedes `Missed`: the hashes of the messages in it whose authors may no longer write.
+    Vouch(Signed<Vec<[u8; 32]>>),
+}
+
+encoded! { enum Extension { 11 => Receipt(receipt), 12 => Vouch(hashes) } }
+
+/// A value that a user has signed for one purpose in one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Signed<T> {
+    pub author: PersonId,
+    pub content: T,
+    signature: Signature,
+}
+
+impl<T: Encoded> Signed<T> {
+    pub(super) fn new(purpose: &[u8], group: GroupId, author: &Identity, content: T) -> Self {
+        let signature = author.sign(&[purpose, &group.0, &content.encoded()].concat());
+        Self { author: author.id(), content, signature }
+    }
+
+    pub(super) fn is_genuine(&self, purpose: &[u8], group: GroupId) -> bool {
+        self.author.has_signed(&[purpose, &group.0, &self.content.encoded()].concat(), &self.signature)
+    }
+}
+
+impl<T: Encoded> Encoded for Signed<T> {
+    fn put(&self, bytes: &mut Vec<u8>) {
+        self.author.put(bytes);
+        self.content.put(bytes);
+        self.signature.put(bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
+        Ok(Self { author: reader.read()?, content: reader.read()?, signature: reader.read()? })
     }
 }

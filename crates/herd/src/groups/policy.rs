@@ -7,7 +7,8 @@
 //!
 //! **Permissions.** Only the founder appoints moderators. The founder and the moderators may set all other
 //! registers. A setting is valid only while its author is *currently* the founder or a moderator. Dismissing
-//! a moderator therefore undoes their settings, even ones that they backdate. Among valid settings, the
+//! a moderator therefore undoes their settings, even ones that they backdate. Their removals and closed
+//! invitations must hold, so the founder signs those again along with the dismissal. Among valid settings, the
 //! latest wins. The founder and the moderators cannot be muted or removed.
 //!
 //! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
@@ -23,6 +24,7 @@
 //! later. If the pool evicts it too early, anti-entropy detects the difference and the followers exchange
 //! their settings again.
 
+mod admission;
 mod changes;
 mod setting;
 #[cfg(test)]
@@ -34,12 +36,13 @@ use std::collections::BTreeMap;
 use ovid_agent::codec::encoded;
 use thiserror::Error;
 
+pub(super) use self::admission::Revocations;
 pub use self::changes::{MEMBERS_MAX, PolicyError};
 use self::setting::Register;
 pub use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX, Ticket};
 use self::view::View;
 use super::group::{Access, GroupRef};
-use super::message::GroupId;
+use super::message::{GroupId, Place};
 use super::person::{BoxKey, Identity, PersonId};
 
 /// The policy of one group: its settings and the state derived from them.
@@ -48,7 +51,16 @@ pub struct GroupPolicy {
     group: GroupRef,
     id: GroupId,
     settings: BTreeMap<(Register, PersonId), Stored>,
+    /// Each member's latest encrypted topic. It counts while that member leads the group.
+    topics: BTreeMap<PersonId, SealedTopic>,
     view: View,
+}
+
+/// A topic of a private group, with the position of the message that set it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SealedTopic {
+    pub place: Place,
+    pub text: String,
 }
 
 #[derive(Clone, Debug)]
@@ -123,6 +135,7 @@ pub(super) struct Mark(pub [u8; 8]);
 
 encoded! { struct Epoch { tag, removed } }
 encoded! { struct Mark(mark) }
+encoded! { struct SealedTopic { place, text } }
 
 /// How far a setting's timestamp may be ahead of the local clock.
 pub const AHEAD_MS_MAX: u64 = 5 * 60 * 1000;
@@ -149,7 +162,7 @@ impl GroupPolicy {
             _ => None,
         };
         let settings = BTreeMap::new();
-        Self { id: group.id(), group, view: View::of(founder, &settings), settings }
+        Self { id: group.id(), group, view: View::of(founder, &settings), settings, topics: BTreeMap::new() }
     }
 
     pub fn group(&self) -> &GroupRef {
@@ -214,6 +227,39 @@ impl GroupPolicy {
     /// The topic, or an empty string if there is none.
     pub fn topic(&self) -> &str {
         self.view.topic.as_ref().map_or("", |(_, topic)| topic)
+    }
+
+    /// The user who set the topic, and when.
+    pub fn topic_setter(&self) -> Option<(PersonId, u64)> {
+        let ((time_ms, _), _) = self.view.topic.as_ref()?;
+        Some((self.view.topic_author?, *time_ms))
+    }
+
+    /// The current topic, if it was set by an encrypted message.
+    pub(super) fn sealed_topic(&self) -> Option<&SealedTopic> {
+        let (author, time_ms) = self.topic_setter()?;
+        self.topics.get(&author).filter(|topic| topic.place.time_ms == time_ms)
+    }
+
+    pub(super) fn sealed_topics(&self) -> Vec<SealedTopic> {
+        self.topics.values().cloned().collect()
+    }
+
+    /// Keeps an encrypted topic, unless it is invalid or its author has set a later one.
+    pub(super) fn offer_topic(&mut self, topic: SealedTopic) -> Option<Vec<Change>> {
+        let author = topic.place.id.stream.author;
+        let has_room = self.topics.len() < MEMBERS_MAX || self.leads(author);
+        let is_new = self.topics.get(&author).map_or(has_room, |known| known.place < topic.place);
+        if !is_new || !PolicyChange::Topic(topic.text.clone()).has_valid_text() {
+            return None;
+        }
+        self.topics.insert(author, topic);
+        Some(self.refresh())
+    }
+
+    /// Whether a user is the founder or a moderator.
+    pub(super) fn leads(&self, person: PersonId) -> bool {
+        self.view.leads(person)
     }
 
     pub fn role(&self, person: PersonId) -> Role {
@@ -307,6 +353,9 @@ impl GroupPolicy {
         let before = std::mem::replace(&mut self.view, View::of(founder, &self.settings));
         while self.prune() {
             self.view = View::of(founder, &self.settings);
+        }
+        for (author, SealedTopic { place, text }) in &self.topics {
+            self.view.add_topic(*author, (place.time_ms, author.0), text);
         }
         self.view.changes_since(&before)
     }

@@ -5,6 +5,7 @@
 //! to the log.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use ovid_agent::Row;
@@ -12,11 +13,13 @@ use ovid_agent::codec::{Encoded, Reader};
 use ovid_log::values::{self, Change};
 
 use super::clients::ReadMarker;
+use super::follower::Receipts;
 use super::keys::Keyring;
 use super::message::Message;
-use super::node::GroupRecord;
+use super::node::{Contact, GroupRecord, Limited};
 use super::person::PersonId;
-use super::policy::Setting;
+use super::policy::{SealedTopic, Setting};
+use super::relay::Item;
 
 #[derive(Debug)]
 pub struct Stored {
@@ -92,19 +95,30 @@ impl Stored {
     }
 }
 
+/// Decodes a stored value, if there is one.
+pub(super) fn read<T: Encoded>(value: Option<&Bytes>) -> Option<T> {
+    Reader::new(value?).read_all().ok()
+}
+
 /// Whether this version can decode the value that is stored under `name`.
 pub(super) fn is_readable(name: &str, value: &Bytes) -> bool {
     fn is<T: Encoded>(value: &Bytes) -> bool {
         Reader::new(value).read_all::<T>().is_ok()
     }
     match name.split_once('/').map_or(name, |(kind, _)| kind) {
+        "contact" => is::<(Contact, u64)>(value),
         "group" => is::<GroupRecord>(value),
         "keys" => is::<Keyring>(value),
+        "limited" => is::<Vec<Limited>>(value),
+        "mail" => is::<Item>(value),
         "message" => is::<Message>(value),
-        "nick" => std::str::from_utf8(value).is_ok(),
+        "nick" | "nick-given" => std::str::from_utf8(value).is_ok(),
         "nick-of" => is::<PersonId>(value),
+        "peers" | "relays" => is::<Vec<SocketAddr>>(value),
+        "receipts" => is::<Receipts>(value),
         "seen" => is::<ReadMarker>(value),
         "settings" => is::<Vec<Setting>>(value),
+        "topics" => is::<Vec<SealedTopic>>(value),
         _ => true,
     }
 }

@@ -1,5 +1,9 @@
 //! Tests complete Herd nodes in the simulator.
 
+mod homes;
+mod privacy;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::time::Calendar;
@@ -16,6 +20,8 @@ struct Nodes {
     world: World<Herd>,
     /// Each node's initial wall-clock time.
     clocks: Vec<u64>,
+    /// The attributes in which nodes differ from the default. `null` removes an attribute.
+    attrs: BTreeMap<u32, serde_json::Value>,
 }
 
 impl Nodes {
@@ -25,7 +31,11 @@ impl Nodes {
     }
 
     fn with_clocks(clocks: Vec<u64>, is_lan: bool) -> Self {
-        let mut nodes = Self { world: World::new(Settings::new(5, Carrier::Stream)), clocks };
+        Self::with_attrs(clocks, is_lan, BTreeMap::new())
+    }
+
+    fn with_attrs(clocks: Vec<u64>, is_lan: bool, attrs: BTreeMap<u32, serde_json::Value>) -> Self {
+        let mut nodes = Self { world: World::new(Settings::new(5, Carrier::Stream)), clocks, attrs };
         for number in (0..).take(nodes.clocks.len()) {
             let agent = nodes.make(Peer(number), is_lan);
             nodes.world.add(agent);
@@ -39,12 +49,52 @@ impl Nodes {
         let at = |peer| format!("{}:7870", self.world.address(peer));
         let join = if is_lan { json!([]) } else { json!([at(Peer(0))]) };
         let identity = super::person::seed_letters([u8::try_from(peer.0 + 1).expect("few"); 32]);
-        let attrs = json!({ "identity": identity, "at": at(peer), "join": join, "lan": is_lan, "nick": format!("n{peer}"), "puzzle_bits": 0 });
+        let mut attrs = json!({ "identity": identity, "at": at(peer), "join": join, "lan": is_lan, "nick": format!("n{peer}"), "puzzle_bits": 0 });
+        let all = attrs.as_object_mut().expect("an object");
+        all.extend(self.attrs.get(&peer.0).and_then(|own| own.as_object().cloned()).unwrap_or_default());
+        all.retain(|_, value| !value.is_null());
         let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
         let (id, seed) = (peer.to_string(), self.world.seed_for(peer));
         let calendar = Calendar::new(self.clocks[peer.index()]);
         let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);
         Herd::configure(&mut setup).expect("the attributes are valid")
+    }
+
+    /// Starts a node again, after crashing it if it is running.
+    fn restart(&mut self, peer: u32) {
+        if self.world.is_alive(Peer(peer)) {
+            self.world.crash(Peer(peer));
+        }
+        let again = self.make(Peer(peer), false);
+        self.world.restart(Peer(peer), again);
+        self.run(3);
+    }
+
+    /// Gives commands that must succeed, with time for each to take effect.
+    fn script(&mut self, commands: &[(u32, &str)]) {
+        for (peer, line) in commands {
+            self.done(*peer, line);
+            self.run(2);
+        }
+    }
+
+    /// Lets `founder` create the private group `tea`, and `others` join it. Returns the invitation.
+    fn tea(&mut self, founder: u32, others: &[u32]) -> String {
+        self.done(founder, "found private tea");
+        let invitation = self.done(founder, "invite tea");
+        for other in others {
+            self.script(&[(*other, &format!("follow {invitation}"))]);
+        }
+        invitation
+    }
+
+    /// The names of the members of `tea`. Those who are offline are in brackets.
+    fn members(&mut self, peer: u32) -> Vec<String> {
+        let Answer::People(people) = self.ask(peer, "members tea") else { panic!("no members") };
+        people
+            .into_iter()
+            .map(|it| if it.away.is_some() { format!("({})", it.name) } else { it.name })
+            .collect()
     }
 
     fn run(&mut self, seconds: u64) {

@@ -1,8 +1,10 @@
 //! The `herd` scenario's checkers. Those in this file verify which messages nodes show to their users, and
 //! those in [`followers`] verify the nodes' final state.
 
+mod delivered;
 mod followers;
 mod members;
+mod revoked;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
@@ -12,9 +14,11 @@ use ovid_agent::time::Time;
 use ovid_agent::{Index, Peer};
 use ovid_sim::{Checker, World};
 
+pub(super) use self::delivered::Delivered;
 pub(super) use self::followers::{Agree, Called, Kept};
 use self::followers::{Followers, followers};
 pub(super) use self::members::Members;
+pub(super) use self::revoked::Revoked;
 use super::HasHerd;
 use super::journal::{Entry, Journal, Reader};
 use crate::groups::message::{Content, GroupId, Message, MessageId};
@@ -75,7 +79,7 @@ impl<A: HasHerd> Checker<A> for Once {
                         node.messages.retain(|(of, id), _| *of != group || id.stream.author != person);
                     }
                 }
-                Entry::Secret(_) => {}
+                Entry::Command(_) | Entry::Secret(_) => {}
             }
         }
         for &(peer, index) in &world.happened().committed {
@@ -158,7 +162,7 @@ impl<A: HasHerd> Checker<A> for Order {
                         change: Change::Removed { person, .. } | Change::Muted { person, .. },
                     },
                 ) => drop(self.restricted.insert((group, person))),
-                Entry::Event(..) | Entry::Secret(_) => {}
+                Entry::Event(..) | Entry::Command(_) | Entry::Secret(_) => {}
             }
         }
         Ok(())

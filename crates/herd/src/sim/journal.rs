@@ -19,6 +19,8 @@ pub(super) enum Entry {
     /// A node's disk was wiped.
     DiskLost(Peer),
     Event(Peer, NodeEvent),
+    /// A user gives this command.
+    Command(String),
     /// A user writes to a private group.
     Secret(Secret),
 }

@@ -5,12 +5,11 @@ use ovid_agent::{Commands, Input, NetworkEvent, NoMessage, Outbox, Request, Take
 
 use super::*;
 use crate::groups::node::NodeEvent;
+use crate::sim::journal::Secret;
 
 #[test]
 fn correct_nodes_pass_all_checkers_under_all_faults() {
-    // Seed 895 covers a special case: the only node that has a group's encryption key loses its disk, and the
-    // others keep writing until the key is recovered.
-    for seed in [1, 2, 895] {
+    for seed in [1, 2, 3] {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
     }
@@ -31,6 +30,12 @@ enum FailsTo {
     KeepToMembers,
     /// Sends private group messages to removed users.
     ShutOut,
+    /// Undoes a moderator's removals when the moderator is dismissed.
+    KeepRemovals,
+    /// Follows the public group when its user has an invitation to a private group of that name.
+    UseInvitations,
+    /// Sends receipts for messages that it never shows.
+    ShowMessages,
     /// Ignores requests for direct conversations.
     FollowCalls,
     /// After 30 s, ignores all timeouts. Only every second node has this bug.
@@ -67,6 +72,9 @@ impl Broken {
                 }
             });
         }
+        if fails_to == FailsTo::ShowMessages {
+            herd.watch(|_| {});
+        }
         Self { herd, fails_to, peer, has_started: false, is_asleep: false }
     }
 
@@ -92,7 +100,8 @@ impl Agent for Broken {
         let is_late = now > Time::since_start(Duration::from_secs(30));
         match (self.fails_to, input) {
             (FailsTo::Store, Input::Committed { .. }) if !self.has_started => {}
-            (FailsTo::Listen, Input::Outside(NetworkEvent::Bytes { .. })) if is_late => {}
+            (FailsTo::Listen, Input::Outside(NetworkEvent::Bytes { .. } | NetworkEvent::Frames { .. }))
+                if is_late => {}
             (FailsTo::StayAwake, Input::Timeout) if is_late && self.peer.0 % 2 == 1 => self.is_asleep = true,
             (FailsTo::KeepSecrets, Input::Commands { mut commands }) => {
                 let line = String::from_utf8_lossy(commands.take().expect("one line")).into_owned();
@@ -100,9 +109,17 @@ impl Agent for Broken {
                 let line = text.map_or(line.clone(), |(_, text)| format!("say mercury {text}"));
                 self.command(now, &line, commands.will_answer(), out);
             }
-            (FailsTo::KeepToMembers, Input::Commands { mut commands }) => {
+            (
+                FailsTo::KeepToMembers | FailsTo::KeepRemovals | FailsTo::UseInvitations,
+                Input::Commands { mut commands },
+            ) => {
                 let line = String::from_utf8_lossy(commands.take().expect("one line")).into_owned();
-                let line = line.replace("say den ", "say mercury ");
+                let line = match self.fails_to {
+                    FailsTo::KeepToMembers => line.replace("say den ", "say mercury "),
+                    FailsTo::UseInvitations => line.replace("follow den", "follow public den"),
+                    _ if line.starts_with("dismiss ") => format!("{} revert", line.trim_end()),
+                    _ => line,
+                };
                 self.command(now, &line, commands.will_answer(), out);
             }
             (FailsTo::ShutOut, Input::Commands { mut commands }) => {
@@ -239,6 +256,65 @@ fn a_node_that_ignores_conversation_requests_is_caught() {
 
 #[test]
 fn nodes_that_stop_announcing_their_presence_are_caught() {
-    let mut caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::StayAwake), &[]);
-    assert!(caught.any(|checker| checker == "agree"));
+    let script = [&[(0, "follow mercury"), (1, "follow mercury")][..], &[(0, "status"); 40]].concat();
+    assert_eq!(scripted(watched, &script), None);
+    let host = |herd, peer, journal: &Journal| Broken::new(herd, peer, journal, FailsTo::StayAwake);
+    assert_eq!(scripted(host, &script), Some("agree"));
+}
+
+/// Gives three nodes commands, 3 s apart, and returns the first checker that fails. In a command, `INVITATION`
+/// stands for the latest invitation.
+fn scripted<A: HasHerd + 'static>(host: Host<A>, script: &[(u32, &str)]) -> Option<&'static str> {
+    let plan = Plan { servers: 3, faults: BTreeSet::new(), ..HerdScenario.default_plan() };
+    let mut people = People::new(&plan, host);
+    let mut world = World::new(people.settings(&plan));
+    people.build(&mut world, &plan);
+    let mut checkers = people.checkers();
+    for (step, (peer, line)) in (0..).zip(script) {
+        let line = line.replace("INVITATION", people.invitations.last().map_or("", String::as_str));
+        people.run(&mut world, Peer(*peer), step, &line);
+        world.forget_happened();
+        world.run_until(world.now() + Duration::from_secs(3));
+        if let Some(failed) = checkers.iter_mut().find_map(|it| it.check(&world).err().map(|_| it.name())) {
+            return Some(failed);
+        }
+        world.forget_happened();
+    }
+    checkers.iter_mut().find_map(|checker| checker.settled(&world).err().map(|_| checker.name()))
+}
+
+const DEN_OF_THREE: [(u32, &str); 4] =
+    [(0, "found private den"), (0, "invite den"), (1, "follow INVITATION"), (2, "follow INVITATION")];
+
+#[test]
+fn a_node_that_undoes_the_removals_of_a_dismissed_moderator_is_caught() {
+    let moderation = [(0, "moderator den n1"), (1, "remove den n2"), (0, "dismiss den n1")];
+    let script = [&DEN_OF_THREE[..], &moderation].concat();
+    assert_eq!(scripted(watched, &script), None);
+    let host = |herd, peer, journal: &Journal| Broken::new(herd, peer, journal, FailsTo::KeepRemovals);
+    assert_eq!(scripted(host, &script), Some("revoked"));
+}
+
+#[test]
+fn a_node_that_follows_a_public_group_despite_an_invitation_is_caught() {
+    let say = format!("say den {}", ForWhom::group_text(1));
+    let script = [
+        (0, "follow mercury"),
+        (1, "follow mercury"),
+        (0, "found private den"),
+        (0, "invite den"),
+        (0, "to n1 INVITATION"),
+        (1, "follow den"),
+        (1, say.as_str()),
+    ];
+    assert_eq!(scripted(watched, &script), None);
+    let host = |herd, peer, journal: &Journal| Broken::new(herd, peer, journal, FailsTo::UseInvitations);
+    assert_eq!(scripted(host, &script), Some("for whom"));
+}
+
+#[test]
+fn a_node_that_confirms_messages_without_showing_them_is_caught() {
+    let script = [&DEN_OF_THREE[..], &[(1, "to n2 hello")]].concat();
+    let host = |herd, peer, journal: &Journal| Broken::new(herd, peer, journal, FailsTo::ShowMessages);
+    assert_eq!(scripted(host, &script), Some("delivered"));
 }

@@ -17,7 +17,7 @@ use crate::groups::clock::Moment;
 use crate::groups::group::GroupRef;
 use crate::groups::history::History;
 use crate::groups::keys::{Envelope, KeyId, Keyring, Opened, SealError};
-use crate::groups::message::{Content, Message};
+use crate::groups::message::{Content, Message, Place};
 use crate::groups::packet::Packet;
 use crate::groups::person::{Identity, PersonId};
 use crate::groups::policy::GroupPolicy;
@@ -78,13 +78,28 @@ impl Encryption {
         }
     }
 
-    /// Decrypts and decodes a packet. Returns `None` if the packet is malformed or not encrypted for this
-    /// group, as happens when the sender was never invited.
-    pub(super) fn read_packet(&self, bytes: &Bytes) -> Option<Packet> {
-        match &self.envelope {
-            Some(envelope) => Reader::copying(&envelope.open(bytes)?).read_all().ok(),
-            None => Reader::copying(bytes).read_all().ok(),
-        }
+    /// Decrypts a packet. Returns `None` if it is not encrypted for this group, as happens when the sender was
+    /// never invited.
+    pub(super) fn open_packet(&self, bytes: &Bytes) -> Option<Bytes> {
+        self.envelope.as_ref().map_or_else(|| Some(bytes.clone()), |envelope| envelope.open(bytes))
+    }
+
+    pub(super) fn envelope(&self) -> Option<&Envelope> {
+        self.envelope.as_ref()
+    }
+
+    pub(super) fn read(&self, message: &Message) -> Option<Content> {
+        self.keys.read(message.id.stream.author, &message.body).content()
+    }
+
+    pub(super) fn is_locked(&self, place: Place) -> bool {
+        self.unread.is_locked(place)
+    }
+
+    /// A request for the missing keys. It is the same for the same keys, so that a relay holds only one.
+    pub(super) fn standing_request(&self, me: &Identity) -> Option<Bytes> {
+        let wanted: Vec<KeyId> = self.unread.missing_keys().into_iter().collect();
+        if wanted.is_empty() { None } else { self.keys.request(me, &wanted, [0; 32]) }
     }
 
     /// Encrypts `content` and returns the bodies of the messages to send. The last body holds the content,
@@ -173,13 +188,14 @@ impl Follower {
         if self.encryption.unread.is_held(message.place()) {
             return None;
         }
-        self.encryption.keys.read(message.id.stream.author, &message.body).content()
+        self.encryption.read(message).filter(|content| self.topic_in(content).is_none())
     }
 
     /// Decrypts the messages that the history has released for display, and emits their events.
     pub(super) fn settle(&mut self, at: Moment, me: &Me) {
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {
+            self.mail.has_changed = true;
             let is_behind = self.encryption.unread.is_behind(&message, true);
             let opened = self.encryption.keys.open(&me.identity, message.id.stream.author, &message.body);
             has_learned |= matches!(opened, Opened::Learned(_));
@@ -217,6 +233,7 @@ impl Follower {
     /// Retries the messages that were waiting for a key.
     fn keys_learned(&mut self, now: Time, me: &Me) {
         self.events.push_back(FollowerEvent::Keys);
+        self.mail.has_changed = true;
         self.encryption.request_backoff = REQUEST_BACKOFF_MIN;
         let Encryption { keys, unread, request_at, .. } = &mut self.encryption;
         for (message, waits_until) in unread.take_locked() {

@@ -1,18 +1,25 @@
 //! Anti-entropy: neighbouring nodes in a group compare their message histories and send each other the
 //! missing messages. One such comparison is a *round*.
+//!
+//! **Backdating.** A removed or muted member of a private group can sign new messages with old timestamps. So
+//! a follower accepts such a user's message only if a member who may write *vouches* for it, by signing its
+//! hash. A member vouches for the messages in its history: those that it had before it learned of the removal,
+//! and those that another member vouched for.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use ovid_agent::codec::Encoded as _;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
+use sha2::{Digest as _, Sha256};
 
-use super::{Follower, FollowerEvent};
+use super::{Follower, FollowerEvent, Me};
 use crate::groups::clock::Moment;
 use crate::groups::history::Inventory;
 use crate::groups::message::Message;
-use crate::groups::packet::Packet;
+use crate::groups::packet::{Extension, Packet, Signed};
 
 #[derive(Debug)]
 pub(super) struct Repair {
@@ -27,6 +34,8 @@ pub(super) struct Repair {
     next_at: Time,
     /// The current interval between rounds. It grows as long as no new messages arrive.
     interval: Duration,
+    /// The hashes in the latest valid `Vouch` packet.
+    vouched: Vec<[u8; 32]>,
 }
 
 /// The round in progress: the neighbour and the deadline for its response.
@@ -49,6 +58,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// 0.1 ms and blocks the node.
 const MESSAGES_MAX: usize = 200;
 const BYTES_MAX: usize = 256 * 1024;
+const VOUCH: &[u8] = b"ovid herd vouch";
 
 impl Repair {
     pub(super) fn new(rng: Rng, now: Time) -> Self {
@@ -60,6 +70,7 @@ impl Repair {
             senders: BTreeMap::new(),
             next_at: now,
             interval: PERIOD_MIN,
+            vouched: Vec::new(),
         }
     }
 
@@ -163,7 +174,7 @@ impl Follower {
         );
     }
 
-    pub(super) fn repair_packet(&mut self, at: Moment, from: SocketAddr, packet: Packet) {
+    pub(super) fn repair_packet(&mut self, at: Moment, me: &Me, from: SocketAddr, packet: Packet) {
         match packet {
             Packet::Compare { messages, settings, unix_ms, is_new } => {
                 self.events.push_back(FollowerEvent::Clock(from, unix_ms));
@@ -190,11 +201,28 @@ impl Follower {
                 }
                 self.repair.done(at.now);
             }
-            Packet::Want(inventory) => self.wanted(at, from, inventory),
+            Packet::Want(inventory) => self.wanted(at, me, from, inventory),
             Packet::Missed { messages, is_all, is_settled } if self.repair.is_awaited(from) => {
                 self.missed(at, from, messages, is_all, is_settled);
             }
             _ => {}
+        }
+    }
+
+    fn needs_vouch(&self, at: Moment, message: &Message) -> bool {
+        self.group.is_private() && !self.policy.may_write(message.id.stream.author, at.unix_ms)
+    }
+
+    /// Whether a message that was not written just now may be accepted.
+    pub(super) fn is_credible(&self, at: Moment, message: &Message) -> bool {
+        self.policy.could_write(message.id.stream.author, message.time_ms)
+            && (!self.needs_vouch(at, message) || self.repair.vouched.contains(&hash_of(message)))
+    }
+
+    pub(super) fn take_vouch(&mut self, at: Moment, vouch: Signed<Vec<[u8; 32]>>) {
+        let is_member = self.policy.may_write(vouch.author, at.unix_ms);
+        if is_member && vouch.content.len() <= MESSAGES_MAX && vouch.is_genuine(VOUCH, self.id) {
+            self.repair.vouched = vouch.content;
         }
     }
 
@@ -205,7 +233,7 @@ impl Follower {
         self.send(neighbour, &Packet::Want(inventory));
     }
 
-    fn wanted(&mut self, at: Moment, from: SocketAddr, inventory: Inventory) {
+    fn wanted(&mut self, at: Moment, me: &Me, from: SocketAddr, inventory: Inventory) {
         let lacking = self.history.beyond(&inventory);
         let mut bytes = 0;
         let fitting = lacking.iter().take(MESSAGES_MAX).take_while(|message| {
@@ -215,6 +243,10 @@ impl Follower {
         let messages: Vec<Message> = fitting.map(|message| (***message).clone()).collect();
         let is_all = messages.len() == lacking.len();
         let is_settled = self.history.waiting() == 0;
+        let doubtful: Vec<_> = messages.iter().filter(|it| self.needs_vouch(at, it)).map(hash_of).collect();
+        if !doubtful.is_empty() {
+            self.send(from, &Extension::Vouch(Signed::new(VOUCH, self.id, &me.identity, doubtful)));
+        }
         self.send(from, &Packet::Missed { messages, is_all, is_settled });
         // If this node started the round, the neighbour's `Want` means that the histories differ, so send a
         // `Want` in return.
@@ -249,4 +281,8 @@ impl Follower {
         asked.until = at.now + RESPONSE_TIMEOUT;
         self.want(from);
     }
+}
+
+fn hash_of(message: &Message) -> [u8; 32] {
+    Sha256::digest(message.encoded()).into()
 }

@@ -8,6 +8,8 @@ use ovid_sim::Delay;
 use ovid_sim::network::{self, Event, component};
 use proptest::prelude::*;
 
+use ovid_agent::codec::Encoded as _;
+
 use super::*;
 use crate::groups::message::Kind;
 

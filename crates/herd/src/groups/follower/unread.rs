@@ -83,6 +83,10 @@ impl Unread {
         }
     }
 
+    pub(super) fn is_locked(&self, place: Place) -> bool {
+        self.locked.contains_key(&place)
+    }
+
     /// Whether a message has been decrypted but is held back.
     pub(super) fn is_held(&self, place: Place) -> bool {
         self.behind.get(&place).is_some_and(|behind| behind.content.is_some())

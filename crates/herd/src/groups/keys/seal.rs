@@ -13,6 +13,8 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::hmac;
 
 use crate::groups::group::GroupRef;
+use crate::groups::person::Identity;
+use crate::groups::relay::Slot;
 
 const SALT_BYTES: usize = 24;
 /// The bytes that encryption adds to a plaintext.
@@ -36,7 +38,28 @@ pub(super) struct Secret(pub [u8; 32]);
 impl Envelope {
     /// Returns `None` for a public group.
     pub fn of(group: &GroupRef) -> Option<Self> {
-        group.secret().map(|secret| Self(Secret(secret.0).derive(b"envelope", &[])))
+        group.secret().map(|secret| Self::of_secret(secret.0))
+    }
+
+    pub(in crate::groups) fn of_secret(secret: [u8; 32]) -> Self {
+        Self(Secret(secret).derive(b"envelope", &[]))
+    }
+
+    /// A keyed hash, which reveals neither the secret nor the data.
+    pub(in crate::groups) fn hash(&self, purpose: &[u8], data: &[u8]) -> [u8; 32] {
+        self.0.derive(purpose, &[data]).0
+    }
+
+    /// The key with which holders of the secret subscribe to their topic at a relay.
+    pub(in crate::groups) fn topic_key(&self) -> Identity {
+        Identity::of_seed(self.hash(b"topic", b""))
+    }
+
+    /// The slot of an item at a relay. Items with a lower `rank` are delivered first.
+    pub(in crate::groups) fn slot(&self, rank: u8, item: &[u8]) -> Slot {
+        let mut slot: [u8; 16] = *self.hash(b"slot", item).first_chunk().expect("a hash has 32 bytes");
+        slot[0] = rank;
+        Slot(slot)
     }
 
     pub fn seal(&self, content: &[u8], fresh: [u8; 32]) -> Bytes {

@@ -5,7 +5,7 @@
 //! group, and then periodically, because its part of the group's broadcast overlay may have been cut off from
 //! the rest.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use crate::dht::id::Id;
 use crate::dht::{Dht, DhtEvent, DhtInput, Found, Search};
 use crate::groups::lan::{GROUP, Lan};
 use crate::groups::message::GroupId;
+use crate::groups::stored::read;
 
 /// The initial backoff between searches for a group's followers. It grows to `SEARCH_BACKOFF_ALONE` while the
 /// node has no neighbour in the group, and to `SEARCH_BACKOFF_LINKED` once it has one.
@@ -32,11 +33,21 @@ const SEARCHES_PER_SECOND: u32 = 4;
 const LIFETIME: Duration = Duration::from_secs(900);
 /// The maximum number of followers that a node contacts from one search result.
 const ASKED_MAX: usize = 3;
+/// How many DHT contacts are remembered across restarts. More would slow down the retries of `--join`, which
+/// share their turns with them.
+const PEERS_MAX: usize = 8;
+/// How long the bootstrap nodes are tried alone.
+const PEERS_DELAY: Duration = Duration::from_secs(2);
+/// The DHT counts as a connection for this long after a datagram. An idle node sends one every 15 s.
+const DHT_SILENCE_MAX: Duration = Duration::from_secs(45);
 
 impl Node {
-    /// Opens the DHT and multicast ports.
-    pub(super) fn start_discovery(&mut self, now: Time, key: Option<&Bytes>) {
-        let key = dht_key(key, self.secrets.fresh(), self.settings.puzzle_bits);
+    /// Opens the DHT and multicast ports, and connects to the relays.
+    pub(super) fn start_discovery(&mut self, now: Time, former: &BTreeMap<String, Bytes>) {
+        let key = dht_key(former.get("table-key"), self.secrets.fresh(), self.settings.puzzle_bits);
+        self.start_relaying(now, former, key.seed());
+        self.peers = read(former.get("peers")).unwrap_or_default();
+        self.peers_from = now + PEERS_DELAY;
         self.stored.set("table-key".to_owned(), Some(Bytes::copy_from_slice(&key.seed())));
         let settings = dht_settings(&self.settings, self.clock.calendar());
         self.dht = Some(Dht::new(settings, key, self.rng.fork(), now));
@@ -103,6 +114,26 @@ impl Node {
     pub(super) fn dht_datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) {
         if let Some(dht) = &mut self.dht {
             dht.handle(now, DhtInput::Datagram { from, bytes });
+            self.dht_heard_at = dht.has_joined().then_some(now);
+        }
+    }
+
+    /// Runs the DHT's timers. Remembers some contacts while the node has joined, and uses them while it has not.
+    pub(super) fn dht_timeout(&mut self, now: Time) {
+        let Some(dht) = self.dht.as_mut().filter(|dht| dht.deadline() <= now) else { return };
+        dht.handle(now, DhtInput::Timeout);
+        self.dht_heard_at.take_if(|heard_at| *heard_at + DHT_SILENCE_MAX <= now);
+        if !dht.has_joined() {
+            for peer in self.peers.iter().filter(|_| self.peers_from <= now) {
+                dht.add_contact(now, *peer);
+            }
+            return;
+        }
+        let (live, new): (Vec<_>, Vec<_>) = dht.addresses().partition(|address| self.peers.contains(address));
+        if live.len() < PEERS_MAX && !new.is_empty() {
+            let gone = self.peers.iter().copied().filter(|peer| !live.contains(peer));
+            self.peers = live.iter().copied().chain(new).chain(gone).take(PEERS_MAX).collect();
+            self.stored.set("peers".to_owned(), Some(self.peers.encoded().into()));
         }
     }
 

@@ -7,12 +7,13 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_overlay::MemberId;
 
-use super::{CommandError, Node};
+use super::{CommandError, Limited, Node};
 use crate::groups::follower::Follower;
 use crate::groups::group::{Access, GroupRef};
 use crate::groups::message::{Content, GroupId, Message, Place};
 use crate::groups::person::PersonId;
 use crate::groups::policy::Role;
+use crate::groups::relay::Topic;
 
 /// A group that this node follows.
 #[derive(Debug)]
@@ -28,6 +29,13 @@ pub struct Group {
     pub(super) search_backoff: Duration,
     /// The time of the latest activity, in Unix milliseconds.
     pub(super) active_ms: u64,
+    /// The Unix time since which the follower has had no neighbour.
+    pub(super) alone_since_ms: Option<u64>,
+    /// The group's topic at the relays, and the time of the next update of the node's mail there.
+    pub(super) topic: Option<Topic>,
+    pub(super) mail_at: Option<Time>,
+    /// The limited invitations that this node has issued.
+    pub(super) limited: Vec<Limited>,
 }
 
 impl Group {
@@ -73,7 +81,12 @@ impl Node {
     }
 
     /// Looks up a followed group by its label, or a direct conversation by the other user's name.
+    /// `#name` means only a group, and `@name` only a conversation.
     pub fn find_group(&self, label: &str) -> Result<GroupId, CommandError> {
+        if let Some(name) = label.strip_prefix('@') {
+            let person = self.find_person(name).ok_or(CommandError::NobodyKnown)?;
+            return self.find_direct(person).ok_or(CommandError::NotFollowed);
+        }
         let name = label.strip_prefix('#').unwrap_or(label);
         if let Some(id) = self.labels.get(name) {
             return Ok(*id);

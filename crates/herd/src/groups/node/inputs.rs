@@ -1,39 +1,53 @@
 //! Handles the node's inputs: start, network events, timeouts and shutdown.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 use ovid_agent::{NetworkEvent, NetworkRequest};
 use ovid_overlay::{MemberEvent, Reason};
 
 use super::discovery::SEARCH_BACKOFF_FIRST;
+use super::relaying::MAIL_DELAY;
 use super::subscriptions::{keys_name, message_name};
-use super::{DHT_PORT, LAN, Node, NodeEvent};
-use crate::dht::{Dht, DhtInput};
+use super::{Contact, DHT_PORT, LAN, Node, NodeEvent, StatusEvent};
+use crate::dht::Dht;
 use crate::groups::follower::{FollowerEvent, Transmission};
 use crate::groups::lan::{GROUP, Lan};
-use crate::groups::message::GroupId;
+use crate::groups::message::{Content, GroupId, Message};
 use crate::groups::person::PersonId;
 use crate::groups::presence::Change;
+use crate::groups::relay::is_relayed;
 
 impl Node {
     pub fn start(&mut self, now: Time) {
         let former = self.stored.start();
         // The low bits are random, so that two starts differ even if the clock was set back between them.
         self.me.start = self.at(now).unix_ms.max(1) << 16 | self.rng.below(1 << 16);
-        if let Some(nick) = former.get("nick").and_then(|nick| std::str::from_utf8(nick).ok()) {
-            nick.clone_into(&mut self.me.nick);
-            self.has_chosen_nick = true;
-        }
+        self.restore_nick(&former);
         let unix_ms = self.at(now).unix_ms;
         self.names.note(self.me.identity.id(), &self.me.nick, unix_ms);
-        self.start_discovery(now, former.get("table-key"));
+        self.start_discovery(now, &former);
         self.restore(now, &former);
         self.for_clients = former;
         self.for_clients.retain(|name, _| name.starts_with("seen/"));
         self.settle(now);
+    }
+
+    /// A nickname that the user chose in a client overrides the configured one, which in turn overrides the
+    /// one that was configured at an earlier start.
+    fn restore_nick(&mut self, former: &BTreeMap<String, Bytes>) {
+        let given = former.get("nick-given").filter(|_| !self.has_own_nick);
+        if let Some(nick) = former.get("nick").or(given).and_then(|nick| std::str::from_utf8(nick).ok()) {
+            nick.clone_into(&mut self.me.nick);
+            (self.has_chosen_nick, self.has_own_nick) = (true, true);
+        } else if self.has_own_nick {
+            self.stored.set("nick-given".to_owned(), Some(self.me.nick.clone().into()));
+        }
     }
 
     /// Handles a network event, or returns it if it does not concern this node.
@@ -48,6 +62,7 @@ impl Node {
                 );
             }
             NetworkEvent::Listening { port: DHT_PORT | LAN, .. } => {}
+            event if self.relay_event(now, &event) => {}
             event => {
                 if let Some(event) = self.members.on_event(now, event) {
                     return Some(event);
@@ -59,8 +74,11 @@ impl Node {
     }
 
     pub fn timeout(&mut self, now: Time) {
-        if let Some(dht) = self.dht.as_mut().filter(|dht| dht.deadline() <= now) {
-            dht.handle(now, DhtInput::Timeout);
+        self.dht_timeout(now);
+        self.relay.timeout(self.clock.at(now), &mut self.stored);
+        self.relays.timeout(now);
+        if let (Some(_), Some(topic)) = (self.list_at.take_if(|due| *due <= now), self.machines) {
+            self.hold_list(now, topic);
         }
         if let Some(bytes) = self.lan.as_mut().and_then(|lan| lan.timeout(now)) {
             self.requests.push_back(NetworkRequest::Datagram { port: LAN, to: GROUP.into(), bytes });
@@ -73,6 +91,7 @@ impl Node {
             self.call_at = now + CALL_PERIOD;
             self.sample_dht_time(now);
             self.call_others(now);
+            self.renew_topics(now);
         }
         while let Some((_, id)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             if self.groups.get(&id).is_some_and(|group| group.find_at <= now) {
@@ -81,6 +100,9 @@ impl Node {
             let at = self.at(now);
             if let Some(group) = self.groups.get_mut(&id) {
                 group.follower.timeout(at, &self.me);
+                if group.mail_at.take_if(|due| *due <= now).is_some() {
+                    self.update_mail(now, id);
+                }
             }
             self.settle_group(now, id);
             if self.due.first().is_some_and(|first| first.1 == id && first.0 <= now) {
@@ -97,6 +119,7 @@ impl Node {
         let lan = self.lan.as_ref().map(Lan::deadline);
         [group, table, lan, self.members.deadline(), Some(self.call_at), self.redate_at, self.store_at]
             .into_iter()
+            .chain([Some(self.relay.deadline()), self.relays.deadline(), self.list_at])
             .flatten()
             .min()
     }
@@ -113,7 +136,7 @@ impl Node {
         }
     }
 
-    /// Dispatches the events of the DHT and of the overlays.
+    /// Dispatches the events of the DHT, the overlays and the relays.
     pub(super) fn settle(&mut self, now: Time) {
         self.settle_dht(now);
         while let Some((member, event)) = self.members.next_event() {
@@ -128,7 +151,9 @@ impl Node {
                     // and other neighbours remain. In that case the overlay finds a replacement by itself.
                     // Joining again would displace another node, which would search in turn, and so on
                     // forever.
-                    if why != Reason::Demoted.to_string() || !group.follower.has_neighbours() {
+                    if why != Reason::Demoted.to_string()
+                        || self.members.get(member).is_none_or(|member| member.peers().is_empty())
+                    {
                         group.find_at = group.find_at.min(now + SEARCH_BACKOFF_FIRST);
                         group.search_backoff = SEARCH_BACKOFF_FIRST;
                     }
@@ -144,6 +169,7 @@ impl Node {
             }
             self.settle_group(now, id);
         }
+        self.settle_relays(now);
         for (nick, person) in self.names.take_new() {
             self.stored.set(format!("nick-of/{nick}"), Some(person.encoded().into()));
         }
@@ -151,8 +177,17 @@ impl Node {
 
     /// Sends a group's pending packets, and persists and shows its new messages.
     pub(super) fn settle_group(&mut self, now: Time, id: GroupId) {
+        self.admit(now, id);
         let Some(group) = self.groups.get_mut(&id) else { return };
         while let Some(sent) = group.follower.next_transmission() {
+            match (&sent, group.topic) {
+                (Transmission::ToAll(bytes), Some(topic)) => self.relays.forward(topic, None, bytes),
+                (Transmission::To(peer, bytes), Some(topic)) if is_relayed(*peer) => {
+                    self.relays.forward(topic, Some(*peer), bytes);
+                    continue;
+                }
+                _ => {}
+            }
             self.members.act(group.member, |member| match sent {
                 // Ignore send errors, since anti-entropy repairs losses.
                 Transmission::ToAll(bytes) => drop(member.broadcast(now, bytes)),
@@ -165,35 +200,56 @@ impl Node {
         while let Some(event) = self.groups.get_mut(&id).and_then(|group| group.follower.next_event()) {
             self.group_event(now, id, event);
         }
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        if !group.follower.has_neighbours() {
+            group.alone_since_ms.get_or_insert(self.clock.at(now).unix_ms);
+            self.linked.remove(&id);
+        } else if group.alone_since_ms.take().is_some() {
+            self.linked.insert(id);
+            self.status.insert(StatusEvent::Delivery(id));
+        }
+        if group.follower.take_mail_change() {
+            // Every member answers a message with a receipt, so larger groups collect them for longer.
+            let pairs = u32::try_from(group.follower.policy().members().len() / 2).unwrap_or(u32::MAX);
+            self.plan_mail(id, now + MAIL_DELAY * pairs.max(1));
+        }
         self.plan(id);
+    }
+
+    /// Persists a new message, and shows it if it has content.
+    fn new_message(&mut self, id: GroupId, message: Arc<Message>, content: Option<Content>) {
+        let writer = self.writers.remove(&(id, message.id));
+        // Local messages were already persisted before they were sent.
+        if writer.is_none() || !self.has_log {
+            self.stored.set(message_name(id, message.id), Some(message.encoded().into()));
+        }
+        let content = content.filter(|_| !self.redated.remove(&(id, message.id)));
+        let (Some(content), Some(group)) = (content, self.groups.get_mut(&id)) else { return };
+        if group.follower.take_topic(&message, &content) {
+            return;
+        }
+        let author = message.id.stream.author;
+        self.names.note(author, &content.nick, message.time_ms);
+        group.active_ms = group.active_ms.max(message.time_ms);
+        if group.follower.group().is_sealed() {
+            self.note_invitations(author, &content.text);
+        }
+        if !self.is_ignored(author) {
+            self.events.push_back(NodeEvent::Message { group: id, message, content, writer });
+        }
     }
 
     fn group_event(&mut self, now: Time, id: GroupId, event: FollowerEvent) {
         match event {
-            FollowerEvent::Message(message, content) => {
-                let writer = self.writers.remove(&(id, message.id));
-                // Local messages were already persisted before they were sent.
-                if writer.is_none() || !self.has_log {
-                    self.stored.set(message_name(id, message.id), Some(message.encoded().into()));
-                }
-                let Some(content) = content.filter(|_| !self.redated.remove(&(id, message.id))) else {
-                    return;
-                };
-                let author = message.id.stream.author;
-                self.names.note(author, &content.nick, message.time_ms);
-                if let Some(group) = self.groups.get_mut(&id) {
-                    group.active_ms = group.active_ms.max(message.time_ms);
-                }
-                if !self.is_ignored(author) {
-                    self.events.push_back(NodeEvent::Message { group: id, message, content, writer });
-                }
-            }
+            FollowerEvent::Message(message, content) => self.new_message(id, message, content),
             FollowerEvent::People(change) => {
                 let (Change::Came(person) | Change::Left(person) | Change::Changed(person)) = change;
                 let unix_ms = self.at(now).unix_ms;
-                let known = self.groups.get(&id).and_then(|group| group.follower.people().get(person));
-                if let Some(known) = known {
-                    self.names.note(person, &known.nick, unix_ms);
+                if let Some(group) = self.groups.get(&id)
+                    && let Some(known) = group.follower.people().get(person)
+                {
+                    let contact = Contact { box_key: known.box_key, nick: known.nick.clone() };
+                    self.note_contact(person, contact, unix_ms, !group.follower.group().is_sealed());
                 }
                 self.events.push_back(NodeEvent::People { group: id, change });
             }
@@ -203,13 +259,17 @@ impl Node {
             }
             FollowerEvent::Charter(changes) => {
                 self.store_settings(id);
+                self.note_members(id);
                 let changes = changes.into_iter().map(|change| NodeEvent::Charter { group: id, change });
                 self.events.extend(changes);
             }
             FollowerEvent::Calls(person, calls) => self.called(now, id, person, &calls),
             FollowerEvent::Clock(from, unix_ms) => {
                 self.sample_dht_time(now);
-                self.compare_clocks(now, from, unix_ms);
+                // A neighbour behind a relay has a new address with each connection, and would vote many times.
+                if !is_relayed(from) {
+                    self.compare_clocks(now, from, unix_ms);
+                }
             }
         }
     }
@@ -241,22 +301,17 @@ impl Node {
             return;
         }
         let known = self.groups.get(&id).and_then(|group| group.follower.people().get(person));
-        let Some(call) = known.and_then(|known| self.call_of(known.box_key)) else { return };
-        if !calls.contains(&call) {
-            return;
-        }
-        let directs = self.groups.values().filter(|group| group.label.is_empty()).count();
-        if directs < CALLERS_MAX {
-            let _ = self.follow_person(now, person);
-        } else {
-            log::warn!("herd: too many conversations: leave some, so that others can write to you");
+        if let Some(known) =
+            known.filter(|known| self.call_of(known.box_key).is_some_and(|it| calls.contains(&it)))
+        {
+            self.answer_call(now, person, Contact { box_key: known.box_key, nick: known.nick.clone() });
         }
     }
 
     /// Reschedules a group's deadline.
     pub(super) fn plan(&mut self, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
-        let due_at = group.follower.deadline().min(group.find_at);
+        let due_at = group.mail_at.into_iter().fold(group.follower.deadline().min(group.find_at), Time::min);
         if due_at != group.due_at {
             self.due.remove(&(group.due_at, id));
             group.due_at = due_at;
@@ -269,5 +324,3 @@ impl Node {
 const CLOCKS_PERIOD: Duration = Duration::from_secs(15);
 /// How often the node checks whether the other user of each direct conversation has joined it yet.
 const CALL_PERIOD: Duration = Duration::from_secs(20);
-/// The maximum number of direct conversations that other users can open with this user.
-const CALLERS_MAX: usize = 500;

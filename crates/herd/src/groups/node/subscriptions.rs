@@ -13,16 +13,20 @@ use ovid_log::values::under;
 use ovid_overlay::{MemberSettings, Options};
 
 use super::discovery::SEARCH_BACKOFF_FIRST;
-use super::{CommandError, GROUPS_MAX, Group, GroupRecord, Node, NodeEvent};
+use super::invitations::limited_name;
+use super::relaying::receipts_name;
+use super::{CommandError, Contact, GROUPS_MAX, Group, GroupRecord, Node, NodeEvent, StatusEvent};
 use crate::groups::follower::Follower;
-use crate::groups::group::{Access, GroupRef, GroupSecret, INVITATION_PREFIX, Invitation};
+use crate::groups::group::{Access, GroupRef, GroupSecret, INVITATION_PREFIX, Invitation, InvitationError};
 use crate::groups::message::{GroupId, Message, MessageId};
-use crate::groups::person::{PersonId, to_base32};
-use crate::groups::policy::Setting;
+use crate::groups::person::{PersonId, from_base32, to_base32};
+use crate::groups::policy::{Role, Setting};
 use crate::groups::secrets::Secrets;
+use crate::groups::stored::read;
 
 impl Node {
-    /// Follows a group by name or by invitation. This is idempotent.
+    /// Follows a group by name or by invitation. This is idempotent. If the user has received an invitation to
+    /// a private group of that name, the name means that group, and if there are several, it is refused.
     pub fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
         let text = text.trim();
         if text.starts_with(INVITATION_PREFIX) {
@@ -35,7 +39,19 @@ impl Node {
         if let Some(id) = self.labels.get(group.name()) {
             return Ok(*id);
         }
-        self.add_new(now, group, &[])
+        let invited: Vec<&Invitation> = self.invitations_named(group.name()).map(|(_, it)| it).collect();
+        match invited.first().copied().cloned() {
+            None => self.add_new(now, group, &[]),
+            Some(first) if invited.iter().all(|other| other.group() == first.group()) => {
+                self.follow_invitation(now, &first)
+            }
+            Some(_) => Err(InvitationError::Other.into()),
+        }
+    }
+
+    /// Follows the public group of this name, even if a private group has the same name.
+    pub fn follow_public(&mut self, now: Time, name: &str) -> Result<GroupId, CommandError> {
+        self.add_new(now, name.strip_prefix('#').unwrap_or(name).parse()?, &[])
     }
 
     /// Creates a group, either private or public. A public group's name gets a suffix that is derived from
@@ -53,6 +69,10 @@ impl Node {
 
     fn follow_invitation(&mut self, now: Time, invitation: &Invitation) -> Result<GroupId, CommandError> {
         let id = self.add_new(now, invitation.group().clone(), &invitation.nodes)?;
+        // A member needs no invitation, and a closed one would replace the one that admitted them.
+        if self.groups.get(&id).is_some_and(|group| group.role(self.me.identity.id()) != Role::Outsider) {
+            return Ok(id);
+        }
         self.introduce(now, id, Some(invitation))?;
         // Persist the user's membership setting explicitly. Settings are normally persisted in response to an
         // event, but this setting triggers no event until the founder's settings have arrived.
@@ -64,20 +84,30 @@ impl Node {
         let Some(group) = self.groups.get(&id) else { return };
         let settings: Vec<Setting> = group.follower.policy().all_settings().cloned().collect();
         self.stored.set(settings_name(id), Some(settings.encoded().into()));
+        let topics = group.follower.policy().sealed_topics();
+        if !topics.is_empty() {
+            self.stored.set(topics_name(id), Some(topics.encoded().into()));
+        }
     }
 
-    /// Opens the direct conversation with a user whom this node has seen in one of its groups.
+    /// Opens the direct conversation with a user whom this node has met.
     pub fn follow_person(&mut self, now: Time, person: PersonId) -> Result<GroupId, CommandError> {
         if let Some(id) = self.find_direct(person) {
             return Ok(id);
         }
-        let known = self.groups.values().find_map(|group| group.follower.people().get(person));
-        let box_key = known.ok_or(CommandError::NobodyKnown)?.box_key;
-        let group = GroupRef::direct(&self.me.identity, person, box_key).ok_or(CommandError::NobodyKnown)?;
+        let contact = self.contact(person).ok_or(CommandError::NobodyKnown)?;
+        let group =
+            GroupRef::direct(&self.me.identity, person, contact.box_key).ok_or(CommandError::NobodyKnown)?;
+        self.note_contact(person, contact, 0, false);
         self.add_new(now, group, &[])
     }
 
-    fn add_new(&mut self, now: Time, group: GroupRef, nodes: &[SocketAddr]) -> Result<GroupId, CommandError> {
+    pub(super) fn add_new(
+        &mut self,
+        now: Time,
+        group: GroupRef,
+        nodes: &[SocketAddr],
+    ) -> Result<GroupId, CommandError> {
         let id = group.id();
         if self.groups.contains_key(&id) {
             return Ok(id);
@@ -89,6 +119,7 @@ impl Node {
         let record = GroupRecord { group: group.clone(), label: label.clone() };
         self.stored.set(group_name(id), Some(record.encoded().into()));
         self.add(now, group, label, nodes)?;
+        self.set_abandoned(id, false);
         self.announce_in(now, id);
         self.events.push_back(NodeEvent::Followed(id));
         Ok(id)
@@ -142,10 +173,15 @@ impl Node {
             find_at: now,
             search_backoff: SEARCH_BACKOFF_FIRST,
             active_ms: 0,
+            alone_since_ms: Some(self.at(now).unix_ms),
+            topic: None,
+            mail_at: None,
+            limited: Vec::new(),
         };
         self.groups.insert(id, group);
         self.due.insert((now, id));
         self.publish_group(now, id);
+        self.subscribe(now, id);
         Ok(())
     }
 
@@ -165,16 +201,21 @@ impl Node {
         for message in group.follower.history().range(Unbounded, Unbounded) {
             self.stored.set(message_name(id, message.id), None);
         }
-        self.stored.set(group_name(id), None);
-        self.stored.set(settings_name(id), None);
-        self.stored.set(keys_name(id), None);
+        for name in [group_name, settings_name, keys_name, topics_name, limited_name, receipts_name] {
+            self.stored.set(name(id), None);
+        }
+        if let Some(topic) = group.topic {
+            self.unsubscribe(now, topic, group.follower.group().is_sealed());
+        }
+        self.set_abandoned(id, true);
+        self.linked.remove(&id);
+        self.status.remove(&StatusEvent::Delivery(id));
         self.events.push_back(NodeEvent::Unfollowed { group: id, label: group.label });
         Ok(())
     }
 
     /// Restores the state that was stored before the restart.
     pub(super) fn restore(&mut self, now: Time, former: &BTreeMap<String, Bytes>) {
-        let at = self.at(now);
         for (person, _) in under(former, "ignored/") {
             self.ignored.extend(person.parse::<PersonId>());
         }
@@ -183,32 +224,52 @@ impl Node {
                 self.names.restore(nick.to_owned(), person);
             }
         }
-        let read = |bytes: &Bytes| Reader::new(bytes).read_all::<GroupRecord>().ok();
-        for record in under(former, "group/").filter_map(|(_, bytes)| read(bytes)) {
-            let id = record.group.id();
-            if self.add(now, record.group, record.label, &[]).is_err() {
-                continue;
+        for (person, contact) in under(former, "contact/") {
+            if let (Ok(person), Some((contact, time_ms))) =
+                (person.parse(), read::<(Contact, u64)>(Some(contact)))
+            {
+                self.names.note(person, &contact.nick, time_ms);
+                self.contacts.insert(person, contact);
             }
-            let settings = former.get(&settings_name(id));
-            let settings = settings.and_then(|bytes| Reader::new(bytes).read_all::<Vec<Setting>>().ok());
-            let prefix = format!("message/{}/", to_base32(&id.0));
-            let messages = under(former, &prefix).filter_map(|(_, bytes)| Reader::new(bytes).read_all().ok());
-            let messages: Vec<Message> = messages.collect();
-            if let Some(group) = self.groups.get_mut(&id) {
-                group.follower.restore(
-                    at,
-                    self.me.identity.id(),
-                    former.get(&keys_name(id)),
-                    settings.unwrap_or_default(),
-                    messages,
-                );
-                // Recover the nicknames of offline users from their messages.
-                for (message, content) in group.messages(Unbounded, Unbounded) {
-                    self.names.note(message.id.stream.author, &content.nick, message.time_ms);
-                }
+        }
+        self.abandoned.extend(under(former, "left/").filter_map(|(id, _)| from_base32(id).map(GroupId)));
+        for record in under(former, "group/").filter_map(|(_, bytes)| read::<GroupRecord>(Some(bytes))) {
+            let id = record.group.id();
+            if self.add(now, record.group, record.label, &[]).is_ok() {
+                self.restore_group(now, id, former);
             }
         }
     }
+
+    fn restore_group(&mut self, now: Time, id: GroupId, former: &BTreeMap<String, Bytes>) {
+        let (at, me) = (self.at(now), self.me.identity.id());
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let settings = read(former.get(&settings_name(id))).unwrap_or_default();
+        let prefix = format!("message/{}/", to_base32(&id.0));
+        let messages: Vec<Message> =
+            under(former, &prefix).filter_map(|(_, bytes)| read(Some(bytes))).collect();
+        group.follower.restore(at, me, former.get(&keys_name(id)), settings, messages);
+        group.follower.restore_topics(read(former.get(&topics_name(id))).unwrap_or_default());
+        group.follower.restore_receipts(read(former.get(&receipts_name(id))).unwrap_or_default());
+        group.limited = read(former.get(&limited_name(id))).unwrap_or_default();
+        let mut invitations = Vec::new();
+        // Recover the nicknames of offline users from their messages.
+        for (message, content) in group.messages(Unbounded, Unbounded) {
+            self.names.note(message.id.stream.author, &content.nick, message.time_ms);
+            if group.follower.group().is_sealed() && content.text.contains(INVITATION_PREFIX) {
+                invitations.push((message.id.stream.author, content.text));
+            }
+        }
+        for (from, text) in invitations {
+            self.note_invitations(from, &text);
+        }
+        self.note_members(id);
+    }
+}
+
+/// The storage key of a private group's encrypted topics.
+fn topics_name(group: GroupId) -> String {
+    format!("topics/{}", to_base32(&group.0))
 }
 
 /// The storage key of a group.

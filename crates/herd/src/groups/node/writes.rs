@@ -8,13 +8,24 @@ use ovid_agent::time::Time;
 use ovid_log::values::Change;
 use sha2::{Digest, Sha256};
 
+use super::relaying::MAIL_DELAY;
 use super::subscriptions::message_name;
 use super::{CommandError, Group, Node, NodeEvent};
-use crate::groups::group::{GroupSecret, Invitation};
-use crate::groups::message::{Content, GroupId, Kind, Message, MessageId};
-use crate::groups::person::{BoxKey, Identity, PersonId};
-use crate::groups::policy::{PolicyChange, PolicyError};
+use crate::groups::group::Invitation;
+use crate::groups::history::Run;
+use crate::groups::message::{Content, GroupId, Kind, Message, MessageId, Place};
+use crate::groups::packet::Signed;
+use crate::groups::person::{BoxKey, PersonId};
+use crate::groups::policy::PolicyChange;
 use crate::groups::presence::CALLS_MAX;
+use crate::groups::relay::ItemKey;
+
+/// A claim that the node may make only once its pending changes are on disk.
+pub(super) enum Deferred {
+    /// The node's relay holds an item.
+    Mail(ItemKey),
+    Receipt(GroupId, Signed<Vec<Run>>),
+}
 
 impl Node {
     /// Writes a message. Once it is persisted and broadcast, the node emits an event that carries the
@@ -27,14 +38,20 @@ impl Node {
         text: &str,
         writer: u64,
     ) -> Result<MessageId, CommandError> {
-        let at = self.at(now);
+        let mut at = self.at(now);
+        // Keep the order of messages that are written to different groups in quick succession.
+        if (at.unix_ms..at.unix_ms + BURST_MS).contains(&self.written_ms) {
+            at.unix_ms = self.written_ms + 1;
+        }
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
         if self.unsent.len() >= UNSENT_MAX {
             return Err(CommandError::Busy);
         }
         let content = Content { kind, nick: self.me.nick.clone(), text: text.to_owned() };
         let messages = group.follower.write(at, &self.me, &content)?;
-        let written = messages.last().expect("the last message holds the text").id;
+        let Place { id: written, time_ms } =
+            messages.last().expect("the last message holds the text").place();
+        self.written_ms = time_ms;
         self.writers.insert((id, written), writer);
         self.send(now, id, messages);
         if !self.has_log {
@@ -56,6 +73,35 @@ impl Node {
             }
         }
         self.settle_group(now, id);
+    }
+
+    pub(super) fn defer(&mut self, now: Time, claim: Deferred) {
+        if self.has_log {
+            self.next_token += 1;
+            self.deferred.insert(self.next_token, claim);
+        } else {
+            self.claim(now, claim, true);
+        }
+    }
+
+    /// Makes or drops the claims that were waiting for the record with this token.
+    fn settle_deferred(&mut self, now: Time, token: u64, is_stored: bool) {
+        let later = self.deferred.split_off(&(token + 1));
+        for claim in std::mem::replace(&mut self.deferred, later).into_values() {
+            self.claim(now, claim, is_stored);
+        }
+    }
+
+    fn claim(&mut self, now: Time, claim: Deferred, is_stored: bool) {
+        match claim {
+            Deferred::Mail(item) => self.relay.synced(item, is_stored),
+            Deferred::Receipt(id, receipt) => {
+                if let Some(group) = self.groups.get_mut(&id).filter(|_| is_stored) {
+                    group.follower.publish_receipt(receipt);
+                    self.settle_group(now, id);
+                }
+            }
+        }
     }
 
     /// After a clock correction, re-signs and resends the user's messages that have a wrong timestamp.
@@ -95,12 +141,14 @@ impl Node {
             let at = self.at(now);
             if let Some(group) = self.groups.get_mut(&id) {
                 group.follower.publish(at, &self.me, message);
+                self.plan_mail(id, now + MAIL_DELAY);
                 self.settle_group(now, id);
             } else {
                 self.stored.set(message_name(id, message.id), None);
                 self.not_written((id, message.id), "you have left the group");
             }
         }
+        self.settle_deferred(now, token, true);
         if is_mine {
             // This may be the first message of a direct conversation, in which case the other user must be
             // notified.
@@ -120,6 +168,7 @@ impl Node {
         let why = &why.to_string();
         log::error!("herd: not stored why=\"{why}\"");
         let Some(token) = Change::token_of(record) else { return };
+        self.settle_deferred(now, token, false);
         let later = self.unsent.split_off(&(token + 1));
         for (_, (group, message)) in std::mem::replace(&mut self.unsent, later) {
             self.not_written((group, message.id), why);
@@ -144,20 +193,45 @@ impl Node {
     ) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
+        if let PolicyChange::Topic(topic) = &change
+            && group.follower.group().is_private()
+        {
+            group.follower.policy().check(self.me.identity.id(), &change)?;
+            let messages = group.follower.write_topic(at, &self.me, topic)?;
+            self.send(now, id, messages);
+            return Ok(());
+        }
         group.follower.change_policy(at, &self.me, change)?;
+        self.plan_mail(id, now);
         self.settle_group(now, id);
         Ok(())
     }
 
-    /// Creates an invitation to a private group, and records it as open in the group's policy.
-    pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
-        let group = self.groups.get(&id).ok_or(CommandError::NotFollowed)?;
-        let group = group.follower.group().clone();
-        let seed = GroupSecret(self.secrets.fresh());
-        let key = Identity::of_seed(seed.0).id();
-        self.change_policy(now, id, PolicyChange::Invitation { key, is_open: true })?;
-        let nodes = vec![self.address()];
-        Invitation::new(&group, seed, nodes).ok_or(CommandError::Ruling(PolicyError::Public))
+    /// Makes several changes together, without the changes that each would imply.
+    pub(in crate::groups) fn change_policy_exactly(
+        &mut self,
+        now: Time,
+        id: GroupId,
+        changes: Vec<PolicyChange>,
+    ) -> Result<(), CommandError> {
+        let at = self.at(now);
+        let follower = &mut self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?.follower;
+        changes.iter().try_for_each(|change| follower.policy().check(self.me.identity.id(), change))?;
+        let settings = follower.policy().set_exactly(&self.me.identity, at.unix_ms, changes)?;
+        follower.publish_settings(at, settings);
+        self.plan_mail(id, now);
+        self.settle_group(now, id);
+        Ok(())
+    }
+
+    /// Sets the user's topics again whose messages have left the history.
+    pub(super) fn renew_topics(&mut self, now: Time) {
+        let at = self.at(now);
+        let topics =
+            self.groups().filter_map(|(id, group)| Some((id, group.follower.expired_topic(at, &self.me)?)));
+        for (id, topic) in topics.collect::<Vec<_>>() {
+            let _ = self.change_policy(now, id, PolicyChange::Topic(topic));
+        }
     }
 
     /// Announces this node's user as a member of a private group, by publishing a signed membership record.
@@ -236,6 +310,8 @@ impl Node {
     }
 }
 
+/// How far a burst of messages may run ahead of the clock and still push the timestamps in other groups.
+const BURST_MS: u64 = 1_000;
 /// The retry delay when the log is busy.
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The maximum number of messages that are waiting to be persisted.

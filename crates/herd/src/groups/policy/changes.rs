@@ -48,7 +48,17 @@ impl GroupPolicy {
     /// Returns the settings that `me` must send, in order, to make a change. Does not apply them.
     pub fn set(&self, me: &Identity, now_ms: u64, change: PolicyChange) -> Result<Vec<Setting>, PolicyError> {
         self.check(me.id(), &change)?;
-        let policy_changes = self.with_implied_changes(change);
+        self.set_exactly(me, now_ms, self.with_implied_changes(change))
+    }
+
+    /// Like [`set`](Self::set), but adds only what keeps other members in the group. The caller must have
+    /// [checked](Self::check) the changes.
+    pub(in crate::groups) fn set_exactly(
+        &self,
+        me: &Identity,
+        now_ms: u64,
+        policy_changes: Vec<PolicyChange>,
+    ) -> Result<Vec<Setting>, PolicyError> {
         let mut draft = Draft { policy: self.clone(), me, now_ms, settings: Vec::new() };
         draft.policy.learn_founder(me.id());
         for change in self.explicit_memberships(me, now_ms, &policy_changes).into_iter().chain(policy_changes)
@@ -87,14 +97,14 @@ impl GroupPolicy {
         Ok(self.sign(me, now_ms, change))
     }
 
-    fn own_ticket(&self, person: PersonId) -> Option<Ticket> {
+    pub(super) fn own_ticket(&self, person: PersonId) -> Option<Ticket> {
         match self.settings.get(&(Register::Member(person), person))?.setting.ruling {
             PolicyChange::Member { ticket, .. } => ticket,
             _ => None,
         }
     }
 
-    fn check(&self, me: PersonId, change: &PolicyChange) -> Result<(), PolicyError> {
+    pub(in crate::groups) fn check(&self, me: PersonId, change: &PolicyChange) -> Result<(), PolicyError> {
         let role = self.role(me);
         let is_private = match self.group.access() {
             Access::Open => return Err(PolicyError::Open),
@@ -109,6 +119,11 @@ impl GroupPolicy {
             PolicyChange::Moderator { .. } if role != Role::Founder => Err(PolicyError::Founder),
             PolicyChange::Moderator { person, yes: true }
                 if self.role(person) == Role::Outsider && is_private =>
+            {
+                Err(PolicyError::Outsider)
+            }
+            PolicyChange::Removed { person, yes: false }
+                if self.role(person) == Role::Outsider && !self.view.was_removed(person) =>
             {
                 Err(PolicyError::Outsider)
             }
@@ -131,7 +146,7 @@ impl GroupPolicy {
             PolicyChange::Invitation { is_open: true, .. } if self.view.members.len() >= MEMBERS_MAX => {
                 Err(PolicyError::Crowded)
             }
-            PolicyChange::Member { person, .. }
+            PolicyChange::Member { person, .. } | PolicyChange::Removed { person, yes: false }
                 if self.view.members.len() >= MEMBERS_MAX && !self.view.members.contains_key(&person) =>
             {
                 Err(PolicyError::Crowded)
@@ -144,14 +159,25 @@ impl GroupPolicy {
     fn with_implied_changes(&self, change: PolicyChange) -> Vec<PolicyChange> {
         match change {
             PolicyChange::Removed { person, yes: true } => {
-                let dismissal = PolicyChange::Moderator { person, yes: false };
-                let dismissal = (self.role(person) == Role::Moderator).then_some(dismissal);
+                let is_moderator = self.role(person) == Role::Moderator;
+                let mut changes = if is_moderator { self.dismissal(person, true) } else { Vec::new() };
                 // Close all invitations, because the removed user may know them and could rejoin under a new
                 // identity.
                 let invitations = self.view.open_invitations();
                 let closings = invitations.map(|key| PolicyChange::Invitation { key, is_open: false });
-                dismissal.into_iter().chain([change]).chain(closings).collect()
+                let closings: Vec<_> = closings.filter(|closing| !changes.contains(closing)).collect();
+                changes.push(change);
+                changes.extend(closings);
+                changes
             }
+            PolicyChange::Moderator { person, yes: false } if self.role(person) == Role::Moderator => {
+                self.dismissal(person, true)
+            }
+            // The removal has closed the invitation on which the user's membership depended.
+            PolicyChange::Removed { person, yes: false } if self.role(person) == Role::Outsider => [change]
+                .into_iter()
+                .chain(self.admission(person).filter(|_| self.group.is_private()))
+                .collect(),
             PolicyChange::Moderator { person, yes: true } | PolicyChange::Member { person, .. }
                 if self.is_removed(person) =>
             {
@@ -159,6 +185,31 @@ impl GroupPolicy {
             }
             _ => vec![change],
         }
+    }
+
+    /// The changes that dismiss a moderator. The invitations that the moderator opened or closed end up closed,
+    /// so that a later appointment cannot revive them. Without `keeps_removals`, the moderator's removals are
+    /// undone, and only those closings are kept without which an invitation would open again.
+    pub(in crate::groups) fn dismissal(
+        &self,
+        moderator: PersonId,
+        keeps_removals: bool,
+    ) -> Vec<PolicyChange> {
+        let is_opened_by_other = |key: PersonId| {
+            let opening = PolicyChange::Invitation { key, is_open: true };
+            self.settings().any(|setting| setting.author != moderator && setting.ruling == opening)
+        };
+        let theirs = self.settings().filter(|setting| setting.author == moderator);
+        let kept = theirs.filter_map(|setting| match setting.ruling {
+            PolicyChange::Removed { person, yes: true } if keeps_removals && self.is_removed(person) => {
+                Some(setting.ruling.clone())
+            }
+            PolicyChange::Invitation { key, .. } if keeps_removals || is_opened_by_other(key) => {
+                Some(PolicyChange::Invitation { key, is_open: false })
+            }
+            _ => None,
+        });
+        kept.chain([PolicyChange::Moderator { person: moderator, yes: false }]).collect()
     }
 
     /// Returns `Member` changes that keep the members who would otherwise lose their membership as a side

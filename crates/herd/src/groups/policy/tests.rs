@@ -106,7 +106,7 @@ fn the_founder_appoints_moderators_who_set_everything_else() {
 }
 
 #[test]
-fn dismissing_a_moderator_undoes_their_settings() {
+fn dismissing_a_moderator_undoes_their_settings_except_removals() {
     let [ann, ben, eve, ..] = people();
     let mut policy = founded();
     policy.change_policy(&ann, NOW, topic("planets"));
@@ -115,7 +115,7 @@ fn dismissing_a_moderator_undoes_their_settings() {
     policy.change_policy(&ben, NOW, remove(&eve));
     assert_eq!(policy.topic(), "ben is great");
     policy.change_policy(&ann, NOW, PolicyChange::Moderator { person: ben.id(), yes: false });
-    assert!(policy.topic() == "planets" && !policy.is_removed(eve.id()));
+    assert!(policy.topic() == "planets" && policy.is_removed(eve.id()));
     // A false timestamp does not help the dismissed moderator.
     for time_ms in [1, NOW, NOW + AHEAD_MS_MAX] {
         let setting = Setting::new(policy.id, &ben, time_ms, topic("I am back"));

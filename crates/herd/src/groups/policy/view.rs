@@ -14,6 +14,7 @@ pub(super) struct View {
     pub founder: Option<PersonId>,
     pub moderators: BTreeSet<PersonId>,
     pub topic: Option<(Version, String)>,
+    pub topic_author: Option<PersonId>,
     pub members: BTreeMap<PersonId, Member>,
     /// Maps each member who was admitted only by an invitation to that invitation's key.
     pub newcomers: BTreeMap<PersonId, PersonId>,
@@ -77,6 +78,11 @@ impl View {
 
     pub(super) fn is_removed(&self, person: PersonId) -> bool {
         !self.leads(person) && self.removed.get(&person).is_some_and(|(_, yes)| *yes)
+    }
+
+    /// Whether a user has been removed at some point, even if they were readmitted.
+    pub(super) fn was_removed(&self, person: PersonId) -> bool {
+        self.removed.contains_key(&person)
     }
 
     /// The time at which a user's mute ends, or zero if the user is not muted.
@@ -144,10 +150,14 @@ impl View {
             PolicyChange::Muted { person, until_ms } => {
                 keep_latest(&mut self.muted, *person, version, *until_ms);
             }
-            PolicyChange::Topic(topic) if self.topic.as_ref().is_none_or(|(latest, _)| *latest < version) => {
-                self.topic = Some((version, topic.clone()));
-            }
-            PolicyChange::Moderator { .. } | PolicyChange::Topic(_) | PolicyChange::Member { .. } => {}
+            PolicyChange::Topic(topic) => self.add_topic(stored.setting.author, version, topic),
+            PolicyChange::Moderator { .. } | PolicyChange::Member { .. } => {}
+        }
+    }
+
+    pub(super) fn add_topic(&mut self, author: PersonId, version: Version, topic: &str) {
+        if self.leads(author) && self.topic.as_ref().is_none_or(|(latest, _)| *latest < version) {
+            (self.topic, self.topic_author) = (Some((version, topic.to_owned())), Some(author));
         }
     }
 

@@ -125,7 +125,7 @@ impl<A: HasHerd> Checker<A> for Kept {
                     };
                     self.answered.retain(|(peer, of), _| *of != group || !is_theirs(*peer));
                 }
-                Entry::Start(_) | Entry::Secret(_) => {}
+                Entry::Start(_) | Entry::Command(_) | Entry::Secret(_) => {}
             }
         }
         for answer in &world.happened().answers {

@@ -67,6 +67,9 @@ impl<A: HasHerd> Checker<A> for Members {
                 Entry::Event(peer, NodeEvent::Message { content, .. }) => {
                     self.check_reader(peer, &content.text)?;
                 }
+                Entry::Event(peer, NodeEvent::Charter { change: Change::Topic(topic), .. }) => {
+                    self.check_reader(peer, &topic)?;
+                }
                 _ => {}
             }
         }

@@ -1,0 +1,221 @@
+//! Receipts, and the mail that a follower of a private group or direct conversation leaves at its relays.
+//!
+//! A *receipt* is a reader's signed list of the messages that are on its disk and that it can decrypt. The
+//! *mail* is everything that another follower needs from this one if the two are never online together: the
+//! user's settings, key requests and their answers, the messages that some member lacks, and a receipt.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::Unbounded;
+
+use bytes::Bytes;
+use ovid_agent::codec::Encoded;
+
+use super::{Follower, Me};
+use crate::groups::clock::Moment;
+use crate::groups::group::Access;
+use crate::groups::history::{Run, covers, runs_of};
+use crate::groups::keys::Envelope;
+use crate::groups::message::{Message, MessageId};
+use crate::groups::packet::{Extension, Packet, Signed};
+use crate::groups::person::PersonId;
+use crate::groups::policy::{Role, Setting};
+use crate::groups::relay::Slot;
+
+#[derive(Debug, Default)]
+pub(super) struct Mail {
+    /// For each reader, the local user's messages that the reader has confirmed.
+    receipts: Receipts,
+    has_new_receipts: bool,
+    /// The last receipt that this follower has created, and the last one that it has published.
+    signed: Vec<Run>,
+    pub(super) receipt: Option<Signed<Vec<Run>>>,
+    /// The latest key requests that arrived by mail, with their answers, which may be empty so far.
+    answers: VecDeque<(Bytes, Vec<Bytes>)>,
+    pub(super) has_changed: bool,
+}
+
+pub(in crate::groups) type Receipts = BTreeMap<PersonId, Vec<Run>>;
+
+/// The kinds of items, in the order in which a reader needs them.
+#[derive(Clone, Copy)]
+enum Class {
+    Settings,
+    Keys,
+    Message,
+    Receipt,
+    KeyRequest,
+}
+
+const RECEIPT: &[u8] = b"ovid herd receipt";
+/// A receipt lists this many runs, those of the latest streams. An author remembers more per reader.
+const RECEIPT_RUNS_MAX: usize = 128;
+const CONFIRMED_RUNS_MAX: usize = 1_024;
+const READERS_MAX: usize = 1_024;
+const REQUESTS_MAX: usize = 32;
+const ITEM_SETTINGS_MAX: usize = 100;
+/// The size of the newest undelivered messages that are held. The limit keeps one group with an absent member
+/// from using up the node's quota.
+const HELD_BYTES_MAX: usize = 512 << 10;
+
+impl Follower {
+    /// The number of other users who have confirmed one of the user's messages, and of members who have not.
+    pub(in crate::groups) fn readers(&self, id: MessageId) -> (usize, usize) {
+        let receipts = &self.mail.receipts;
+        let lacks = |person: &&PersonId| {
+            **person != id.stream.author && receipts.get(person).is_none_or(|runs| !covers(runs, id))
+        };
+        let lacking = match self.group.access() {
+            Access::Direct { people: (one, other), .. } => [one, other].into_iter().filter(lacks).count(),
+            _ => self.policy.members().keys().filter(lacks).count(),
+        };
+        (receipts.values().filter(|runs| covers(runs, id)).count(), lacking)
+    }
+
+    /// The user's messages that some member lacks or that nobody has, newest first.
+    pub(in crate::groups) fn undelivered(&self, me: PersonId) -> impl Iterator<Item = &Message> {
+        let own = self.history.written_by(me).rev();
+        own.filter(|message| !matches!(self.readers(message.id), (1.., 0)))
+    }
+
+    /// The items that the relays should hold, unencrypted.
+    pub(in crate::groups) fn mail(&self, me: &Me) -> BTreeMap<Slot, Vec<u8>> {
+        let Some(envelope) = self.encryption.envelope() else { return BTreeMap::new() };
+        let id = me.identity.id();
+        let own: Vec<Setting> = self.policy.all_settings().filter(|it| it.author == id).cloned().collect();
+        let settings = own.chunks(ITEM_SETTINGS_MAX).map(|part| {
+            (Class::Settings, Packet::Settings { settings: part.to_vec(), wants_yours: false }.encoded())
+        });
+        let answers = self.mail.answers.iter().flat_map(|(_, answers)| answers);
+        let keys = answers.map(|keys| (Class::Keys, Packet::Keys(keys.clone()).encoded()));
+        let mut bytes = 0;
+        let fitting = self.undelivered(id).take_while(|message| {
+            bytes += message.size();
+            bytes <= HELD_BYTES_MAX
+        });
+        let messages = fitting.map(|message| (Class::Message, Packet::Message(message.clone()).encoded()));
+        let receipt = self.mail.receipt.clone().map(|it| (Class::Receipt, Extension::Receipt(it).encoded()));
+        let request = self.encryption.standing_request(&me.identity);
+        let request = request.map(|request| (Class::KeyRequest, Packet::KeyRequest(request).encoded()));
+        let items = settings.chain(keys).chain(messages).chain(receipt).chain(request);
+        items.map(|(class, packet)| (envelope.slot(class as u8, &packet), packet)).collect()
+    }
+
+    /// The slot in which the relays hold a message.
+    pub(in crate::groups) fn slot_of(&self, message: &Message) -> Option<Slot> {
+        let packet = Packet::Message(message.clone()).encoded();
+        Some(self.encryption.envelope()?.slot(Class::Message as u8, &packet))
+    }
+
+    pub(in crate::groups) fn envelope(&self) -> Option<&Envelope> {
+        self.encryption.envelope()
+    }
+
+    /// Handles an item that a relay has held.
+    pub(in crate::groups) fn received_mail(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
+        match self.read_packet(at, me, bytes) {
+            Some(Packet::Message(message)) => _ = self.take(at, message, true),
+            Some(Packet::Settings { settings, .. }) => self.take_settings(at, settings),
+            Some(Packet::Keys(keys)) => self.take_keys(at.now, me, &keys),
+            Some(Packet::KeyRequest(request)) if self.mail.answers.iter().all(|(of, _)| *of != request) => {
+                if self.mail.answers.len() >= REQUESTS_MAX {
+                    self.mail.answers.pop_front();
+                }
+                self.mail.answers.push_back((request, Vec::new()));
+                self.mail.has_changed = true;
+            }
+            _ => {}
+        }
+        self.settle(at, me);
+    }
+
+    /// Answers the key requests that had no answer so far. The requester may have become a member since.
+    pub(in crate::groups) fn answer_requests(&mut self) {
+        for (request, answers) in self.mail.answers.iter_mut().filter(|(_, answers)| answers.is_empty()) {
+            *answers = self.encryption.answer(&self.policy, request);
+        }
+    }
+
+    /// Whether the mail may have changed since the last call.
+    pub(in crate::groups) fn take_mail_change(&mut self) -> bool {
+        std::mem::take(&mut self.mail.has_changed) && self.group.is_sealed()
+    }
+
+    /// Signs a receipt if more messages have become readable. The caller must wait until they are on disk, and
+    /// then call [`Follower::publish_receipt`].
+    pub(in crate::groups) fn sign_receipt(&mut self, me: &Me) -> Option<Signed<Vec<Run>>> {
+        let readable = self.history.range(Unbounded, Unbounded).filter(|message| {
+            message.id.stream.author != me.identity.id() && !self.encryption.is_locked(message.place())
+        });
+        let mut ids: Vec<MessageId> = readable.map(|message| message.id).collect();
+        ids.sort_unstable();
+        let runs = latest(runs_of(ids), RECEIPT_RUNS_MAX);
+        if runs == self.mail.signed {
+            return None;
+        }
+        self.mail.signed.clone_from(&runs);
+        Some(Signed::new(RECEIPT, self.id, &me.identity, runs))
+    }
+
+    pub(in crate::groups) fn publish_receipt(&mut self, receipt: Signed<Vec<Run>>) {
+        self.mail.receipt = Some(receipt);
+        self.mail.has_changed = true;
+        self.broadcast_receipt();
+    }
+
+    pub(super) fn broadcast_receipt(&mut self) {
+        if let Some(receipt) = self.mail.receipt.clone() {
+            self.send_to_all(&Extension::Receipt(receipt));
+        }
+    }
+
+    pub(super) fn take_receipt(&mut self, me: PersonId, receipt: &Signed<Vec<Run>>) {
+        let (reader, receipts) = (receipt.author, &mut self.mail.receipts);
+        let has_room = receipts.len() < READERS_MAX || receipts.contains_key(&reader);
+        if reader == me || !has_room || !self.group.is_sealed() || self.policy.role(reader) == Role::Outsider
+        {
+            return;
+        }
+        let known = receipts.get(&reader).map_or(&[][..], Vec::as_slice);
+        let new = receipt.content.iter().take(RECEIPT_RUNS_MAX).filter(|run| run.stream.author == me);
+        let runs = latest(merged(known.iter().chain(new).copied().collect()), CONFIRMED_RUNS_MAX);
+        if runs == known {
+            return;
+        }
+        if receipt.is_genuine(RECEIPT, self.id) {
+            receipts.insert(reader, runs);
+            (self.mail.has_new_receipts, self.mail.has_changed) = (true, true);
+        } else {
+            self.counts.forged += 1;
+        }
+    }
+
+    /// The encoded receipts, if they have changed since the last call.
+    pub(in crate::groups) fn take_receipts(&mut self) -> Option<Bytes> {
+        std::mem::take(&mut self.mail.has_new_receipts).then(|| self.mail.receipts.encoded().into())
+    }
+
+    pub(in crate::groups) fn restore_receipts(&mut self, receipts: Receipts) {
+        self.mail.receipts = receipts;
+    }
+}
+
+/// Sorts runs, and joins those that overlap or touch.
+fn merged(mut runs: Vec<Run>) -> Vec<Run> {
+    runs.sort_unstable();
+    runs.dedup_by(|next, run| {
+        let touches = next.stream == run.stream && next.first <= run.last.saturating_add(1);
+        if touches {
+            run.last = run.last.max(next.last);
+        }
+        touches
+    });
+    runs
+}
+
+/// Keeps the runs of the most recently started streams, sorted.
+fn latest(mut runs: Vec<Run>, count: usize) -> Vec<Run> {
+    runs.sort_unstable_by_key(|run| std::cmp::Reverse((run.stream.start, run.first, run.stream.author)));
+    runs.truncate(count);
+    runs.sort_unstable();
+    runs
+}

@@ -1,0 +1,125 @@
+//! The users whom a node has met, and the *knock* that asks one of them to follow a direct conversation.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ovid_agent::codec::{Encoded as _, Reader, encoded};
+use ovid_agent::time::Time;
+
+use super::Node;
+use crate::groups::keys::Envelope;
+use crate::groups::message::GroupId;
+use crate::groups::names::is_nick;
+use crate::groups::packet::Signed;
+use crate::groups::person::{BoxKey, Identity, PersonId};
+use crate::groups::relay::Topic;
+
+/// What a user has signed about themselves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::groups) struct Contact {
+    pub box_key: BoxKey,
+    pub nick: String,
+}
+
+encoded! { struct Contact { box_key, nick } }
+
+/// How many users of public groups are remembered. The limit for others is higher, so that a crowd in a
+/// public group cannot displace them.
+const STRANGERS_MAX: usize = 10_000;
+const CONTACTS_MAX: usize = 50_000;
+/// The maximum number of direct conversations that other users can open with this user.
+const CALLERS_MAX: usize = 500;
+const KNOCK: &[u8] = b"ovid herd knock";
+
+impl Node {
+    /// Remembers a user. `time_ms` is when the user had this nickname, or 0 if that is unknown.
+    pub(super) fn note_contact(
+        &mut self,
+        person: PersonId,
+        mut contact: Contact,
+        time_ms: u64,
+        is_stranger: bool,
+    ) {
+        let known = self.contacts.get(&person);
+        if person == self.me.identity.id() || (time_ms == 0 && known.is_some()) {
+            return;
+        }
+        self.names.note(person, &contact.nick, time_ms);
+        if !is_nick(&contact.nick) {
+            contact.nick.clear();
+        }
+        let has_room = self.contacts.len() < if is_stranger { STRANGERS_MAX } else { CONTACTS_MAX };
+        if known.map_or(has_room, |known| *known != contact) {
+            self.stored.set(format!("contact/{person}"), Some((contact.clone(), time_ms).encoded().into()));
+            self.contacts.insert(person, contact);
+        }
+    }
+
+    /// Remembers the members of a private group, including those who have never been online with this node.
+    pub(super) fn note_members(&mut self, id: GroupId) {
+        let Some(group) = self.groups.get(&id) else { return };
+        let new = group
+            .follower
+            .policy()
+            .introductions()
+            .filter(|(person, ..)| !self.contacts.contains_key(person));
+        let new = new.map(|(person, box_key, nick)| (person, Contact { box_key, nick: nick.to_owned() }));
+        for (person, contact) in new.collect::<Vec<_>>() {
+            self.note_contact(person, contact, 0, false);
+        }
+    }
+
+    pub(super) fn contact(&self, person: PersonId) -> Option<Contact> {
+        self.contacts.get(&person).cloned().or_else(|| {
+            let known = self.groups.values().find_map(|group| group.follower.people().get(person))?;
+            Some(Contact { box_key: known.box_key, nick: known.nick.clone() })
+        })
+    }
+
+    /// Follows the conversation that another user has asked for.
+    pub(super) fn answer_call(&mut self, now: Time, person: PersonId, contact: Contact) {
+        if self.is_ignored(person) || self.find_direct(person).is_some() {
+            return;
+        }
+        if self.groups.values().filter(|group| group.label.is_empty()).count() < CALLERS_MAX {
+            self.note_contact(person, contact, 0, false);
+            let _ = self.follow_person(now, person);
+        } else {
+            log::warn!("herd: too many conversations: leave some, so that others can write to you");
+        }
+    }
+
+    /// Keeps a knock in the other user's inbox for as long as a direct conversation has undelivered messages.
+    pub(super) fn hold_knock(&mut self, now: Time, id: GroupId) {
+        let me = &self.me.identity;
+        let Some(group) = self.groups.get(&id) else { return };
+        let Some(other) = group.other(me.id()).filter(|other| *other != me.id()) else { return };
+        let (Some(contact), Some(envelope)) = (self.contacts.get(&other), group.follower.envelope()) else {
+            return;
+        };
+        // Each message has its own knock, because the other user may have left the conversation meanwhile.
+        let knock = group.follower.undelivered(me.id()).next().map(|latest| {
+            let own = Contact { box_key: me.box_key(), nick: self.me.nick.clone() };
+            (envelope.slot(0, &latest.id.encoded()), Signed::new(KNOCK, GroupId(other.0), me, own).encoded())
+        });
+        let wanted: BTreeMap<_, _> = knock.into_iter().collect();
+        self.relays.hold(now, (Topic(other), true), &wanted, |knock| {
+            let ephemeral = Identity::of_seed(self.secrets.fresh());
+            let Some(secret) = ephemeral.common_secret(contact.box_key) else { return Bytes::new() };
+            (ephemeral.box_key(), Envelope::of_secret(secret).seal(knock, self.secrets.fresh()))
+                .encoded()
+                .into()
+        });
+    }
+
+    pub(super) fn knocked(&mut self, now: Time, item: &Bytes) {
+        let me = &self.me.identity;
+        let knock = Reader::new(item).read_all::<(BoxKey, Bytes)>().ok().and_then(|(ephemeral, sealed)| {
+            let knock = Envelope::of_secret(me.common_secret(ephemeral)?).open(&sealed)?;
+            Reader::new(&knock).read_all::<Signed<Contact>>().ok()
+        });
+        if let Some(knock) = knock.filter(|knock| knock.is_genuine(KNOCK, GroupId(me.id().0))) {
+            self.answer_call(now, knock.author, knock.content);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Invitations to private groups: those that the user issues, and those that the user has received.
+//!
+//! An ordinary invitation is opened in the group's policy, so any member's node admits its holders. A
+//! *limited* invitation never is, because a holder could backdate their joining and nodes cannot agree on a
+//! count. Instead, the inviter's node keeps the limits and adds each holder as a member.
+
+use std::time::Duration;
+
+use ovid_agent::codec::{Encoded as _, encoded};
+use ovid_agent::time::Time;
+
+use super::{CommandError, Node};
+use crate::groups::group::{GroupSecret, INVITATION_PREFIX, Invitation};
+use crate::groups::message::GroupId;
+use crate::groups::person::{Identity, PersonId, to_base32};
+use crate::groups::policy::{PolicyChange, PolicyError, Revocations};
+
+/// The limits of an invitation. The default has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InvitationLimits {
+    /// How many users can join with the invitation.
+    pub uses: Option<u32>,
+    pub lasts: Option<Duration>,
+}
+
+/// A limited invitation, as the inviter's node stores it.
+#[derive(Clone, Debug)]
+pub(in crate::groups) struct Limited {
+    key: PersonId,
+    uses: u32,
+    until_ms: u64,
+    /// The revocations that the invitation was issued after. A further one closes it.
+    after: Revocations,
+}
+
+encoded! { struct Limited { key, uses, until_ms, after } }
+
+/// The maximum number of open limited invitations per group.
+const LIMITED_MAX: usize = 100;
+/// How many invitations are remembered per sender, and from how many senders.
+const RECEIVED_MAX: usize = 32;
+const SENDERS_MAX: usize = 10_000;
+
+impl Node {
+    /// Creates an invitation to a private group, and records it as open in the group's policy.
+    pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
+        self.invite_limited(now, id, InvitationLimits::default())
+    }
+
+    /// Creates an invitation. If it has limits, its holders become members only when this node hears of them.
+    pub fn invite_limited(
+        &mut self,
+        now: Time,
+        id: GroupId,
+        limits: InvitationLimits,
+    ) -> Result<Invitation, CommandError> {
+        let (unix_ms, nodes) = (self.at(now).unix_ms, vec![self.address()]);
+        let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
+        let seed = GroupSecret(self.secrets.fresh());
+        let key = Identity::of_seed(seed.0).id();
+        let (policy, opening) = (group.follower.policy(), PolicyChange::Invitation { key, is_open: true });
+        policy.check(self.me.identity.id(), &opening)?;
+        let invitation = Invitation::new(policy.group(), seed, nodes).ok_or(PolicyError::Public)?;
+        if limits == InvitationLimits::default() {
+            self.change_policy(now, id, opening)?;
+        } else if group.limited.len() < LIMITED_MAX {
+            let lasts_ms = limits.lasts.and_then(|lasts| u64::try_from(lasts.as_millis()).ok());
+            let until_ms = unix_ms.saturating_add(lasts_ms.unwrap_or(u64::MAX));
+            let uses = limits.uses.unwrap_or(u32::MAX);
+            group.limited.push(Limited { key, uses, until_ms, after: policy.revocations() });
+            self.stored.set(limited_name(id), Some(group.limited.encoded().into()));
+        } else {
+            return Err(PolicyError::Full(LIMITED_MAX).into());
+        }
+        Ok(invitation)
+    }
+
+    /// Closes one invitation to a group, or all. Those who have joined with them stay members.
+    pub fn close_invitations(
+        &mut self,
+        now: Time,
+        id: GroupId,
+        only: Option<&Invitation>,
+    ) -> Result<(), CommandError> {
+        let policy = self.groups.get(&id).ok_or(CommandError::NotFollowed)?.follower.policy();
+        let changes = match only {
+            Some(invitation) if invitation.group() != policy.group() => {
+                return Err(CommandError::NotFollowed);
+            }
+            Some(invitation) => vec![closing(Identity::of_seed(invitation.seed.0).id())],
+            None => policy.closings(),
+        };
+        self.change_policy_exactly(now, id, changes)
+    }
+
+    /// Admits the holders of this node's limited invitations, and closes the invitations that have run out.
+    pub(super) fn admit(&mut self, now: Time, id: GroupId) {
+        let at = self.at(now);
+        let Some(group) = self.groups.get_mut(&id).filter(|group| !group.limited.is_empty()) else { return };
+        let (follower, mut has_changed) = (&mut group.follower, false);
+        group.limited.retain_mut(|limited| {
+            let policy = follower.policy();
+            let is_valid = at.unix_ms < limited.until_ms
+                && !policy.is_closed(limited.key)
+                && !policy.revocations().exceed(&limited.after);
+            for member in policy.applicants(limited.key) {
+                if is_valid && limited.uses > 0 && follower.change_policy(at, &self.me, member).is_ok() {
+                    limited.uses -= 1;
+                    has_changed = true;
+                }
+            }
+            let is_open = is_valid && limited.uses > 0;
+            if !is_open {
+                // The closing only informs later holders. Without this record nobody admits them anyway.
+                let _ = follower.change_policy(at, &self.me, closing(limited.key));
+                has_changed = true;
+            }
+            is_open
+        });
+        if has_changed {
+            self.stored.set(limited_name(id), Some(group.limited.encoded().into()));
+        }
+    }
+
+    /// Remembers the invitations in a private message, so that the user can follow their groups by name.
+    pub(super) fn note_invitations(&mut self, from: PersonId, text: &str) {
+        let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
+        let invitations = words.filter(|word| word.starts_with(INVITATION_PREFIX));
+        for invitation in invitations.filter_map(|word| word.parse::<Invitation>().ok()) {
+            if self.invitations.len() >= SENDERS_MAX && !self.invitations.contains_key(&from) {
+                return;
+            }
+            let received = self.invitations.entry(from).or_default();
+            received.retain(|other| other.group() != invitation.group());
+            received.truncate(RECEIVED_MAX - 1);
+            received.push_front(invitation);
+        }
+    }
+
+    /// The invitations that other users have sent, each with its sender.
+    pub fn invitations(&self) -> impl Iterator<Item = (PersonId, &Invitation)> {
+        let senders = self.invitations.iter().filter(|(from, _)| !self.is_ignored(**from));
+        let others = senders.filter(|(from, _)| **from != self.me.identity.id());
+        others.flat_map(|(from, received)| received.iter().map(|invitation| (*from, invitation)))
+    }
+
+    pub(in crate::groups) fn invitations_named(
+        &self,
+        name: &str,
+    ) -> impl Iterator<Item = (PersonId, &Invitation)> {
+        self.invitations().filter(move |(_, invitation)| invitation.group().name() == name)
+    }
+}
+
+fn closing(key: PersonId) -> PolicyChange {
+    PolicyChange::Invitation { key, is_open: false }
+}
+
+/// The storage key of a group's limited invitations.
+pub(super) fn limited_name(group: GroupId) -> String {
+    format!("limited/{}", to_base32(&group.0))
+}

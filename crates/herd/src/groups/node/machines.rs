@@ -1,0 +1,88 @@
+//! Gives a user's other machines the user's groups and conversations. Each machine leaves its list at its
+//! relays, in a topic that only holders of the user's secret key can derive, and follows the groups in the
+//! other machines' lists. Leaving a group affects only one machine.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ovid_agent::codec::{Encoded as _, Reader, encoded};
+use ovid_agent::time::Time;
+
+use super::Node;
+use super::contacts::Contact;
+use crate::groups::group::{Access, GroupRef};
+use crate::groups::keys::Envelope;
+use crate::groups::message::GroupId;
+use crate::groups::person::to_base32;
+use crate::groups::relay::Topic;
+
+/// A part of a machine's list.
+struct List {
+    /// The nickname, if the user has chosen one.
+    nick: Option<String>,
+    /// Each group, with the other user if it is a direct conversation.
+    groups: Vec<(GroupRef, Option<Contact>)>,
+}
+
+encoded! { struct List { nick, groups } }
+
+const ITEM_GROUPS_MAX: usize = 100;
+/// How many groups a node remembers having left.
+const ABANDONED_MAX: usize = 10_000;
+
+impl Node {
+    pub(super) fn machines_envelope(&self) -> Envelope {
+        Envelope::of_secret(self.me.identity.seed())
+    }
+
+    /// Leaves this machine's list at the relays.
+    pub(super) fn hold_list(&mut self, now: Time, topic: Topic) {
+        let (me, envelope) = (self.me.identity.id(), self.machines_envelope());
+        let groups = self.by_topic.values().filter_map(|id| self.groups.get(id)).map(|group| {
+            (
+                group.follower.group().clone(),
+                group.other(me).and_then(|other| self.contacts.get(&other)).cloned(),
+            )
+        });
+        let mut groups: Vec<_> = groups.collect();
+        // If a private and a public group have the same name, the private one gets it as its label.
+        groups.sort_by_key(|(group, _)| !group.is_sealed());
+        let nick = self.has_own_nick.then(|| self.me.nick.clone());
+        let parts = groups.chunks(ITEM_GROUPS_MAX).zip(0..).map(|(groups, place)| {
+            let list = List { nick: nick.clone(), groups: groups.to_vec() }.encoded();
+            (envelope.slot(place, &list), list)
+        });
+        let wanted: BTreeMap<_, _> = parts.collect();
+        self.relays.hold(now, (topic, true), &wanted, |list| envelope.seal(list, self.secrets.fresh()));
+    }
+
+    /// Follows the groups in another machine's list, except those that the user has left here.
+    pub(super) fn adopt_list(&mut self, now: Time, item: &Bytes) {
+        let list = self.machines_envelope().open(item).and_then(|list| Reader::new(&list).read_all().ok());
+        let Some(List { nick, groups }) = list else { return };
+        if let Some(nick) = nick.filter(|_| !self.has_own_nick) {
+            let _ = self.rename(now, &nick);
+        }
+        for (group, contact) in groups {
+            if let (Access::Direct { people: (one, other), .. }, Some(contact)) = (*group.access(), contact) {
+                self.note_contact(if one == self.me.identity.id() { other } else { one }, contact, 0, false);
+            }
+            if !self.abandoned.contains(&group.id()) {
+                let _ = self.add_new(now, group, &[]);
+            }
+        }
+    }
+
+    /// Records whether the user has left a group on this machine.
+    pub(super) fn set_abandoned(&mut self, id: GroupId, yes: bool) {
+        let name = |id: GroupId| format!("left/{}", to_base32(&id.0));
+        if self.abandoned.len() >= ABANDONED_MAX
+            && let Some(other) = self.abandoned.pop_first()
+        {
+            self.stored.set(name(other), None);
+        }
+        if if yes { self.abandoned.insert(id) } else { self.abandoned.remove(&id) } {
+            self.stored.set(name(id), yes.then(Bytes::new));
+        }
+    }
+}

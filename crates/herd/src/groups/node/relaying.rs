@@ -1,0 +1,221 @@
+//! Connects a node's groups to its [relays](crate::groups::relay), and runs the node's own relay.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::Encoded as _;
+use ovid_agent::time::Time;
+use ovid_agent::{NetworkEvent, NetworkRequest, Opening};
+use ovid_log::values::under;
+
+use super::writes::Deferred;
+use super::{Node, StatusEvent};
+use crate::groups::keys::Envelope;
+use crate::groups::message::GroupId;
+use crate::groups::person::to_base32;
+use crate::groups::relay::{OWN, PORT, RELAYS_MAX, RelayEvent, Relays, Topic};
+use crate::groups::stored::read;
+
+/// How many private groups and conversations, and how many public groups, a node uses its relays for.
+const SEALED_TOPICS_MAX: usize = 800;
+const PUBLIC_TOPICS_MAX: usize = 200;
+/// How long changes are collected before the mail is updated.
+pub(super) const MAIL_DELAY: Duration = Duration::from_millis(50);
+/// The length prefix of a frame.
+const LENGTH_BYTES: usize = 4;
+
+impl Node {
+    /// Starts the relay, and connects to the nodes of `join`. Without any, it uses those of the last start.
+    pub(super) fn start_relaying(&mut self, now: Time, former: &BTreeMap<String, Bytes>, secret: [u8; 32]) {
+        let items = under(former, "mail/").filter_map(|(_, item)| read(Some(item)));
+        self.relay.start(self.settings.at, self.tls_links, items);
+        let mut relays: Vec<SocketAddr> = Vec::new();
+        for contact in self.settings.join.iter().filter(|contact| !contact.is_named()) {
+            if !relays.contains(&contact.socket()) && contact.socket() != self.address() {
+                relays.push(contact.socket());
+            }
+        }
+        relays.truncate(RELAYS_MAX);
+        if self.settings.join.is_empty() {
+            relays = read(former.get("relays")).unwrap_or_default();
+        } else {
+            self.stored.set("relays".to_owned(), Some(relays.encoded().into()));
+        }
+        self.relays.start(now, secret, &relays, self.tls_links);
+        self.relays.subscribe(self.me.identity.clone());
+        self.machines = Some(self.relays.subscribe(self.machines_envelope().topic_key()));
+    }
+
+    /// Subscribes to a group's topic, unless the node has too many of that kind.
+    pub(super) fn subscribe(&mut self, now: Time, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let envelope = group.follower.envelope();
+        let has_room = match envelope {
+            Some(_) => self.by_topic.len() - self.public_topics < SEALED_TOPICS_MAX,
+            None => self.public_topics < PUBLIC_TOPICS_MAX,
+        };
+        if has_room {
+            self.public_topics += usize::from(envelope.is_none());
+            let key = envelope.map_or_else(|| Envelope::of_secret(id.0).topic_key(), Envelope::topic_key);
+            let topic = self.relays.subscribe(key);
+            group.topic = Some(topic);
+            self.by_topic.insert(topic, id);
+            self.list_at.get_or_insert(now + MAIL_DELAY);
+        }
+        self.plan_mail(id, now + MAIL_DELAY);
+    }
+
+    pub(super) fn unsubscribe(&mut self, now: Time, topic: Topic, is_sealed: bool) {
+        self.relays.unsubscribe(topic);
+        self.by_topic.remove(&topic);
+        self.public_topics -= usize::from(!is_sealed);
+        self.list_at.get_or_insert(now + MAIL_DELAY);
+    }
+
+    /// Handles a network event. Returns `false` if it concerns neither the relay nor the links to relays.
+    pub(super) fn relay_event(&mut self, now: Time, event: &NetworkEvent<'_>) -> bool {
+        match *event {
+            NetworkEvent::Listening { port: PORT, .. } => {}
+            NetworkEvent::NotListening { port: PORT, why } => log::error!("herd: cannot relay why=\"{why}\""),
+            NetworkEvent::Opened { conn, by: Opening::Accepted(PORT), peer } => {
+                self.relay.opened(now, conn, peer.ip());
+            }
+            NetworkEvent::Opened { conn, by: Opening::Dialled(token), .. } => {
+                return self.relays.dialled(now, token, Some(conn));
+            }
+            NetworkEvent::Unreachable { token, .. } => return self.relays.dialled(now, token, None),
+            NetworkEvent::Frames { conn, ref frames }
+                if self.relay.holds(conn) || self.relays.holds(conn) =>
+            {
+                let at = self.at(now);
+                for frame in frames.clone() {
+                    self.relay.received(at, &mut self.stored, conn, frame);
+                    self.relays.received(now, conn, frame);
+                }
+            }
+            NetworkEvent::Closed { conn, .. } if self.relay.holds(conn) || self.relays.holds(conn) => {
+                self.relay.closed(conn);
+                self.relays.closed(now, conn);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Passes on the outputs of the relay and of the links to relays, until there are none.
+    pub(in crate::groups) fn settle_relays(&mut self, now: Time) {
+        loop {
+            for item in self.relay.take_new() {
+                self.defer(now, Deferred::Mail(item));
+            }
+            if let Some(request) = self.relay.next_request() {
+                self.relay_request(now, request, false);
+            } else if let Some(request) = self.relays.next_request() {
+                self.relay_request(now, request, true);
+            } else if let Some((topic, event)) = self.relays.next_event() {
+                self.topic_event(now, topic, event);
+            } else {
+                return self.update_connection();
+            }
+        }
+    }
+
+    pub(in crate::groups) fn are_relays_settled(&self) -> bool {
+        !self.relays.has_requests()
+    }
+
+    /// Carries out a request itself if it concerns the connection to the node's own relay.
+    fn relay_request(&mut self, now: Time, request: NetworkRequest, is_from_client: bool) {
+        match request {
+            NetworkRequest::Connect { token, .. } if Relays::is_own(token) => {
+                self.relays.dialled(now, token, Some(OWN));
+                self.relay.opened(now, OWN, Ipv4Addr::UNSPECIFIED.into());
+            }
+            NetworkRequest::Frames { conn: OWN, bytes } if is_from_client => {
+                self.relay.received(self.clock.at(now), &mut self.stored, OWN, &bytes[LENGTH_BYTES..]);
+            }
+            NetworkRequest::Frames { conn: OWN, bytes } => {
+                self.relays.received(now, OWN, &bytes[LENGTH_BYTES..]);
+            }
+            NetworkRequest::HangUp { conn: OWN } => {
+                self.relay.closed(OWN);
+                self.relays.closed(now, OWN);
+            }
+            request => self.requests.push_back(request),
+        }
+    }
+
+    fn topic_event(&mut self, now: Time, topic: Topic, event: RelayEvent) {
+        let Some(id) = self.by_topic.get(&topic).copied() else { return self.user_event(now, topic, event) };
+        let at = self.at(now);
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        match event {
+            RelayEvent::LinkUp(peer) => group.follower.link_up(at, &self.me, peer),
+            RelayEvent::LinkDown(peer) => group.follower.link_down(peer),
+            RelayEvent::Packet(from, bytes) => group.follower.received(at, &self.me, from, &bytes),
+            RelayEvent::Broadcast(bytes) => group.follower.received_by_all(at, &self.me, &bytes),
+            RelayEvent::Mail(items) => {
+                let is_sealed = group.follower.group().is_sealed();
+                for item in items.iter().filter(|_| is_sealed) {
+                    group.follower.received_mail(at, &self.me, item);
+                }
+            }
+            RelayEvent::Held => _ = self.status.insert(StatusEvent::Delivery(id)),
+            RelayEvent::Stale => self.plan_mail(id, now + MAIL_DELAY),
+        }
+        self.settle_group(now, id);
+    }
+
+    /// Handles an event in a user's inbox, or in the topic of the local user's machines.
+    fn user_event(&mut self, now: Time, topic: Topic, event: RelayEvent) {
+        let is_machines = self.machines == Some(topic);
+        match event {
+            RelayEvent::Mail(items) => {
+                for item in &items {
+                    if is_machines { self.adopt_list(now, item) } else { self.knocked(now, item) }
+                }
+            }
+            RelayEvent::Stale if is_machines => _ = self.list_at.get_or_insert(now + MAIL_DELAY),
+            RelayEvent::Stale => {
+                if let Some(id) = self.find_direct(topic.0) {
+                    self.plan_mail(id, now + MAIL_DELAY);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Schedules an update of a group's receipt and mail.
+    pub(super) fn plan_mail(&mut self, id: GroupId, due: Time) {
+        if let Some(group) = self.groups.get_mut(&id).filter(|group| group.follower.group().is_sealed()) {
+            group.mail_at = Some(group.mail_at.map_or(due, |planned| planned.min(due)));
+            self.plan(id);
+        }
+    }
+
+    pub(super) fn update_mail(&mut self, now: Time, id: GroupId) {
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        group.follower.answer_requests();
+        if let Some(receipts) = group.follower.take_receipts() {
+            self.stored.set(receipts_name(id), Some(receipts));
+        }
+        if let Some(receipt) = group.follower.sign_receipt(&self.me) {
+            self.defer(now, Deferred::Receipt(id, receipt));
+        }
+        // The knock goes first, so that a message that is held can also be found.
+        self.hold_knock(now, id);
+        let Some(group) = self.groups.get(&id) else { return };
+        if let (Some(topic), Some(envelope)) = (group.topic, group.follower.envelope()) {
+            let wanted = group.follower.mail(&self.me);
+            self.relays.hold(now, (topic, false), &wanted, |item| envelope.seal(item, self.secrets.fresh()));
+        }
+        self.status.insert(StatusEvent::Delivery(id));
+    }
+}
+
+/// The storage key of the receipts for the user's messages in a group.
+pub(super) fn receipts_name(group: GroupId) -> String {
+    format!("receipts/{}", to_base32(&group.0))
+}

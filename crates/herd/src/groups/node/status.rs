@@ -1,0 +1,165 @@
+//! What a node tells its user about its connections, its groups and the fate of the user's messages.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use super::Node;
+use crate::groups::group::Access;
+use crate::groups::message::{GroupId, MessageId};
+use crate::groups::person::PersonId;
+use crate::groups::policy::Role;
+
+/// Whether a node can reach other nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Connection {
+    pub is_connected: bool,
+    /// The number of relays to which the node is logged in.
+    pub relays: usize,
+}
+
+/// How far one of the user's messages has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Delivery {
+    /// No other node is known to have the message.
+    Waiting,
+    /// A relay says that it has stored the message.
+    Held,
+    /// `to` users have signed a receipt for the message, out of `of` who should receive it.
+    Delivered { to: usize, of: usize },
+}
+
+/// Says that a state may have changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum StatusEvent {
+    Connection,
+    Delivery(GroupId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Membership {
+    pub person: PersonId,
+    pub role: Role,
+    pub is_online: bool,
+}
+
+impl Node {
+    pub fn next_status(&mut self) -> Option<StatusEvent> {
+        self.status.pop_first()
+    }
+
+    pub fn connection(&self) -> Connection {
+        self.connection
+    }
+
+    /// The other nodes that this node uses as relays, whether or not they are reachable.
+    pub fn relay_addresses(&self) -> Vec<SocketAddr> {
+        self.relays.addresses().collect()
+    }
+
+    /// The state of one of the user's messages. Public groups have no receipts, so a message there has a
+    /// state only until the node meets another follower.
+    pub fn delivery(&self, id: GroupId, message: MessageId) -> Option<Delivery> {
+        let (group, me) = (self.groups.get(&id)?, self.me.identity.id());
+        let (follower, author) = (&group.follower, message.stream.author);
+        let message =
+            follower.history().get(message).filter(|_| author == me && group.other(me) != Some(me))?;
+        let Some(slot) = follower.slot_of(message) else {
+            return group.alone_since_ms.filter(|since| *since <= message.time_ms).map(|_| Delivery::Waiting);
+        };
+        Some(match follower.readers(message.id) {
+            (to @ 1.., lacking) => Delivery::Delivered { to, of: to + lacking },
+            _ if group.topic.is_some_and(|topic| self.relays.is_held(topic, slot)) => Delivery::Held,
+            _ => Delivery::Waiting,
+        })
+    }
+
+    /// The members of a private group or direct conversation, or the online users of a public group.
+    pub fn members(&self, id: GroupId) -> Vec<Membership> {
+        let Some(group) = self.groups.get(&id) else { return Vec::new() };
+        let follower = &group.follower;
+        let mut people: Vec<PersonId> = match follower.group().access() {
+            Access::Private { .. } => follower.policy().members().keys().copied().collect(),
+            Access::Direct { people: (one, other), .. } => vec![*one, *other],
+            Access::Open | Access::Founded => follower.people().online().map(|(person, _)| person).collect(),
+        };
+        people.dedup();
+        let is_online = |person| follower.people().get(person).is_some_and(|known| known.is_online);
+        let member = |person| Membership { person, role: group.role(person), is_online: is_online(person) };
+        people.into_iter().map(member).collect()
+    }
+
+    /// A sentence that says who can read a group.
+    pub fn about(&self, id: GroupId) -> String {
+        let Some(group) = self.groups.get(&id) else { return String::new() };
+        let (label, me, policy) = (self.label(id), self.me.identity.id(), group.follower.policy());
+        let mut invitations = self.invitations_named(policy.group().name());
+        if !policy.group().is_sealed() {
+            let text = format!("{label} is public: anyone can join it and read its history");
+            return match invitations.next() {
+                Some((from, _)) => {
+                    format!("{text}. It is not the private group to which {} invited you", self.name_of(from))
+                }
+                None => text,
+            };
+        }
+        if !policy.group().is_private() {
+            return format!("this conversation is private: only you and {label} can read it");
+        }
+        let inviter = invitations.find(|(_, invitation)| invitation.group() == policy.group());
+        let inviter =
+            inviter.map(|(from, _)| format!(". {} invited you", self.name_of(from))).unwrap_or_default();
+        let standing = match group.role(me) {
+            Role::Outsider if policy.is_removed(me) => ". You were removed from it",
+            Role::Outsider if policy.application(me).is_some() => {
+                ". You are not a member yet: the node of a member, or for a limited invitation the node of the \
+                 inviter, has to be online first"
+            }
+            Role::Outsider => ". You are not a member: ask for a new invitation",
+            _ => "",
+        };
+        format!("{label} is private: only its members can read it{inviter}{standing}")
+    }
+
+    /// Reports a change of the connection.
+    pub(super) fn update_connection(&mut self) {
+        let relays = self.relays.connected();
+        let links = relays + self.relay.clients() + self.linked.len();
+        // A broken link is noticed long before the DHT gives up on the same node.
+        if std::mem::replace(&mut self.links, links) > 0 && links == 0 {
+            self.dht_heard_at = None;
+        }
+        let connection = Connection { is_connected: links > 0 || self.dht_heard_at.is_some(), relays };
+        if std::mem::replace(&mut self.connection, connection) != connection {
+            self.status.insert(StatusEvent::Connection);
+        }
+    }
+}
+
+impl fmt::Display for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.is_connected, self.relays) {
+            (false, _) => f.write_str(
+                "not connected to any other node, so messages wait here. To connect, start the node with \
+                 --join HOST or --lan",
+            ),
+            (true, 0) => f.write_str("connected, without a relay"),
+            (true, 1) => f.write_str("connected, with 1 relay"),
+            (true, relays) => write!(f, "connected, with {relays} relays"),
+        }
+    }
+}
+
+impl fmt::Display for Delivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Waiting => f.write_str("waiting"),
+            Self::Held => f.write_str("held by a relay"),
+            Self::Delivered { to, of } if to < of => write!(f, "delivered to {to} of {of}"),
+            Self::Delivered { .. } => f.write_str("delivered"),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Queries about invitations, and about the users who ask to join a private group.
+
+use ovid_agent::codec::encoded;
+
+use super::setting::{PolicyChange, Register, Setting};
+use super::{GroupPolicy, Mark, Role};
+use crate::groups::person::{BoxKey, PersonId};
+
+/// A summary of the settings that close all invitations.
+#[derive(Clone, Debug)]
+pub(in crate::groups) struct Revocations {
+    latest_ms: u64,
+    /// Compared too, because a removal that arrives late can be older than `latest_ms`.
+    removed: Vec<Mark>,
+}
+
+encoded! { struct Revocations { latest_ms, removed } }
+
+/// Closing this key closes all limited invitations, whose keys only their inviters know.
+const ALL_LIMITED: PersonId = PersonId([0; 32]);
+
+impl Revocations {
+    pub(in crate::groups) fn exceed(&self, earlier: &Self) -> bool {
+        self.latest_ms > earlier.latest_ms || self.removed.iter().any(|mark| !earlier.removed.contains(mark))
+    }
+}
+
+impl GroupPolicy {
+    pub(in crate::groups) fn revocations(&self) -> Revocations {
+        let revocations = self.settings().filter(|setting| {
+            matches!(
+                setting.ruling,
+                PolicyChange::Removed { yes: true, .. } | PolicyChange::Invitation { key: ALL_LIMITED, .. }
+            )
+        });
+        let latest_ms = revocations.map(|setting| setting.time_ms).max().unwrap_or(0);
+        Revocations { latest_ms, removed: self.view.epoch.removed.clone() }
+    }
+
+    /// The changes that close all invitations.
+    pub(in crate::groups) fn closings(&self) -> Vec<PolicyChange> {
+        let keys = self.view.open_invitations().chain([ALL_LIMITED]);
+        keys.map(|key| PolicyChange::Invitation { key, is_open: false }).collect()
+    }
+
+    pub(in crate::groups) fn is_closed(&self, invitation: PersonId) -> bool {
+        self.view.closed.contains(&invitation)
+    }
+
+    /// The setting with which an outsider has asked to join, unless the request has failed.
+    pub(in crate::groups) fn application(&self, person: PersonId) -> Option<&Setting> {
+        let is_pending = self.role(person) == Role::Outsider
+            && !self.is_removed(person)
+            && !self.is_closed(self.own_ticket(person)?.invitation);
+        self.settings.get(&(Register::Member(person), person)).filter(|_| is_pending).map(|it| &it.setting)
+    }
+
+    /// The changes that admit the outsiders who hold this invitation, earliest first.
+    pub(in crate::groups) fn applicants(&self, invitation: PersonId) -> Vec<PolicyChange> {
+        let holders = self.all_settings().filter(|setting| {
+            matches!(setting.ruling, PolicyChange::Member { person, ticket: Some(ticket), .. }
+                if person == setting.author && ticket.invitation == invitation)
+        });
+        let mut holders: Vec<&Setting> =
+            holders.filter_map(|setting| self.application(setting.author)).collect();
+        holders.sort_by_key(|setting| setting.time_ms);
+        holders.into_iter().filter_map(|setting| self.admission(setting.author)).collect()
+    }
+
+    /// The change that makes a user a member, if their encryption key is known from them or from a moderator.
+    pub(super) fn admission(&self, person: PersonId) -> Option<PolicyChange> {
+        let register = Register::Member(person);
+        let own = self.settings.get(&(register, person)).map(|stored| &stored.setting);
+        match &own.or_else(|| self.settings().find(|setting| setting.ruling.register() == register))?.ruling {
+            PolicyChange::Member { box_key, nick, .. } => {
+                Some(PolicyChange::Member { person, box_key: *box_key, nick: nick.clone(), ticket: None })
+            }
+            _ => None,
+        }
+    }
+
+    /// The keys and nicknames that members have signed themselves. A moderator could give a false key.
+    pub(in crate::groups) fn introductions(&self) -> impl Iterator<Item = (PersonId, BoxKey, &str)> {
+        self.settings().filter_map(|setting| match &setting.ruling {
+            PolicyChange::Member { person, box_key, nick, .. } if *person == setting.author => {
+                Some((*person, *box_key, nick.as_str()))
+            }
+            _ => None,
+        })
+    }
+}

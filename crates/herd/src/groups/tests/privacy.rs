@@ -1,0 +1,246 @@
+//! Who can read a private group.
+
+use ovid_agent::codec::Encoded as _;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+use super::*;
+use crate::groups::clock::Moment;
+use crate::groups::follower::{Follower, Me, Transmission};
+use crate::groups::group::{GroupRef, GroupSecret, Invitation};
+use crate::groups::history::{Limits, Run};
+use crate::groups::message::{Content, Kind};
+use crate::groups::packet::{Extension, Signed};
+use crate::groups::person::Identity;
+use crate::groups::policy::PolicyChange;
+use crate::groups::secrets::Secrets;
+
+#[test]
+fn removals_and_closed_invitations_outlast_the_moderator() {
+    for end in ["remove tea n1", "dismiss tea n1"] {
+        let mut nodes = Nodes::new(4, false);
+        let old = nodes.tea(0, &[1, 2]);
+        nodes.script(&[(0, "say tea first"), (0, "moderator tea n1"), (1, "remove tea n2"), (0, end)]);
+        nodes.script(&[(0, "say tea later"), (3, &format!("follow {old}"))]);
+        nodes.run(40);
+        assert_eq!(nodes.log(2, "tea"), ["n0 first"], "{end}");
+        assert_eq!(nodes.log(3, "tea"), [""; 0], "{end}");
+        assert!(nodes.done(3, "about tea").ends_with("ask for a new invitation"));
+    }
+}
+
+#[test]
+fn appointing_a_moderator_again_does_not_revive_their_invitation() {
+    let mut nodes = Nodes::new(3, false);
+    nodes.tea(0, &[1]);
+    nodes.script(&[(0, "moderator tea n1")]);
+    let old = nodes.done(1, "invite tea");
+    nodes.run(1);
+    nodes.script(&[(0, "dismiss tea n1"), (0, "moderator tea n1"), (2, &format!("follow {old}"))]);
+    assert_eq!(nodes.members(0), ["n0", "n1"]);
+}
+
+#[test]
+fn a_readmitted_user_is_a_member_but_misses_what_was_said_meanwhile() {
+    let mut nodes = Nodes::new(2, false);
+    nodes.tea(0, &[1]);
+    nodes.script(&[(0, "remove tea n1"), (0, "say tea meanwhile"), (0, "readmit tea n1")]);
+    nodes.script(&[(1, "say tea back"), (0, "say tea welcome")]);
+    nodes.run(35);
+    assert_eq!(nodes.log(0, "tea"), ["n0 meanwhile", "n1 back", "n0 welcome"]);
+    assert_eq!(nodes.log(1, "tea"), ["n1 back", "n0 welcome"]);
+}
+
+#[test]
+fn a_name_means_the_private_group_to_which_the_user_was_invited() {
+    let mut nodes = Nodes::new(3, false);
+    nodes.script(&[(0, "follow town"), (1, "follow town"), (2, "follow town")]);
+    let invitation = nodes.tea(0, &[]);
+    nodes.script(&[(0, "to n1 hello"), (0, &format!("to n1 come ({invitation})."))]);
+    nodes.restart(1);
+    nodes.script(&[(1, "follow Tea"), (1, "say tea 1234"), (2, "follow tea")]);
+    assert_eq!(nodes.done(1, "about tea"), "tea is private: only its members can read it. n0 invited you");
+    assert!(nodes.done(2, "about tea").starts_with("tea is public"));
+    assert_eq!((nodes.log(0, "tea"), nodes.log(2, "tea")), (vec!["n1 1234".to_owned()], vec![]));
+
+    // A second group of that name must not capture the user.
+    nodes.script(&[(1, "leave tea"), (2, "leave tea")]);
+    let other = nodes.tea(2, &[]);
+    nodes.script(&[(2, &format!("to n1 {other}"))]);
+    assert!(
+        matches!(nodes.ask(1, "follow tea"), Answer::Error(why) if why.contains("different private groups"))
+    );
+    nodes.done(1, "follow public tea");
+    assert!(nodes.done(1, "about tea").contains("It is not the private group"));
+}
+
+#[test]
+fn only_members_see_the_topic() {
+    let mut nodes = Nodes::new(4, false);
+    nodes.tea(0, &[1, 2]);
+    nodes.script(&[(0, "topic tea early"), (0, "remove tea n2"), (0, "topic tea late")]);
+    assert!(matches!(nodes.ask(1, "topic tea mine"), Answer::Error(_)));
+    let invitation = nodes.done(0, "invite tea");
+    nodes.script(&[(3, &format!("follow {invitation}"))]);
+    nodes.restart(1);
+    for (peer, topic) in [(0, "late"), (1, "late"), (2, "early"), (3, "late")] {
+        let Answer::Groups(groups) = nodes.ask(peer, "groups") else { panic!("no groups") };
+        assert_eq!((&*groups[0].topic, nodes.log(peer, "tea")), (topic, vec![]), "node {peer}");
+    }
+    assert!(memchr::memmem::find(nodes.world.log(Peer(2)), b"late").is_none());
+}
+
+#[test]
+fn an_invitation_ends_when_it_is_closed_used_up_or_expired() {
+    for (invite, end) in [
+        ("invite tea", "close tea INVITATION"),
+        ("invite tea", "close tea"),
+        ("invite tea uses 1", "status"),
+        ("invite tea minutes 1", "wait"),
+        ("invite tea uses 9", "close tea"),
+        ("invite tea uses 9", "remove tea n3"),
+    ] {
+        let mut nodes = Nodes::new(4, false);
+        nodes.tea(0, &[3]);
+        let invitation = nodes.done(0, invite);
+        let follow = format!("follow {invitation}");
+        nodes.script(&[(0, "say tea first"), (1, &follow)]);
+        nodes.restart(0);
+        match end {
+            "wait" => nodes.run(60),
+            _ => nodes.script(&[(0, &end.replace("INVITATION", &invitation))]),
+        }
+        nodes.script(&[(2, &follow), (1, "say tea second")]);
+        nodes.run(5);
+        assert_eq!(nodes.log(0, "tea"), ["n0 first", "n1 second"], "{invite}, {end}");
+        assert_eq!(nodes.log(1, "tea").len(), 2, "{invite}, {end}");
+        assert_eq!(nodes.log(2, "tea"), [""; 0], "{invite}, {end}");
+    }
+}
+
+#[test]
+fn nobody_joins_with_a_limited_invitation_while_the_inviter_is_offline() {
+    let mut nodes = Nodes::new(4, false);
+    nodes.tea(1, &[0]);
+    let follow = format!("follow {}", nodes.done(1, "invite tea uses 1"));
+    nodes.script(&[(1, "say tea first")]);
+    nodes.world.crash(Peer(1));
+    nodes.script(&[(2, &follow), (3, &follow)]);
+    assert_eq!(nodes.members(0).len(), 2);
+    nodes.restart(1);
+    nodes.run(10);
+    assert_eq!((nodes.log(2, "tea").len() + nodes.log(3, "tea").len(), nodes.members(0).len()), (1, 3));
+}
+
+/// A follower of Ann's private group, which can be told to break the rules.
+struct User {
+    follower: Follower,
+    me: Me,
+}
+
+fn at(seconds: u64) -> Moment {
+    let unix_ms = NOON + seconds * 1_000;
+    Moment { now: Time::since_start(Duration::from_secs(seconds)), unix_ms, own_ms: unix_ms }
+}
+
+impl User {
+    /// Ann, and three users who hold her invitation but have not met her yet.
+    fn four() -> [Self; 4] {
+        let ann = Identity::of_seed([1; 32]).id();
+        let group = GroupRef::private("tea", ann, GroupSecret([7; 32])).expect("a name");
+        let invitation = Invitation::new(&group, GroupSecret([8; 32]), Vec::new());
+        let mut users = [1, 2, 3, 4].map(|seed| {
+            let identity = Identity::of_seed([seed; 32]);
+            let me = Me { identity, start: 1, nick: format!("u{seed}"), away: None, calls: Vec::new() };
+            let (rng, secrets) = (Rng::new(1), Secrets::new([seed; 32]));
+            let mut follower = Follower::new(group.clone(), Limits::default(), rng, secrets, Time::ZERO);
+            follower.introduce(at(0), &me, invitation.as_ref().filter(|_| seed > 1)).expect("invited");
+            Self { follower, me }
+        });
+        users[0].rule(0, PolicyChange::Invitation { key: Identity::of_seed([8; 32]).id(), is_open: true });
+        users
+    }
+
+    fn rule(&mut self, seconds: u64, change: PolicyChange) {
+        self.follower.change_policy(at(seconds), &self.me, change).expect("the founder");
+    }
+
+    fn say(&mut self, seconds: u64, text: &str) {
+        let content = Content { kind: Kind::Text, nick: self.me.nick.clone(), text: text.to_owned() };
+        for message in self.follower.write(at(seconds), &self.me, &content).expect("a member") {
+            self.follower.publish(at(seconds), &self.me, message);
+        }
+    }
+
+    /// Runs anti-entropy with another user. Broadcasts are lost.
+    fn meet(&mut self, other: &mut Self, seconds: u64) {
+        let (address, mut pair) = (([10, 0, 0, 1], 1).into(), [self, other]);
+        for user in &mut pair {
+            user.follower.link_up(at(seconds), &user.me, address);
+        }
+        for _ in 0..20 {
+            let [from, to] = &mut pair;
+            while let Some(sent) = from.follower.next_transmission() {
+                if let Transmission::To(_, bytes) = sent {
+                    to.follower.received(at(seconds), &to.me, address, &bytes);
+                }
+            }
+            pair.reverse();
+        }
+        for user in pair {
+            user.follower.link_down(address);
+        }
+    }
+
+    fn texts(&self) -> Vec<String> {
+        let messages = self.follower.history().messages();
+        messages.filter_map(|message| Some(self.follower.read(message)?.text)).collect()
+    }
+}
+
+#[test]
+fn a_removed_or_muted_member_cannot_backdate_but_their_real_messages_spread() {
+    let person = Identity::of_seed([3; 32]).id();
+    for change in
+        [PolicyChange::Removed { person, yes: true }, PolicyChange::Muted { person, until_ms: u64::MAX }]
+    {
+        let [mut ann, mut ben, mut eve, mut fay] = User::four();
+        ann.meet(&mut ben, 1);
+        ann.meet(&mut eve, 1);
+        eve.say(2, "real");
+        ann.meet(&mut eve, 3);
+        ann.rule(10, change);
+        ann.rule(10, PolicyChange::Invitation { key: Identity::of_seed([8; 32]).id(), is_open: false });
+        ann.meet(&mut ben, 11);
+        // Eve's second identity uses the closed invitation, and only her own node believes in it.
+        eve.meet(&mut fay, 4);
+        fay.say(5, "never a member");
+        eve.say(5, "backdated");
+        eve.meet(&mut fay, 6);
+        for member in [&mut ann, &mut ben] {
+            member.meet(&mut eve, 20);
+            member.meet(&mut fay, 20);
+            assert_eq!(member.texts(), ["real"], "{}", member.me.nick);
+            assert_eq!(member.follower.history().len(), 2, "a key and a text");
+        }
+    }
+}
+
+#[test]
+fn only_a_members_own_signature_confirms_a_message() {
+    let [mut ann, mut ben, _, fay] = User::four();
+    ann.meet(&mut ben, 1);
+    ann.say(2, "hello");
+    let id = ann.follower.history().messages().last().expect("a message").id;
+    let runs = vec![Run { stream: id.stream, first: 1, last: id.number }];
+    let group = ann.follower.id();
+    let by = |user: &User| Signed::new(b"ovid herd receipt", group, &user.me.identity, runs.clone());
+    let mut forged = by(&fay);
+    forged.author = ben.me.identity.id();
+    for (receipt, readers) in [(by(&fay), (0, 1)), (forged, (0, 1)), (by(&ann), (0, 1)), (by(&ben), (1, 0))] {
+        let item =
+            ann.follower.envelope().expect("private").seal(&Extension::Receipt(receipt).encoded(), [0; 32]);
+        ann.follower.received_mail(at(3), &ann.me, &item);
+        assert_eq!(ann.follower.readers(id), readers);
+    }
+}

@@ -1,0 +1,98 @@
+//! The checker for removals and closed invitations. The checker `members` trusts each author's view of who is
+//! removed, so it cannot notice that a removal has been undone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ovid_agent::Peer;
+use ovid_sim::{Checker, World};
+
+use super::followers::followers;
+use crate::groups::message::GroupId;
+use crate::groups::node::NodeEvent;
+use crate::groups::person::PersonId;
+use crate::groups::policy::{GroupPolicy, PolicyChange};
+use crate::sim::HasHerd;
+use crate::sim::journal::{Entry, Journal, Reader};
+
+/// Checks that no revocation that a founder's node has seen is undone without a command to undo it. Other
+/// nodes may see a moderator's revocation that the founder has overruled by dismissing the moderator first.
+pub(in crate::sim) struct Revoked {
+    journal: Reader,
+    /// The removed users and closed invitations that each founder has seen.
+    seen: BTreeMap<(Peer, GroupId), BTreeSet<PersonId>>,
+    /// The founders who have forgotten a group, and may learn of revocations before their own dismissals.
+    forgetful: BTreeSet<(Peer, GroupId)>,
+    /// The users whom someone has tried to readmit or appoint.
+    pardoned: BTreeSet<PersonId>,
+}
+
+impl Revoked {
+    pub(in crate::sim) fn new(journal: Journal) -> Self {
+        let (seen, forgetful, pardoned) = Default::default();
+        Self { journal: Reader::new(journal), seen, forgetful, pardoned }
+    }
+
+    fn compare<A: HasHerd>(&mut self, world: &World<A>) -> Result<(), String> {
+        for (id, followers) in followers(world) {
+            for (peer, group) in followers {
+                let policy = group.follower().policy();
+                let me = world.agent(peer).expect("it has groups").herd().node().me().identity.id();
+                if !policy.group().is_founder(me) || self.forgetful.contains(&(peer, id)) {
+                    continue;
+                }
+                let (seen, now) = (self.seen.entry((peer, id)).or_default(), revoked(policy));
+                if let Some(key) = seen.difference(&now).find(|key| !self.pardoned.contains(key)) {
+                    return Err(format!(
+                        "node {peer} admits the user or invitation {key:?} to {:?} again",
+                        group.label()
+                    ));
+                }
+                *seen = now;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn revoked(policy: &GroupPolicy) -> BTreeSet<PersonId> {
+    let keys = policy.settings().filter_map(|setting| match setting.ruling {
+        PolicyChange::Removed { person, .. } if policy.is_removed(person) => Some(person),
+        PolicyChange::Invitation { key, is_open: false } => Some(key),
+        _ => None,
+    });
+    keys.collect()
+}
+
+impl<A: HasHerd> Checker<A> for Revoked {
+    fn name(&self) -> &'static str {
+        "revoked"
+    }
+
+    fn check(&mut self, world: &World<A>) -> Result<(), String> {
+        let mut is_due = false;
+        for entry in self.journal.new_entries() {
+            match entry {
+                Entry::Command(line) => {
+                    is_due = true;
+                    if let ["readmit" | "moderator", _, key] = line.split(' ').collect::<Vec<_>>()[..] {
+                        self.pardoned.extend(key.parse::<PersonId>());
+                    }
+                }
+                // A crash can lose the latest settings.
+                Entry::Start(peer) => self.seen.retain(|(of, _), _| *of != peer),
+                Entry::DiskLost(peer) => {
+                    self.forgetful.extend(self.seen.keys().filter(|(of, _)| *of == peer))
+                }
+                Entry::Event(peer, NodeEvent::Unfollowed { group, .. }) => {
+                    _ = self.forgetful.insert((peer, group))
+                }
+                _ => {}
+            }
+        }
+        if is_due { self.compare(world) } else { Ok(()) }
+    }
+
+    fn settled(&mut self, world: &World<A>) -> Result<(), String> {
+        self.compare(world)
+    }
+}

@@ -1,9 +1,10 @@
 //! Tests the encryption of links between Herd nodes. One node advertises the address of a recording proxy,
 //! and the other an address at which nothing listens, so each test has one direction of dialling.
+//! The dialler also joins through the proxy, so that its connection to the relay is recorded too.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -17,6 +18,7 @@ use crate::support::{Process, Run, connect, loopback_network, ovid, temp_dir, wa
 fn the_text_of_a_public_group_is_not_on_the_wire() {
     for kind in [Kind::Default, Kind::Strict] {
         let pair = Pair::start(kind, kind, |_| Treat::Forward);
+        wait_until("the relay and the overlay are dialled", || pair.openings().len() >= 2);
         pair.exchange_messages();
         pair.assert_only_tls();
         assert!(!pair.dialler.log().contains("TLS") && !pair.listener.log().contains("TLS"));
@@ -106,8 +108,9 @@ impl Pair {
         let [a, b, c] = loopback_network();
         let at = |host| SocketAddr::from(([a, b, c, host], 7870));
         let wire = start_proxy(at(2), at(1), plan);
-        let listener = Node::start(listener, at(1), at(2), at(3));
-        Self { dialler: Node::start(dialler, at(3), at(4), at(1)), listener, wire }
+        forward_datagrams(at(2), [at(1), at(3)]);
+        let listener = Node::start(listener, at(1), at(2), at(4));
+        Self { dialler: Node::start(dialler, at(3), at(4), at(2)), listener, wire }
     }
 
     fn exchange_messages(&self) {
@@ -209,6 +212,17 @@ fn start_proxy(at: SocketAddr, target: SocketAddr, plan: fn(usize) -> Treat) -> 
         }
     });
     wire
+}
+
+/// Passes the DHT's datagrams between two nodes.
+fn forward_datagrams(at: SocketAddr, [one, other]: [SocketAddr; 2]) {
+    let socket = UdpSocket::bind(at).expect("the address is free");
+    thread::spawn(move || {
+        let mut buffer = [0; 2048];
+        while let Ok((count, from)) = socket.recv_from(&mut buffer) {
+            let _ = socket.send_to(&buffer[..count], if from == one { other } else { one });
+        }
+    });
 }
 
 /// Records one direction of a connection, and forwards it if there is a receiver.

@@ -16,7 +16,7 @@ use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request};
 
 use super::{HTTP, HTTP_FALLBACK};
 use crate::groups::console::{Answer, GroupLine, MessageLine, OFFLINE, PersonLine};
-use crate::groups::node::Delivery;
+use crate::groups::node::{Connection, Delivery, NOT_ADMITTED};
 
 // Which node to talk to. (A `///` comment here would replace the descriptions of the commands that embed this
 // struct.)
@@ -128,9 +128,9 @@ pub(super) struct TellArgs {
 /// The timeout is long because listing all groups takes a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often, and at what interval, a new message's state is checked before it is reported as waiting.
-const DELIVERY_POLLS: u32 = 30;
-const DELIVERY_INTERVAL: Duration = Duration::from_millis(50);
+/// How often, and at what interval, a command checks for the response of other nodes.
+const POLLS: u32 = 30;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn status(node: &NodeArgs) -> anyhow::Result<()> {
     show_done(node.send("status")?)?;
@@ -150,7 +150,10 @@ pub(super) fn found(args: &FoundArgs) -> anyhow::Result<()> {
 fn enter(node: &NodeArgs, line: &str) -> anyhow::Result<()> {
     let Answer::Done(text) = node.send(line)? else { bail!(NO_NODE) };
     show_done(Answer::Done(text.clone()))?;
-    node.note(&format!("about {}", text.rsplit(' ').next().unwrap_or_default()));
+    let about = format!("about {}", text.rsplit(' ').next().unwrap_or_default());
+    // Give the group a moment to admit the user, who can then write at once.
+    poll(|| !matches!(node.send(&about), Ok(Answer::Done(text)) if text.ends_with(NOT_ADMITTED)));
+    node.note(&about);
     Ok(())
 }
 
@@ -197,27 +200,34 @@ pub(super) fn say(args: &SayArgs, verb: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Says how far a new message has got. A connected node gets a moment to pass it on.
-#[expect(clippy::disallowed_methods, reason = "a command polls the node")]
+/// Says how far a new message has got. The node gets a moment to pass it on, unless it is not connected or
+/// earlier messages are waiting too.
 fn report_delivery(node: &NodeArgs, group: &str, id: &str) {
-    let (waiting, mut polls) = (Delivery::Waiting.to_string(), 0);
-    while let Some(state) = node.deliveries(group, 20).remove(id) {
-        if state != waiting {
-            return print_note(&state);
+    let is_connected = matches!(node.send("status"), Ok(Answer::Done(line)) if line.contains(" connected=1"));
+    let (waiting, mut state) = (Delivery::Waiting.to_string(), None);
+    poll(|| {
+        let mut states = node.deliveries(group, 20);
+        state = states.remove(id);
+        !is_connected || state.as_ref() != Some(&waiting) || states.values().any(|other| *other == waiting)
+    });
+    match state {
+        Some(state) if state != waiting => print_note(&state),
+        Some(_) if is_connected => {
+            print_note("waiting: no other node has confirmed it yet. Keep this node running")
         }
-        if polls == 0
-            && !matches!(node.send("status"), Ok(Answer::Done(line)) if line.contains(" connected=1"))
-        {
-            print_note(&state);
-            return node.note("connection");
+        Some(_) => print_note(&format!("waiting: {}", Connection::default())),
+        None => {}
+    }
+}
+
+/// Waits a short time for a condition.
+#[expect(clippy::disallowed_methods, reason = "a command polls the node")]
+fn poll(mut holds: impl FnMut() -> bool) {
+    for _ in 0..POLLS {
+        if holds() {
+            return;
         }
-        if polls == DELIVERY_POLLS {
-            return print_note(
-                "waiting: no other node has confirmed the message yet. Keep this node running",
-            );
-        }
-        polls += 1;
-        std::thread::sleep(DELIVERY_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -35,6 +35,7 @@ pub(super) use self::contacts::Contact;
 pub use self::groups::Group;
 pub use self::invitations::InvitationLimits;
 pub(super) use self::invitations::Limited;
+pub(crate) use self::status::NOT_ADMITTED;
 pub use self::status::{Connection, Delivery, Membership, StatusEvent};
 use self::writes::Deferred;
 use super::clock::{Clock, Moment};

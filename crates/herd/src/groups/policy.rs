@@ -8,8 +8,8 @@
 //! **Permissions.** Only the founder appoints moderators. The founder and the moderators may set all other
 //! registers. A setting is valid only while its author is *currently* the founder or a moderator. Dismissing
 //! a moderator therefore undoes their settings, even ones that they backdate. Their removals and closed
-//! invitations must hold, so the founder signs those again along with the dismissal. Among valid settings, the
-//! latest wins. The founder and the moderators cannot be muted or removed.
+//! invitations must hold, so the founder signs those again along with the dismissal. Among valid settings,
+//! the latest wins. The founder and the moderators cannot be muted or removed.
 //!
 //! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
 //! invitation. Once any moderator closes an invitation, it stays closed. Closing an invitation or dismissing

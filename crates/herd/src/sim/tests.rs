@@ -262,8 +262,8 @@ fn nodes_that_stop_announcing_their_presence_are_caught() {
     assert_eq!(scripted(host, &script), Some("agree"));
 }
 
-/// Gives three nodes commands, 3 s apart, and returns the first checker that fails. In a command, `INVITATION`
-/// stands for the latest invitation.
+/// Gives three nodes commands, 3 s apart, and returns the first checker that fails. In a command,
+/// `INVITATION` stands for the latest invitation.
 fn scripted<A: HasHerd + 'static>(host: Host<A>, script: &[(u32, &str)]) -> Option<&'static str> {
     let plan = Plan { servers: 3, faults: BTreeSet::new(), ..HerdScenario.default_plan() };
     let mut people = People::new(&plan, host);

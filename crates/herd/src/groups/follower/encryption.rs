@@ -78,8 +78,8 @@ impl Encryption {
         }
     }
 
-    /// Decrypts a packet. Returns `None` if it is not encrypted for this group, as happens when the sender was
-    /// never invited.
+    /// Decrypts a packet. Returns `None` if it is not encrypted for this group, as happens when the sender
+    /// was never invited.
     pub(super) fn open_packet(&self, bytes: &Bytes) -> Option<Bytes> {
         self.envelope.as_ref().map_or_else(|| Some(bytes.clone()), |envelope| envelope.open(bytes))
     }

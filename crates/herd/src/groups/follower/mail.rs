@@ -140,8 +140,8 @@ impl Follower {
         std::mem::take(&mut self.mail.has_changed) && self.group.is_sealed()
     }
 
-    /// Signs a receipt if more messages have become readable. The caller must wait until they are on disk, and
-    /// then call [`Follower::publish_receipt`].
+    /// Signs a receipt if more messages have become readable. The caller must wait until they are on disk,
+    /// and then call [`Follower::publish_receipt`].
     pub(in crate::groups) fn sign_receipt(&mut self, me: &Me) -> Option<Signed<Vec<Run>>> {
         let readable = self.history.range(Unbounded, Unbounded).filter(|message| {
             message.id.stream.author != me.identity.id() && !self.encryption.is_locked(message.place())

@@ -3,8 +3,8 @@
 //!
 //! **Backdating.** A removed or muted member of a private group can sign new messages with old timestamps. So
 //! a follower accepts such a user's message only if a member who may write *vouches* for it, by signing its
-//! hash. A member vouches for the messages in its history: those that it had before it learned of the removal,
-//! and those that another member vouched for.
+//! hash. A member vouches for the messages in its history: those that it had before it learned of the
+//! removal, and those that another member vouched for.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;

@@ -1,13 +1,13 @@
-//! The topic of a private group. Removed members can still read settings, so the topic travels as an encrypted
-//! message instead. Nodes of version 0.1 show that message as a notice.
+//! The topic of a private group. Removed members can still read settings, so the topic travels as an
+//! encrypted message instead. Nodes of version 0.1 show that message as a notice.
 
 use super::{Follower, FollowerEvent, Me, WriteError};
 use crate::groups::clock::Moment;
 use crate::groups::message::{Content, Kind, Message};
 use crate::groups::policy::SealedTopic;
 
-/// Starts the text of a topic message. The first character is invisible.
-const PREFIX: &str = "\u{2063}topic: ";
+/// Starts the text of a topic message.
+const PREFIX: &str = "[herd topic] ";
 /// A younger message that is not in the history may still be on its way to the disk.
 const EXPIRED_MS: u64 = 60_000;
 

@@ -118,7 +118,8 @@ impl Node {
         }
     }
 
-    /// Runs the DHT's timers. Remembers some contacts while the node has joined, and uses them while it has not.
+    /// Runs the DHT's timers. Remembers some contacts while the node has joined, and uses them while it has
+    /// not.
     pub(super) fn dht_timeout(&mut self, now: Time) {
         let Some(dht) = self.dht.as_mut().filter(|dht| dht.deadline() <= now) else { return };
         dht.handle(now, DhtInput::Timeout);

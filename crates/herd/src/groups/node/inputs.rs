@@ -266,7 +266,8 @@ impl Node {
             FollowerEvent::Calls(person, calls) => self.called(now, id, person, &calls),
             FollowerEvent::Clock(from, unix_ms) => {
                 self.sample_dht_time(now);
-                // A neighbour behind a relay has a new address with each connection, and would vote many times.
+                // A neighbour behind a relay has a new address with each connection, and would vote many
+                // times.
                 if !is_relayed(from) {
                     self.compare_clocks(now, from, unix_ms);
                 }

@@ -46,6 +46,9 @@ pub struct Membership {
     pub is_online: bool,
 }
 
+/// Ends the description of a private group that has not admitted the user yet.
+pub(crate) const NOT_ADMITTED: &str = ". You are not a member yet: wait until the inviter's node is online";
+
 impl Node {
     pub fn next_status(&mut self) -> Option<StatusEvent> {
         self.status.pop_first()
@@ -114,10 +117,7 @@ impl Node {
             inviter.map(|(from, _)| format!(". {} invited you", self.name_of(from))).unwrap_or_default();
         let standing = match group.role(me) {
             Role::Outsider if policy.is_removed(me) => ". You were removed from it",
-            Role::Outsider if policy.application(me).is_some() => {
-                ". You are not a member yet: the node of a member, or for a limited invitation the node of the \
-                 inviter, has to be online first"
-            }
+            Role::Outsider if policy.application(me).is_some() => NOT_ADMITTED,
             Role::Outsider => ". You are not a member: ask for a new invitation",
             _ => "",
         };

@@ -25,8 +25,8 @@ use crate::groups::secrets::Secrets;
 use crate::groups::stored::read;
 
 impl Node {
-    /// Follows a group by name or by invitation. This is idempotent. If the user has received an invitation to
-    /// a private group of that name, the name means that group, and if there are several, it is refused.
+    /// Follows a group by name or by invitation. This is idempotent. If the user has received an invitation
+    /// to a private group of that name, the name means that group, and if there are several, it is refused.
     pub fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
         let text = text.trim();
         if text.starts_with(INVITATION_PREFIX) {

@@ -187,9 +187,9 @@ impl GroupPolicy {
         }
     }
 
-    /// The changes that dismiss a moderator. The invitations that the moderator opened or closed end up closed,
-    /// so that a later appointment cannot revive them. Without `keeps_removals`, the moderator's removals are
-    /// undone, and only those closings are kept without which an invitation would open again.
+    /// The changes that dismiss a moderator. The invitations that the moderator opened or closed end up
+    /// closed, so that a later appointment cannot revive them. Without `keeps_removals`, the moderator's
+    /// removals are undone, and only those closings are kept without which an invitation would open again.
     pub(in crate::groups) fn dismissal(
         &self,
         moderator: PersonId,

@@ -1,8 +1,8 @@
 //! A node's connections to its relays.
 //!
-//! The node declares which items it wants held in a topic ([`Relays::hold`]), and this module puts and deletes
-//! the difference. Each relay lists what it holds when the node logs in, so nothing about that is stored here,
-//! and mail that a relay has lost is put again.
+//! The node declares which items it wants held in a topic ([`Relays::hold`]), and this module puts and
+//! deletes the difference. Each relay lists what it holds when the node logs in, so nothing about that is
+//! stored here, and mail that a relay has lost is put again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -336,7 +336,8 @@ impl Relays {
         self.requests.push_back(NetworkRequest::HangUp { conn });
     }
 
-    /// Schedules the next dial. The acknowledged items still count as held, since they are on the relay's disk.
+    /// Schedules the next dial. The acknowledged items still count as held, since they are on the relay's
+    /// disk.
     fn down(&mut self, now: Time, place: usize) {
         let link = &mut self.links[place];
         if link.up().is_some() {

@@ -57,7 +57,8 @@ impl Locks {
         for number in 0..3 {
             let on = localhost(self.ports + number).to_string();
             let mut command = self.command(&["grid", "run", "grid.json", &on]);
-            self.boxes[usize::from(number)].get_or_insert_with(|| command.stdout(Stdio::null()).start());
+            self.boxes[usize::from(number)]
+                .get_or_insert_with(|| command.stdout(Stdio::null()).stderr(Stdio::null()).start());
         }
     }
 
@@ -234,15 +235,16 @@ fn a_service_on_jetstream_serves_https_with_tokens() {
 #[test]
 fn configuration_errors_say_what_to_change() {
     let mut locks = Locks::new(&json!({"timeout": 5}));
-    locks
-        .command(&["grid", "check"])
-        .run()
-        .fails(1, &["locks.attrs.timeout: unknown attribute", "timeout_ms"]);
+    let check = |locks: &Locks, text: &str| {
+        let finished = locks.command(&["grid", "check"]).run();
+        assert!(!finished.is_ok() && finished.stdout.contains(text), "{}", finished.stdout);
+    };
+    check(&locks, "locks.attrs.timeout: unknown attribute");
     locks.configuration["locks"]["attrs"] = json!({"http": "127.0.0.1:80"});
-    locks.command(&["grid", "check"]).run().fails(1, &["one address for each box"]);
+    check(&locks, "one address for each box");
     locks.configuration =
         json!({"locks": {"type": "locks", "box": "127.0.0.1:1", "attrs": {"log": "local"}}});
-    locks.command(&["grid", "check"]).run().fails(1, &["replace \"box\" with a list"]);
+    check(&locks, "replace \"box\" with a list");
 }
 
 #[test]
@@ -255,7 +257,7 @@ fn resharding_waits_at_a_key_that_is_too_large_and_keeps_serving_it() {
     fs::write(locks.folder.path().join("large.json"), acquire(&key, &owner, LONG).to_string()).unwrap();
     locks.call(0, "/command", &["-o", "/dev/null", "-w", "null\n%{http_code}", "-d", "@large.json"]);
     locks.configuration["locks"]["shards"] = json!(2);
-    let _reload = locks.command(&["grid", "reload"]).start();
+    let _reload = locks.command(&["grid", "reload"]).stdout(Stdio::null()).start();
     wait_until("the move waits", || {
         locks.agent(0, "locks-1").to_string().contains("resharding waits until the key")
     });

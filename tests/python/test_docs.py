@@ -32,6 +32,7 @@ PAGES = [
     "docs/lab/glomers.md",
     "docs/run/grids.md",
     "docs/run/gossip.md",
+    "docs/run/consul.md",
     "docs/run/chat.md",
     "docs/run/herd.md",
 ]

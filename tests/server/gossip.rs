@@ -82,7 +82,7 @@ fn a_wrong_key_and_a_skipped_file_are_reported() {
     let (first, _) = Daemon::start(network, 21, folder.path(), &[]);
     let services = folder.path().join("services");
     std::fs::create_dir(&services).expect("created");
-    std::fs::write(services.join("web.hcl"), "service {}").expect("written");
+    std::fs::write(services.join("web.yaml"), "service {}").expect("written");
     let log = folder.path().join("log");
     let [a, b, c] = network;
     let ip = format!("{a}.{b}.{c}.22");
@@ -101,7 +101,7 @@ fn a_wrong_key_and_a_skipped_file_are_reported() {
     let warning = format!("cannot join through {}:7946: it accepts connections but rejects", first.ip);
     second.wait_for(&["members"], |output| output.contains(&warning));
     let log = std::fs::read_to_string(log).expect("readable");
-    assert!(log.contains(&warning) && log.contains("web.hcl is skipped"), "{log}");
+    assert!(log.contains(&warning) && log.contains("web.yaml is skipped"), "{log}");
 }
 
 #[test]

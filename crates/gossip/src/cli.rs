@@ -9,6 +9,7 @@ mod monitor;
 mod serve;
 mod services;
 pub mod sim;
+mod tags;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
@@ -34,6 +35,16 @@ pub enum GossipCommand {
     Services(commands::ServicesArgs),
     /// Register services from a file with the local daemon; they persist across restarts
     Register(commands::RegisterArgs),
+    /// Remove a service from the local daemon
+    Deregister(commands::DeregisterArgs),
+    /// Check configuration files without starting a daemon, and name what would be ignored
+    Validate(services::ValidateArgs),
+    /// Make the local daemon read its configuration files again, as SIGHUP does
+    Reload(commands::ReloadArgs),
+    /// Show or change the local member's tags; changes persist across restarts
+    Tags(tags::TagsArgs),
+    /// Compute a value from a tag of all live members; the exit status is 1 if there is no value
+    Aggregate(tags::AggregateArgs),
     /// Publish an event, which is delivered once to each member
     Event(commands::EventArgs),
     /// Send a query to the members and print their responses; the exit status is 1 if it reaches nobody
@@ -57,6 +68,11 @@ pub fn run(command: &GossipCommand, registry: &Registry) -> anyhow::Result<ExitC
         GossipCommand::Members(args) => commands::members(args)?,
         GossipCommand::Services(args) => commands::services(args)?,
         GossipCommand::Register(args) => commands::register(args)?,
+        GossipCommand::Deregister(args) => commands::deregister(args)?,
+        GossipCommand::Validate(args) => services::validate(args)?,
+        GossipCommand::Reload(args) => commands::reload(args)?,
+        GossipCommand::Tags(args) => tags::tags(args)?,
+        GossipCommand::Aggregate(args) => return tags::aggregate(args),
         GossipCommand::Event(args) => commands::event(args)?,
         GossipCommand::Query(args) => return commands::query(args),
         GossipCommand::Monitor(args) => monitor::run(args)?,

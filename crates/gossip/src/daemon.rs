@@ -14,7 +14,7 @@
 //!
 //! **This module** manages the state that survives a restart ([`storage`]). A service registration or a
 //! TTL report is acknowledged only after it is on disk. [`requests`] serves the client ports, and queues
-//! expensive requests in [`reads`].
+//! expensive requests in [`reads`]. [`reload`] applies changes to the configuration [`files`].
 
 mod api;
 mod bridge;
@@ -36,10 +36,13 @@ mod problems;
 pub mod prometheus;
 mod reads;
 mod registrations;
+pub(crate) mod reload;
 mod requests;
 mod settings;
+pub(crate) mod spec;
 mod storage;
 mod streams;
+mod tags;
 #[cfg(test)]
 mod tests;
 
@@ -48,7 +51,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use log::error;
+use log::{error, warn};
 use ovid_agent::rng::Rng;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
@@ -65,8 +68,11 @@ use self::gossiperl::Protocol;
 use self::model::Command;
 use self::overlay::{Overlay, OverlayContext, Ports};
 use self::reads::Reads;
+use self::registrations::Registered;
+use self::reload::Reloads;
 use self::settings::Settings;
 pub use self::settings::check_overlay_name;
+use self::spec::Operation;
 use self::storage::Storage;
 
 /// The gossip daemon as an agent. Its type in configuration files is `gossip`.
@@ -89,16 +95,17 @@ pub struct Gossip {
     /// The number of proposed changes that are neither committed nor refused yet.
     changes_in_flight: usize,
     reads: Reads,
+    reloads: Reloads,
     /// The next time at which member addresses are persisted.
     persist_members_at: Time,
 }
 
-/// A command to execute, and the response to send, once the change is persisted. A TTL report is the
+/// An operation to execute, and the response to send, once the change is persisted. A TTL report is the
 /// exception: it has already been executed, so that a slow or full disk cannot make a healthy service expire.
 struct Pending {
     exchange: Exchange,
     overlay: usize,
-    command: Command,
+    operation: Operation,
     response: HttpResponse,
 }
 
@@ -147,6 +154,7 @@ impl Configure for Gossip {
             changes: 0,
             changes_in_flight: 0,
             reads: Reads::default(),
+            reloads: Reloads::default(),
             persist_members_at: Time::ZERO,
         })
     }
@@ -252,24 +260,16 @@ impl Gossip {
                 contacts,
             };
             let mut overlay = Overlay::new(now, settings, Ports::of(index), context);
-            for (service, checks) in self.settings.services.clone() {
-                let command = Command::Register { service, checks, replaces_checks: true };
-                report(overlay.command(now, command));
-            }
-            for check in self.settings.checks.clone() {
-                report(overlay.command(now, Command::RegisterCheck { check }));
-            }
-            let from_files: Vec<&str> =
-                self.settings.services.iter().map(|(service, _)| service.id.as_str()).collect();
-            let scripts = self.settings.remote_scripts;
-            for command in registrations::commands(&self.storage, overlay.name(), &from_files, scripts) {
-                report(overlay.command(now, command));
-            }
+            let Settings { host, remote_scripts, .. } = &self.settings;
+            let registered = Registered::of(&self.storage, overlay.name(), host, *remote_scripts);
+            registered.warnings().for_each(|warning| warn!("gossip: {warning}"));
+            overlay.converge(now, registered).into_iter().map(Err).for_each(report);
             overlay.restore_reports(now, &self.storage);
             overlay.start(now, out);
             self.overlays.push(overlay);
         }
         self.start_bridge(now);
+        self.connect_to_loader(out);
         self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL;
         for (port, (at, tls)) in (HTTP.0..).zip(self.settings.http_ports()) {
             let http = HttpSettings {
@@ -317,13 +317,13 @@ impl Gossip {
     /// Persists the changes that the clusters made without a client request.
     fn persist_changes(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         let mut values = self.bridge.as_mut().map(GossiperlBridge::take_subscribers).unwrap_or_default();
-        let mut has_first_peer = false;
+        let (host, mut has_first_peer) = (&self.settings.host, false);
         for overlay in &mut self.overlays {
             has_first_peer |= overlay.take_first_peer();
             values.append(&mut overlay.to_persist);
             values.extend(overlay.take_reports(now));
             for command in std::mem::take(&mut overlay.executed) {
-                values.extend(registrations::changes(&self.storage, overlay.name(), &command));
+                values.extend(registrations::changes(&self.storage, overlay.name(), host, &command.into()));
             }
         }
         self.propose(0, values, out);
@@ -348,7 +348,9 @@ impl Gossip {
         let Some(change) = self.storage.apply(record) else { return };
         self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
         match self.waiting.remove(&change.token) {
-            Some(Pending { command: Command::Report { .. }, exchange, response, .. }) => {
+            Some(Pending {
+                operation: Operation::Other(Command::Report { .. }), exchange, response, ..
+            }) => {
                 out.respond(exchange, response);
             }
             Some(pending) => self.execute(now, pending, out),
@@ -360,7 +362,7 @@ impl Gossip {
         let token = Change::token_of(record);
         self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
         match token.and_then(|token| self.waiting.remove(&token)) {
-            Some(Pending { command: Command::Report { .. }, exchange, .. }) => {
+            Some(Pending { operation: Operation::Other(Command::Report { .. }), exchange, .. }) => {
                 let why =
                     format!("the status is set, but a restart may lose it, because it was not stored: {why}");
                 out.respond(exchange, refused(500, why));
@@ -371,10 +373,10 @@ impl Gossip {
     }
 
     fn execute(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
-        let Pending { exchange, overlay, command, response } = pending;
-        let leaves = command == Command::Leave;
+        let Pending { exchange, overlay, operation, response } = pending;
+        let leaves = operation == Operation::Other(Command::Leave);
         let overlay = &mut self.overlays[overlay];
-        let result = overlay.command(now, command);
+        let result = overlay.execute(now, operation);
         out.respond(exchange, result.map(|()| response).map_err(|why| consul::refusal(&why)));
         overlay.flush(now, out);
         if leaves {
@@ -383,20 +385,21 @@ impl Gossip {
         }
     }
 
-    /// Executes a command. A command whose effect must survive a restart is persisted first.
+    /// Executes an operation. An operation whose effect must survive a restart is persisted first.
     fn command(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
         let overlay = &mut self.overlays[pending.overlay];
-        if let Err(why) = overlay.validate(&pending.command) {
+        if let Err(why) = overlay.validate(&pending.operation) {
             return out.respond(pending.exchange, consul::refusal(&why));
         }
-        let values = if self.has_log && matches!(pending.command, Command::Report { .. }) {
-            if let Err(why) = overlay.command(now, pending.command.clone()) {
+        let values = if self.has_log && matches!(pending.operation, Operation::Other(Command::Report { .. }))
+        {
+            if let Err(why) = overlay.execute(now, pending.operation.clone()) {
                 return out.respond(pending.exchange, consul::refusal(&why));
             }
             overlay.flush(now, out);
             overlay.take_reports(now)
         } else {
-            registrations::changes(&self.storage, overlay.name(), &pending.command)
+            registrations::changes(&self.storage, overlay.name(), &self.settings.host, &pending.operation)
         };
         if values.is_empty() || !self.has_log {
             return self.execute(now, pending, out);

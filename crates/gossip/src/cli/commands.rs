@@ -14,8 +14,8 @@ use ovid_grid::grid::table;
 use serde_json::Value;
 
 use super::client::{DaemonArgs, Target};
-use super::services::read_services;
-use crate::daemon::model::Command;
+use super::services::{print_warnings, read_files};
+use crate::daemon::files::Configured;
 
 #[derive(Debug, Args)]
 pub struct MembersArgs {
@@ -41,8 +41,22 @@ pub struct ServicesArgs {
 pub struct RegisterArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// A JSON service definition file in Consul's format, or a folder of such files
+    /// A service definition file in Consul's format, or a folder of such files
     path: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct DeregisterArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
+    /// The service's id, which is its name unless its definition sets one
+    id: String,
+}
+
+#[derive(Debug, Args)]
+pub struct ReloadArgs {
+    #[command(flatten)]
+    daemon: DaemonArgs,
 }
 
 #[derive(Debug, Args)]
@@ -160,7 +174,7 @@ pub(super) fn services(args: &ServicesArgs) -> anyhow::Result<()> {
 }
 
 /// Prints the reasons why the daemon's lists may be incomplete.
-fn warn_of_problems(daemon: &DaemonArgs) {
+pub(super) fn warn_of_problems(daemon: &DaemonArgs) {
     // Daemons of earlier versions lack this endpoint.
     let problems: Vec<Value> = daemon.get(Target::new(&["api", "problems"])).unwrap_or_default();
     for problem in &problems {
@@ -169,19 +183,36 @@ fn warn_of_problems(daemon: &DaemonArgs) {
 }
 
 pub(super) fn register(args: &RegisterArgs) -> anyhow::Result<()> {
-    let commands = read_services(&args.path)?;
+    let Configured { host, settings, warnings } = read_files(std::slice::from_ref(&args.path), false)?;
+    print_warnings(&warnings);
+    let names = settings.names().chain((!host.tags.is_empty()).then_some("node_meta"));
+    print_warnings(names.map(|name| format!("{name} is ignored: only `ovid gossip serve` applies settings")));
     ensure!(
-        !commands.is_empty(),
-        "{} defines no service: expected .json or .toml files",
+        host.checks.is_empty(),
+        "checks outside a service can only be registered with `ovid gossip serve --services`"
+    );
+    ensure!(
+        !host.services.is_empty(),
+        "{} defines no service: expected .hcl, .json or .toml files",
         args.path.display()
     );
-    for command in commands {
-        let Command::Register { service, checks, .. } = command else {
-            bail!("host-level checks can only be registered with `ovid gossip serve --services`");
-        };
-        let body = serde_json::to_vec(&(service, checks))?;
-        args.daemon.send("POST", Target::new(&["api", "register"]), body.into())?;
+    for service in host.services {
+        args.daemon.send("POST", Target::new(&["api", "register"]), serde_json::to_vec(&service)?.into())?;
     }
+    Ok(())
+}
+
+pub(super) fn deregister(args: &DeregisterArgs) -> anyhow::Result<()> {
+    send_and_warn(&args.daemon, "POST", Target::new(&["api", "deregister"]).with("id", &args.id))
+}
+
+pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<()> {
+    send_and_warn(&args.daemon, "PUT", Target::new(&["v1", "agent", "reload"]))
+}
+
+/// Sends a request whose response has one warning per line.
+fn send_and_warn(daemon: &DaemonArgs, method: &str, target: Target) -> anyhow::Result<()> {
+    print_warnings(String::from_utf8_lossy(&daemon.send(method, target, Bytes::new())?).lines());
     Ok(())
 }
 
@@ -330,7 +361,7 @@ fn print_table(rows: &[Vec<String>]) -> anyhow::Result<()> {
     print(&(table::lines(rows).join("\n") + "\n"))
 }
 
-fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
+pub(super) fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
     print(&(serde_json::to_string_pretty(value)? + "\n"))
 }
 

@@ -1,5 +1,7 @@
 //! `ovid gossip serve`: runs the gossip daemon on this host.
 
+mod loader;
+mod options;
 mod overlays;
 
 use std::fs;
@@ -17,14 +19,18 @@ use ovid_grid::daemon::{box_address, own_ip};
 use ovid_grid::grid::{RunArgs, run_box};
 use ovid_server::config::{Format, read};
 use serde_json::{Value, json};
+use signal_hook::consts::SIGHUP;
+use signal_hook::iterator::Signals;
 
+use self::options::{Advertised, Options, TlsFiles, advertised};
 use self::overlays::{FoundKey, OverlayOptions, Wire, check, find_keys, store_keys};
-use super::services::read_services;
-use super::{HTTP, HTTP_CONSUL};
+use super::services::{print_warnings, read_files};
+use super::tags::tag;
 use crate::daemon::check_overlay_name;
-use crate::daemon::model::Command;
+use crate::daemon::files::Configured;
+use crate::daemon::spec::HostSpec;
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command")]
 #[command(next_help_heading = "Cluster")]
 pub struct ServeArgs {
@@ -41,19 +47,19 @@ pub struct ServeArgs {
     /// member generates one]
     #[arg(long, value_name = "KEY", env = "OVID_GOSSIP_KEY", hide_env_values = true)]
     key: Option<String>,
-    /// The UDP and TCP port for gossip between members
-    #[arg(long, value_name = "PORT", default_value_t = 7946)]
-    port: u16,
-    /// The address to listen on for other members
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
-    bind: IpAddr,
-    /// The address that other members use to reach this one [default: this host's address on the route to
-    /// --join, on the default route, or on a network interface]
+    /// The UDP and TCP port for gossip between members [default: 7946]
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// The address to listen on for other members [default: 0.0.0.0]
     #[arg(long, value_name = "ADDRESS")]
-    advertise: Option<IpAddr>,
-    /// The name of the cluster, which Consul clients see as the datacenter
-    #[arg(long, value_name = "NAME", default_value = "default", value_parser = overlay_name)]
-    overlay: String,
+    bind: Option<IpAddr>,
+    /// The address that other members use to reach this one, with a port if that differs from --port
+    /// [default: this host's address on the route to --join, on the default route, or on a network interface]
+    #[arg(long, value_name = "ADDRESS", value_parser = advertised)]
+    advertise: Option<Advertised>,
+    /// The name of the cluster, which Consul clients see as the datacenter [default: default]
+    #[arg(long, value_name = "NAME", value_parser = overlay_name)]
+    overlay: Option<String>,
     /// The protocol between members: with `gossiperl`, gossiperl daemons can join and --key is their
     /// symmetric key
     #[arg(long, value_name = "PROTOCOL", value_enum, default_value_t)]
@@ -75,13 +81,17 @@ pub struct ServeArgs {
     /// repeated
     #[arg(long, value_name = "[TYPE=]COMMAND", help_heading = "This host")]
     event_handler: Vec<String>,
-    /// This host's services and checks: a JSON file in Consul's format, or a folder of such files; can be
-    /// repeated
+    /// This host's services, checks and settings: an HCL or JSON file in Consul's format, or a folder of such
+    /// files; flags override the settings, and SIGHUP reloads the files; can be repeated
     #[arg(long, value_name = "PATH", help_heading = "This host")]
     services: Vec<PathBuf>,
-    /// The folder for persistent state
-    #[arg(long, value_name = "DIR", default_value = "ovid-data", help_heading = "This host")]
-    data: PathBuf,
+    /// Like --services, but with Consul's defaults: the datacenter dc1, the domain consul and the gossip port
+    /// 8301; can be repeated
+    #[arg(long, alias = "config-file", value_name = "PATH", help_heading = "This host")]
+    config_dir: Vec<PathBuf>,
+    /// The folder for persistent state [default: ovid-data]
+    #[arg(long, value_name = "DIR", help_heading = "This host")]
+    data: Option<PathBuf>,
     /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
     #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This host")]
     verbose: u8,
@@ -92,12 +102,12 @@ pub struct ServeArgs {
     /// An address like --http that uses TLS even on loopback, as gossiperl's clients expect; can be repeated
     #[arg(long, value_name = "ADDRESS", requires = "tls_certificate", help_heading = "Clients")]
     https: Vec<SocketAddr>,
-    /// The DNS address (UDP and TCP)
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8600", help_heading = "Clients")]
-    dns: SocketAddr,
-    /// The DNS domain for service lookups: `NAME.service.DOMAIN`
-    #[arg(long, value_name = "DOMAIN", default_value = "ovid", help_heading = "Clients")]
-    domain: String,
+    /// The DNS address (UDP and TCP) [default: 127.0.0.1:8600]
+    #[arg(long, value_name = "ADDRESS", help_heading = "Clients")]
+    dns: Option<SocketAddr>,
+    /// The DNS domain for service lookups: `NAME.service.DOMAIN` [default: ovid]
+    #[arg(long, value_name = "DOMAIN", help_heading = "Clients")]
+    domain: Option<String>,
     /// The token that clients on other hosts need to make changes
     #[arg(
         long,
@@ -133,11 +143,6 @@ pub struct ServeArgs {
     die_with_parent: bool,
 }
 
-fn tag(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
-    Ok((name.to_owned(), value.to_owned()))
-}
-
 fn overlay_name(text: &str) -> Result<String, String> {
     check_overlay_name(text).map(|()| text.to_owned())
 }
@@ -148,25 +153,34 @@ fn user(text: &str) -> Result<(String, String), String> {
 }
 
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
-    ovid_server::cli::start_log(args.verbose);
+    // This comes first, so that SIGHUP during startup neither kills the daemon nor gets lost.
+    let hangups = Signals::new([SIGHUP]).context("cannot handle SIGHUP")?;
+    let Configured { host, settings, mut warnings } = args.read_files()?;
+    let options = &Options::of(args, &settings, &mut warnings)?;
+    print_warnings(&warnings);
+    ovid_server::cli::start_log(options.verbose);
     // The folder contains keys, so only its owner may access it.
-    let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.data);
-    folder.with_context(|| format!("data folder {}", args.data.display()))?;
-    let overlays = args.overlays();
-    check(&overlays)?;
-    if overlays.iter().all(|overlay| overlay.wire == Wire::Gossiperl)
-        && !(args.services.is_empty() && args.tag.is_empty())
+    let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&options.data);
+    folder.with_context(|| format!("data folder {}", options.data.display()))?;
+    check(&options.overlays)?;
+    if options.overlays.iter().all(|overlay| overlay.wire == Wire::Gossiperl)
+        && !(args.services.is_empty() && args.config_dir.is_empty() && args.tag.is_empty())
     {
         bail!("--services and --tag require ovid's own protocol: gossiperl supports neither");
     }
-    check_ports(args, &overlays)?;
-    let args = &args.with_default_http();
-    let keys = find_keys(&overlays, &args.data)?;
-    let advertised =
-        |overlay: &OverlayOptions| args.advertise.unwrap_or_else(|| own_ip(args.bind, overlay.contact_ips()));
-    let advertised: &[IpAddr] = &overlays.iter().map(advertised).collect::<Vec<_>>();
-    let on = box_address((args.bind, args.port).into());
-    let json = configuration(args, (&overlays, &keys), advertised, on)?;
+    check_ports(options)?;
+    let keys = find_keys(&options.overlays, &options.data)?;
+    let advertised = |(index, overlay): (usize, &OverlayOptions)| match options.advertise {
+        Some(Advertised { ip, port }) => {
+            SocketAddr::new(ip, port.filter(|_| index == 0).unwrap_or(overlay.port))
+        }
+        None => SocketAddr::new(own_ip(options.bind, overlay.contact_ips()), overlay.port),
+    };
+    let advertised: &[SocketAddr] = &options.overlays.iter().enumerate().map(advertised).collect::<Vec<_>>();
+    let on = box_address((options.bind, options.overlays[0].port).into());
+    let mut json = configuration((args, options), &host, (&keys, advertised), on);
+    let loader = loader::start(args.clone(), settings, hangups).context("cannot prepare for reloads")?;
+    json["gossip"]["attrs"]["loader"] = json!(loader);
     let configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
         // Omit line numbers, because they refer to the generated configuration, which the user never sees.
         let what: Vec<String> = findings
@@ -176,76 +190,69 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         anyhow!("{}", what.join("; "))
     })?;
     store_keys(&keys)?;
-    print_next_steps(args, (&overlays, &keys), advertised);
+    print_next_steps(options, &keys, advertised);
     let mut run = RunArgs::plain(PathBuf::new(), on);
     run.die_with_parent = args.die_with_parent;
     run_box(&run, configuration, registry)
 }
 
-impl ServeArgs {
-    /// Returns these arguments, with the default HTTP addresses added if `--http` was not given.
-    fn with_default_http(&self) -> Self {
-        let mut args = self.clone();
-        if args.http.is_empty() {
-            args.http.extend(TcpListener::bind(HTTP).is_ok().then_some(HTTP));
-            args.http.push(HTTP_CONSUL);
-            args.http.retain(|at| self.https.iter().all(|https| https.port() != at.port()));
-        }
-        args
+/// Reads the files as `ovid gossip serve --config-dir` does if it has no other flags.
+pub(super) fn validate(paths: &[PathBuf]) -> anyhow::Result<Configured> {
+    let args = ServeArgs { config_dir: paths.to_vec(), ..ServeArgs::default() };
+    let mut configured = args.read_files()?;
+    let first = &Options::of(&args, &configured.settings, &mut configured.warnings)?.overlays[0];
+    if first.key.is_none() && !first.join.is_empty() {
+        let warning = "encrypt is missing: gossip is always encrypted, so set it or pass --key to join";
+        configured.warnings.push(warning.to_owned());
     }
+    Ok(configured)
+}
 
-    /// All clusters: first the one configured by the top-level flags, then those from `--also`.
-    fn overlays(&self) -> Vec<OverlayOptions> {
-        let first = OverlayOptions {
-            name: self.overlay.clone(),
-            port: self.port,
-            join: self.join.clone(),
-            key: self.key.clone(),
-            wire: self.wire,
-            secret: self.secret.clone(),
-            lan: self.lan,
-        };
-        [first].into_iter().chain(self.also.iter().cloned()).collect()
+impl ServeArgs {
+    /// Reads the configuration files, and adds the tags from the command line.
+    fn read_files(&self) -> anyhow::Result<Configured> {
+        let paths = [&self.config_dir[..], &self.services].concat();
+        let mut configured = read_files(&paths, !self.config_dir.is_empty())?;
+        configured.host.tags.extend(self.tag.iter().cloned());
+        Ok(configured)
     }
 }
 
 fn configuration(
-    args: &ServeArgs,
-    (overlays, keys): (&[OverlayOptions], &[FoundKey]),
-    advertised: &[IpAddr],
+    (args, options): (&ServeArgs, &Options),
+    host: &HostSpec,
+    (keys, advertised): (&[FoundKey], &[SocketAddr]),
     on: BoxAddress,
-) -> anyhow::Result<Value> {
-    let name = args
+) -> Value {
+    let name = options
         .name
         .clone()
         .unwrap_or_else(|| rustix::system::uname().nodename().to_str().unwrap_or("unnamed").to_owned());
     // Whether the advertised address follows the host's address when that changes.
-    let moves = args.advertise.is_none() && args.bind.is_unspecified();
-    let overlay = |((overlay, key), advertised): ((&OverlayOptions, &FoundKey), &IpAddr)| {
-        let at = |ip| SocketAddr::new(ip, overlay.port);
-        overlay.to_json(&key.text, at(args.bind), at(*advertised), moves)
+    let moves = options.advertise.is_none() && options.bind.is_unspecified();
+    let overlay = |((overlay, key), advertised): ((&OverlayOptions, &FoundKey), &SocketAddr)| {
+        overlay.to_json(&key.text, SocketAddr::new(options.bind, overlay.port), *advertised, moves)
     };
-    let overlays: Vec<Value> = overlays.iter().zip(keys).zip(advertised).map(overlay).collect();
-    let tags: serde_json::Map<String, Value> =
-        args.tag.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect();
-    let (services, checks) = registered(args)?;
+    let overlays: Vec<Value> = options.overlays.iter().zip(keys).zip(advertised).map(overlay).collect();
     let mut attrs = json!({
         "log": "local",
         "name": name,
         "rack": args.rack,
-        "tags": tags,
-        "http": args.http,
-        "https": args.https,
-        "tls": args.tls_certificate.is_some(),
+        "tags": host.tags,
+        "http": options.http,
+        "https": options.https,
+        "tls": options.tls.is_some(),
         "plain": args.plain,
-        "dns": args.dns,
-        "domain": args.domain,
+        "domain": options.domain,
         "handlers": args.event_handler,
-        "remote_scripts": args.remote_scripts,
-        "services": services,
-        "checks": checks,
+        "remote_scripts": options.remote_scripts,
+        "services": host.services,
+        "checks": host.checks,
         "overlays": overlays,
     });
+    if let Some(dns) = options.dns {
+        attrs["dns"] = json!(dns);
+    }
     for (name, user) in [("rest_user", &args.rest_user), ("superuser", &args.superuser)] {
         if let Some((user, password)) = user {
             attrs[name] = json!({ "name": user, "password": password });
@@ -254,50 +261,37 @@ fn configuration(
     if let Some(token) = &args.token {
         attrs["token"] = token.as_str().into();
     }
-    let mut settings = json!({ "control": false, "name": "gossip", "data": args.data, "plain": true });
-    if let (Some(certificate), Some(key)) = (&args.tls_certificate, &args.tls_key) {
+    let mut settings = json!({ "control": false, "name": "gossip", "data": options.data, "plain": true });
+    if let Some(TlsFiles { certificate, key, authority }) = &options.tls {
         // A box needs an authority, but the daemon's clients present no certificates to verify with it.
-        let authority = args.tls_authority.as_ref().unwrap_or(certificate);
+        let authority = authority.as_ref().unwrap_or(certificate);
         settings["tls"] = json!({ "certificate": certificate, "key": key, "authority": authority });
     }
-    Ok(json!({
+    json!({
         "gossip": { "type": "gossip", "box": on.to_string(), "attrs": attrs },
         "host": { "type": "box", "box": on.to_string(), "attrs": settings },
-    }))
-}
-
-/// Reads all service files. Returns the services with their checks, and the host-level checks.
-fn registered(args: &ServeArgs) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
-    let (mut services, mut host_checks) = (Vec::new(), Vec::new());
-    for path in &args.services {
-        for command in read_services(path)? {
-            match command {
-                Command::Register { service, checks, .. } => services.push(json!([service, checks])),
-                Command::RegisterCheck { check } => host_checks.push(json!(check)),
-                _ => {}
-            }
-        }
-    }
-    Ok((services, host_checks))
+    })
 }
 
 /// Fails early if a port is in use. Without this check the daemon would keep running and wait for the port to
 /// become free.
-fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<()> {
+fn check_ports(options: &Options) -> anyhow::Result<()> {
     let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
-    for at in if args.http.is_empty() { &[HTTP_CONSUL] } else { &args.http[..] } {
+    for at in &options.http {
         TcpListener::bind(at).with_context(|| in_use(*at, "--http"))?;
     }
-    for at in &args.https {
-        if args.http.contains(at) {
+    for at in &options.https {
+        if options.http.contains(at) {
             bail!("{at} is given for both --http and --https");
         }
         TcpListener::bind(at).with_context(|| in_use(*at, "--https"))?;
     }
-    TcpListener::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
-    UdpSocket::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
-    for (index, overlay) in overlays.iter().enumerate() {
-        let at = SocketAddr::new(args.bind, overlay.port);
+    if let Some(at) = options.dns {
+        TcpListener::bind(at).with_context(|| in_use(at, "--dns"))?;
+        UdpSocket::bind(at).with_context(|| in_use(at, "--dns"))?;
+    }
+    for (index, overlay) in options.overlays.iter().enumerate() {
+        let at = SocketAddr::new(options.bind, overlay.port);
         let option = if index == 0 { "--port or --bind" } else { "port for this cluster, or another --bind" };
         if overlay.wire == Wire::Ovid {
             TcpListener::bind(at).with_context(|| in_use(at, option))?;
@@ -310,11 +304,8 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
 /// Prints the URL of the web page, and the command with which another host can join.
 ///
 /// Write errors are ignored because standard output may be closed.
-fn print_next_steps(
-    args: &ServeArgs,
-    (overlays, keys): (&[OverlayOptions], &[FoundKey]),
-    advertised: &[IpAddr],
-) {
+fn print_next_steps(options: &Options, keys: &[FoundKey], advertised: &[SocketAddr]) {
+    let Options { overlays, http, tls, .. } = options;
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
     let options = overlays.iter().zip(keys).enumerate().map(|(index, (overlay, key))| {
@@ -322,12 +313,12 @@ fn print_next_steps(
         // service manager's logs.
         let is_shown = (key.is_new || is_terminal) && is_shell_safe(&key.text);
         let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
-        overlay.join_line(SocketAddr::new(advertised[index], overlay.port), &text, index == 0)
+        overlay.join_line(advertised[index], &text, index == 0)
     });
     let options: Vec<String> = options.collect();
     let _ = writeln!(out, "on the next host: ovid gossip serve {}", options.join(" "));
-    if let Some(http) = args.http.first() {
-        let is_encrypted = args.tls_certificate.is_some() && !http.ip().is_loopback();
+    if let Some(http) = http.first() {
+        let is_encrypted = tls.is_some() && !http.ip().is_loopback();
         let scheme = if is_encrypted { "https" } else { "http" };
         let what = if overlays.len() == 1 { "this cluster" } else { "these clusters" };
         let _ = writeln!(out, "web page for {what}: {scheme}://{http}/");

@@ -1,58 +1,117 @@
-//! Reads service definitions from a file or from all files in a folder.
+//! Reads configuration files, and `ovid gossip validate`.
 
 use std::fs;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
-use ovid_agent::text::print_note;
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::Args;
+use ovid_agent::text::{self, print_note};
 use ovid_grid::grid::read_as;
 
-use crate::daemon::files::ServiceFiles;
-use crate::daemon::model::Command;
+use super::commands::{print, print_json};
+use crate::daemon::files::{Configured, ServiceFiles};
 
-/// Returns the commands that register everything in `path`. On failure, the error lists every problem in
-/// every file, with its position.
-pub(crate) fn read_services(path: &Path) -> anyhow::Result<Vec<Command>> {
-    let (mut files, mut errors) = (ServiceFiles::default(), Vec::new());
-    let (readable, skipped) = files_in(path).with_context(|| format!("cannot read {}", path.display()))?;
-    for file in skipped {
-        print_note(&format!(
-            "ovid: {} is skipped: services are read only from .json and .toml files",
-            file.display()
-        ));
+#[derive(Debug, Args)]
+pub struct ValidateArgs {
+    /// Configuration files in Consul's format, or folders of such files
+    #[arg(required = true)]
+    paths: Vec<PathBuf>,
+    /// Print the services, checks and tags as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+const FILES_MAX: usize = 8192;
+const HCL_BYTES_MAX: u64 = 8 << 20;
+
+pub(super) fn validate(args: &ValidateArgs) -> anyhow::Result<()> {
+    let Configured { host, settings, warnings } = super::serve::validate(&args.paths)?;
+    print_warnings(&warnings);
+    if args.json {
+        return print_json(&host);
     }
-    for file in readable {
-        let name = file.display().to_string();
-        if let Err(error) = read_as(&file, |text, format| files.add(&name, text, format)) {
-            errors.push(error.to_string());
-        }
+    let (services, checks) = (host.services.len(), host.all_checks().count());
+    let names: Vec<&str> = settings.names().chain((!host.tags.is_empty()).then_some("node_meta")).collect();
+    let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    print(&format!("services: {services}\nchecks: {checks}\nsettings: {names}\n"))
+}
+
+/// Reads files and folders in order. On failure, the error lists every problem in every file, with its
+/// position. `numbers_as_consul` is described in [`ServiceFiles`].
+pub(super) fn read_files(paths: &[PathBuf], numbers_as_consul: bool) -> anyhow::Result<Configured> {
+    let (mut files, mut errors, mut skipped) = (ServiceFiles::new(numbers_as_consul), Vec::new(), Vec::new());
+    for path in paths {
+        let readable =
+            files_in(path, &mut skipped).with_context(|| format!("cannot read {}", path.display()))?;
+        errors.extend(
+            readable.iter().filter_map(|file| add(&mut files, file).err()).map(|why| format!("{why:#}")),
+        );
     }
     if !errors.is_empty() {
         bail!("{}", errors.join("\n"));
     }
-    files.into_commands().map_err(anyhow::Error::msg)
+    let mut configured = files.finish().map_err(anyhow::Error::msg)?;
+    let skipped = skipped.iter().map(|file| {
+        format!("{} is skipped: only .hcl, .json and .toml files are read, and no subfolders", file.display())
+    });
+    configured.warnings.extend(skipped);
+    Ok(configured)
 }
 
-/// Returns `path` itself if it is a file, otherwise the folder's `.json` and `.toml` files sorted by name.
-/// Also returns the folder's other entries, except hidden ones.
-fn files_in(path: &Path) -> std::io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
-    if !path.is_dir() {
-        return Ok((vec![path.to_owned()], Vec::new()));
+pub(super) fn print_warnings(warnings: impl IntoIterator<Item = impl AsRef<str>>) {
+    for warning in warnings {
+        print_note(&format!("ovid: {}", warning.as_ref()));
     }
-    let (mut files, mut skipped) = (Vec::new(), Vec::new());
-    for entry in fs::read_dir(path)? {
-        let file = entry?.path();
-        let end = file.extension().unwrap_or_default().to_ascii_lowercase();
+}
+
+fn add(files: &mut ServiceFiles, file: &Path) -> anyhow::Result<()> {
+    let name = file.display().to_string();
+    if !has_extension(file, "hcl") {
+        return Ok(read_as(file, |text, format| files.add_document(&name, text, format))?);
+    }
+    let text = read_text(file).with_context(|| format!("cannot read the configuration {name}"))?;
+    files.add_hcl(&name, &text).map_err(|findings| {
+        let lines: Vec<String> = findings.iter().map(|finding| format!("{name}:{finding}")).collect();
+        anyhow!("the configuration {name} is invalid\n{}", lines.join("\n"))
+    })
+}
+
+/// Unlike [`read_as`], this accepts a file that has only comments, as Consul's packages install one.
+fn read_text(file: &Path) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    let length = fs::File::open(file)?.take(HCL_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    ensure!(length as u64 <= HCL_BYTES_MAX, "it is larger than {HCL_BYTES_MAX} bytes");
+    text::plain(&bytes).map_err(|error| anyhow!("{error}"))
+}
+
+/// Returns `path` itself if it is a file, otherwise the folder's configuration files sorted by name. Adds the
+/// folder's other entries to `skipped`, except hidden ones.
+fn files_in(path: &Path, skipped: &mut Vec<PathBuf>) -> anyhow::Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let entries = fs::read_dir(path)?.take(FILES_MAX + 1).map(|entry| entry.map(|entry| entry.path()));
+    let mut entries: Vec<PathBuf> = entries.collect::<Result<_, _>>()?;
+    ensure!(entries.len() <= FILES_MAX, "it has more than {FILES_MAX} entries");
+    entries.sort();
+    let mut files = Vec::new();
+    for file in entries {
+        let is_hidden = file.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".");
         // Checking the extension also skips the backup files that editors and package managers leave behind.
-        if (end == "json" || end == "toml") && file.is_file() {
+        let is_configuration = ["hcl", "json", "toml"].iter().any(|end| has_extension(&file, end));
+        // A broken link is an error, unless it is hidden as an editor's lock is.
+        if is_configuration && (file.is_file() || !file.exists() && !is_hidden) {
             files.push(file);
-        } else if !file.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".") {
+        } else if !is_hidden {
             skipped.push(file);
         }
     }
-    files.sort();
-    skipped.sort();
-    Ok((files, skipped))
+    Ok(files)
+}
+
+fn has_extension(file: &Path, extension: &str) -> bool {
+    file.extension().is_some_and(|end| end.eq_ignore_ascii_case(extension))
 }
 
 #[cfg(test)]
@@ -66,20 +125,19 @@ mod tests {
         write("b.json", r#"{"service": {"name": "web", "port": 80}}"#);
         write("a.toml", "[check]\nname = \"web\"\nservice_id = \"web\"\nttl = \"10s\"");
         write("a.toml~", "no service");
-        let commands = read_services(folder.path()).expect("valid");
-        assert!(
-            matches!(&commands[..], [Command::Register { .. }, Command::RegisterCheck { .. }]),
-            "{commands:?}"
-        );
-        assert_eq!(read_services(&folder.path().join("b.json")).expect("valid").len(), 1);
+        write("comments.hcl", "# server = true");
+        let read = |name: &str| read_files(&[folder.path().join(name)], false);
+        let Configured { host, warnings, .. } = read("").expect("valid");
+        assert_eq!((host.services.len(), host.checks.len()), (1, 1));
+        assert!(matches!(&warnings[..], [only] if only.contains("a.toml~ is skipped")), "{warnings:?}");
+        assert_eq!(read("b.json").expect("valid").host.checks, []);
         write("c.json", r#"{"service": {"nam": "db"}}"#);
-        write("d.json", r#"{"services": [{"name": "web"}]}"#);
-        let error = read_services(folder.path()).expect_err("mistakes").to_string();
-        for part in
-            ["c.json:1:", "service.nam: unknown", "d.json:1:", "b.json defines a service with the id \"web\""]
-        {
+        write("d.hcl", "service {");
+        std::os::unix::fs::symlink("gone", folder.path().join("e.json")).expect("a link");
+        let error = read("").expect_err("mistakes").to_string();
+        for part in ["c.json:1:", "service.nam: unknown", "d.hcl:1:9: this `{` is never closed", "e.json"] {
             assert!(error.contains(part), "{part} in {error}");
         }
-        assert!(read_services(&folder.path().join("e")).is_err());
+        assert!(read("f").is_err());
     }
 }

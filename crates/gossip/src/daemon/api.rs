@@ -9,8 +9,9 @@ use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
 use serde_json::json;
 
 use super::events::Scope;
-use super::model::{CheckDefinition, Command, Event, Probe, Service};
+use super::model::{Command, Event, Probe};
 use super::overlay::key_of;
+use super::spec::{CheckSpec, Operation, ServiceSpec};
 use super::{Gossip, Pending, refused};
 
 impl Gossip {
@@ -23,17 +24,19 @@ impl Gossip {
         (path, request): (&[&str], &HttpRequest),
         out: &mut Outbox<NoMessage>,
     ) {
-        let command = match (&*request.method, path) {
-            ("POST", ["register"]) => match self.registration_of(request) {
-                Ok(command) => Some(command),
-                Err(response) => return out.respond(exchange, response),
-            },
-            ("POST", path) => command_of(path, request),
+        let operation = match (&*request.method, path) {
+            ("POST", ["register"]) => Some(self.registration_of(request)),
+            ("POST", ["deregister"]) => Some(self.deregistration_of(index, request)),
+            ("POST", ["tags"]) => Some(request.json().map(|changes| done(Operation::ChangeTags(changes)))),
+            ("POST", path) => command_of(path, request).map(|command| Ok(done(command.into()))),
             _ => None,
         };
-        if let Some(command) = command {
-            let pending = Pending { exchange, overlay: index, command, response: HttpResponse::empty(204) };
-            return self.command(now, pending, out);
+        match operation {
+            Some(Ok((operation, response))) => {
+                return self.command(now, Pending { exchange, overlay: index, operation, response }, out);
+            }
+            Some(Err(response)) => return out.respond(exchange, response),
+            None => {}
         }
         let overlay = &mut self.overlays[index];
         let response = match (&*request.method, path) {
@@ -65,16 +68,41 @@ impl Gossip {
 
 impl Gossip {
     /// Parses the service and checks that `ovid gossip register` sends.
-    fn registration_of(&self, request: &HttpRequest) -> Result<Command, HttpResponse> {
-        let (service, checks): (Service, Vec<CheckDefinition>) = request.json()?;
+    fn registration_of(&self, request: &HttpRequest) -> Result<(Operation, HttpResponse), HttpResponse> {
+        let (service, checks): (ServiceSpec, Vec<CheckSpec>) = request.json()?;
         let runs_scripts = checks.iter().any(|check| matches!(check.probe, Probe::Script { .. }));
         if runs_scripts && !self.settings.remote_scripts {
             let why = "script checks are disabled for clients: use `ovid gossip serve --services` or \
                 --remote-scripts";
             return Err(refused(403, why));
         }
-        Ok(Command::Register { service, checks, replaces_checks: true })
+        Ok(done(Operation::Register { service, checks, replaces_checks: true }))
     }
+
+    /// Unlike Consul's endpoint, this one fails for an unknown service. The response may have a warning.
+    fn deregistration_of(
+        &self,
+        index: usize,
+        request: &HttpRequest,
+    ) -> Result<(Operation, HttpResponse), HttpResponse> {
+        let (directory, id) = (&self.overlays[index].directory, request.param("id").unwrap_or_default());
+        if directory.service(directory.own(), &id).is_none() {
+            let why = format!(
+                "{} has no service with the id {id:?}; `ovid gossip services` lists each id with its member",
+                directory.own()
+            );
+            return Err(refused(404, why));
+        }
+        let is_configured = self.settings.host.services.iter().any(|(service, _)| service.id == id);
+        let warning =
+            format!("a configuration file defines {id:?}, so it returns at the next reload or start");
+        let response = HttpResponse::text(if is_configured { warning } else { String::new() });
+        Ok((Command::Deregister { service: id }.into(), response))
+    }
+}
+
+fn done(operation: Operation) -> (Operation, HttpResponse) {
+    (operation, HttpResponse::empty(204))
 }
 
 pub(super) fn command_of(path: &[&str], request: &HttpRequest) -> Option<Command> {

@@ -14,6 +14,7 @@ mod http;
 mod output;
 mod plan;
 mod run;
+mod thresholds;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -27,7 +28,9 @@ use thiserror::Error;
 use self::output::tail;
 use self::plan::Plan;
 use self::run::Run;
+use self::thresholds::Streak;
 use super::model::{Check, CheckDefinition, Command, Status};
+use super::spec::CheckSpec;
 
 /// All health checks of this host.
 ///
@@ -89,8 +92,9 @@ pub(super) struct LastReport {
 
 #[derive(Debug)]
 struct Entry {
-    definition: CheckDefinition,
+    definition: CheckSpec,
     plan: Plan,
+    streak: Streak,
     check: Check,
     /// The last announced result, and the earliest time at which an output-only change may be announced.
     announced: (Check, Time),
@@ -136,10 +140,14 @@ impl Checks {
     /// Adds a check, or replaces the check with the same id. A replacement keeps the previous status until
     /// its first result, so a healthy service stays healthy when it re-registers.
     pub fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
+        self.register_spec(now, definition.into())
+    }
+
+    pub(super) fn register_spec(&mut self, now: Time, definition: CheckSpec) -> Result<(), CheckError> {
         if definition.id.is_empty() {
             return Err(CheckError::NoId);
         }
-        let plan = Plan::of(&definition.probe)?;
+        let plan = if definition.alias.is_some() { Plan::Alias } else { Plan::of(&definition.probe)? };
         let id = definition.id.clone();
         let former = self.checks.get(&id);
         if former.is_none() && self.checks.len() >= CHECKS_MAX {
@@ -153,6 +161,7 @@ impl Checks {
             return Ok(());
         }
         let former = former.filter(|former| former.definition.service == definition.service);
+        let streak = former.map_or(Streak::NEW, |former| former.streak);
         let former = former.map(|former| former.check.clone());
         let (status, output) = former.map_or((definition.status, String::new()), |it| (it.status, it.output));
         let check = Check {
@@ -162,7 +171,7 @@ impl Checks {
             notes: definition.notes.clone(),
             output,
             service: definition.service.clone(),
-            kind: definition.probe.kind().to_owned(),
+            kind: definition.kind().to_owned(),
         };
         let due = now + ttl.unwrap_or_else(|| self.rng.duration(Duration::ZERO, plan.interval()));
         self.remove(&id);
@@ -170,6 +179,7 @@ impl Checks {
         let mut entry = Entry {
             definition,
             plan,
+            streak,
             check: check.clone(),
             announced,
             due,
@@ -211,6 +221,19 @@ impl Checks {
         entry.due = now + ttl;
         self.set_result(now, id, status, tail(output.as_bytes(), output.len() as u64));
         Ok(())
+    }
+
+    /// Sets the status of an alias check.
+    pub(super) fn set_alias_result(&mut self, now: Time, id: &str, (status, output): (Status, String)) {
+        self.set_result(now, id, status, output::truncated(output));
+    }
+
+    pub(super) fn spec(&self, id: &str) -> Option<&CheckSpec> {
+        self.checks.get(id).map(|entry| &entry.definition)
+    }
+
+    pub(super) fn specs(&self) -> impl Iterator<Item = &CheckSpec> {
+        self.checks.values().map(|entry| &entry.definition)
     }
 
     /// The state of a TTL check, or `None` if there is no TTL check with this id.
@@ -285,6 +308,7 @@ impl Checks {
                         self.set_result(now, id, Status::Critical, output);
                     }
                 }
+                None if entry.definition.alias.is_some() => entry.due = now + entry.plan.interval(),
                 None => self.start(now, id),
             }
         }

@@ -13,7 +13,7 @@
 //!   clients read their own writes.
 //! - Call [`Consul::due`] after every directory change and at [`Consul::deadline`]. It returns the responses
 //!   to finished blocking queries.
-//! - A caller that wants to spread the work over time uses `hold`, `take_due` and `read` instead.
+//! - A caller that wants to spread the work over time uses `hold`, `take_due`, `read` and `write` instead.
 //! - The port's [`time_max`](ovid_agent::HttpSettings::time_max) must exceed [`WAIT_MAX`].
 //!
 //! **Invariants.**
@@ -28,7 +28,9 @@
 mod agent;
 mod blocking_queries;
 mod catalog;
+mod coordinates;
 pub mod definition;
+mod description;
 mod events;
 pub mod fields;
 mod filter;
@@ -37,6 +39,7 @@ mod responses;
 mod tests;
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
@@ -46,9 +49,11 @@ use serde_json::Value;
 
 use self::blocking_queries::BlockingQueries;
 pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
+use super::cluster::Cluster;
 use super::directory::{Directory, Topic};
 use super::model::Command;
 use super::reads::Reads;
+use super::spec::Operation;
 
 /// The API of one cluster, which clients see as a datacenter. The daemon routes requests by their `dc`
 /// parameter.
@@ -64,6 +69,14 @@ pub struct Consul {
 pub struct Settings {
     /// Whether clients may register script checks, which run commands on this host.
     pub allows_scripts: bool,
+}
+
+/// What the daemon knows besides its directory.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Local<'a> {
+    /// The address and the domain of the DNS port.
+    pub(super) dns: Option<(SocketAddr, &'a str)>,
+    pub(super) cluster: Option<&'a Cluster>,
 }
 
 /// How the daemon should complete a request.
@@ -102,7 +115,7 @@ impl Consul {
             reads.push(now, exchange, &request);
         }
         while let Some((request, exchanges)) = reads.pop(now) {
-            let response = read(directory, &request);
+            let response = read(directory, Local::default(), &request);
             responses.extend(exchanges.into_iter().map(|exchange| (exchange, response.clone())));
         }
         responses
@@ -138,6 +151,34 @@ impl Consul {
         self.waiting.forget(exchange);
     }
 
+    /// Handles any request other than `GET`. The response is to be sent once the operation has succeeded.
+    pub(super) fn write(
+        &mut self,
+        directory: &Directory,
+        request: &HttpRequest,
+    ) -> Result<(Option<Operation>, HttpResponse), HttpResponse> {
+        let segments = request.segments();
+        let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
+        if let Some(why) = unsupported(path) {
+            return Err(refused(501, why));
+        }
+        if request.method != "PUT" {
+            return Err(refused(405, "only GET and PUT are allowed").with_header("allow", "GET, PUT"));
+        }
+        match path {
+            ["agent", path @ ..] => {
+                let operation = agent::change(&self.settings, directory, request, path);
+                Ok((operation.unwrap_or_else(|| Err(unknown(request)))?, HttpResponse::empty(200)))
+            }
+            ["event", "fire", name @ ..] => {
+                let (command, response) = events::fire(&mut self.rng, request, path_end(name))?;
+                Ok((Some(command.into()), response))
+            }
+            ["coordinate", "update"] => Err(refused(501, "each member measures its own coordinate")),
+            _ => Err(unknown(request)),
+        }
+    }
+
     fn outcome(
         &mut self,
         now: Time,
@@ -145,26 +186,14 @@ impl Consul {
         exchange: Exchange,
         request: &HttpRequest,
     ) -> Result<Outcome, HttpResponse> {
-        let segments = request.segments();
-        let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
-        if let Some(why) = unsupported(path) {
-            return Err(refused(501, why));
+        if request.method == "GET" {
+            let is_held = self.hold(now, directory, exchange, request)?;
+            return if is_held { Ok(Outcome::Wait) } else { Err(read(directory, Local::default(), request)) };
         }
-        match &*request.method {
-            "GET" if self.hold(now, directory, exchange, request)? => Ok(Outcome::Wait),
-            "GET" => Ok(Outcome::Respond(read(directory, request))),
-            "PUT" => {
-                let outcome = match path {
-                    ["agent", path @ ..] => agent::change(&self.settings, directory, request, path),
-                    ["event", "fire", name @ ..] => {
-                        Some(events::fire(&mut self.rng, request, path_end(name)))
-                    }
-                    _ => None,
-                };
-                outcome.unwrap_or_else(|| Err(unknown(request)))
-            }
-            _ => Err(refused(405, "only GET and PUT are allowed").with_header("allow", "GET, PUT")),
-        }
+        let (operation, response) = self.write(directory, request)?;
+        let Some(operation) = operation else { return Ok(Outcome::Respond(response)) };
+        let command = operation.into_released().ok_or_else(|| refused(400, definition::NOT_RELEASED))?;
+        Ok(Outcome::Carry { command: Box::new(command), response })
     }
 }
 
@@ -184,7 +213,7 @@ pub fn refusal(why: &impl fmt::Display) -> HttpResponse {
 }
 
 /// Handles a read request without blocking.
-pub(super) fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
+pub(super) fn read(directory: &Directory, local: Local<'_>, request: &HttpRequest) -> HttpResponse {
     let segments = request.segments();
     let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
     if let Some(why) = unsupported(path) {
@@ -193,7 +222,10 @@ pub(super) fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse
     let answer = match path {
         ["status", "leader"] => Some(Ok(HttpResponse::json(&leader(directory)))),
         ["status", "peers"] => Some(Ok(HttpResponse::json(&peers(directory)))),
+        _ if is_write(path) => Some(Err(refused(405, "this endpoint needs PUT").with_header("allow", "PUT"))),
+        ["agent", "self"] => Some(Ok(HttpResponse::json(&description::of(directory, local)))),
         ["agent", path @ ..] => agent::answer(directory, request, path),
+        ["coordinate", path @ ..] => coordinates::answer(directory, local, path),
         ["event", "list"] => Some(events::list(directory, request)),
         _ => catalog::answer(directory, request, path),
     };
@@ -206,6 +238,18 @@ pub(super) fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse
         .with_header("x-consul-index", index_of(directory, &topic, request).to_string())
         .with_header("x-consul-knownleader", "true")
         .with_header("x-consul-lastcontact", "0")
+}
+
+/// Whether the endpoint at `path` accepts only `PUT`.
+fn is_write(path: &[&str]) -> bool {
+    matches!(
+        path,
+        ["agent", "reload" | "leave" | "maintenance" | "join" | "force-leave" | "check", ..]
+            | ["agent", "service", "register"]
+            | ["agent", "service", "deregister" | "maintenance", _, ..]
+            | ["event", "fire", ..]
+            | ["coordinate", "update"]
+    )
 }
 
 /// The `X-Consul-Index` of the response to a request that reads `topic`.
@@ -230,16 +274,19 @@ fn peers(directory: &Directory) -> Vec<String> {
 /// If the request carries an index above `current`, that index must be from before a restart of this daemon.
 /// The response is then immediate, so that the client learns the new index.
 fn blocking(request: &HttpRequest, current: u64) -> Result<Option<Duration>, HttpResponse> {
-    let Some(index) = request.param("index").filter(|index| !index.is_empty()) else {
-        return Ok(None);
-    };
-    let index: u64 =
-        index.parse().map_err(|_| refused(400, format!("index must be a number, not {index:?}")))?;
+    if request.param("stale").is_some() && request.param("consistent").is_some() {
+        return Err(refused(400, "stale and consistent exclude each other"));
+    }
     let wait = request.param("wait").filter(|wait| !wait.is_empty());
     let wait = wait.map_or(Ok(blocking_queries::WAIT_DEFAULT), |wait| {
         fields::duration(&wait)
             .ok_or_else(|| refused(400, format!("wait must be a duration such as 10s, not {wait:?}")))
     })?;
+    let Some(index) = request.param("index").filter(|index| !index.is_empty()) else {
+        return Ok(None);
+    };
+    let index: u64 =
+        index.parse().map_err(|_| refused(400, format!("index must be a number, not {index:?}")))?;
     let wait = if wait.is_zero() { blocking_queries::WAIT_DEFAULT } else { wait.min(WAIT_MAX) };
     Ok((index == current).then_some(wait))
 }
@@ -264,14 +311,10 @@ fn unsupported(path: &[&str]) -> Option<&'static str> {
         ["query", ..] => {
             "prepared queries are not supported; use `near` and `filter` with /v1/health/service"
         }
-        ["coordinate", ..] => {
-            "coordinates are not exposed; use `near` to sort members and services by distance"
-        }
         ["catalog", "register" | "deregister"] => {
             "each member registers its own services: use /v1/agent/service/register on that member"
         }
         ["agent", "monitor"] => "log streaming is not supported; use `ovid gossip monitor`",
-        ["agent", "reload"] => "service files are read only at startup; use /v1/agent/service/register",
         ["agent", "host"] => "host information is not supported",
         _ => return None,
     })
@@ -284,11 +327,6 @@ fn unknown(request: &HttpRequest) -> HttpResponse {
 /// A plain-text error response, which Consul clients display as is.
 fn refused(status: u16, why: impl Into<String>) -> HttpResponse {
     HttpResponse::text(why.into()).with_status(status)
-}
-
-/// The response to a successful write.
-fn done() -> HttpResponse {
-    HttpResponse::empty(200)
 }
 
 /// Joins the trailing path segments into a name. A name may contain slashes. Some clients send them

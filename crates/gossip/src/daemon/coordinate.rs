@@ -58,8 +58,17 @@ impl Coordinate {
 
     /// The estimated RTT to `other`, or `None` until both coordinates have been measured.
     pub fn distance(&self, other: &Self) -> Option<Duration> {
-        let is_known = self.error < ERROR_MAX && other.error < ERROR_MAX;
+        let is_known = self.is_measured() && other.is_measured();
         is_known.then(|| Duration::from_secs_f32(self.seconds_to(other).clamp(0.0, SECONDS_MAX)))
+    }
+
+    pub(super) fn is_measured(&self) -> bool {
+        self.error < ERROR_MAX
+    }
+
+    /// The position, the height and the error.
+    pub(super) fn parts(&self) -> ([f32; DIMENSIONS], f32, f32) {
+        (self.position, self.height, self.error)
     }
 
     /// The coordinate that is assumed for a member that has not published one. Members start at the origin,

@@ -24,12 +24,15 @@ mod tests;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Deref;
 
 use regex_lite::Regex;
+use serde::Serialize;
 
 use self::names::Names;
 pub use self::views::{Host, Instance, Name, ip, liveness, metadata};
 use super::model::{Check, Event, Member, MemberState, Problem, Service};
+use super::spec::ServiceSpec;
 
 /// This member's view of one cluster's members, services, checks and events.
 #[derive(Debug)]
@@ -79,11 +82,27 @@ struct Changed {
 #[derive(Debug, Default)]
 struct Entry {
     member: Option<Member>,
-    services: BTreeMap<String, Service>,
-    checks: BTreeMap<String, Check>,
+    node_indexes: Indexes,
+    liveness_indexes: Indexes,
+    services: BTreeMap<String, Indexed<ServiceSpec>>,
+    checks: BTreeMap<String, Indexed<Check>>,
     /// Check ids by service id. Member-level checks are under the empty id.
     checks_of: BTreeMap<String, BTreeSet<String>>,
     index: u64,
+}
+
+/// The directory's index when a node, service or check appeared, and when it last changed.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Indexes {
+    create_index: u64,
+    modify_index: u64,
+}
+
+#[derive(Debug)]
+struct Indexed<T> {
+    value: T,
+    indexes: Indexes,
 }
 
 #[derive(Debug)]
@@ -133,7 +152,15 @@ impl Directory {
         self.changed.checks = self.index;
         let is_listed = entry.listed().is_some();
         // Clients can filter the list of services by the properties of their members.
-        let is_same_node = former.is_some_and(|former| is_same_node(&former, member));
+        let is_same_node = former.as_ref().is_some_and(|former| is_same_node(former, member));
+        let is_as_alive = former.is_some_and(|former| former.state.is_alive() == member.state.is_alive());
+        for (indexes, is_same) in
+            [(&mut entry.node_indexes, is_same_node), (&mut entry.liveness_indexes, is_as_alive)]
+        {
+            if !was_listed || !is_same {
+                *indexes = Indexes::after(was_listed.then_some(*indexes), self.index);
+            }
+        }
         if !entry.services.is_empty() && (was_listed != is_listed || !is_same_node) {
             self.changed.services = self.index;
         }
@@ -166,17 +193,21 @@ impl Directory {
 
     /// Adds, replaces or removes a service of a member.
     pub fn set_service(&mut self, member: &str, id: &str, service: Option<Service>) {
+        self.set_service_spec(member, id, service.map(ServiceSpec::from));
+    }
+
+    pub(super) fn set_service_spec(&mut self, member: &str, id: &str, mut service: Option<ServiceSpec>) {
         let Some(entry) = entry_for(&mut self.entries, member, service.is_some()) else {
             return;
         };
-        let service = service.map(|service| Service { id: id.to_owned(), ..service });
-        if entry.services.get(id) == service.as_ref() {
+        if let Some(spec) = &mut service {
+            id.clone_into(&mut spec.service.id);
+        }
+        if entry.services.get(id).map(Deref::deref) == service.as_ref() {
             return;
         }
-        let former = match &service {
-            Some(service) => entry.services.insert(id.to_owned(), service.clone()),
-            None => entry.services.remove(id),
-        };
+        let index = self.index + u64::from(entry.listed().is_some());
+        let former = replace(&mut entry.services, id, service.clone(), index);
         if entry.listed().is_none() {
             return self.drop_if_empty(member);
         }
@@ -188,7 +219,7 @@ impl Directory {
             self.names.add(member, service, self.index);
         }
         if let Some(former) = former {
-            self.names.replace(member, &former, service.as_ref(), self.index);
+            self.names.replace(member, &former, service.as_deref(), self.index);
         }
     }
 
@@ -198,15 +229,12 @@ impl Directory {
             return;
         };
         let check = check.map(|check| Check { id: id.to_owned(), ..check });
-        if entry.checks.get(id) == check.as_ref() {
+        if entry.checks.get(id).map(Deref::deref) == check.as_ref() {
             return;
         }
         let new = check.as_ref().map(|check| check.service.clone());
-        let former = match check {
-            Some(check) => entry.checks.insert(id.to_owned(), check),
-            None => entry.checks.remove(id),
-        };
-        let former = former.map(|check| check.service);
+        let index = self.index + u64::from(entry.listed().is_some());
+        let former = replace(&mut entry.checks, id, check, index).map(|check| check.service);
         entry.assign_check(id, former.as_deref(), new.as_deref());
         if entry.listed().is_none() {
             return self.drop_if_empty(member);
@@ -290,11 +318,11 @@ impl Directory {
         if event.service_filter.is_empty() && event.tag_filter.is_empty() {
             return true;
         }
-        let services = self.entries.get(&self.own).into_iter().flat_map(|entry| entry.services.values());
+        let mut services = self.entries.get(&self.own).into_iter().flat_map(|entry| entry.services.values());
         let tagged = |service: &Service| {
             event.tag_filter.is_empty() || service.tags.iter().any(|tag| matches(&event.tag_filter, tag))
         };
-        services.filter(|service| matches(&event.service_filter, &service.name)).any(tagged)
+        services.any(|service| matches(&event.service_filter, &service.name) && tagged(service))
     }
 }
 
@@ -321,6 +349,31 @@ impl Entry {
             self.checks_of.entry(new.to_owned()).or_default().insert(id.to_owned());
         }
     }
+}
+
+impl Indexes {
+    /// The indexes after a change at `index`. `former` is `None` for a new object.
+    fn after(former: Option<Self>, index: u64) -> Self {
+        Self { create_index: former.map_or(index, |former| former.create_index), modify_index: index }
+    }
+}
+
+impl<T> Deref for Indexed<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+/// Sets or removes a value at the directory's index `index`. Returns the former value.
+fn replace<T>(map: &mut BTreeMap<String, Indexed<T>>, id: &str, value: Option<T>, index: u64) -> Option<T> {
+    let former = map.remove(id);
+    if let Some(value) = value {
+        let indexes = Indexes::after(former.as_ref().map(|former| former.indexes), index);
+        map.insert(id.to_owned(), Indexed { value, indexes });
+    }
+    former.map(|former| former.value)
 }
 
 /// Returns a member's entry. If `adds` is true, a missing entry is created.

@@ -4,9 +4,10 @@
 //!   A, AAAA and SRV records of all non-critical instances, in random order.
 //! - `MEMBER.node[.CLUSTER].DOMAIN`: an A or AAAA record, and TXT records with the member's tags.
 //! - `HEX.addr[.CLUSTER].DOMAIN`: the address encoded in the name. SRV records use such names as targets.
+//! - Names under `in-addr.arpa` and `ip6.arpa`: a PTR record, if a member or a service has the address.
 //!
 //! A name without `CLUSTER` refers to the daemon's first cluster. Names in the domain that match none of
-//! these patterns get NXDOMAIN. Names outside the domain get REFUSED, because queries are never forwarded.
+//! these patterns get NXDOMAIN. All other names get REFUSED, because queries are never forwarded.
 //!
 //! **Invariants.** Records have a TTL of 0, so a cached answer never sends a client to an instance that has
 //! since failed. If the records do not all fit into a datagram, the response sets the TC flag and the client
@@ -15,6 +16,7 @@
 //! Sources: RFC 1035, 2782 (SRV), 6891 (EDNS), 8020 (a name with descendants must not get NXDOMAIN).
 
 mod lookup;
+mod reverse;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -25,7 +27,7 @@ use bytes::{Bytes, BytesMut};
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, RecordSectionBuilder};
 use domain::base::name::{NameBuilder, ToName};
-use domain::base::{Message, MessageBuilder, Name, ParsedName, Serial, StaticCompressor, Ttl};
+use domain::base::{Message, MessageBuilder, Name, Serial, StaticCompressor, Ttl};
 use domain::rdata::{A, Aaaa, Soa, ZoneRecordData};
 use ovid_agent::rng::Rng;
 use thiserror::Error;
@@ -63,14 +65,20 @@ struct LookupResult {
     exists: bool,
     /// The answer section.
     answers: Vec<Data>,
+    /// The rest of the answer section, if it starts with a CNAME for a name in the domain.
+    aliased: Vec<(Name<Bytes>, Data)>,
     /// The additional section: addresses of the names that appear in the answers.
     additional: Vec<(Name<Bytes>, IpAddr)>,
 }
 
 /// The maximum response sizes: UDP without EDNS, UDP with EDNS, and TCP.
 const UDP_BYTES: usize = 512;
-const EDNS_BYTES_MAX: usize = 4096;
+const EDNS_BYTES_MAX: usize = 65_507;
 const TCP_BYTES_MAX: usize = 65_535;
+/// The size of the largest query over UDP, as announced to clients.
+const QUERY_BYTES_MAX: u16 = 4096;
+/// How many CNAME records are followed.
+const CNAMES_MAX: usize = 3;
 /// The size of the EDNS OPT record.
 const OPT_BYTES: usize = 11;
 /// The size of the smallest record, an A record.
@@ -105,7 +113,7 @@ impl Dns {
         let reserved = if edns.is_some() { OPT_BYTES } else { 0 };
         let (rcode, found) = match &edns {
             Some(edns) if edns.version() > 0 => (OptRcode::BADVERS, None),
-            _ => match self.look_up(directory, &message, limit / RECORD_BYTES_MIN + 1) {
+            _ => match self.look_up((directory, overlays), &message, limit / RECORD_BYTES_MIN + 1) {
                 Ok(found) => (if found.exists { OptRcode::NOERROR } else { OptRcode::NXDOMAIN }, Some(found)),
                 Err(rcode) => (rcode.into(), None),
             },
@@ -125,7 +133,7 @@ impl Dns {
         if edns.is_some() {
             additional.set_push_limit(limit + 1);
             let written = additional.opt(|opt| {
-                opt.set_udp_payload_size(u16::try_from(EDNS_BYTES_MAX).expect("a small number"));
+                opt.set_udp_payload_size(QUERY_BYTES_MAX);
                 opt.set_rcode(rcode);
                 Ok(())
             });
@@ -137,7 +145,7 @@ impl Dns {
     /// Looks up a query. Returns at most `records_max` records, since more would not fit in the response.
     fn look_up(
         &mut self,
-        directory: &Directory,
+        (directory, overlays): (&Directory, &[&Directory]),
         message: &Message<&[u8]>,
         records_max: usize,
     ) -> Result<LookupResult, Rcode> {
@@ -145,13 +153,45 @@ impl Dns {
             return Err(Rcode::NOTIMP);
         }
         let question = message.sole_question().map_err(|_| Rcode::FORMERR)?;
-        let is_ours = question.qname().ends_with(&self.domain);
-        if !is_ours || !matches!(question.qclass(), Class::IN | Class::ANY) {
+        let (name, wanted) = (question.qname(), question.qtype());
+        if !matches!(question.qclass(), Class::IN | Class::ANY) {
             return Err(Rcode::REFUSED);
         }
-        let labels = self.labels_of(question.qname());
+        if !name.ends_with(&self.domain) {
+            let pointer = wants(wanted, Rtype::PTR).then(|| self.pointer(overlays, &name.to_string()));
+            return pointer.flatten().map(|pointer| LookupResult::of([pointer])).ok_or(Rcode::REFUSED);
+        }
+        let labels = self.labels_of(name);
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        Ok(self.find(directory, &labels, question.qtype(), records_max))
+        let mut found = self.find(directory, &labels, wanted, records_max);
+        if matches!(wanted, Rtype::A | Rtype::AAAA) {
+            self.follow_cname(overlays, (name.to_name(), &mut found), wanted, records_max);
+        }
+        Ok(found)
+    }
+
+    /// Adds the records behind a CNAME for a name in the domain. Stub resolvers do not look them up.
+    fn follow_cname(
+        &mut self,
+        overlays: &[&Directory],
+        (owner, found): (Name<Bytes>, &mut LookupResult),
+        wanted: Rtype,
+        max: usize,
+    ) {
+        let mut owners = vec![owner];
+        while let Some(Data::Cname(cname)) = found.aliased.last().map(|last| &last.1).or(found.answers.last())
+        {
+            let name = cname.cname().clone();
+            if !name.ends_with(&self.domain) || owners.contains(&name) || owners.len() > CNAMES_MAX {
+                return;
+            }
+            let labels = self.labels_of(&name);
+            let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+            let directory = lookup::named(overlays, &labels).unwrap_or(overlays[0]);
+            let answers = self.find(directory, &labels, wanted, max).answers;
+            found.aliased.extend(answers.into_iter().map(|data| (name.clone(), data)));
+            owners.push(name);
+        }
     }
 
     /// The directory of the cluster that a query names, or of the first cluster by default.
@@ -166,9 +206,9 @@ impl Dns {
     }
 
     /// The labels of `name` without those of the domain at its end.
-    fn labels_of(&self, name: &ParsedName<&[u8]>) -> Vec<String> {
-        let own_labels = name.label_count().saturating_sub(self.domain.label_count());
-        let labels = name.iter().take(own_labels);
+    fn labels_of(&self, name: &impl ToName) -> Vec<String> {
+        let own_labels = name.iter_labels().count().saturating_sub(self.domain.label_count());
+        let labels = name.iter_labels().take(own_labels);
         labels.map(|label| String::from_utf8_lossy(label.as_slice()).into_owned()).collect()
     }
 
@@ -181,7 +221,8 @@ impl Dns {
         found: &LookupResult,
     ) -> AdditionalBuilder<Builder> {
         let has_answers = !found.answers.is_empty();
-        let are_complete = found.answers.iter().all(|data| push(&mut answer, name, data));
+        let are_complete = found.answers.iter().all(|data| push(&mut answer, name, data))
+            && found.aliased.iter().all(|(name, data)| push(&mut answer, name, data));
         answer.header_mut().set_tc(!are_complete);
         let mut authority = answer.authority();
         if !has_answers && let Some(soa) = self.soa(directory) {

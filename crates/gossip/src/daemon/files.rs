@@ -1,169 +1,316 @@
-//! Service files, which list the services and checks that a host registers at startup. They use Consul's
-//! format: `{"service": {..}}`, `{"services": [..]}`, `{"check": {..}}` or `{"checks": [..]}`, in JSON or
-//! TOML, with case-insensitive field names.
+//! Configuration files in Consul's format: `service`, `services`, `check` and `checks`, and the settings of
+//! the [`agent`]. The syntax is [`hcl`], JSON or TOML, and field names are case-insensitive.
 //!
-//! A field that neither this daemon nor Consul knows is an error, because a typo would otherwise go
-//! unnoticed.
+//! **Invariant.** Nothing is dropped silently. What has no effect here gets a warning that names it. An
+//! unknown field of a service or check is an error, because a typo would otherwise go unnoticed. So is an
+//! unsupported check type, because the service would count as healthy without its check.
 
-use std::collections::BTreeMap;
+pub(crate) mod agent;
+mod hcl;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_server::config::{Document, Finding, Format};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+use self::agent::{AgentSettings, NotApplied};
 use super::checks;
-use super::consul::definition::{self, ServiceDefinition};
-use super::consul::fields::FieldError;
-use super::model::{CheckDefinition, Command};
+use super::consul::definition::{self, each};
+use super::consul::fields::{FieldError, normalise};
+use super::model::Command;
+use super::spec::{CheckSpec, HostSpec, Operation, ServiceSpec};
 
 /// The definitions collected from all service files.
 #[derive(Debug, Default)]
 pub struct ServiceFiles {
     /// Services by id, each with the name of the file that defines it.
-    services: BTreeMap<String, (String, ServiceDefinition)>,
-    checks: BTreeMap<String, (String, CheckDefinition)>,
+    services: BTreeMap<String, (String, (ServiceSpec, Vec<CheckSpec>))>,
+    checks: BTreeMap<String, (String, CheckSpec)>,
+    settings: AgentSettings,
+    warnings: Vec<String>,
+    /// Whether a service's `checks` are numbered before its `check`, as in Consul's files.
+    numbers_as_consul: bool,
+}
+
+/// The contents of all files.
+#[derive(Debug)]
+pub(crate) struct Configured {
+    pub(crate) host: HostSpec,
+    pub(crate) settings: AgentSettings,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Reads one file.
+struct Reader<'r> {
+    files: &'r mut ServiceFiles,
+    name: &'r str,
+    /// Creates a finding at a field.
+    locate: &'r dyn Fn(&str, String) -> Finding,
+    /// Whether the caller gets no warnings and no settings, so that omissions have to be errors.
+    is_strict: bool,
+    errors: Vec<Finding>,
 }
 
 impl ServiceFiles {
-    /// Adds the definitions in the file `name`. On failure, returns every error in the file.
+    /// Adds the definitions in the file `name`. On failure, returns every error in the file. Agent settings
+    /// are errors.
     pub fn add(&mut self, name: &str, text: &str, format: Format) -> Result<(), Vec<Finding>> {
         let document = Document::parse(text, format)?;
-        let mut findings = Vec::new();
-        for (path, kind, value) in definitions(&document, &mut findings) {
-            let known = if kind == Kind::Service { SERVICE_FIELDS } else { CHECK_FIELDS };
-            unknown_fields(&path, value, known, &document, &mut findings);
-            let added = match kind {
-                Kind::Service => self.add_service(name, &path, value),
-                Kind::Check => self.add_check(name, &path, value),
-            };
-            findings.extend(added.err().map(|FieldError { field, why }| document.finding(&field, why)));
-        }
-        findings.sort();
-        if findings.is_empty() { Ok(()) } else { Err(findings) }
+        Reader::new(self, name, &|field, what| document.finding(field, what), true).read(document.value())
     }
 
-    /// The commands that register all definitions. Fails if a check refers to a service that no file defines.
+    /// The commands that register all definitions. Fails if a check refers to a service that no file defines,
+    /// is an alias, or has thresholds.
     pub fn into_commands(self) -> Result<Vec<Command>, String> {
-        for (file, check) in self.checks.values() {
-            if !check.service.is_empty() && !self.services.contains_key(&check.service) {
-                return Err(format!(
-                    "{file}: the check {:?} is for {:?}, which no file defines",
-                    check.id, check.service
-                ));
-            }
-        }
-        let services = self.services.into_values().map(|(_, service)| service.register(true));
+        let HostSpec { services, checks, .. } = self.finish()?.host;
+        let register = |(service, checks)| Operation::Register { service, checks, replaces_checks: true };
         // Register standalone checks last, because they may refer to the services.
-        let checks = self.checks.into_values().map(|(_, check)| Command::RegisterCheck { check });
-        Ok(services.chain(checks).collect())
+        let all = services.into_iter().map(register).chain(checks.into_iter().map(Operation::RegisterCheck));
+        all.map(Operation::into_released)
+            .collect::<Option<_>>()
+            .ok_or_else(|| definition::NOT_RELEASED.into())
     }
 
-    fn add_service(&mut self, file: &str, path: &str, value: &Value) -> Result<(), FieldError> {
-        let read = definition::service(path, value)?;
-        for check in &read.checks {
-            valid(path, check)?;
-        }
-        let id = read.service.id.clone();
-        if let Some((other, _)) = self.services.get(&id) {
-            return Err(field_error(
-                path,
-                "ID",
-                format!("{other} defines a service with the id {id:?} already"),
-            ));
-        }
-        self.services.insert(id, (file.to_owned(), read));
-        Ok(())
+    pub(crate) fn new(numbers_as_consul: bool) -> Self {
+        Self { numbers_as_consul, ..Self::default() }
     }
 
-    fn add_check(&mut self, file: &str, path: &str, value: &Value) -> Result<(), FieldError> {
-        let check = definition::check(path, value)?;
-        valid(path, &check)?;
-        if let Some((other, _)) = self.checks.get(&check.id) {
-            return Err(field_error(
-                path,
-                "ID",
-                format!("{other} defines a check with the id {:?} already", check.id),
-            ));
-        }
-        self.checks.insert(check.id.clone(), (file.to_owned(), check));
-        Ok(())
+    /// Adds a file in JSON or TOML. On failure, returns every error in the file.
+    pub(crate) fn add_document(
+        &mut self,
+        name: &str,
+        text: &str,
+        format: Format,
+    ) -> Result<(), Vec<Finding>> {
+        let document = Document::parse(text, format)?;
+        Reader::new(self, name, &|field, what| document.finding(field, what), false).read(document.value())
     }
-}
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Service,
-    Check,
-}
+    /// Adds a file in HCL, of which JSON is a subset.
+    pub(crate) fn add_hcl(&mut self, name: &str, text: &str) -> Result<(), Vec<Finding>> {
+        if text.trim_start().starts_with('{') {
+            return self.add_document(name, text, Format::Json);
+        }
+        let document = hcl::Document::parse(text).map_err(|finding| vec![finding])?;
+        let locate = |field: &str, what| document.finding(field, what);
+        let mut reader = Reader::new(self, name, &locate, false);
+        for field in &document.replaced {
+            reader.warn(field, "ignored, because it is set again later");
+        }
+        reader.read(&document.value)
+    }
 
-/// The definitions in a file, each with its path.
-fn definitions<'a>(
-    document: &'a Document<'_>,
-    findings: &mut Vec<Finding>,
-) -> Vec<(String, Kind, &'a Value)> {
-    let mut found = Vec::new();
-    let Some(fields) = document.value().as_object() else {
-        findings.push(document.finding("", "expected an object with `service` or `services`"));
-        return found;
-    };
-    for (name, value) in fields {
-        let (kind, is_list) = match &*name.to_ascii_lowercase() {
-            "service" => (Kind::Service, false),
-            "services" => (Kind::Service, true),
-            "check" => (Kind::Check, false),
-            "checks" => (Kind::Check, true),
-            _ => {
-                let what = "a service file may contain only `service`, `services`, `check` and `checks`";
-                findings.push(document.finding(name, what));
-                continue;
-            }
+    /// Fails if a check refers to a service that no file defines.
+    pub(crate) fn finish(self) -> Result<Configured, String> {
+        let Self { services, checks, settings, mut warnings, .. } = self;
+        let is_orphan =
+            |check: &CheckSpec| !check.service.is_empty() && !services.contains_key(&check.service);
+        if let Some((file, check)) = checks.values().find(|(_, check)| is_orphan(check)) {
+            let (id, service) = (&check.id, &check.service);
+            return Err(format!("{file}: the check {id:?} is for {service:?}, which no file defines"));
+        }
+        let host = HostSpec {
+            services: services.into_values().map(|(_, service)| service).collect(),
+            checks: checks.into_values().map(|(_, check)| check).collect(),
+            tags: settings.node_meta.clone(),
         };
-        match value {
-            Value::Array(values) if is_list => {
-                found.extend(
-                    values.iter().enumerate().map(|(at, value)| (format!("{name}[{at}]"), kind, value)),
-                );
-            }
-            _ if is_list => findings.push(document.finding(name, "expected a list")),
-            _ => found.push((name.clone(), kind, value)),
+        let mut ids = BTreeSet::new();
+        for check in host.all_checks().filter(|check| !ids.insert(&check.definition.id)) {
+            warnings.push(format!("two checks have the id {:?}, so only one of them runs", check.id));
         }
+        Ok(Configured { host, settings, warnings })
     }
-    if fields.is_empty() {
-        findings.push(document.finding("", "the file defines no service"));
-    }
-    found
 }
 
-/// Reports unknown fields in a definition, suggesting a similar name if there is one.
-fn unknown_fields(
-    path: &str,
-    value: &Value,
-    known: [&[&str]; 2],
-    document: &Document<'_>,
-    findings: &mut Vec<Finding>,
-) {
-    let plain = |name: &str| name.replace('_', "").to_ascii_lowercase();
-    for (name, value) in value.as_object().into_iter().flatten() {
-        let (field, written) = (format!("{path}.{name}"), plain(name));
-        let known = known.into_iter().flatten();
-        let near = known.map(|known| (strsim::damerau_levenshtein(&plain(known), &written), known)).min();
-        match near {
-            Some((0, _)) => {}
-            Some((1 | 2, near)) => {
-                findings.push(document.finding(&field, format!("unknown; do you mean `{near}`?")));
+impl<'r> Reader<'r> {
+    fn new(
+        files: &'r mut ServiceFiles,
+        name: &'r str,
+        locate: &'r dyn Fn(&str, String) -> Finding,
+        is_strict: bool,
+    ) -> Self {
+        Self { files, name, locate, is_strict, errors: Vec::new() }
+    }
+
+    fn read(mut self, root: &Value) -> Result<(), Vec<Finding>> {
+        let Some(fields) = root.as_object() else {
+            return Err(vec![(self.locate)(
+                "",
+                "expected an object with `service` or `services`".to_owned(),
+            )]);
+        };
+        for (name, value) in &merge_blocks(fields) {
+            match &*name.to_ascii_lowercase() {
+                kind @ ("service" | "services" | "check" | "checks") => {
+                    for (path, value) in each(name, value) {
+                        let add =
+                            if kind.starts_with("service") { Self::add_service } else { Self::add_check };
+                        if let Err(FieldError { field, why }) = add(&mut self, &path, value.clone()) {
+                            self.error(&field, why);
+                        }
+                    }
+                }
+                _ if self.is_strict => {
+                    self.error(
+                        name,
+                        "a service file may contain only `service`, `services`, `check` and `checks`",
+                    );
+                }
+                _ => self.add_setting(name, value),
             }
-            _ => findings.push(document.finding(&field, "unknown")),
         }
-        match (&*written, value) {
-            ("check", check) => unknown_fields(&field, check, CHECK_FIELDS, document, findings),
-            ("checks", Value::Array(checks)) => {
-                for (at, check) in checks.iter().enumerate() {
-                    unknown_fields(&format!("{field}[{at}]"), check, CHECK_FIELDS, document, findings);
+        self.errors.sort();
+        if self.errors.is_empty() { Ok(()) } else { Err(self.errors) }
+    }
+
+    fn add_setting(&mut self, path: &str, value: &Value) {
+        let name = path.to_ascii_lowercase();
+        match value {
+            Value::Null => {}
+            Value::Object(fields) if agent::GROUPS.contains(&&*name) => {
+                for (field, value) in fields {
+                    self.add_setting(&format!("{path}.{field}"), value);
                 }
             }
-            _ => {}
+            _ if agent::GROUPS.contains(&&*name) => self.error(path, "expected an object"),
+            _ => match self.files.settings.set(&name, value) {
+                Ok(()) => {}
+                Err(NotApplied::Invalid(why)) => self.error(path, why),
+                Err(NotApplied::Ignored(why)) => self.warn(path, why),
+            },
         }
     }
+
+    fn add_service(&mut self, path: &str, mut value: Value) -> Result<(), FieldError> {
+        self.review_fields(path, &mut value, SERVICE_FIELDS);
+        if self.files.numbers_as_consul {
+            move_check_behind_checks(&mut value);
+        }
+        let (service, checks) = definition::service_spec(path, &value)?;
+        checks.iter().try_for_each(|check| valid(path, check))?;
+        let id = service.id.clone();
+        let former = self.files.services.insert(id.clone(), (self.name.to_owned(), (service, checks)));
+        self.note_duplicate(path, "service", &id, former.map(|(file, _)| file));
+        Ok(())
+    }
+
+    fn add_check(&mut self, path: &str, mut value: Value) -> Result<(), FieldError> {
+        self.review_fields(path, &mut value, CHECK_FIELDS);
+        let check = definition::check_spec(path, &value)?;
+        valid(path, &check)?;
+        let id = check.id.clone();
+        let former = self.files.checks.insert(id.clone(), (self.name.to_owned(), check));
+        self.note_duplicate(path, "check", &id, former.map(|(file, _)| file));
+        Ok(())
+    }
+
+    /// As in Consul, the later of two definitions with the same id counts.
+    fn note_duplicate(&mut self, path: &str, kind: &str, id: &str, other_file: Option<String>) {
+        let Some(other) = other_file else { return };
+        let (field, what) =
+            (format!("{path}.ID"), format!("{other} defines a {kind} with the id {id:?} already"));
+        if self.is_strict {
+            self.error(&field, what);
+        } else {
+            self.warn(&field, what + "; this one replaces it");
+        }
+    }
+
+    /// Reports the unknown fields of a definition, and removes those that have no effect here.
+    fn review_fields(&mut self, path: &str, value: &mut Value, known: [&[&str]; 2]) {
+        let Some(fields) = value.as_object_mut() else { return };
+        fields.retain(|name, value| {
+            let (field, written) = (format!("{path}.{name}"), normalise(name));
+            if let Some((_, why)) = IGNORED_FIELDS.iter().find(|(names, _)| names.contains(&&*written)) {
+                if !value.is_null() && *value != "" {
+                    self.warn(&field, format!("ignored, because {why}"));
+                }
+                return self.is_strict;
+            }
+            let known = known.into_iter().flatten();
+            match known.map(|known| (strsim::damerau_levenshtein(&normalise(known), &written), known)).min() {
+                Some((0, _)) => {}
+                Some((1 | 2, near)) => self.error(&field, format!("unknown; do you mean `{near}`?")),
+                _ => self.error(&field, "unknown"),
+            }
+            match (&*written, value) {
+                ("check" | "checks", Value::Array(checks)) => {
+                    for (at, check) in checks.iter_mut().enumerate() {
+                        self.review_fields(&format!("{field}[{at}]"), check, CHECK_FIELDS);
+                    }
+                }
+                ("check" | "checks", check) => self.review_fields(&field, check, CHECK_FIELDS),
+                ("weights", weights) if !self.is_strict => {
+                    self.review_fields(&field, weights, [&["Passing", "Warning"], &[]]);
+                }
+                ("taggedaddresses", Value::Object(all)) if !self.is_strict => {
+                    for (tag, address) in all {
+                        self.review_fields(&format!("{field}.{tag}"), address, [&["Address", "Port"], &[]]);
+                    }
+                }
+                _ => {}
+            }
+            true
+        });
+    }
+
+    fn error(&mut self, field: &str, what: impl Into<String>) {
+        self.errors.push((self.locate)(field, what.into()));
+    }
+
+    fn warn(&mut self, field: &str, what: impl Into<String>) {
+        self.files.warnings.push(format!("{}:{}", self.name, (self.locate)(field, what.into())));
+    }
 }
+
+/// Merges each list of objects into one object, except lists of services and checks. HCL's blocks are such
+/// lists, and Consul accepts them in JSON too. Also turns `80.0` into `80`.
+fn merge_blocks(fields: &Map<String, Value>) -> Map<String, Value> {
+    let merged = |value: &Value| match value {
+        Value::Object(fields) => Value::Object(merge_blocks(fields)),
+        Value::Number(number) if number.is_f64() => {
+            let whole = number.as_f64().and_then(|number| number.to_string().parse::<i64>().ok());
+            whole.map_or_else(|| value.clone(), Value::from)
+        }
+        _ => value.clone(),
+    };
+    let field = |(name, value): (&String, &Value)| {
+        let is_list = matches!(&*normalise(name), "service" | "services" | "check" | "checks");
+        let value = match value.as_array() {
+            Some(values) if is_list => values.iter().map(merged).collect(),
+            Some(values) if !values.is_empty() && values.iter().all(Value::is_object) => values
+                .iter()
+                .filter_map(Value::as_object)
+                .flat_map(merge_blocks)
+                .collect::<Map<_, _>>()
+                .into(),
+            _ => merged(value),
+        };
+        (name.clone(), value)
+    };
+    fields.iter().map(field).collect()
+}
+
+/// Checks without an id are numbered by position, and Consul's files count `checks` first.
+fn move_check_behind_checks(service: &mut Value) {
+    let Some(fields) = service.as_object_mut() else { return };
+    let find = |wanted: &str| fields.keys().find(|name| normalise(name) == wanted).cloned();
+    let (Some(check), Some(checks)) = (find("check"), find("checks")) else { return };
+    let all = [&checks, &check].into_iter().flat_map(|name| each(name, &fields[name]));
+    let all: Value = all.map(|(_, check)| check.clone()).collect();
+    fields.remove(&check);
+    fields.insert(checks, all);
+}
+
+/// The fields of services and checks that have no effect here, in normalised form, with the reason.
+const IGNORED_FIELDS: [(&[&str], &str); 4] = [
+    (&["kind", "connect", "proxy"], "there is no service mesh"),
+    (&["token"], "ACLs are not supported"),
+    (&["namespace", "partition", "locality"], "it has no equivalent"),
+    (&["outputmaxsize", "shell", "h2pingusetls"], "checks do not support it"),
+];
 
 /// The known fields of a service, as two lists: the accepted fields, and those that the parser rejects as
 /// unsupported. `CHECK_FIELDS` is the same for a check.
@@ -179,7 +326,6 @@ const SERVICE_FIELDS: [&[&str]; 2] = [
         "EnableTagOverride",
         "Check",
         "Checks",
-        "Token",
         "TaggedAddresses",
     ],
     definition::SERVICE_UNSUPPORTED,
@@ -205,112 +351,23 @@ const CHECK_FIELDS: [&[&str]; 2] = [
         "Header",
         "Body",
         "DeregisterCriticalServiceAfter",
-        "Token",
-        "OutputMaxSize",
         "GRPCUseTLS",
         "TLSServerName",
         "TLSSkipVerify",
-        "H2PingUseTLS",
-        "Shell",
         "DisableRedirects",
+        "AliasNode",
+        "AliasService",
+        "SuccessBeforePassing",
+        "FailuresBeforeWarning",
+        "FailuresBeforeCritical",
     ],
     definition::CHECK_UNSUPPORTED,
 ];
 
 /// Validates a check definition.
-fn valid(path: &str, check: &CheckDefinition) -> Result<(), FieldError> {
+fn valid(path: &str, check: &CheckSpec) -> Result<(), FieldError> {
     checks::validate(check).map_err(|error| FieldError {
         field: path.to_owned(),
         why: format!("the check {:?} is invalid: {error}", check.id),
     })
-}
-
-fn field_error(path: &str, field: &str, why: String) -> FieldError {
-    FieldError { field: format!("{path}.{field}"), why }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::daemon::model::Probe;
-
-    fn errors(text: &str) -> Vec<String> {
-        let findings = ServiceFiles::default().add("web.json", text, Format::Json).expect_err("mistakes");
-        findings.iter().map(ToString::to_string).collect()
-    }
-
-    #[test]
-    fn files_of_consul_are_read_in_json_and_toml() {
-        let json = r#"{"service": {"name": "web", "port": 80, "check": {"args": ["check_web"], "interval": "10s"}}}"#;
-        let toml = "[[services]]\nName = \"db\"\n[[services]]\nName = \"cache\"\nenable_tag_override = true\n\
-                    [check]\nid = \"disk\"\nservice_id = \"db\"\nttl = \"1m\"";
-        let mut files = ServiceFiles::default();
-        files.add("web.json", json, Format::Json).expect("valid");
-        files.add("others.toml", toml, Format::Toml).expect("valid");
-        let commands = files.into_commands().expect("complete");
-        let names: Vec<&str> = commands
-            .iter()
-            .map(|command| match command {
-                Command::Register { service, replaces_checks: true, .. } => &*service.name,
-                Command::RegisterCheck { check } => &*check.id,
-                other => panic!("{other:?}"),
-            })
-            .collect();
-        assert_eq!(names, ["cache", "db", "web", "disk"]);
-        let Command::Register { checks, .. } = &commands[2] else { unreachable!() };
-        let (interval, timeout) = (Duration::from_secs(10), Duration::from_secs(30));
-        assert_eq!(
-            checks[0].probe,
-            Probe::Script { command: vec!["check_web".to_owned()], interval, timeout }
-        );
-    }
-
-    #[test]
-    fn every_error_is_reported_with_its_position() {
-        let text = r#"{
-"services": [
-  {"name": "web", "prot": 80},
-  {"name": "db", "port": "x"},
-  {"name": "a", "check": {"intervall": "10s", "http": "http://a/"}},
-  {"name": "b", "check": {"http": "http://10.0.0/", "interval": "1s"}},
-  {"name": "web"}],
-"node": 1}"#;
-        let found = errors(text);
-        let expected = [
-            "3:19: services[0].prot: unknown; do you mean `Port`?",
-            "4:18: services[1].Port: expected a number from 0 to 65535",
-            "5:17: services[2].Check.Interval: HTTP checks need an interval",
-            "5:27: services[2].check.intervall: unknown; do you mean `Interval`?",
-            "6:3: services[3]: the check \"service:b\" is invalid: HTTP: \"10.0.0\" is not a valid host",
-            "7:4: services[4].ID: web.json defines a service with the id \"web\" already",
-            "8:1: node: a service file may contain only",
-        ];
-        assert_eq!(found.len(), expected.len(), "{found:#?}");
-        for (found, expected) in found.iter().zip(expected) {
-            let (place, rest) = expected.split_once(' ').expect("a place");
-            let line = place.split(':').next().expect("a line");
-            assert!(
-                found.starts_with(&format!("{line}:")) && found.contains(rest),
-                "{found} instead of {expected}"
-            );
-        }
-        for (wrong, why) in [
-            ("[]", "expected an object"),
-            ("{}", "the file defines no service"),
-            ("{\"services\": {}}", "a list"),
-        ] {
-            assert!(errors(wrong)[0].contains(why), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn a_check_for_an_undefined_service_is_an_error() {
-        let mut files = ServiceFiles::default();
-        let text = r#"{"check": {"name": "disk", "service_id": "db", "ttl": "1s"}}"#;
-        files.add("disk.json", text, Format::Json).expect("valid");
-        let error = files.into_commands().expect_err("no service");
-        assert_eq!(error, "disk.json: the check \"disk\" is for \"db\", which no file defines");
-    }
 }

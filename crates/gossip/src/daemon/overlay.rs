@@ -4,6 +4,7 @@
 //! The components do not know each other. This module routes outputs between them: from membership to the
 //! directory, the web page and the event handlers, and from the local health checks to membership.
 
+mod aliases;
 mod commands;
 mod keys;
 mod lists;
@@ -33,10 +34,11 @@ use super::directory::Directory;
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::model::{Check, ClientNotification, Command, Member, Service};
+use super::model::{Check, ClientNotification, Command, Member};
 use super::page::Page;
 use super::problems;
 use super::settings::{OverlaySettings, Settings};
+use super::spec::ServiceSpec;
 use super::streams::Streams;
 
 pub(super) struct Overlay {
@@ -49,6 +51,9 @@ pub(super) struct Overlay {
     pub(super) page: Page,
     pub(super) events: Events,
     checks: Checks,
+    /// The ids of the alias checks, and the directory's index at their last update.
+    aliases: BTreeSet<String>,
+    aliases_updated_at: Option<u64>,
     handlers: Handlers,
     streams: Streams,
     tags: BTreeMap<String, String>,
@@ -169,9 +174,11 @@ impl Overlay {
             page: Page::new(&settings.name, &daemon.name, cluster.own().0),
             events: Events::new(rng.fork()),
             checks: Checks::new(first..first + CHECK_TOKENS, rng.fork()),
+            aliases: BTreeSet::new(),
+            aliases_updated_at: None,
             handlers: Handlers::new(daemon.handlers.clone(), first + CHECK_TOKENS),
             streams: Streams::new(first + CHECK_TOKENS + 1),
-            tags: daemon.tags.clone(),
+            tags: BTreeMap::new(),
             published_coordinate: Coordinate::ORIGIN,
             coordinate_published_at: None,
             own_queries: BTreeMap::new(),
@@ -195,13 +202,9 @@ impl Overlay {
         &self.settings.name
     }
 
-    /// Opens the ports and publishes this member's initial items.
+    /// Opens the ports and publishes this member's keys.
     pub(super) fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.open_ports(out);
-        self.handlers.set_own(self.directory.own(), &self.tags);
-        self.handlers.set_overlay(&self.settings.name);
-        let tags = serde_json::to_vec(&self.tags).expect("a map of texts");
-        report(self.publish_item(now, TAGS, Some(tags)));
         self.publish_keys(now);
         self.flush(now, out);
     }
@@ -338,7 +341,7 @@ impl Overlay {
                 }
                 is_quiet = false;
             }
-            if is_quiet {
+            if is_quiet && !self.update_aliases(now) {
                 break;
             }
         }
@@ -412,9 +415,9 @@ impl Overlay {
     fn item_changed(&mut self, now: Time, id: MemberId, (key, is_old): (&str, bool), value: Option<Bytes>) {
         let Some(name) = self.cluster.member(id).map(|view| view.record.name.clone()) else { return };
         if let Some(service) = key.strip_prefix(SERVICE) {
-            let value: Option<Service> = value.and_then(|value| serde_json::from_slice(&value).ok());
-            self.page.service_changed(now, &name, service, value.as_ref());
-            self.directory.set_service(&name, service, value);
+            let value: Option<ServiceSpec> = value.and_then(|value| serde_json::from_slice(&value).ok());
+            self.page.service_changed(now, &name, service, value.as_deref());
+            self.directory.set_service_spec(&name, service, value);
         } else if let Some(check) = key.strip_prefix(CHECK) {
             let value: Option<Check> = value.and_then(|value| serde_json::from_slice(&value).ok());
             self.page.check_changed(now, &name, check, value.as_ref());

@@ -3,21 +3,43 @@
 //! Each service and each check is stored under its own key, so that concurrent changes to different ones do
 //! not overwrite each other.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::model::{CheckDefinition, Command, Probe, Service};
+use super::model::{Command, Probe};
+use super::spec::{CheckSpec, HostSpec, Operation, ServiceSpec};
 use super::storage::Storage;
+use super::tags;
 
-/// The changes that a command makes to the persistent state. Empty if its effect need not survive a restart.
-pub(super) fn changes(storage: &Storage, overlay: &str, command: &Command) -> Vec<(String, Option<Bytes>)> {
+/// What this host publishes in one cluster: its configuration, overridden by its clients' stored changes.
+#[derive(Debug, Default)]
+pub(super) struct Registered {
+    pub(super) services: BTreeMap<String, ServiceSpec>,
+    pub(super) checks: BTreeMap<String, CheckSpec>,
+    pub(super) tags: BTreeMap<String, String>,
+    /// The configured services and checks that a client has registered differently, such as `service "web"`.
+    overridden: Vec<String>,
+    /// The deletions of stored values that no longer apply.
+    pub(super) obsolete: Vec<(String, Option<Bytes>)>,
+}
+
+/// The changes that an operation makes to the persistent state. Empty if its effect need not survive a
+/// restart.
+pub(super) fn changes(
+    storage: &Storage,
+    overlay: &str,
+    configured: &HostSpec,
+    operation: &Operation,
+) -> Vec<(String, Option<Bytes>)> {
     let checks_of = |service: &str| {
-        let checks = values::<CheckDefinition>(storage, &check_key(overlay, ""));
-        checks.filter(|check| check.service == service).map(|check| check.id).collect::<Vec<_>>()
+        let checks = values::<CheckSpec>(storage, &check_key(overlay, ""));
+        checks.filter(|check| check.service == service).map(|check| check.definition.id).collect::<Vec<_>>()
     };
-    match command {
-        Command::Register { service, checks, replaces_checks } => {
+    match operation {
+        Operation::Register { service, checks, replaces_checks } => {
             let mut changes = vec![(service_key(overlay, &service.id), Some(json(service)))];
             if *replaces_checks {
                 changes.extend(checks_of(&service.id).iter().map(|id| (check_key(overlay, id), None)));
@@ -25,35 +47,53 @@ pub(super) fn changes(storage: &Storage, overlay: &str, command: &Command) -> Ve
             changes.extend(checks.iter().map(|check| (check_key(overlay, &check.id), Some(json(check)))));
             changes
         }
-        Command::Deregister { service } => {
+        Operation::Other(Command::Deregister { service }) => {
             let checks = checks_of(service).into_iter().map(|id| (check_key(overlay, &id), None));
             checks.chain([(service_key(overlay, service), None)]).collect()
         }
-        Command::RegisterCheck { check } => vec![(check_key(overlay, &check.id), Some(json(check)))],
-        Command::DeregisterCheck { check } => vec![(check_key(overlay, check), None)],
-        _ => Vec::new(),
+        Operation::RegisterCheck(check) => vec![(check_key(overlay, &check.id), Some(json(check)))],
+        Operation::Other(Command::DeregisterCheck { check }) => vec![(check_key(overlay, check), None)],
+        Operation::ChangeTags(changes) => tags::to_store(overlay, &configured.tags, changes),
+        Operation::Other(_) => Vec::new(),
     }
 }
 
-/// The commands that restore all persisted registrations. `from_files` lists the services already registered
-/// from files. Script checks are skipped unless `allows_scripts` is set.
-pub(super) fn commands(
-    storage: &Storage,
-    overlay: &str,
-    from_files: &[&str],
-    allows_scripts: bool,
-) -> Vec<Command> {
-    let services: Vec<Service> = values(storage, &service_key(overlay, "")).collect();
-    let is_known = |id: &str| {
-        id.is_empty() || from_files.contains(&id) || services.iter().any(|service| service.id == id)
-    };
-    let is_allowed = |check: &CheckDefinition| {
-        is_known(&check.service) && (allows_scripts || !matches!(check.probe, Probe::Script { .. }))
-    };
-    let checks = values(storage, &check_key(overlay, "")).filter(is_allowed);
-    let checks: Vec<Command> = checks.map(|check| Command::RegisterCheck { check }).collect();
-    let register = |service| Command::Register { service, checks: Vec::new(), replaces_checks: false };
-    services.into_iter().map(register).chain(checks).collect()
+impl Registered {
+    /// Stored script checks are skipped unless `allows_scripts` is set.
+    pub(super) fn of(storage: &Storage, overlay: &str, configured: &HostSpec, allows_scripts: bool) -> Self {
+        let (tags, obsolete) = tags::current(storage, overlay, &configured.tags);
+        let mut all = Self { tags, obsolete, ..Self::default() };
+        let services = configured.services.iter().map(|(service, _)| (service.id.clone(), service.clone()));
+        all.services.extend(services);
+        all.checks.extend(configured.all_checks().map(|check| (check.id.clone(), check.clone())));
+        for service in values::<ServiceSpec>(storage, &service_key(overlay, "")) {
+            if all.services.get(&service.id).is_some_and(|configured| *configured != service) {
+                all.overridden.push(format!("service {:?}", service.id));
+            }
+            all.services.insert(service.id.clone(), service);
+        }
+        for check in values::<CheckSpec>(storage, &check_key(overlay, "")) {
+            let is_orphan = !check.service.is_empty() && !all.services.contains_key(&check.service);
+            if is_orphan || !allows_scripts && matches!(check.probe, Probe::Script { .. }) {
+                continue;
+            }
+            if all.checks.get(&check.id).is_some_and(|configured| *configured != check) {
+                all.overridden.push(format!("check {:?}", check.id));
+            }
+            all.checks.insert(check.id.clone(), check);
+        }
+        all
+    }
+
+    /// A warning for each configured service or check that is not in effect.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.overridden.iter().map(|what| {
+            format!(
+                "a client has registered the {what} differently, which overrides the configuration: \
+                 deregister it, then reload"
+            )
+        })
+    }
 }
 
 fn values<'k, T: DeserializeOwned + 'k>(
@@ -83,7 +123,7 @@ mod tests {
 
     use ovid_log::values::Change;
 
-    use super::super::model::{Status, Tls};
+    use super::super::model::{CheckDefinition, Service, Status, Tls};
     use super::*;
 
     fn check(id: &str, service: &str, probe: Probe) -> CheckDefinition {
@@ -119,7 +159,7 @@ mod tests {
     fn registrations_survive_a_restart() {
         let mut storage = Storage::new(false);
         let mut execute = |command: &Command| {
-            let values = changes(&storage, "o", command);
+            let values = changes(&storage, "o", &HostSpec::default(), &command.clone().into());
             storage.apply(&Change { token: 0, values }.to_record());
         };
         execute(&web(vec![check("a", "web", ttl())], true));
@@ -134,23 +174,23 @@ mod tests {
             execute(&Command::RegisterCheck { check: check(id, service, probe) });
         }
         let ids = |storage: &Storage, from_files: &[&str], allows_scripts| {
-            let id = |command| match command {
-                Command::Register { service, .. } => service.id,
-                Command::RegisterCheck { check } => check.id,
-                other => panic!("{other:?}"),
-            };
-            commands(storage, "o", from_files, allows_scripts).into_iter().map(id).collect::<Vec<_>>()
+            let service = |id: &&str| Service { id: (*id).to_owned(), ..Service::default() }.into();
+            let services = from_files.iter().map(|id| (service(id), Vec::new())).collect();
+            let all =
+                Registered::of(storage, "o", &HostSpec { services, ..HostSpec::default() }, allows_scripts);
+            all.services.into_keys().chain(all.checks.into_keys()).collect::<Vec<_>>()
         };
-        assert_eq!(ids(&storage, &["db"], true), ["web", "a", "b", "file", "host", "script"]);
+        assert_eq!(ids(&storage, &["db"], true), ["db", "web", "a", "b", "file", "host", "script"]);
         assert_eq!(ids(&storage, &[], false), ["web", "a", "b", "host"]);
         let mut execute = |command: &Command| {
-            let values = changes(&storage, "o", command);
+            let values = changes(&storage, "o", &HostSpec::default(), &command.clone().into());
             storage.apply(&Change { token: 0, values }.to_record());
         };
         execute(&web(vec![check("c", "web", ttl())], true));
         execute(&Command::DeregisterCheck { check: "host".to_owned() });
         assert_eq!(ids(&storage, &[], false), ["web", "c"]);
-        let values = changes(&storage, "o", &Command::Deregister { service: "web".to_owned() });
+        let deregister = Command::Deregister { service: "web".to_owned() };
+        let values = changes(&storage, "o", &HostSpec::default(), &deregister.into());
         storage.apply(&Change { token: 0, values }.to_record());
         assert_eq!(ids(&storage, &[], false), Vec::<String>::new());
     }

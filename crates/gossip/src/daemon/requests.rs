@@ -12,7 +12,7 @@ use ovid_agent::{
 };
 
 use super::bridge::GossiperlBridge;
-use super::consul::{self, Outcome};
+use super::consul::{self, Local, Outcome};
 use super::directory::Directory;
 use super::dns::{self, Questions, Transport};
 use super::model::Command;
@@ -35,6 +35,9 @@ enum Addressee {
 
 impl Gossip {
     pub(super) fn network(&mut self, now: Time, event: NetworkEvent<'_>, out: &mut Outbox<NoMessage>) {
+        if self.loader_event(now, &event, out) {
+            return;
+        }
         match event {
             NetworkEvent::HttpRequest { port, exchange, request } => {
                 self.http(now, port, exchange, request, out);
@@ -124,6 +127,9 @@ impl Gossip {
                 refused(403, "changes need the token of this daemon: Authorization: Bearer TOKEN"),
             );
         }
+        if request.method == "PUT" && request.path == "/v1/agent/reload" {
+            return self.request_reload(exchange, out);
+        }
         let is_read = request.method == "GET";
         if is_read && DAEMON_WIDE.contains(&&*request.path) {
             return self.reads.push(now, exchange, request);
@@ -136,7 +142,7 @@ impl Gossip {
             Err(response) => return out.respond(exchange, response),
         };
         let overlay = &mut self.overlays[index];
-        if is_read && (request.path.starts_with("/v1/") || LISTS.contains(&&*request.path)) {
+        if is_read && (request.segments().starts_with(&["v1"]) || LISTS.contains(&&*request.path)) {
             return match overlay.consul.hold(now, &overlay.directory, exchange, request) {
                 Ok(true) => {}
                 Ok(false) => self.reads.push(now, exchange, request),
@@ -147,12 +153,11 @@ impl Gossip {
             return out.respond(exchange, response);
         }
         match request.segments()[..] {
-            ["v1", ..] => match overlay.consul.request(now, &overlay.directory, exchange, request) {
-                Outcome::Respond(response) => out.respond(exchange, response),
-                Outcome::Wait => {}
-                Outcome::Carry { command, response } => {
-                    self.command(now, Pending { exchange, overlay: index, command: *command, response }, out);
+            ["v1", ..] => match overlay.consul.write(&overlay.directory, request) {
+                Ok((Some(operation), response)) => {
+                    self.command(now, Pending { exchange, overlay: index, operation, response }, out);
                 }
+                Ok((None, response)) | Err(response) => out.respond(exchange, response),
             },
             ["api", ref path @ ..] => self.api(now, index, exchange, (path, request), out),
             _ => out.respond(exchange, refused(404, "not found; the web page is at /")),
@@ -179,7 +184,10 @@ impl Gossip {
                 "/api/members" => HttpResponse::json(&overlay.member_list(now)),
                 "/api/services" => HttpResponse::json(&overlay.service_list()),
                 "/ui/state" => overlay.page.state(now),
-                _ => consul::read(&overlay.directory, &request),
+                _ => {
+                    let dns = self.settings.dns.map(|at| (at, &*self.settings.domain));
+                    consul::read(&overlay.directory, Local { dns, cluster: Some(&overlay.cluster) }, &request)
+                }
             }
         });
         for exchange in exchanges {

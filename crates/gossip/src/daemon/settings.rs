@@ -11,7 +11,8 @@ use super::cluster::keys::Key;
 use super::gossiperl::settings::seed;
 use super::gossiperl::{self, Access, Protocol};
 use super::handlers::Handler;
-use super::model::{CheckDefinition, Service};
+use super::reload::LoaderAddress;
+use super::spec::HostSpec;
 
 /// A daemon's configuration. `ovid gossip serve` generates it from its options.
 #[derive(Clone, Debug)]
@@ -19,7 +20,6 @@ pub(super) struct Settings {
     /// This member's name in all clusters.
     pub(super) name: String,
     pub(super) rack: String,
-    pub(super) tags: BTreeMap<String, String>,
     /// The HTTP addresses, which serve the web page, the native API and Consul's API.
     pub(super) http: Vec<SocketAddr>,
     /// Whether the non-loopback addresses in `http` use TLS.
@@ -35,9 +35,10 @@ pub(super) struct Settings {
     pub(super) handlers: Vec<Handler>,
     /// Whether clients may register script checks. Script checks in service files are always allowed.
     pub(super) remote_scripts: bool,
-    /// The services that service files define, each with its checks.
-    pub(super) services: Vec<(Service, Vec<CheckDefinition>)>,
-    pub(super) checks: Vec<CheckDefinition>,
+    /// The configured services, checks and tags.
+    pub(super) host: HostSpec,
+    /// Where the configuration files can be read again.
+    pub(super) loader: Option<LoaderAddress>,
     /// The users of gossiperl's REST API.
     pub(super) rest_user: Option<User>,
     pub(super) superuser: Option<User>,
@@ -96,6 +97,13 @@ pub fn check_overlay_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
+pub(super) fn check_member_name(name: &str) -> Result<(), String> {
+    if name.is_empty() || name.len() > 128 || name.contains(|next: char| next.is_control() || next == '/') {
+        return Err("expected 1 to 128 bytes without slashes and control characters".to_owned());
+    }
+    Ok(())
+}
+
 fn own_protocol() -> Protocol {
     Protocol::Own
 }
@@ -133,19 +141,10 @@ impl Settings {
 
     pub(super) fn read(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let name: String = setup.attr_or("name", setup.id().to_owned())?;
-        if name.is_empty()
-            || name.len() > 128
-            || name.chars().any(|character| character.is_control() || character == '/')
-        {
-            return Err(Mistake::in_attr(
-                "name",
-                "expected 1 to 128 bytes without slashes and control characters",
-            ));
-        }
+        check_member_name(&name).map_err(|why| Mistake::in_attr("name", why))?;
         let mut settings = Self {
             name,
             rack: setup.attr_or("rack", String::new())?,
-            tags: setup.attr_or("tags", BTreeMap::new())?,
             http: setup.attr_or("http", Vec::new())?,
             tls: setup.attr_or("tls", false)?,
             https: setup.attr_or("https", Vec::new())?,
@@ -155,8 +154,12 @@ impl Settings {
             domain: setup.attr_or("domain", "ovid".to_owned())?,
             handlers: Vec::new(),
             remote_scripts: setup.attr_or("remote_scripts", false)?,
-            services: setup.attr_or("services", Vec::new())?,
-            checks: setup.attr_or("checks", Vec::new())?,
+            host: HostSpec {
+                services: setup.attr_or("services", Vec::new())?,
+                checks: setup.attr_or("checks", Vec::new())?,
+                tags: setup.attr_or("tags", BTreeMap::new())?,
+            },
+            loader: setup.attr("loader")?,
             rest_user: setup.attr("rest_user")?,
             superuser: setup.attr("superuser")?,
             overlays: setup.need_attr("overlays")?,

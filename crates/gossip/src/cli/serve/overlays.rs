@@ -141,7 +141,7 @@ impl OverlayOptions {
             _ if is_gossiperl => {
                 format!("{name}--wire gossiperl --port {port} --join {ip} --key {key}{secret}")
             }
-            7946 => format!("{name}--join {ip} --key {key}"),
+            7946 if advertised.port() == 7946 => format!("{name}--join {ip} --key {key}"),
             _ => format!("{name}--join {advertised} --key {key}"),
         }
     }
@@ -163,8 +163,11 @@ impl OverlayOptions {
             None => match stored {
                 Ok(text) => text,
                 Err(_) if !self.join.is_empty() => {
-                    let (option, name) =
-                        if is_first { ("--key KEY", KEY_FILE) } else { ("key=KEY", "its data folder") };
+                    let (option, name) = if is_first {
+                        ("--key KEY or set `encrypt`", KEY_FILE)
+                    } else {
+                        ("key=KEY", "its data folder")
+                    };
                     bail!(
                         "joining needs the key of the cluster: pass {option}; `ovid gossip serve` printed \
                          the key on the first host and saved it in {name}"

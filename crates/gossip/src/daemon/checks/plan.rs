@@ -13,7 +13,12 @@ use crate::daemon::model::{Probe, Tls};
 #[derive(Clone, Debug)]
 pub(super) enum Plan {
     Ttl(Duration),
-    Run { schedule: Schedule, task: Task },
+    /// Nothing runs: the daemon derives the status from other checks.
+    Alias,
+    Run {
+        schedule: Schedule,
+        task: Task,
+    },
 }
 
 /// What one run does.
@@ -82,13 +87,14 @@ impl Plan {
     pub(super) fn ttl(&self) -> Option<Duration> {
         match self {
             Self::Ttl(ttl) => Some(*ttl),
-            Self::Run { .. } => None,
+            Self::Alias | Self::Run { .. } => None,
         }
     }
 
     pub(super) fn interval(&self) -> Duration {
         match self {
             Self::Ttl(ttl) => *ttl,
+            Self::Alias => TIME_MAX,
             Self::Run { schedule, .. } => schedule.interval,
         }
     }

@@ -120,10 +120,12 @@ impl Checks {
 
     fn finish(&mut self, now: Time, id: &str, (status, output): RunResult) {
         self.end_run(id);
-        if let Some(entry) = self.checks.get_mut(id) {
-            entry.due = now + entry.plan.interval();
+        let Some(entry) = self.checks.get_mut(id) else { return };
+        entry.due = now + entry.plan.interval();
+        match entry.streak.add(entry.definition.thresholds.unwrap_or_default(), entry.check.status, status) {
+            Some(status) => self.set_result(now, id, status, output),
+            None => self.change(id, |_| ()),
         }
-        self.set_result(now, id, status, output);
     }
 
     fn unreachable(&mut self, now: Time, id: &str, why: &str) {

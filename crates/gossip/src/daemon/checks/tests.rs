@@ -1,3 +1,5 @@
+mod thresholds;
+
 use std::net::SocketAddr;
 
 use ovid_agent::{

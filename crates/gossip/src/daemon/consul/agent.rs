@@ -1,18 +1,20 @@
 //! The `/v1/agent` endpoints, which read and change this member's services and checks.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use ovid_agent::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 
-use super::super::directory::{Directory, Instance, metadata};
+use super::super::directory::{Directory, Instance};
 use super::super::model::{CheckDefinition, Command, Probe, Status};
 use super::super::prometheus;
+use super::super::spec::{CheckSpec, NEVER_EXPIRES, Operation, maintenance_id};
 use super::catalog::{list, map};
+use super::description::{API_VERSION, REVISION};
 use super::fields::{FieldError, Fields};
-use super::responses::{AgentMember, Check, HealthEntry, Service, node_id};
-use super::{Outcome, Settings, body, definition, done, flag, path_end, refused};
+use super::responses::{AgentMember, Check, Service};
+use super::{Settings, body, definition, flag, path_end, refused};
+
+/// The operation that a request asks for, which is `None` if nothing has to change, or an error response.
+type Change = Result<Option<Operation>, HttpResponse>;
 
 /// The maximum number of services per member, and the maximum number of checks per member.
 const SERVICES_MAX: usize = 4096;
@@ -26,16 +28,16 @@ pub(super) fn answer(
 ) -> Option<Result<HttpResponse, HttpResponse>> {
     let own = directory.own();
     Some(match path {
-        ["self"] => Ok(HttpResponse::json(&description(directory))),
-        ["version"] => Ok(HttpResponse::json(&json!({ "HumanVersion": VERSION, "SHA": "" }))),
+        ["version"] => Ok(HttpResponse::json(&json!({ "HumanVersion": API_VERSION, "SHA": REVISION }))),
+        ["members"] if flag(request, "wan") == Ok(true) => Ok(HttpResponse::json(&json!([]))),
         ["members"] => list(request, directory.members().map(|member| AgentMember::of(directory, member))),
         ["services"] => {
             let services = directory.services_of(own);
-            map(request, services.map(|found| (&*found.service.id, Service::of(directory, found.service))))
+            map(request, services.map(|found| (&*found.service.id, Service::of(directory, found))))
         }
         ["service", id @ ..] => directory
             .service(own, &path_end(id))
-            .map(|found| HttpResponse::json(&Service::of(directory, found.service)))
+            .map(|found| HttpResponse::json(&Service::of(directory, found)))
             .ok_or_else(|| unknown_service(&path_end(id))),
         ["checks"] => {
             let member = directory.member(own);
@@ -70,14 +72,14 @@ pub(super) fn change(
     directory: &Directory,
     request: &HttpRequest,
     path: &[&str],
-) -> Option<Result<Outcome, HttpResponse>> {
+) -> Option<Change> {
     let words = if matches!(path, ["join" | "force-leave", ..]) { 1 } else { 2 };
     let id = path.get(words..).map(path_end).unwrap_or_default();
     Some(match path {
         ["service", "register"] => register_service(settings, directory, request),
         ["service", "deregister", ..] => Ok(match directory.service(directory.own(), &id) {
             Some(_) => execute(Command::Deregister { service: id }),
-            None => Outcome::Respond(done()),
+            None => None,
         }),
         ["service", "maintenance", ..] => match directory.service(directory.own(), &id) {
             Some(_) => maintenance(directory, request, id),
@@ -87,7 +89,7 @@ pub(super) fn change(
         ["check", "register"] => register_check(settings, directory, request),
         ["check", "deregister", ..] => Ok(match directory.check(directory.own(), &id) {
             Some(_) => execute(Command::DeregisterCheck { check: id }),
-            None => Outcome::Respond(done()),
+            None => None,
         }),
         ["check", "pass", ..] => report(directory, id, Status::Passing, note(request)),
         ["check", "warn", ..] => report(directory, id, Status::Warning, note(request)),
@@ -97,27 +99,10 @@ pub(super) fn change(
             Err(refused(501, "WAN federation is not supported; omit `wan` to join a member"))
         }
         ["join", ..] => Ok(execute(Command::Join { contact: id })),
+        ["reload"] => Err(refused(501, "only `ovid gossip serve` can reload its configuration")),
         ["leave"] => Ok(execute(Command::Leave)),
         ["force-leave", ..] => force_leave(directory, request, id),
         _ => return None,
-    })
-}
-
-const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-fn description(directory: &Directory) -> Value {
-    let member = directory.member(directory.own());
-    json!({
-        "Config": {
-            "Datacenter": directory.overlay(),
-            "NodeName": directory.own(),
-            "NodeID": member.map(|member| node_id(directory, member)).unwrap_or_default(),
-            "Server": false,
-            "Revision": "ovid",
-            "Version": VERSION,
-        },
-        "Member": member.map(|member| AgentMember::of(directory, member)),
-        "Meta": member.into_iter().flat_map(metadata).collect::<BTreeMap<_, _>>(),
     })
 }
 
@@ -137,9 +122,10 @@ fn health(
     if request.param("format").as_deref() == Some("text") {
         return refused(status, format!("{worst:?}").to_ascii_lowercase());
     }
-    let entries = found.iter().map(|found| {
-        let checks: Vec<_> = HealthEntry::of(directory, *found).checks;
-        json!({ "AggregatedStatus": found.status(), "Service": Service::of(directory, found.service), "Checks": checks })
+    let entries = found.iter().map(|&found| {
+        let checks: Vec<_> = found.checks().map(|check| Check::of(directory, found.member, check)).collect();
+        let service = Service::of(directory, found);
+        json!({ "AggregatedStatus": found.status(), "Service": service, "Checks": checks })
     });
     let entries: Vec<Value> = entries.collect();
     let response = if as_list { HttpResponse::json(&entries) } else { HttpResponse::json(&entries[0]) };
@@ -157,24 +143,20 @@ fn metrics(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     HttpResponse::json(&json!({ "Gauges": gauges, "Points": [], "Counters": [], "Samples": [] }))
 }
 
-fn register_service(
-    settings: &Settings,
-    directory: &Directory,
-    request: &HttpRequest,
-) -> Result<Outcome, HttpResponse> {
+fn register_service(settings: &Settings, directory: &Directory, request: &HttpRequest) -> Change {
     let value = body(request)?;
-    let mut definition = definition::service("", &value).map_err(|error| field_error(&error))?;
-    for check in &definition.checks {
+    let (service, mut checks) = definition::service_spec("", &value).map_err(|error| field_error(&error))?;
+    for check in &checks {
         allow(settings, check)?;
     }
     let own = directory.own();
-    let is_new = directory.service(own, &definition.service.id).is_none();
+    let is_new = directory.service(own, &service.id).is_none();
     if is_new && directory.services_of(own).count() >= SERVICES_MAX {
         return Err(refused(429, format!("this member already has the maximum of {SERVICES_MAX} services")));
     }
-    check_capacity(directory, &definition.checks)?;
+    check_capacity(directory, &checks)?;
     // A service must not take over another service's check.
-    for check in &definition.checks {
+    for check in &checks {
         let taken = directory.check(own, &check.id).filter(|known| known.service != check.service);
         if let Some(taken) = taken {
             return Err(refused(400, format!("the check {:?} belongs to {:?}", taken.id, taken.service)));
@@ -182,26 +164,22 @@ fn register_service(
     }
     let replaces_checks = flag(request, "replace-existing-checks")?;
     // Replacing the checks would remove the maintenance check, so add it again to stay in maintenance mode.
-    let maintenance = directory.check(own, &maintenance_id(&definition.service.id));
+    let maintenance = directory.check(own, &maintenance_id(&service.id));
     if let Some(check) = maintenance.filter(|_| replaces_checks) {
-        definition.checks.push(maintenance_check(check.service.clone(), check.notes.clone()));
+        checks.push(maintenance_check(check.service.clone(), check.notes.clone()).into());
     }
-    Ok(execute(definition.register(replaces_checks)))
+    Ok(execute(Operation::Register { service, checks, replaces_checks }))
 }
 
-fn register_check(
-    settings: &Settings,
-    directory: &Directory,
-    request: &HttpRequest,
-) -> Result<Outcome, HttpResponse> {
+fn register_check(settings: &Settings, directory: &Directory, request: &HttpRequest) -> Change {
     let value = body(request)?;
-    let check = definition::check("", &value).map_err(|error| field_error(&error))?;
+    let check = definition::check_spec("", &value).map_err(|error| field_error(&error))?;
     allow(settings, &check)?;
     if !check.service.is_empty() && directory.service(directory.own(), &check.service).is_none() {
         return Err(refused(400, format!("ServiceID: this member has no service {:?}", check.service)));
     }
     check_capacity(directory, std::slice::from_ref(&check))?;
-    Ok(execute(Command::RegisterCheck { check }))
+    Ok(execute(Operation::RegisterCheck(check)))
 }
 
 fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpResponse> {
@@ -214,7 +192,7 @@ fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpRespons
     Ok(())
 }
 
-fn check_capacity(directory: &Directory, checks: &[CheckDefinition]) -> Result<(), HttpResponse> {
+fn check_capacity(directory: &Directory, checks: &[CheckSpec]) -> Result<(), HttpResponse> {
     let own = directory.own();
     let new = checks.iter().filter(|check| directory.check(own, &check.id).is_none()).count();
     if new > 0 && directory.checks_of(own).count() + new > CHECKS_MAX {
@@ -227,7 +205,7 @@ fn note(request: &HttpRequest) -> String {
     request.param("note").unwrap_or_default()
 }
 
-fn update(directory: &Directory, request: &HttpRequest, id: String) -> Result<Outcome, HttpResponse> {
+fn update(directory: &Directory, request: &HttpRequest, id: String) -> Change {
     let value = body(request)?;
     let read = || {
         let fields = Fields::of("", &value)?;
@@ -241,12 +219,7 @@ fn update(directory: &Directory, request: &HttpRequest, id: String) -> Result<Ou
     report(directory, id, status, output)
 }
 
-fn report(
-    directory: &Directory,
-    check: String,
-    status: Status,
-    output: String,
-) -> Result<Outcome, HttpResponse> {
+fn report(directory: &Directory, check: String, status: Status, output: String) -> Change {
     match directory.check(directory.own(), &check) {
         Some(known) if known.kind == "ttl" => Ok(execute(Command::Report { check, status, output })),
         Some(known) => {
@@ -259,11 +232,7 @@ fn report(
 }
 
 /// Enables or disables maintenance mode for a service, or for the whole member if `service` is empty.
-fn maintenance(
-    directory: &Directory,
-    request: &HttpRequest,
-    service: String,
-) -> Result<Outcome, HttpResponse> {
+fn maintenance(directory: &Directory, request: &HttpRequest, service: String) -> Change {
     if request.param("enable").is_none_or(|enable| enable.is_empty()) {
         return Err(refused(400, "enable is missing: pass true to start maintenance or false to end it"));
     }
@@ -274,7 +243,7 @@ fn maintenance(
     }
     let check = maintenance_id(&service);
     let is_on = directory.check(directory.own(), &check).is_some();
-    Ok(if is_on { execute(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
+    Ok(if is_on { execute(Command::DeregisterCheck { check }) } else { None })
 }
 
 /// Builds the check that represents maintenance mode. It stays critical until it is removed.
@@ -286,27 +255,12 @@ fn maintenance_check(service: String, reason: String) -> CheckDefinition {
         notes: reason,
         service,
         status: Status::Critical,
-        probe: Probe::Ttl { ttl: MAINTENANCE_MAX },
+        probe: NEVER_EXPIRES,
         deregister_after: None,
     }
 }
 
-fn maintenance_id(service: &str) -> String {
-    if service.is_empty() {
-        "_node_maintenance".to_owned()
-    } else {
-        format!("_service_maintenance:{service}")
-    }
-}
-
-/// The TTL of a maintenance check, which is effectively infinite.
-const MAINTENANCE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
-fn force_leave(
-    directory: &Directory,
-    request: &HttpRequest,
-    member: String,
-) -> Result<Outcome, HttpResponse> {
+fn force_leave(directory: &Directory, request: &HttpRequest, member: String) -> Change {
     if directory.member(&member).is_none() {
         return Err(refused(404, format!("there is no member {member:?}")));
     }
@@ -316,8 +270,9 @@ fn force_leave(
     Ok(execute(Command::ForceLeave { member, prune: flag(request, "prune")? }))
 }
 
-fn execute(command: Command) -> Outcome {
-    Outcome::Carry { command: Box::new(command), response: done() }
+#[expect(clippy::unnecessary_wraps, reason = "the result is part of a `Change`")]
+fn execute(operation: impl Into<Operation>) -> Option<Operation> {
+    Some(operation.into())
 }
 
 fn unknown_service(id: &str) -> HttpResponse {

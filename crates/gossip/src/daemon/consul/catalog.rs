@@ -12,11 +12,22 @@ use super::filter::{Filter, FilterError};
 use super::responses::{Check, FlatService, HealthEntry, Node, Service};
 use super::{flag, path_end, refused};
 
+/// The endpoints whose path ends with a name.
+const NAMED: [[&str; 2]; 7] = [
+    ["catalog", "service"],
+    ["catalog", "node"],
+    ["catalog", "node-services"],
+    ["health", "service"],
+    ["health", "node"],
+    ["health", "checks"],
+    ["health", "state"],
+];
+
 /// The topic that a blocking query on `path` watches, or `None` if the endpoint does not block. `path`
 /// excludes the `v1` prefix.
 pub(super) fn topic(path: &[&str]) -> Option<Topic> {
     Some(match path {
-        ["catalog", "nodes"] => Topic::Members,
+        ["catalog" | "coordinate", "nodes"] | ["coordinate", "node", ..] => Topic::Members,
         ["catalog", "services"] => Topic::Services,
         ["catalog" | "health", "service", name @ ..] | ["health", "checks", name @ ..] => {
             Topic::Service(path_end(name))
@@ -38,6 +49,9 @@ pub(super) fn answer(
 ) -> Option<Result<HttpResponse, HttpResponse>> {
     let name = path.get(2..).map(path_end).unwrap_or_default();
     Some(match path {
+        [_, kind, ..] if name.is_empty() && NAMED.contains(&[path[0], *kind]) => {
+            Err(refused(400, format!("the path must be /v1/{}/{kind}/NAME", path[0])))
+        }
         ["catalog", "nodes"] => nodes(directory, request),
         ["catalog", "services"] => names(directory, request),
         ["catalog", "service", ..] => instances(directory, request, &name).and_then(|found| {
@@ -59,7 +73,7 @@ pub(super) fn answer(
 }
 
 fn nodes(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
-    let wanted = NodeMeta::of(request)?;
+    let wanted = NodeMeta::of(request);
     let mut members: Vec<&Member> = directory.nodes().filter(|member| wanted.allows(member)).collect();
     sort_by_distance(directory, request, &mut members, |member| member);
     list(request, members.into_iter().map(|member| Node::of(directory, member)))
@@ -67,8 +81,8 @@ fn nodes(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, H
 
 /// Lists the service names with their tags. A `filter` selects instances by the fields of `catalog/service`.
 fn names(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
-    let wanted = NodeMeta::of(request)?;
-    let filter = filter(request)?;
+    let wanted = NodeMeta::of(request);
+    let filter = filter::<FlatService<'_>>(request)?;
     if wanted.0.is_empty() && filter.is_none() {
         let names = directory.names().map(|name| (name.text(), name.tags().collect::<Vec<_>>()));
         return Ok(HttpResponse::json(&names.collect::<BTreeMap<_, _>>()));
@@ -96,7 +110,7 @@ fn instances<'a>(
     request: &HttpRequest,
     name: &str,
 ) -> Result<Vec<Instance<'a>>, HttpResponse> {
-    let wanted = NodeMeta::of(request)?;
+    let wanted = NodeMeta::of(request);
     let tags = params(request, "tag");
     let only_passing = flag(request, "passing")?;
     let allowed = directory.instances(name).filter(|instance| {
@@ -110,20 +124,21 @@ fn instances<'a>(
 }
 
 /// Responds with a member and its services. The services form a list if `as_list` is set, and a map
-/// otherwise. As in Consul, the response for an unknown member is `null`.
+/// otherwise.
 fn node(
     directory: &Directory,
     request: &HttpRequest,
     name: &str,
     as_list: bool,
 ) -> Result<HttpResponse, HttpResponse> {
+    let filter = filter::<Service<'_>>(request)?;
     let Some(member) = directory.node(name) else {
-        return Ok(HttpResponse::json(&Value::Null));
+        let unknown = if as_list { json!({ "Node": null, "Services": null }) } else { Value::Null };
+        return Ok(HttpResponse::json(&unknown));
     };
-    let filter = filter(request)?;
     let mut services = Vec::new();
     for instance in directory.services_of(name) {
-        let service = value_of(&Service::of(directory, instance.service));
+        let service = value_of(&Service::of(directory, instance));
         if allows(filter.as_ref(), &service)? {
             services.push((&*instance.service.id, service));
         }
@@ -152,6 +167,8 @@ fn checks_of_service(
 fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<HttpResponse, HttpResponse> {
     let state = match state {
         "any" => None,
+        // Consul accepts this state, but no check has it.
+        "unknown" => return Ok(HttpResponse::json(&json!([]))),
         "passing" => Some(Status::Passing),
         "warning" => Some(Status::Warning),
         "critical" => Some(Status::Critical),
@@ -162,7 +179,7 @@ fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<Ht
             ));
         }
     };
-    let wanted = NodeMeta::of(request)?;
+    let wanted = NodeMeta::of(request);
     let mut members: Vec<&Member> = directory.nodes().filter(|member| wanted.allows(member)).collect();
     sort_by_distance(directory, request, &mut members, |member| member);
     list(request, members.into_iter().flat_map(|member| checks_of(directory, member, state)))
@@ -180,11 +197,11 @@ fn checks_of<'a>(
 }
 
 /// Responds with a JSON array of the entries that match the `filter` parameter.
-pub(super) fn list(
+pub(super) fn list<T: Serialize + Default>(
     request: &HttpRequest,
-    entries: impl Iterator<Item = impl Serialize>,
+    entries: impl Iterator<Item = T>,
 ) -> Result<HttpResponse, HttpResponse> {
-    let Some(filter) = filter(request)? else {
+    let Some(filter) = filter::<T>(request)? else {
         return Ok(HttpResponse::json(&entries.collect::<Vec<_>>()));
     };
     let mut allowed = Vec::new();
@@ -198,11 +215,11 @@ pub(super) fn list(
 }
 
 /// Responds with a JSON object of the entries that match the `filter` parameter, keyed by name.
-pub(super) fn map<'a>(
+pub(super) fn map<'a, T: Serialize + Default>(
     request: &HttpRequest,
-    entries: impl Iterator<Item = (&'a str, impl Serialize)>,
+    entries: impl Iterator<Item = (&'a str, T)>,
 ) -> Result<HttpResponse, HttpResponse> {
-    let filter = filter(request)?;
+    let filter = filter::<T>(request)?;
     let mut allowed = BTreeMap::new();
     for (name, entry) in entries {
         let entry = value_of(&entry);
@@ -213,9 +230,14 @@ pub(super) fn map<'a>(
     Ok(HttpResponse::json(&allowed))
 }
 
-fn filter(request: &HttpRequest) -> Result<Option<Filter>, HttpResponse> {
+/// Parses the `filter` parameter for entries of type `T`. An unknown field is an error even without entries.
+fn filter<T: Serialize + Default>(request: &HttpRequest) -> Result<Option<Filter>, HttpResponse> {
     let text = request.param("filter").filter(|text| !text.trim().is_empty());
-    text.map(|text| Filter::parse(&text)).transpose().map_err(|error| filter_error(&error))
+    let parse = |text: String| {
+        let filter = Filter::parse(&text)?;
+        filter.validate(&value_of(&T::default())).map(|()| filter)
+    };
+    text.map(parse).transpose().map_err(|error| filter_error(&error))
 }
 
 fn allows(filter: Option<&Filter>, entry: &Value) -> Result<bool, HttpResponse> {
@@ -230,16 +252,16 @@ fn value_of(entry: &impl Serialize) -> Value {
     serde_json::to_value(entry).expect("all keys are strings")
 }
 
-/// The `node-meta=KEY:VALUE` parameters. A member must match all of them.
+/// The `node-meta=KEY:VALUE` parameters. A member must match all of them. `KEY` alone means an empty value.
 struct NodeMeta(Vec<(String, String)>);
 
 impl NodeMeta {
-    fn of(request: &HttpRequest) -> Result<Self, HttpResponse> {
-        let pairs = params(request, "node-meta").into_iter().map(|pair| match pair.split_once(':') {
-            Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(refused(400, format!("node-meta must be KEY:VALUE, not {pair:?}"))),
+    fn of(request: &HttpRequest) -> Self {
+        let pairs = params(request, "node-meta").into_iter().map(|pair| {
+            let (key, value) = pair.split_once(':').unwrap_or((&pair, ""));
+            (key.to_owned(), value.to_owned())
         });
-        pairs.collect::<Result<_, _>>().map(Self)
+        Self(pairs.collect())
     }
 
     fn allows(&self, member: &Member) -> bool {

@@ -2,11 +2,13 @@
 //!
 //! An unsupported field is not silently ignored, but causes an error that names it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::super::model::{CheckDefinition, Command, Probe, Service, Status, Tls, Weights};
+use super::super::spec::{Alias, CheckSpec, NEVER_EXPIRES, ServiceSpec, TaggedAddress, Thresholds};
 use super::fields::{FieldError, Fields};
 
 /// A service with its checks.
@@ -24,7 +26,31 @@ impl ServiceDefinition {
 }
 
 /// Parses a service definition. `path` is its location in the document, used in errors.
+///
+/// Tagged addresses are dropped, and thresholds and alias checks are errors: the result cannot hold them.
 pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldError> {
+    let (ServiceSpec { service, .. }, checks) = service_spec(path, value)?;
+    let checks = checks.into_iter().map(|check| released(path, check)).collect::<Result<_, _>>()?;
+    Ok(ServiceDefinition { service, checks })
+}
+
+/// Parses a standalone check definition, with the same restrictions as [`service`].
+pub fn check(path: &str, value: &Value) -> Result<CheckDefinition, FieldError> {
+    released(path, check_spec(path, value)?)
+}
+
+pub(in crate::daemon) const NOT_RELEASED: &str = "only `ovid gossip serve` supports thresholds and aliases";
+
+fn released(path: &str, check: CheckSpec) -> Result<CheckDefinition, FieldError> {
+    let field = if path.is_empty() { "the definition" } else { path };
+    check.into_released().ok_or_else(|| FieldError { field: field.to_owned(), why: NOT_RELEASED.to_owned() })
+}
+
+/// Parses a service with its checks.
+pub(in crate::daemon) fn service_spec(
+    path: &str,
+    value: &Value,
+) -> Result<(ServiceSpec, Vec<CheckSpec>), FieldError> {
     let fields = Fields::of(path, value)?;
     reject_unsupported(&fields, SERVICE_UNSUPPORTED)?;
     let name = fields.text("Name")?;
@@ -43,11 +69,11 @@ pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldErro
         id,
     };
     let checks = checks_of(&fields, &service)?;
-    Ok(ServiceDefinition { service, checks })
+    Ok((ServiceSpec { service, tagged_addresses: tagged_addresses(&fields)? }, checks))
 }
 
-/// Parses a standalone check definition.
-pub fn check(path: &str, value: &Value) -> Result<CheckDefinition, FieldError> {
+/// Parses a standalone check.
+pub(in crate::daemon) fn check_spec(path: &str, value: &Value) -> Result<CheckSpec, FieldError> {
     let fields = Fields::of(path, value)?;
     let name = fields.text("Name")?;
     let id = id_of_check(&fields)?.unwrap_or_else(|| name.clone());
@@ -69,6 +95,17 @@ pub fn status(fields: &Fields<'_>) -> Result<Option<Status>, FieldError> {
     }
 }
 
+fn tagged_addresses(fields: &Fields<'_>) -> Result<BTreeMap<String, TaggedAddress>, FieldError> {
+    let Some(value) = fields.value("TaggedAddresses") else { return Ok(BTreeMap::new()) };
+    let all = value.as_object().ok_or_else(|| fields.error("TaggedAddresses", "expected an object"))?;
+    let entries = all.iter().map(|(name, value)| {
+        let tagged = Fields::of(&fields.path_of(&format!("TaggedAddresses.{name}")), value)?;
+        let (address, port) = (tagged.text("Address")?, tagged.number("Port")?.unwrap_or_default());
+        Ok((name.clone(), TaggedAddress { address, port }))
+    });
+    entries.collect()
+}
+
 fn weights(fields: &Fields<'_>) -> Result<Weights, FieldError> {
     let Some(value) = fields.value("Weights") else {
         return Ok(Weights::default());
@@ -83,24 +120,16 @@ fn weights(fields: &Fields<'_>) -> Result<Weights, FieldError> {
 
 /// Parses the checks in `Check` and `Checks`. A check without an id gets one that is built from the service
 /// id and the check's position in the list.
-fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefinition>, FieldError> {
+fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckSpec>, FieldError> {
     let mut values = Vec::new();
-    if fields.is_used("Check") {
-        values.extend(fields.value("Check").map(|value| (fields.path_of("Check"), value)));
-    }
-    match fields.value("Checks") {
-        None => {}
-        Some(Value::Array(list)) => {
-            let path = fields.path_of("Checks");
-            values.extend(list.iter().enumerate().map(|(index, value)| (format!("{path}[{index}]"), value)));
-        }
-        Some(_) => return Err(fields.error("Checks", "expected a list of checks")),
+    for name in ["Check", "Checks"].into_iter().filter(|name| fields.is_used(name)) {
+        values.extend(fields.value(name).into_iter().flat_map(|value| each(&fields.path_of(name), value)));
     }
     if values.len() > CHECKS_MAX {
         return Err(fields.error("Checks", format!("a service is limited to {CHECKS_MAX} checks")));
     }
     let is_only = values.len() == 1;
-    let mut checks: Vec<CheckDefinition> = Vec::new();
+    let mut checks: Vec<CheckSpec> = Vec::new();
     for (index, (path, value)) in values.into_iter().enumerate() {
         let fields = Fields::of(&path, value)?;
         let own = id_of_check(&fields)?;
@@ -118,6 +147,17 @@ fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefiniti
     Ok(checks)
 }
 
+/// The elements of a list, or the value itself if it is no list, each with its path.
+pub(in crate::daemon) fn each<'v>(path: &str, value: &'v Value) -> Vec<(String, &'v Value)> {
+    match value {
+        Value::Null => Vec::new(),
+        Value::Array(list) => {
+            list.iter().enumerate().map(|(at, value)| (format!("{path}[{at}]"), value)).collect()
+        }
+        _ => vec![(path.to_owned(), value)],
+    }
+}
+
 /// The maximum number of checks in a service definition.
 const CHECKS_MAX: usize = 64;
 
@@ -130,13 +170,10 @@ fn id_of_check(fields: &Fields<'_>) -> Result<Option<String>, FieldError> {
     Ok(Some(id).filter(|id| !id.is_empty()))
 }
 
-fn check_of(
-    fields: &Fields<'_>,
-    id: String,
-    name: String,
-    service: String,
-) -> Result<CheckDefinition, FieldError> {
-    Ok(CheckDefinition {
+fn check_of(fields: &Fields<'_>, id: String, name: String, service: String) -> Result<CheckSpec, FieldError> {
+    let alias = Alias { node: fields.text("AliasNode")?, service: fields.text("AliasService")? };
+    let alias = Some(alias).filter(|alias| !alias.node.is_empty() || !alias.service.is_empty());
+    let definition = CheckDefinition {
         id,
         name,
         notes: fields.text("Notes")?,
@@ -144,20 +181,39 @@ fn check_of(
         status: status(fields)?.unwrap_or_default(),
         probe: probe(fields)?,
         deregister_after: fields.duration("DeregisterCriticalServiceAfter")?,
-    })
+    };
+    Ok(CheckSpec { definition, thresholds: thresholds(fields)?, alias })
+}
+
+fn thresholds(fields: &Fields<'_>) -> Result<Option<Thresholds>, FieldError> {
+    let critical = fields.number("FailuresBeforeCritical")?.unwrap_or_default();
+    let warning = fields.number("FailuresBeforeWarning")?.filter(|count| *count > 0).unwrap_or(critical);
+    if warning > critical {
+        return Err(fields.error("FailuresBeforeWarning", "it must not exceed FailuresBeforeCritical"));
+    }
+    let thresholds = Thresholds {
+        success_before_passing: fields.number("SuccessBeforePassing")?.unwrap_or_default(),
+        failures_before_warning: warning,
+        failures_before_critical: critical,
+    };
+    Ok(Some(thresholds).filter(|thresholds| *thresholds != Thresholds::default()))
 }
 
 fn probe(fields: &Fields<'_>) -> Result<Probe, FieldError> {
     reject_unsupported(fields, CHECK_UNSUPPORTED)?;
-    let kinds = ["TTL", "HTTP", "GRPC", "TCP", "Args", "ScriptArgs", "Script"];
+    let alias = if fields.is_used("AliasService") { "AliasService" } else { "AliasNode" };
+    let kinds = ["TTL", "HTTP", "GRPC", "TCP", "Args", "ScriptArgs", "Script", alias];
     let mut used = kinds.into_iter().filter(|kind| fields.is_used(kind));
     let Some(kind) = used.next() else {
-        return Err(fields.error("TTL", "a check needs one of TTL, HTTP, GRPC, TCP and Args"));
+        return Err(fields.error("TTL", "a check needs one of TTL, HTTP, GRPC, TCP, Args and AliasService"));
     };
     if let Some(second) = used.next() {
         return Err(
             fields.error(second, format!("a check can have only one type, and {kind} is already set"))
         );
+    }
+    if kind == alias {
+        return Ok(NEVER_EXPIRES);
     }
     if kind == "TTL" {
         let ttl = fields.duration("TTL")?.ok_or_else(|| fields.error("TTL", "expected more than 0"))?;
@@ -173,15 +229,24 @@ fn probe(fields: &Fields<'_>) -> Result<Probe, FieldError> {
         "HTTP" => http(fields, interval, timeout)?,
         "GRPC" => {
             let tls = if fields.flag("GRPCUseTLS")? { Some(tls(fields)?) } else { None };
-            Probe::Grpc { target: fields.text("GRPC")?, interval, timeout, tls }
+            Probe::Grpc { target: with_host(fields.text("GRPC")?), interval, timeout, tls }
         }
-        "TCP" => Probe::Tcp { address: fields.text("TCP")?, interval, timeout },
+        "TCP" => Probe::Tcp { address: with_host(fields.text("TCP")?), interval, timeout },
         "Script" => {
             let command = vec!["/bin/sh".to_owned(), "-c".to_owned(), fields.text("Script")?];
             Probe::Script { command, interval, timeout }
         }
         _ => Probe::Script { command: fields.texts(kind)?, interval, timeout },
     })
+}
+
+/// As in Go, an address without a host, such as `:80`, refers to this host.
+fn with_host(address: String) -> String {
+    if address.starts_with(':') && !address.starts_with("::") {
+        format!("127.0.0.1{address}")
+    } else {
+        address
+    }
 }
 
 fn http(fields: &Fields<'_>, interval: Duration, timeout: Duration) -> Result<Probe, FieldError> {
@@ -217,18 +282,8 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Consul fields that would change a service's or check's behaviour but are not supported.
 pub(in crate::daemon) const SERVICE_UNSUPPORTED: &[&str] =
     &["Kind", "Connect", "Proxy", "SocketPath", "Ports"];
-pub(in crate::daemon) const CHECK_UNSUPPORTED: &[&str] = &[
-    "UDP",
-    "H2PING",
-    "AliasNode",
-    "AliasService",
-    "OSService",
-    "DockerContainerID",
-    "TCPUseTLS",
-    "SuccessBeforePassing",
-    "FailuresBeforeWarning",
-    "FailuresBeforeCritical",
-];
+pub(in crate::daemon) const CHECK_UNSUPPORTED: &[&str] =
+    &["UDP", "H2PING", "OSService", "DockerContainerID", "TCPUseTLS"];
 
 /// Fails if any of the unsupported fields in `names` is set.
 fn reject_unsupported(fields: &Fields<'_>, names: &[&str]) -> Result<(), FieldError> {
@@ -304,8 +359,8 @@ mod tests {
             "Checks[0].UDP: this field is not supported"
         );
         assert_eq!(
-            why(&with(json!({"AliasService": "a"}))),
-            "Checks[0].AliasService: this field is not supported"
+            why(&with(json!({"DockerContainerID": "a"}))),
+            "Checks[0].DockerContainerID: this field is not supported"
         );
         assert_eq!(
             why(&json!({"Name": "web", "Connect": {"SidecarService": {"Port": 1}}})),
@@ -350,7 +405,7 @@ mod tests {
         );
         assert_eq!(
             why(&with(json!({"Name": "a"}))),
-            "Check.TTL: a check needs one of TTL, HTTP, GRPC, TCP and Args"
+            "Check.TTL: a check needs one of TTL, HTTP, GRPC, TCP, Args and AliasService"
         );
         assert_eq!(
             why(&with(json!({"TTL": "1s", "Status": "fine"}))),

@@ -7,10 +7,14 @@ use regex_lite::Regex;
 use super::super::directory::Directory;
 use super::super::events::halves;
 use super::super::model::{Command, Event};
-use super::{Outcome, refused, responses};
+use super::{refused, responses};
 
 /// Publishes an event with the raw request body as its payload.
-pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result<Outcome, HttpResponse> {
+pub(super) fn fire(
+    rng: &mut Rng,
+    request: &HttpRequest,
+    name: String,
+) -> Result<(Command, HttpResponse), HttpResponse> {
     if name.is_empty() {
         return Err(refused(400, "an event needs a name"));
     }
@@ -25,7 +29,7 @@ pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result
         ..Event::default()
     };
     let response = HttpResponse::json(&responses::Event::of(&event));
-    Ok(Outcome::Carry { command: Box::new(Command::Publish { event }), response })
+    Ok((Command::Publish { event }, response))
 }
 
 /// Lists the recent events whose filters match this member, oldest first.

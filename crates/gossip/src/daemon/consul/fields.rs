@@ -179,7 +179,7 @@ fn part_of_duration(number: &str, unit: &str) -> Option<u128> {
 /// the longest supported duration, which is 584 years.
 const DIGITS_MAX: usize = 20;
 
-fn normalise(name: &str) -> String {
+pub(in crate::daemon) fn normalise(name: &str) -> String {
     name.chars()
         .filter(|character| *character != '_')
         .map(|character| character.to_ascii_lowercase())

@@ -1,10 +1,14 @@
 //! The `filter` parameter of Consul's list endpoints, for example `Service.Tags contains "v1" and
 //! Node.Meta.rack != r2`.
 //!
-//! The expression is evaluated against the JSON form of each entry in the response.
+//! The expression is evaluated against the JSON form of each entry in the response. A test on a field of
+//! `Checks` holds if it holds for any check, so `Checks.Status != passing` differs from
+//! `not Checks.Status == passing`.
+
+use std::sync::LazyLock;
 
 use regex_lite::Regex;
-use serde_json::Value;
+use serde_json::{Value, json};
 use thiserror::Error;
 
 /// A parsed filter expression.
@@ -13,7 +17,7 @@ pub(super) enum Filter {
     And(Box<Self>, Box<Self>),
     Or(Box<Self>, Box<Self>),
     Not(Box<Self>),
-    Test { path: Vec<String>, test: Test },
+    Test { path: Vec<String>, test: Test, is_negated: bool },
 }
 
 #[derive(Debug)]
@@ -75,7 +79,18 @@ impl Filter {
             Self::And(one, other) => Ok(one.matches(entry)? && other.matches(entry)?),
             Self::Or(one, other) => Ok(one.matches(entry)? || other.matches(entry)?),
             Self::Not(inner) => Ok(!inner.matches(entry)?),
-            Self::Test { path, test } => Ok(test.holds(find(entry, path)?)),
+            Self::Test { path, test, is_negated } => {
+                any(entry, path, 0, &|value| test.holds(value) != *is_negated)
+            }
+        }
+    }
+
+    /// Fails if any part of the filter selects a field that `sample` lacks.
+    pub(super) fn validate(&self, sample: &Value) -> Result<(), FilterError> {
+        match self {
+            Self::And(one, other) | Self::Or(one, other) => one.validate(sample).and(other.validate(sample)),
+            Self::Not(inner) => inner.validate(sample),
+            Self::Test { .. } => self.matches(sample).map(drop),
         }
     }
 }
@@ -103,18 +118,41 @@ impl Test {
     }
 }
 
-/// The value at `path`, or `None` if a user-defined key is missing.
-fn find<'a>(entry: &'a Value, path: &[String]) -> Result<Option<&'a Value>, FilterError> {
-    let mut value = entry;
-    for (depth, name) in path.iter().enumerate() {
-        let Some(inner) = value.get(name) else {
-            // Whether the missing name is a key in a map with user-defined keys.
-            let is_users = depth > 0 && MAPS.contains(&&*path[depth - 1]) && value.is_object();
-            return if is_users { Ok(None) } else { Err(FilterError::NoField(path.join("."))) };
-        };
-        value = inner;
+/// Whether `holds` is true for any value at `path[depth..]`. It gets `None` for a missing user-defined key.
+fn any(
+    value: &Value,
+    path: &[String],
+    depth: usize,
+    holds: &dyn Fn(Option<&Value>) -> bool,
+) -> Result<bool, FilterError> {
+    let Some(name) = path.get(depth) else { return Ok(holds(Some(value))) };
+    let parent = depth.checked_sub(1).map_or("", |parent| &path[parent]);
+    if let ("Checks", Value::Array(checks)) = (parent, value) {
+        return checks.iter().try_fold(false, |found, check| Ok(found || any(check, path, depth, holds)?));
     }
-    Ok(Some(value))
+    match value.get(name) {
+        Some(inner) => any(inner, path, depth + 1, holds),
+        None if MAPS.contains(&parent) && value.is_object() => Ok(holds(None)),
+        None => match omitted(value, name) {
+            Some(inner) => any(inner, path, depth + 1, holds),
+            None => Err(FilterError::NoField(path.join("."))),
+        },
+    }
+}
+
+/// The value of a field that responses leave out of a service because it is empty.
+fn omitted(object: &Value, name: &str) -> Option<&'static Value> {
+    static OMITTED: LazyLock<Value> = LazyLock::new(|| {
+        let proxy = json!({
+            "DestinationServiceName": "", "DestinationServiceID": "", "LocalServiceAddress": "",
+            "LocalServicePort": 0, "Upstreams": [],
+        });
+        json!({ "Kind": "", "TaggedAddresses": {}, "Connect": { "Native": false }, "Proxy": proxy })
+    });
+    if object.get("ServiceWeights").is_some() {
+        return OMITTED.get(name.strip_prefix("Service")?);
+    }
+    object.get("Weights").and(OMITTED.get(name))
 }
 
 fn text_of(value: &Value) -> Option<String> {
@@ -238,11 +276,11 @@ impl Parser {
             let is_negated = self.take_word("not");
             self.next += 1;
             let path = self.selector()?;
-            return Ok(negated(is_negated, Filter::Test { path, test: Test::Contains(text) }));
+            return Ok(Filter::Test { path, test: Test::Contains(text), is_negated });
         }
         let path = self.selector()?;
         let (is_negated, test) = self.operator()?;
-        Ok(negated(is_negated, Filter::Test { path, test }))
+        Ok(Filter::Test { path, test, is_negated })
     }
 
     /// Parses the operator and operand after a selector. Returns whether the test is negated, and the test.
@@ -330,10 +368,6 @@ impl Parser {
     fn unexpected(&mut self, expected: &'static str) -> FilterError {
         self.take().map_or(FilterError::End(expected), |token| token.instead_of(expected))
     }
-}
-
-fn negated(is_negated: bool, filter: Filter) -> Filter {
-    if is_negated { Filter::Not(Box::new(filter)) } else { filter }
 }
 
 #[cfg(test)]

@@ -1,17 +1,20 @@
-//! The JSON objects in Consul's responses.
+//! The JSON objects in Consul's responses. Filters are validated against their default values.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::super::directory::{Directory, Instance, ip, liveness, metadata};
+use super::super::directory::{Directory, Host, Indexes, Instance, ip, liveness, metadata};
 use super::super::model::{self, Member, MemberState, Status};
+use super::description::API_VERSION;
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Node<'a> {
     #[serde(rename = "ID")]
@@ -21,24 +24,37 @@ pub(super) struct Node<'a> {
     datacenter: &'a str,
     tagged_addresses: BTreeMap<&'static str, String>,
     meta: BTreeMap<&'a str, &'a str>,
+    #[serde(flatten)]
+    indexes: Indexes,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Service<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     service: &'a str,
     tags: &'a [String],
-    meta: &'a BTreeMap<String, String>,
+    meta: Cow<'a, BTreeMap<String, String>>,
     port: u16,
     address: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tagged_addresses: BTreeMap<&'a str, ServiceAddress<'a>>,
     weights: Weights,
     enable_tag_override: bool,
     datacenter: &'a str,
+    #[serde(flatten)]
+    indexes: Indexes,
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ServiceAddress<'a> {
+    address: &'a str,
+    port: u16,
+}
+
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Weights {
     passing: u16,
@@ -46,7 +62,7 @@ struct Weights {
 }
 
 /// An entry of a `catalog/service` response: the fields of a node and of its service in one flat object.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct FlatService<'a> {
     #[serde(rename = "ID")]
@@ -62,12 +78,17 @@ pub(super) struct FlatService<'a> {
     service_tags: &'a [String],
     service_address: &'a str,
     service_port: u16,
-    service_meta: &'a BTreeMap<String, String>,
+    service_meta: Cow<'a, BTreeMap<String, String>>,
     service_weights: Weights,
     service_enable_tag_override: bool,
+    service_kind: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    service_tagged_addresses: BTreeMap<&'a str, ServiceAddress<'a>>,
+    #[serde(flatten)]
+    indexes: Indexes,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Check<'a> {
     node: &'a str,
@@ -83,6 +104,8 @@ pub(super) struct Check<'a> {
     service_tags: &'a [String],
     #[serde(rename = "Type")]
     kind: &'a str,
+    #[serde(flatten)]
+    indexes: Indexes,
 }
 
 /// An entry of `health/service`.
@@ -91,10 +114,10 @@ pub(super) struct Check<'a> {
 pub(super) struct HealthEntry<'a> {
     node: Node<'a>,
     service: Service<'a>,
-    pub(super) checks: Vec<Check<'a>>,
+    checks: Vec<Check<'a>>,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct AgentMember<'a> {
     name: &'a str,
@@ -110,7 +133,7 @@ pub(super) struct AgentMember<'a> {
     delegate_cur: u8,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Event<'a> {
     #[serde(rename = "ID")]
@@ -135,22 +158,26 @@ impl<'a> Node<'a> {
             datacenter: directory.overlay(),
             tagged_addresses: tagged_addresses(member),
             meta: metadata(member).collect(),
+            indexes: directory.node_indexes(&member.name),
         }
     }
 }
 
 impl<'a> Service<'a> {
-    pub(super) fn of(directory: &'a Directory, service: &'a model::Service) -> Self {
+    pub(super) fn of(directory: &'a Directory, instance: Instance<'a>) -> Self {
+        let service = instance.service;
         Self {
             id: &service.id,
             service: &service.name,
             tags: &service.tags,
-            meta: &service.meta,
+            meta: Cow::Borrowed(&service.meta),
             port: service.port,
             address: &service.address,
             weights: service.weights.into(),
             enable_tag_override: service.enable_tag_override,
             datacenter: directory.overlay(),
+            tagged_addresses: service_addresses(instance),
+            indexes: instance.indexes(),
         }
     }
 }
@@ -170,9 +197,13 @@ impl<'a> FlatService<'a> {
             service_tags: &service.tags,
             service_address: &service.address,
             service_port: service.port,
-            service_meta: &service.meta,
+            service_meta: Cow::Borrowed(&service.meta),
             service_weights: service.weights.into(),
             service_enable_tag_override: service.enable_tag_override,
+            // Only the proxies and gateways of a service mesh have a kind.
+            service_kind: "",
+            service_tagged_addresses: service_addresses(instance),
+            indexes: instance.indexes(),
         }
     }
 }
@@ -181,11 +212,12 @@ impl<'a> Check<'a> {
     pub(super) fn of(directory: &'a Directory, member: &'a Member, check: &'a model::Check) -> Self {
         let is_of_service = !check.service.is_empty();
         let instance = is_of_service.then(|| directory.service(&member.name, &check.service)).flatten();
-        Self::with_service(member, check, instance.map(|instance| instance.service))
+        Self::with_service(directory, member, check, instance.map(|instance| instance.service))
     }
 
     /// Builds the entry for a check. `service` is the service that the check belongs to, if any.
     fn with_service(
+        directory: &Directory,
         member: &'a Member,
         check: &'a model::Check,
         service: Option<&'a model::Service>,
@@ -201,6 +233,7 @@ impl<'a> Check<'a> {
             service_name: service.map_or("", |service| &service.name),
             service_tags: service.map_or(&[], |service| &service.tags),
             kind: &check.kind,
+            indexes: directory.check_indexes(&member.name, &check.id),
         }
     }
 }
@@ -209,20 +242,30 @@ impl<'a> HealthEntry<'a> {
     pub(super) fn of(directory: &'a Directory, instance: Instance<'a>) -> Self {
         let checks = [liveness(instance.member)].into_iter().chain(instance.checks()).map(|check| {
             let service = Some(instance.service).filter(|_| !check.service.is_empty());
-            Check::with_service(instance.member, check, service)
+            Check::with_service(directory, instance.member, check, service)
         });
         Self {
             node: Node::of(directory, instance.member),
-            service: Service::of(directory, instance.service),
+            service: Service::of(directory, instance),
             checks: checks.collect(),
         }
+    }
+}
+
+impl Default for HealthEntry<'_> {
+    fn default() -> Self {
+        Self { node: Node::default(), service: Service::default(), checks: vec![Check::default()] }
     }
 }
 
 impl<'a> AgentMember<'a> {
     pub(super) fn of(directory: &'a Directory, member: &'a Member) -> Self {
         let mut tags: BTreeMap<&str, &str> = metadata(member).collect();
-        tags.entry("dc").or_insert(directory.overlay());
+        // `consul members` takes its columns from these tags.
+        let columns = [("dc", directory.overlay()), ("role", "node"), ("build", API_VERSION), ("vsn", "2")];
+        for (name, value) in columns {
+            tags.entry(name).or_insert(value);
+        }
         Self {
             name: &member.name,
             addr: ip(member).to_string(),
@@ -287,5 +330,25 @@ pub(super) fn uuid(number: u128) -> String {
 }
 
 fn tagged_addresses(member: &Member) -> BTreeMap<&'static str, String> {
-    ["lan", "wan"].map(|name| (name, ip(member).to_string())).into()
+    let names = ["lan", "wan"].into_iter().chain(family_tags(ip(member)));
+    names.map(|name| (name, ip(member).to_string())).collect()
+}
+
+/// A service's tagged addresses. As in Consul, they include its own address if that is an IP address.
+fn service_addresses(instance: Instance<'_>) -> BTreeMap<&str, ServiceAddress<'_>> {
+    let model::Service { address, port, .. } = instance.service;
+    let mut all = BTreeMap::new();
+    if !address.is_empty()
+        && let Host::Ip(ip) = instance.host()
+    {
+        all.extend(family_tags(ip).map(|name| (name, ServiceAddress { address, port: *port })));
+    }
+    for (name, tagged) in instance.tagged_addresses() {
+        all.insert(name, ServiceAddress { address: &tagged.address, port: tagged.port });
+    }
+    all
+}
+
+fn family_tags(ip: IpAddr) -> [&'static str; 2] {
+    if ip.is_ipv4() { ["lan_ipv4", "wan_ipv4"] } else { ["lan_ipv6", "wan_ipv6"] }
 }

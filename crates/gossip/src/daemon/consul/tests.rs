@@ -124,10 +124,15 @@ fn a_client_finds_what_it_has_just_registered() {
 #[test]
 fn instances_have_the_fields_that_typed_clients_read() {
     let mut daemon = Daemon::new();
-    let entry = &daemon.get("/v1/health/service/web?tag=on-b")[0];
+    let entry = &mut daemon.get("/v1/health/service/web?tag=on-b")[0];
+    for object in ["/Node", "/Service", "/Checks/0", "/Checks/1"] {
+        let object = entry.pointer_mut(object).and_then(Value::as_object_mut).expect("an object");
+        assert!(["CreateIndex", "ModifyIndex"].iter().all(|name| object.remove(*name).is_some()));
+    }
     let id = entry["Node"]["ID"].as_str().expect("a text").to_owned();
     assert_eq!(id.split('-').map(str::len).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
-    let address = json!({"lan": "10.0.0.2", "wan": "10.0.0.2"});
+    let address =
+        json!({"lan": "10.0.0.2", "wan": "10.0.0.2", "lan_ipv4": "10.0.0.2", "wan_ipv4": "10.0.0.2"});
     let node = json!({
         "ID": id, "Node": "b", "Address": "10.0.0.2", "Datacenter": "dc1", "TaggedAddresses": address, "Meta": {"team": "blue"},
     });
@@ -368,9 +373,13 @@ fn endpoints_that_need_a_quorum_return_501() {
         assert_eq!(status, 501, "{target}");
         assert!(why.contains("replicated key-value store"), "{why}");
     }
-    for target in
-        ["/v1/acl/login", "/v1/query", "/v1/connect/ca/roots", "/v1/catalog/register", "/v1/coordinate/nodes"]
-    {
+    for target in [
+        "/v1/acl/login",
+        "/v1/query",
+        "/v1/connect/ca/roots",
+        "/v1/catalog/register",
+        "/v1/coordinate/update",
+    ] {
         assert_eq!(daemon.refusal("PUT", target, "{}").0, 501, "{target}");
     }
 }
@@ -407,8 +416,8 @@ fn client_errors_are_explained_and_change_nothing() {
         ("GET", "/v1/health/service/web?passing=maybe", "", 400, "passing must be true or false"),
         ("GET", "/v1/health/service/web?filter=x", "", 400, "the filter ends where"),
         ("GET", "/v1/health/state/fine", "", 400, "the state must be any, passing"),
-        ("GET", "/v1/agent/service/register", "", 404, "this member has no service \"register\""),
-        ("GET", "/v1/agent/leave", "", 404, "no such endpoint: GET"),
+        ("GET", "/v1/agent/service/register", "", 405, "needs PUT"),
+        ("GET", "/v1/agent/leave", "", 405, "needs PUT"),
         ("GET", "/v2/agent/self", "", 404, "no such endpoint: GET"),
         ("POST", register, r#"{"Name": "a"}"#, 405, "only GET and PUT"),
     ] {

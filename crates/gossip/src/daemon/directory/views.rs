@@ -1,19 +1,23 @@
 //! Read access to the directory, which is the local catalog of a cluster's members, services, checks and
 //! events.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Deref;
 use std::sync::LazyLock;
 
 use super::super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
+use super::super::spec::{ServiceSpec, TaggedAddress};
 use super::names::Named;
-use super::{Directory, Entry, LIVENESS};
+use super::{Directory, Entry, Indexed, Indexes, LIVENESS};
 
 /// A service instance with the member that runs it.
 #[derive(Clone, Copy, Debug)]
 pub struct Instance<'a> {
     pub member: &'a Member,
     pub service: &'a Service,
+    stored: &'a Indexed<ServiceSpec>,
     entry: &'a Entry,
 }
 
@@ -104,11 +108,21 @@ impl Directory {
     /// The checks of a member and its services, excluding the built-in [`liveness`] check.
     pub fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
         let entry = self.entries.get(member).filter(|entry| entry.listed().is_some());
-        entry.into_iter().flat_map(|entry| entry.checks.values())
+        entry.into_iter().flat_map(|entry| entry.checks.values().map(Deref::deref))
     }
 
     pub fn check(&self, member: &str, id: &str) -> Option<&Check> {
-        self.entries.get(member)?.checks.get(id)
+        self.entries.get(member)?.checks.get(id).map(Deref::deref)
+    }
+
+    pub(in crate::daemon) fn node_indexes(&self, member: &str) -> Indexes {
+        self.entries.get(member).map(|entry| entry.node_indexes).unwrap_or_default()
+    }
+
+    /// The indexes of a check, which may be the built-in [`liveness`] check.
+    pub(in crate::daemon) fn check_indexes(&self, member: &str, id: &str) -> Indexes {
+        let of = |entry: &Entry| entry.checks.get(id).map_or(entry.liveness_indexes, |check| check.indexes);
+        self.entries.get(member).map(of).unwrap_or_default()
     }
 
     /// The stored events, in arrival order.
@@ -124,20 +138,29 @@ impl Directory {
 
 impl<'a> Instance<'a> {
     fn of(entry: &'a Entry, id: &str) -> Option<Self> {
-        Some(Self { member: entry.listed()?, service: entry.services.get(id)?, entry })
+        let stored = entry.services.get(id)?;
+        Some(Self { member: entry.listed()?, service: stored, stored, entry })
+    }
+
+    pub(in crate::daemon) fn indexes(self) -> Indexes {
+        self.stored.indexes
+    }
+
+    pub(in crate::daemon) fn tagged_addresses(self) -> &'a BTreeMap<String, TaggedAddress> {
+        &self.stored.tagged_addresses
     }
 
     fn all_of(entry: &'a Entry) -> impl Iterator<Item = Self> {
         let member = entry.listed().into_iter();
         member.flat_map(move |member| {
-            entry.services.values().map(move |service| Self { member, service, entry })
+            entry.services.values().map(move |stored| Self { member, service: stored, stored, entry })
         })
     }
 
     /// The member-level checks followed by the service's checks, excluding the built-in [`liveness`] check.
     pub fn checks(self) -> impl Iterator<Item = &'a Check> {
         let ids = ["", &*self.service.id].into_iter().filter_map(|service| self.entry.checks_of.get(service));
-        ids.flatten().filter_map(|id| self.entry.checks.get(id))
+        ids.flatten().filter_map(|id| self.entry.checks.get(id).map(Deref::deref))
     }
 
     /// The worst status among the instance's checks and its member's liveness.

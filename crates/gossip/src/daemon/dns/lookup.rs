@@ -24,7 +24,7 @@ impl LookupResult {
         Self { exists: true, ..Self::default() }
     }
 
-    fn of(answers: impl IntoIterator<Item = Data>) -> Self {
+    pub(super) fn of(answers: impl IntoIterator<Item = Data>) -> Self {
         Self { answers: answers.into_iter().collect(), ..Self::empty() }
     }
 
@@ -156,13 +156,13 @@ impl Dns {
         Some((target, Some(ip)))
     }
 
-    fn member_name(&self, directory: &Directory, member: &str) -> Option<Name<Bytes>> {
+    pub(super) fn member_name(&self, directory: &Directory, member: &str) -> Option<Name<Bytes>> {
         let labels: Vec<&str> = member.split('.').chain([NODE]).collect();
         self.in_overlay(directory, &labels)
     }
 
     /// Builds the name `LABELS.CLUSTER.DOMAIN`, or `LABELS.DOMAIN` if the former is invalid.
-    fn in_overlay(&self, directory: &Directory, labels: &[&str]) -> Option<Name<Bytes>> {
+    pub(super) fn in_overlay(&self, directory: &Directory, labels: &[&str]) -> Option<Name<Bytes>> {
         let labels = labels.iter().copied();
         let overlay = directory.overlay().split('.');
         self.name(labels.clone().chain(overlay)).or_else(|| self.name(labels))

@@ -313,3 +313,40 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn addresses_of_members_and_services_have_pointers() {
+    let directory = directory();
+    let v6 = format!("7.{}8.B.D.0.1.0.0.2.IP6.arpa", "0.".repeat(23));
+    for (name, target) in
+        [("2.0.0.10.in-addr.arpa", "b.node"), ("7.0.168.192.in-addr.arpa", "db.service"), (&v6, "db.service")]
+    {
+        assert_eq!(ask(&directory, name, Rtype::PTR).answers, [format!("{name} PTR {target}.dc1.ovid.")]);
+    }
+    for name in ["9.0.0.10.in-addr.arpa", "0.10.in-addr.arpa", "1.ip6.arpa"] {
+        assert_eq!(ask(&directory, name, Rtype::PTR).rcode, Rcode::REFUSED, "{name}");
+    }
+}
+
+#[test]
+fn a_client_that_accepts_large_datagrams_gets_all_instances() {
+    let mut directory = directory();
+    for port in 0..120 {
+        directory.set_service("a", &port.to_string(), Some(Service { port, ..service("many") }));
+    }
+    let ask =
+        |size| ask_by(&directory, &question("many.service.ovid", Rtype::SRV, Some(size)), Transport::Udp);
+    assert!(ask(4096).is_truncated);
+    assert_eq!((ask(8192).answers.len(), ask(8192).is_truncated), (120, false));
+}
+
+#[test]
+fn a_cname_in_the_domain_comes_with_its_address() {
+    let mut directory = directory();
+    for (name, address) in [("to-b", "b.node.ovid"), ("loop", "loop.service.ovid")] {
+        directory.set_service("a", name, Some(Service { address: address.into(), ..service(name) }));
+    }
+    let answers = ask(&directory, "to-b.service.ovid", Rtype::A).answers;
+    assert_eq!(answers, ["b.node.ovid A 10.0.0.2", "to-b.service.ovid CNAME b.node.ovid."]);
+    assert_eq!(ask(&directory, "loop.service.ovid", Rtype::A).answers.len(), 1);
+}

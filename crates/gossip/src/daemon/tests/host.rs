@@ -1,5 +1,7 @@
 //! One daemon, with the test as its host.
 
+mod configuration;
+
 use std::collections::VecDeque;
 
 use ovid_agent::{Index, NetworkEvent, Output};
@@ -18,6 +20,8 @@ struct Host {
     responses: BTreeMap<Exchange, HttpResponse>,
     datagrams: Vec<(PortId, Bytes)>,
     tls_ports: Vec<SocketAddr>,
+    /// The last line sent over a connection.
+    last_line: String,
 }
 
 const CLIENT_PORT: u16 = 7001;
@@ -40,6 +44,7 @@ impl Host {
             responses,
             datagrams,
             tls_ports,
+            last_line: String::new(),
         };
         for record in log {
             host.commit(record);
@@ -69,6 +74,9 @@ impl Host {
                 }
                 Output::Outside(NetworkRequest::Serve { at, http, .. }) if http.tls => {
                     self.tls_ports.push(at);
+                }
+                Output::Outside(NetworkRequest::Frames { bytes, .. }) => {
+                    String::from_utf8_lossy(&bytes).trim().clone_into(&mut self.last_line);
                 }
                 _ => {}
             }

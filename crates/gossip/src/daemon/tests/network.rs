@@ -253,3 +253,21 @@ fn a_member_adopts_the_address_at_which_its_only_peer_sees_it() {
     network.wait_ms(5000);
     assert_eq!(network.get(0, "/api/members")[1]["address"], "10.0.0.2:7946");
 }
+
+#[test]
+fn an_alias_follows_a_service_of_another_member() {
+    let mut network = Network::joined(1, 3);
+    let check = json!({ "Name": "remote", "AliasNode": "m1", "AliasService": "w0" });
+    network.0.fetch(Peer(0), HTTP_PORT, put("/v1/agent/check/register", &check)).expect("a response");
+    let status = |network: &mut Network| {
+        network.wait_ms(10_000);
+        network.get(2, "/v1/health/node/m0?filter=Type==alias")[0]["Status"].clone()
+    };
+    assert_eq!(status(&mut network), "passing");
+    for (enable, expected) in [(true, "critical"), (false, "passing")] {
+        network.ask(1, "PUT", &format!("/v1/agent/service/maintenance/w0?enable={enable}"));
+        assert_eq!(status(&mut network), expected);
+    }
+    network.0.crash(Peer(1));
+    assert_eq!(status(&mut network), "critical");
+}

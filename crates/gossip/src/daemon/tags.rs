@@ -1,0 +1,89 @@
+//! Changes to this member's tags at run time.
+//!
+//! A change is stored with the value that the configuration had at the time. It holds across restarts and
+//! reloads until the configuration of that tag changes, so the later of the two edits wins.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::storage::Storage;
+
+type Tags = BTreeMap<String, String>;
+type Values = Vec<(String, Option<Bytes>)>;
+
+/// A tag's value at run time and in the configuration. `None` means that the tag is absent.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredTag {
+    value: Option<String>,
+    configured: Option<String>,
+}
+
+const TAGS_MAX: usize = 256;
+/// Consul's limits for node metadata.
+const NAME_BYTES_MAX: usize = 128;
+const VALUE_BYTES_MAX: usize = 512;
+
+/// The tags after `changes`. The error is a message for the client.
+pub(super) fn changed(tags: &Tags, changes: &BTreeMap<String, Option<String>>) -> Result<Tags, String> {
+    let mut result = tags.clone();
+    for (name, value) in changes {
+        let Some(value) = value else {
+            result.remove(name);
+            continue;
+        };
+        if name.is_empty()
+            || name.len() > NAME_BYTES_MAX
+            || name.contains(|c: char| c == '=' || c.is_control())
+        {
+            return Err(format!(
+                "a tag's name must have 1 to {NAME_BYTES_MAX} bytes, without \"=\" and control characters"
+            ));
+        }
+        if value.len() > VALUE_BYTES_MAX || value.contains(char::is_control) {
+            return Err(format!(
+                "the value of {name:?} must have at most {VALUE_BYTES_MAX} bytes, without control characters"
+            ));
+        }
+        result.insert(name.clone(), value.clone());
+    }
+    if result.len() > TAGS_MAX.max(tags.len()) {
+        return Err(format!("a member is limited to {TAGS_MAX} tags"));
+    }
+    Ok(result)
+}
+
+/// The values that persist `changes`.
+pub(super) fn to_store(
+    overlay: &str,
+    configured: &Tags,
+    changes: &BTreeMap<String, Option<String>>,
+) -> Values {
+    let stored = |(name, value): (&String, &Option<String>)| {
+        let tag = StoredTag { value: value.clone(), configured: configured.get(name).cloned() };
+        let json = || serde_json::to_vec(&tag).expect("texts").into();
+        (key(overlay, name), (tag.value != tag.configured).then(json))
+    };
+    changes.iter().map(stored).collect()
+}
+
+/// The configured tags with the stored changes applied, and the deletions of the changes that no longer hold.
+pub(super) fn current(storage: &Storage, overlay: &str, configured: &Tags) -> (Tags, Values) {
+    let (mut tags, mut obsolete) = (configured.clone(), Vec::new());
+    for (name, stored) in storage.under(&key(overlay, "")) {
+        let Ok(stored) = serde_json::from_slice::<StoredTag>(stored) else { continue };
+        match stored.value {
+            _ if stored.configured.as_ref() != configured.get(name) => {
+                obsolete.push((key(overlay, name), None));
+            }
+            Some(value) => drop(tags.insert(name.to_owned(), value)),
+            None => drop(tags.remove(name)),
+        }
+    }
+    (tags, obsolete)
+}
+
+fn key(overlay: &str, name: &str) -> String {
+    format!("tag/{overlay}/{name}")
+}

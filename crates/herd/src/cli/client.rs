@@ -16,6 +16,7 @@ use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request};
 
 use super::{HTTP, HTTP_FALLBACK};
 use crate::groups::console::{Answer, GroupLine, MessageLine, OFFLINE, PersonLine};
+use crate::groups::follower::WriteError;
 use crate::groups::node::{Connection, Delivery, NOT_ADMITTED};
 
 // Which node to talk to. (A `///` comment here would replace the descriptions of the commands that embed this
@@ -193,7 +194,12 @@ pub(super) fn say(args: &SayArgs, verb: &str) -> anyhow::Result<()> {
         bail!("{:?} is not a valid name: names cannot contain spaces", args.to);
     }
     let node = NodeArgs { http: Some(node.address()) };
-    let Answer::Done(id) = node.send(&format!("{verb} {} {text}", args.to))? else { bail!(NO_NODE) };
+    let answer = node.send(&format!("{verb} {} {text}", args.to)).inspect_err(|error| {
+        if error.to_string() == WriteError::Forbidden.to_string() {
+            node.note(&format!("about {}", args.to));
+        }
+    });
+    let Answer::Done(id) = answer? else { bail!(NO_NODE) };
     // A group may have the same name as a user, so mark the name as a user's.
     let group = if verb == "to" { format!("@{}", args.to) } else { args.to.clone() };
     report_delivery(&node, &group, &id);
@@ -213,7 +219,7 @@ fn report_delivery(node: &NodeArgs, group: &str, id: &str) {
     match state {
         Some(state) if state != waiting => print_note(&state),
         Some(_) if is_connected => {
-            print_note("waiting: no other node has confirmed it yet. Keep this node running")
+            print_note("waiting: no other node has confirmed it yet. Keep this node running");
         }
         Some(_) => print_note(&format!("waiting: {}", Connection::default())),
         None => {}

@@ -6,7 +6,6 @@ mod moderation;
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
 
-use super::follower::WriteError;
 use super::group::{Access, GroupRef, InvitationError};
 use super::message::{GroupId, Kind, MessageId};
 use super::node::{CommandError, Node};
@@ -99,10 +98,7 @@ impl Node {
             self.find_group(name).map_err(text_of)?
         };
         let kind = if verb == "do" { Kind::Action } else { Kind::Text };
-        self.write(now, group, kind, text, writer).map(drop).map_err(|error| match error {
-            CommandError::Write(WriteError::Forbidden) => format!("{error}. {}", self.about(group)),
-            error => text_of(error),
-        })
+        self.write(now, group, kind, text, writer).map(drop).map_err(text_of)
     }
 
     fn follow_command(&mut self, now: Time, rest: &str) -> Result<GroupId, String> {

@@ -160,7 +160,8 @@ fn size_is_limited_per_item_key_and_address_without_evicting_mail() {
         assert_eq!(bench.put(&client, 0, ITEM_BYTES_MAX + 1), Some(Refusal::Full));
         let size = ITEM_BYTES_MAX - 512;
         held.push(
-            (0..).take_while(|number| bench.put(&client, *number, size).is_none()).count() * ITEM_BYTES_MAX,
+            (0..1_000).take_while(|number| bench.put(&client, *number, size).is_none()).count()
+                * ITEM_BYTES_MAX,
         );
     }
     assert_eq!(held, [KEY_BYTES_MAX, KEY_BYTES_MAX, KEY_BYTES_MAX, KEY_BYTES_MAX, 0, KEY_BYTES_MAX]);

@@ -81,10 +81,10 @@ impl<A: HasHerd> Checker<A> for Revoked {
                 // A crash can lose the latest settings.
                 Entry::Start(peer) => self.seen.retain(|(of, _), _| *of != peer),
                 Entry::DiskLost(peer) => {
-                    self.forgetful.extend(self.seen.keys().filter(|(of, _)| *of == peer))
+                    self.forgetful.extend(self.seen.keys().filter(|(of, _)| *of == peer));
                 }
                 Entry::Event(peer, NodeEvent::Unfollowed { group, .. }) => {
-                    _ = self.forgetful.insert((peer, group))
+                    self.forgetful.insert((peer, group));
                 }
                 _ => {}
             }

@@ -53,7 +53,7 @@ impl<S: StateMachine> Model<S> {
             Step { before: &before, command: &parsed, after: state, reply: &effect.reply, now_ms: *now_ms };
         if let Some((name, _)) = workload.invariants.iter().find(|(_, holds)| !holds(&step)) {
             let before = json::to_value(&before).unwrap_or_default();
-            let (after, reply) = (&results["state"], &results["reply"]);
+            let ((before, after), reply) = (difference(&before, &results["state"]), &results["reply"]);
             let what = format!("{execution} changed {before} to {after} and replied {reply}");
             return Err((name, what));
         }
@@ -105,12 +105,36 @@ pub(super) fn compare<S: StateMachine>(
     let differs =
         |part: &&str| execution.results[part] != results[part] && !(*part == "state" && has_same_state());
     let Some(part) = ["state", "reply", "scheduled"].into_iter().find(differs) else { return Ok(()) };
+    let (first, second) = difference(&execution.results[part], &results[part]);
     let what = format!(
-        "the results of {execution} differ: {replica} has {part} {}, but {other} has {}. `apply` must not depend on a \
-         clock, random numbers, a global variable or the order of a HashMap or HashSet",
-        execution.results[part], results[part],
+        "the results of {execution} differ: {replica} has {part} {first}, but {other} has {second}. `apply` \
+         must not depend on a clock, random numbers, a global variable or the order of a HashMap or HashSet"
     );
     Err((DETERMINISTIC, what))
+}
+
+/// Shortens two long objects to the fields in which they differ.
+fn difference(one: &Value, other: &Value) -> (Value, Value) {
+    let (mut one, mut other) = (one.clone(), other.clone());
+    if one.to_string().len() > SHOWN_BYTES
+        && let (Value::Object(one), Value::Object(other)) = (&mut one, &mut other)
+    {
+        let count = one.len();
+        one.retain(|name, first| match other.get_mut(name) {
+            Some(second) if second == first => other.remove(name).is_none(),
+            Some(second) => {
+                (*first, *second) = difference(first, second);
+                true
+            }
+            None => true,
+        });
+        if one.len() < count {
+            for fields in [one, other] {
+                fields.insert("...".to_owned(), "equal fields".into());
+            }
+        }
+    }
+    (one, other)
 }
 
 /// Copies a state through JSON, as a snapshot does, and checks that nothing is lost.
@@ -122,4 +146,23 @@ fn round_trip<S: StateMachine>(state: &S) -> Result<S, Failure> {
         Err(error) => error.to_string(),
     };
     Err((SERIALIZABLE, format!("the state cannot be restored from its JSON, {json}: {why}")))
+}
+
+const SHOWN_BYTES: usize = 100;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_long_states_lose_their_equal_fields() {
+        let state = |name: &str, count: u8| json!({"name": name, "count": count});
+        assert_eq!(difference(&state("a", 1), &state("a", 2)), (state("a", 1), state("a", 2)));
+        let (long, short) =
+            ("a".repeat(200), |count: u8| json!({"in": {"...": "equal fields", "count": count}}));
+        let shown = difference(&json!({"in": state(&long, 1)}), &json!({"in": state(&long, 2)}));
+        assert_eq!(shown, (short(1), short(2)));
+    }
 }

@@ -118,6 +118,8 @@ pub struct Node {
     by_topic: BTreeMap<Topic, GroupId>,
     /// How many of the groups in `by_topic` are public.
     public_topics: usize,
+    /// The groups with undelivered messages, which share the node's quota at the relays.
+    mailing: BTreeSet<GroupId>,
     /// The topic of the user's machines, and the time at which this machine updates its list there.
     machines: Option<Topic>,
     list_at: Option<Time>,
@@ -130,8 +132,8 @@ pub struct Node {
     status: BTreeSet<StatusEvent>,
     names: Names,
     contacts: BTreeMap<PersonId, Contact>,
-    /// The invitations that each user has sent privately, newest first.
-    invitations: BTreeMap<PersonId, VecDeque<Invitation>>,
+    /// The invitations that each user has sent privately, with their times.
+    invitations: BTreeMap<PersonId, VecDeque<(u64, Invitation)>>,
     ignored: BTreeSet<PersonId>,
     has_log: bool,
     pub(super) stored: Stored,
@@ -269,6 +271,7 @@ impl Node {
             relays: Relays::default(),
             by_topic: BTreeMap::new(),
             public_topics: 0,
+            mailing: BTreeSet::new(),
             machines: None,
             list_at: None,
             abandoned: BTreeSet::new(),

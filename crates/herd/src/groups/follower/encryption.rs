@@ -92,6 +92,10 @@ impl Encryption {
         self.keys.read(message.id.stream.author, &message.body).content()
     }
 
+    pub(super) fn requester(&self, request: &[u8]) -> Option<PersonId> {
+        self.keys.open_request(request).map(|(requester, _)| requester)
+    }
+
     pub(super) fn is_locked(&self, place: Place) -> bool {
         self.unread.is_locked(place)
     }

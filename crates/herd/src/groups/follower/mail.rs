@@ -30,7 +30,7 @@ pub(super) struct Mail {
     signed: Vec<Run>,
     pub(super) receipt: Option<Signed<Vec<Run>>>,
     /// The latest key requests that arrived by mail, with their answers, which may be empty so far.
-    answers: VecDeque<(Bytes, Vec<Bytes>)>,
+    answers: VecDeque<(PersonId, Bytes, Vec<Bytes>)>,
     pub(super) has_changed: bool,
 }
 
@@ -51,11 +51,12 @@ const RECEIPT: &[u8] = b"ovid herd receipt";
 const RECEIPT_RUNS_MAX: usize = 128;
 const CONFIRMED_RUNS_MAX: usize = 1_024;
 const READERS_MAX: usize = 1_024;
+/// How many key requests are kept, in all and per user, who may have several machines.
 const REQUESTS_MAX: usize = 32;
+const USER_REQUESTS_MAX: usize = 3;
 const ITEM_SETTINGS_MAX: usize = 100;
-/// The size of the newest undelivered messages that are held. The limit keeps one group with an absent member
-/// from using up the node's quota.
-const HELD_BYTES_MAX: usize = 512 << 10;
+/// What a relay charges for a message beyond its size in the history, rounded up.
+const HELD_OVERHEAD: usize = 512;
 
 impl Follower {
     /// The number of other users who have confirmed one of the user's messages, and of members who have not.
@@ -77,20 +78,22 @@ impl Follower {
         own.filter(|message| !matches!(self.readers(message.id), (1.., 0)))
     }
 
-    /// The items that the relays should hold, unencrypted.
-    pub(in crate::groups) fn mail(&self, me: &Me) -> BTreeMap<Slot, Vec<u8>> {
+    /// The items that the relays should hold, unencrypted. Older messages are left out once the newer ones
+    /// have reached `bytes_max`.
+    pub(in crate::groups) fn mail(&self, me: &Me, bytes_max: usize) -> BTreeMap<Slot, Vec<u8>> {
         let Some(envelope) = self.encryption.envelope() else { return BTreeMap::new() };
         let id = me.identity.id();
         let own: Vec<Setting> = self.policy.all_settings().filter(|it| it.author == id).cloned().collect();
         let settings = own.chunks(ITEM_SETTINGS_MAX).map(|part| {
             (Class::Settings, Packet::Settings { settings: part.to_vec(), wants_yours: false }.encoded())
         });
-        let answers = self.mail.answers.iter().flat_map(|(_, answers)| answers);
+        let answers = self.mail.answers.iter().flat_map(|(.., answers)| answers);
         let keys = answers.map(|keys| (Class::Keys, Packet::Keys(keys.clone()).encoded()));
         let mut bytes = 0;
         let fitting = self.undelivered(id).take_while(|message| {
-            bytes += message.size();
-            bytes <= HELD_BYTES_MAX
+            let fits = bytes < bytes_max;
+            bytes += message.size() + HELD_OVERHEAD;
+            fits
         });
         let messages = fitting.map(|message| (Class::Message, Packet::Message(message.clone()).encoded()));
         let receipt = self.mail.receipt.clone().map(|it| (Class::Receipt, Extension::Receipt(it).encoded()));
@@ -116,21 +119,33 @@ impl Follower {
             Some(Packet::Message(message)) => _ = self.take(at, message, true),
             Some(Packet::Settings { settings, .. }) => self.take_settings(at, settings),
             Some(Packet::Keys(keys)) => self.take_keys(at.now, me, &keys),
-            Some(Packet::KeyRequest(request)) if self.mail.answers.iter().all(|(of, _)| *of != request) => {
-                if self.mail.answers.len() >= REQUESTS_MAX {
-                    self.mail.answers.pop_front();
-                }
-                self.mail.answers.push_back((request, Vec::new()));
-                self.mail.has_changed = true;
-            }
+            Some(Packet::KeyRequest(request)) => self.keep_request(request),
             _ => {}
         }
         self.settle(at, me);
     }
 
+    /// Keeps a genuine key request. Anyone who was ever invited can send one, so outsiders give way first.
+    fn keep_request(&mut self, request: Bytes) {
+        if self.mail.answers.iter().any(|(_, known, _)| *known == request) {
+            return;
+        }
+        let Some(requester) = self.encryption.requester(&request) else { return };
+        let answers = &mut self.mail.answers;
+        answers.push_back((requester, request, Vec::new()));
+        if answers.iter().filter(|(of, ..)| *of == requester).count() > USER_REQUESTS_MAX {
+            answers.remove(answers.iter().position(|(of, ..)| *of == requester).unwrap_or(0));
+        } else if answers.len() > REQUESTS_MAX {
+            answers.remove(
+                answers.iter().position(|(of, ..)| self.policy.role(*of) == Role::Outsider).unwrap_or(0),
+            );
+        }
+        self.mail.has_changed = true;
+    }
+
     /// Answers the key requests that had no answer so far. The requester may have become a member since.
     pub(in crate::groups) fn answer_requests(&mut self) {
-        for (request, answers) in self.mail.answers.iter_mut().filter(|(_, answers)| answers.is_empty()) {
+        for (_, request, answers) in self.mail.answers.iter_mut().filter(|(.., answers)| answers.is_empty()) {
             *answers = self.encryption.answer(&self.policy, request);
         }
     }

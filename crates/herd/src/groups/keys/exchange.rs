@@ -43,6 +43,15 @@ impl Keyring {
         Some(Envelope::of(&self.group)?.seal(&request.encoded(), fresh))
     }
 
+    /// The author of a genuine request, and the keys that they want.
+    pub(in crate::groups) fn open_request(&self, request: &[u8]) -> Option<(PersonId, Vec<KeyId>)> {
+        let bytes = Envelope::of(&self.group)?.open(request)?;
+        let Request { requester, wanted, signature } = Reader::copying(&bytes).read_all().ok()?;
+        let is_genuine =
+            wanted.len() <= WANTED_MAX && requester.has_signed(&signed(self.group.id(), &wanted), &signature);
+        is_genuine.then_some((requester, wanted))
+    }
+
     /// Builds the responses to a request. There are none if the requester is not a member, or is not entitled
     /// to any of the requested keys.
     pub fn answer(
@@ -51,14 +60,9 @@ impl Keyring {
         request: &[u8],
         fresh: &mut dyn FnMut() -> [u8; 32],
     ) -> Vec<Bytes> {
-        let request = Envelope::of(&self.group).and_then(|envelope| envelope.open(request));
-        let request = request.and_then(|bytes| Reader::copying(&bytes).read_all::<Request>().ok());
-        let Some(Request { requester, wanted, signature }) = request else { return Vec::new() };
+        let Some((requester, wanted)) = self.open_request(request) else { return Vec::new() };
         let member = policy.members().get(&requester).filter(|_| policy.role(requester) != Role::Outsider);
         let Some(member) = member else { return Vec::new() };
-        if wanted.len() > WANTED_MAX || !requester.has_signed(&signed(self.group.id(), &wanted), &signature) {
-            return Vec::new();
-        }
         // Each key lists the users who had been removed when it was created. Check that list too, because the
         // local policy may lack a removal that the key's creator knew about.
         let may_have = |key: &&GroupKey| !key.epoch.removed.contains(&Mark::of(requester));

@@ -232,7 +232,7 @@ impl Node {
         self.names.note(author, &content.nick, message.time_ms);
         group.active_ms = group.active_ms.max(message.time_ms);
         if group.follower.group().is_sealed() {
-            self.note_invitations(author, &content.text);
+            self.note_invitations(author, message.time_ms, &content.text);
         }
         if !self.is_ignored(author) {
             self.events.push_back(NodeEvent::Message { group: id, message, content, writer });

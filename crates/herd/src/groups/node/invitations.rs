@@ -2,7 +2,8 @@
 //!
 //! An ordinary invitation is opened in the group's policy, so any member's node admits its holders. A
 //! *limited* invitation never is, because a holder could backdate their joining and nodes cannot agree on a
-//! count. Instead, the inviter's node keeps the limits and adds each holder as a member.
+//! count. Instead, the inviter's node keeps the limits and adds each holder as a member. If it learns later
+//! that the invitation had been revoked by then, it removes the holder again.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use ovid_agent::codec::{Encoded as _, encoded};
 use ovid_agent::time::Time;
 
 use super::{CommandError, Node};
-use crate::groups::group::{GroupSecret, INVITATION_PREFIX, Invitation};
+use crate::groups::group::{GroupRef, GroupSecret, INVITATION_PREFIX, Invitation};
 use crate::groups::message::GroupId;
 use crate::groups::person::{Identity, PersonId, to_base32};
-use crate::groups::policy::{PolicyChange, PolicyError, Revocations};
+use crate::groups::policy::{PolicyChange, PolicyError, Revocations, Role};
 
 /// The limits of an invitation. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,12 +33,16 @@ pub(in crate::groups) struct Limited {
     until_ms: u64,
     /// The revocations that the invitation was issued after. A further one closes it.
     after: Revocations,
+    /// The users who were admitted recently, and when.
+    admitted: Vec<(PersonId, u64)>,
 }
 
-encoded! { struct Limited { key, uses, until_ms, after } }
+encoded! { struct Limited { key, uses, until_ms, after, admitted } }
 
-/// The maximum number of open limited invitations per group.
-const LIMITED_MAX: usize = 100;
+/// The maximum number of limited invitations per group that are open or were used recently.
+const LIMITED_MAX: usize = 1_000;
+/// How long an admission can be undone by a revocation that arrives late.
+const ADMITTED_MS_MAX: u64 = 7 * 86_400_000;
 /// How many invitations are remembered per sender, and from how many senders.
 const RECEIVED_MAX: usize = 32;
 const SENDERS_MAX: usize = 10_000;
@@ -68,7 +73,13 @@ impl Node {
             let lasts_ms = limits.lasts.and_then(|lasts| u64::try_from(lasts.as_millis()).ok());
             let until_ms = unix_ms.saturating_add(lasts_ms.unwrap_or(u64::MAX));
             let uses = limits.uses.unwrap_or(u32::MAX);
-            group.limited.push(Limited { key, uses, until_ms, after: policy.revocations() });
+            group.limited.push(Limited {
+                key,
+                uses,
+                until_ms,
+                after: policy.revocations(),
+                admitted: Vec::new(),
+            });
             self.stored.set(limited_name(id), Some(group.limited.encoded().into()));
         } else {
             return Err(PolicyError::Full(LIMITED_MAX).into());
@@ -99,24 +110,45 @@ impl Node {
         let at = self.at(now);
         let Some(group) = self.groups.get_mut(&id).filter(|group| !group.limited.is_empty()) else { return };
         let (follower, mut has_changed) = (&mut group.follower, false);
+        let (revocations, me) = (follower.policy().revocations(), self.me.identity.id());
+        let revoked = follower.policy().revocation_times();
         group.limited.retain_mut(|limited| {
-            let policy = follower.policy();
-            let is_valid = at.unix_ms < limited.until_ms
-                && !policy.is_closed(limited.key)
-                && !policy.revocations().exceed(&limited.after);
-            for member in policy.applicants(limited.key) {
-                if is_valid && limited.uses > 0 && follower.change_policy(at, &self.me, member).is_ok() {
-                    limited.uses -= 1;
-                    has_changed = true;
+            let before = (limited.uses, limited.admitted.len());
+            limited.admitted.retain(|&(person, admitted_ms)| {
+                let was_revoked = revoked.iter().any(|(key, time_ms)| {
+                    key.is_none_or(|key| key == limited.key)
+                        && (limited.after.latest_ms + 1..admitted_ms).contains(time_ms)
+                });
+                if was_revoked && follower.policy().role(person) == Role::Member {
+                    let _ = follower.change_policy(at, &self.me, PolicyChange::Removed { person, yes: true });
+                }
+                !was_revoked && at.unix_ms < admitted_ms + ADMITTED_MS_MAX
+            });
+            if limited.uses > 0 {
+                let policy = follower.policy();
+                if at.unix_ms >= limited.until_ms
+                    || !policy.leads(me)
+                    || policy.is_closed(limited.key)
+                    || revocations.exceed(&limited.after)
+                {
+                    limited.uses = 0;
+                }
+                for member in policy.applicants(limited.key) {
+                    if let PolicyChange::Member { person, .. } = member
+                        && limited.uses > 0
+                        && follower.change_policy(at, &self.me, member).is_ok()
+                    {
+                        limited.uses -= 1;
+                        limited.admitted.push((person, at.unix_ms));
+                    }
+                }
+                if limited.uses == 0 {
+                    // The closing only informs later holders, whom nobody would admit anyway.
+                    let _ = follower.change_policy(at, &self.me, closing(limited.key));
                 }
             }
-            let is_open = is_valid && limited.uses > 0;
-            if !is_open {
-                // The closing only informs later holders. Without this record nobody admits them anyway.
-                let _ = follower.change_policy(at, &self.me, closing(limited.key));
-                has_changed = true;
-            }
-            is_open
+            has_changed |= before != (limited.uses, limited.admitted.len());
+            limited.uses > 0 || !limited.admitted.is_empty()
         });
         if has_changed {
             self.stored.set(limited_name(id), Some(group.limited.encoded().into()));
@@ -124,7 +156,7 @@ impl Node {
     }
 
     /// Remembers the invitations in a private message, so that the user can follow their groups by name.
-    pub(super) fn note_invitations(&mut self, from: PersonId, text: &str) {
+    pub(super) fn note_invitations(&mut self, from: PersonId, time_ms: u64, text: &str) {
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
         let invitations = words.filter(|word| word.starts_with(INVITATION_PREFIX));
         for invitation in invitations.filter_map(|word| word.parse::<Invitation>().ok()) {
@@ -132,9 +164,9 @@ impl Node {
                 return;
             }
             let received = self.invitations.entry(from).or_default();
-            received.retain(|other| other.group() != invitation.group());
+            received.retain(|(_, other)| other.group() != invitation.group());
             received.truncate(RECEIVED_MAX - 1);
-            received.push_front(invitation);
+            received.push_front((time_ms, invitation));
         }
     }
 
@@ -142,7 +174,15 @@ impl Node {
     pub fn invitations(&self) -> impl Iterator<Item = (PersonId, &Invitation)> {
         let senders = self.invitations.iter().filter(|(from, _)| !self.is_ignored(**from));
         let others = senders.filter(|(from, _)| **from != self.me.identity.id());
-        others.flat_map(|(from, received)| received.iter().map(|invitation| (*from, invitation)))
+        others.flat_map(|(from, received)| received.iter().map(|(_, invitation)| (*from, invitation)))
+    }
+
+    /// The invitation to a group that was sent last.
+    pub(super) fn newest_invitation(&self, group: &GroupRef) -> Option<Invitation> {
+        let all =
+            self.invitations.iter().filter(|(from, _)| !self.is_ignored(**from)).flat_map(|(_, all)| all);
+        let newest = all.filter(|(_, it)| it.group() == group).max_by_key(|(time_ms, _)| *time_ms);
+        newest.map(|(_, invitation)| invitation.clone())
     }
 
     pub(in crate::groups) fn invitations_named(

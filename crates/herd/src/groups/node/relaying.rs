@@ -21,6 +21,10 @@ use crate::groups::stored::read;
 /// How many private groups and conversations, and how many public groups, a node uses its relays for.
 const SEALED_TOPICS_MAX: usize = 800;
 const PUBLIC_TOPICS_MAX: usize = 200;
+/// How much of its quota at a relay a node uses for messages, in all and per group. The rest is for settings,
+/// keys and receipts.
+const HELD_BYTES_MAX: usize = 3 << 20;
+const GROUP_HELD_BYTES_MAX: usize = 512 << 10;
 /// How long changes are collected before the mail is updated.
 pub(super) const MAIL_DELAY: Duration = Duration::from_millis(50);
 /// The length prefix of a frame.
@@ -195,6 +199,24 @@ impl Node {
         }
     }
 
+    /// Returns a group's share of the quota. If the shares change, the other groups update their mail too.
+    fn share_quota(&mut self, now: Time, id: GroupId) -> usize {
+        let share = |groups: usize| (HELD_BYTES_MAX / groups.next_power_of_two()).min(GROUP_HELD_BYTES_MAX);
+        let (before, me) = (share(self.mailing.len()), self.me.identity.id());
+        if self.groups.get(&id).is_some_and(|group| group.follower.undelivered(me).next().is_some()) {
+            self.mailing.insert(id);
+        } else {
+            self.mailing.remove(&id);
+        }
+        let after = share(self.mailing.len());
+        if after != before {
+            for other in self.mailing.clone() {
+                self.plan_mail(other, now + MAIL_DELAY);
+            }
+        }
+        after
+    }
+
     pub(super) fn update_mail(&mut self, now: Time, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.follower.answer_requests();
@@ -204,11 +226,12 @@ impl Node {
         if let Some(receipt) = group.follower.sign_receipt(&self.me) {
             self.defer(now, Deferred::Receipt(id, receipt));
         }
+        let bytes_max = self.share_quota(now, id);
         // The knock goes first, so that a message that is held can also be found.
         self.hold_knock(now, id);
         let Some(group) = self.groups.get(&id) else { return };
         if let (Some(topic), Some(envelope)) = (group.topic, group.follower.envelope()) {
-            let wanted = group.follower.mail(&self.me);
+            let wanted = group.follower.mail(&self.me, bytes_max);
             self.relays.hold(now, (topic, false), &wanted, |item| envelope.seal(item, self.secrets.fresh()));
         }
         self.status.insert(StatusEvent::Delivery(id));

@@ -36,14 +36,22 @@ impl Node {
         let group: GroupRef = text.strip_prefix('#').unwrap_or(text).parse()?;
         // Check the local names (labels) first, since the name may refer to a followed private group rather
         // than to the open group of that name.
-        if let Some(id) = self.labels.get(group.name()) {
-            return Ok(*id);
+        if let Some(id) = self.labels.get(group.name()).copied() {
+            // The user may have received a new invitation after an earlier one had failed.
+            let policy = self.groups[&id].follower.policy();
+            return match self
+                .newest_invitation(policy.group())
+                .filter(|_| !policy.is_removed(self.me.identity.id()))
+            {
+                Some(invitation) => self.follow_invitation(now, &invitation),
+                None => Ok(id),
+            };
         }
         let invited: Vec<&Invitation> = self.invitations_named(group.name()).map(|(_, it)| it).collect();
         match invited.first().copied().cloned() {
             None => self.add_new(now, group, &[]),
             Some(first) if invited.iter().all(|other| other.group() == first.group()) => {
-                self.follow_invitation(now, &first)
+                self.follow_invitation(now, &self.newest_invitation(first.group()).unwrap_or(first))
             }
             Some(_) => Err(InvitationError::Other.into()),
         }
@@ -209,6 +217,7 @@ impl Node {
         }
         self.set_abandoned(id, true);
         self.linked.remove(&id);
+        self.mailing.remove(&id);
         self.status.remove(&StatusEvent::Delivery(id));
         self.events.push_back(NodeEvent::Unfollowed { group: id, label: group.label });
         Ok(())
@@ -257,11 +266,11 @@ impl Node {
         for (message, content) in group.messages(Unbounded, Unbounded) {
             self.names.note(message.id.stream.author, &content.nick, message.time_ms);
             if group.follower.group().is_sealed() && content.text.contains(INVITATION_PREFIX) {
-                invitations.push((message.id.stream.author, content.text));
+                invitations.push((message.id.stream.author, message.time_ms, content.text));
             }
         }
-        for (from, text) in invitations {
-            self.note_invitations(from, &text);
+        for (from, time_ms, text) in invitations {
+            self.note_invitations(from, time_ms, &text);
         }
         self.note_members(id);
     }

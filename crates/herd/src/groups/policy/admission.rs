@@ -9,7 +9,7 @@ use crate::groups::person::{BoxKey, PersonId};
 /// A summary of the settings that close all invitations.
 #[derive(Clone, Debug)]
 pub(in crate::groups) struct Revocations {
-    latest_ms: u64,
+    pub latest_ms: u64,
     /// Compared too, because a removal that arrives late can be older than `latest_ms`.
     removed: Vec<Mark>,
 }
@@ -35,6 +35,18 @@ impl GroupPolicy {
         });
         let latest_ms = revocations.map(|setting| setting.time_ms).max().unwrap_or(0);
         Revocations { latest_ms, removed: self.view.epoch.removed.clone() }
+    }
+
+    /// The time of each revocation, with the invitation that it closes unless it closes all.
+    pub(in crate::groups) fn revocation_times(&self) -> Vec<(Option<PersonId>, u64)> {
+        let times = self.settings().filter_map(|setting| match setting.ruling {
+            PolicyChange::Removed { yes: true, .. } => Some((None, setting.time_ms)),
+            PolicyChange::Invitation { key, is_open: false } => {
+                Some(((key != ALL_LIMITED).then_some(key), setting.time_ms))
+            }
+            _ => None,
+        });
+        times.collect()
     }
 
     /// The changes that close all invitations.

@@ -199,10 +199,21 @@ impl GroupPolicy {
             let opening = PolicyChange::Invitation { key, is_open: true };
             self.settings().any(|setting| setting.author != moderator && setting.ruling == opening)
         };
+        let is_removed_by_other = |person: PersonId| {
+            let others = self.settings().filter(|it| it.author != moderator);
+            let latest = others
+                .filter(|it| it.ruling.register() == Register::Removed(person))
+                .max_by_key(|it| it.time_ms);
+            latest.is_some_and(|it| it.ruling == PolicyChange::Removed { person, yes: true })
+        };
         let theirs = self.settings().filter(|setting| setting.author == moderator);
         let kept = theirs.filter_map(|setting| match setting.ruling {
             PolicyChange::Removed { person, yes: true } if keeps_removals && self.is_removed(person) => {
                 Some(setting.ruling.clone())
+            }
+            // The dismissal undoes this readmission, and a later appointment must not revive it.
+            PolicyChange::Removed { person, yes: false } if is_removed_by_other(person) => {
+                Some(PolicyChange::Removed { person, yes: true })
             }
             PolicyChange::Invitation { key, .. } if keeps_removals || is_opened_by_other(key) => {
                 Some(PolicyChange::Invitation { key, is_open: false })

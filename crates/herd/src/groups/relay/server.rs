@@ -56,7 +56,7 @@ struct Session {
 
 const SESSIONS_MAX: usize = 512;
 pub(super) const SOURCE_SESSIONS_MAX: usize = 64;
-/// The cost of a request and of each byte sent or stored for it: 1,000 requests or 1 MB per second and key.
+/// The cost of a request and of each byte received or sent for it: 1,000 requests or 1 MB per second and key.
 const REQUEST_COST: Duration = Duration::from_millis(1);
 const BYTE_COST: Duration = Duration::from_micros(1);
 /// An address has the budget of this many keys.
@@ -162,7 +162,10 @@ impl Relay {
     pub(in crate::groups) fn received(&mut self, at: Moment, stored: &mut Stored, conn: Conn, bytes: &[u8]) {
         let Some(key) = self.sessions.get(&conn).map(|session| session.key) else { return };
         let request = Reader::copying(bytes).read_all().ok();
-        let is_valid = match (request.filter(|_| self.spend(at.now, conn, REQUEST_COST, DEBT_MAX)), key) {
+        let is_valid = match (
+            request.filter(|_| self.spend(at.now, conn, REQUEST_COST + cost(bytes.len()), DEBT_MAX)),
+            key,
+        ) {
             (Some(Request::Hello { key, signature }), None) => self.log_in(conn, key, &signature),
             (Some(request), Some(key)) => self.request(at, stored, (conn, key), request),
             _ => false,
@@ -263,7 +266,7 @@ impl Relay {
                 }
                 let mut receivers = self.others(topic, conn);
                 receivers.retain(|receiver| to.is_none_or(|to| receiver.0 == to));
-                if self.spend(at.now, conn, cost(body.len() * receivers.len()), BURST) {
+                if self.spend(at.now, conn, cost(body.len() * receivers.len().saturating_sub(1)), BURST) {
                     let reply = Reply::Forwarded { topic, from: conn.0, is_broadcast: to.is_none(), body };
                     self.send_to_all(receivers, &reply);
                 }
@@ -283,7 +286,7 @@ impl Relay {
         }
         let receivers = self.others(topic, conn);
         // However many subscribers there are, an item must fit into an unspent budget.
-        let cost = cost(item.body.len() * (1 + receivers.len())).min(BURST / 2);
+        let cost = cost(item.body.len() * receivers.len()).min(BURST / 2);
         if !self.spend(now, conn, cost, BURST) {
             return Err(Refusal::Busy);
         }

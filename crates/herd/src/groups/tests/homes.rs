@@ -99,6 +99,19 @@ fn mail_that_a_relay_has_lost_is_put_again_and_waits_for_every_member() {
 }
 
 #[test]
+fn undelivered_messages_in_many_groups_leave_room_for_a_new_one() {
+    let mut nodes = homes(2);
+    for group in 0..9 {
+        nodes.done(1, &format!("found private g{group}"));
+        for _ in 0..32 {
+            nodes.done(1, &format!("say g{group} {}", "x".repeat(16_000)));
+        }
+    }
+    nodes.script(&[(1, "found private tea"), (1, "say tea hello")]);
+    assert_eq!(nodes.states(1, "tea"), ["held by a relay"]);
+}
+
+#[test]
 fn the_relays_own_user_gets_mail_from_a_node_that_has_gone() {
     let mut nodes = homes(2);
     nodes.script(&[(0, "follow town"), (1, "follow town"), (0, "leave town"), (1, "to n0 hello")]);

@@ -41,6 +41,48 @@ fn appointing_a_moderator_again_does_not_revive_their_invitation() {
 }
 
 #[test]
+fn appointing_a_moderator_again_revives_neither_a_readmission_nor_a_limited_invitation() {
+    let mut nodes = Nodes::new(4, false);
+    nodes.tea(0, &[1, 2]);
+    nodes.script(&[(0, "moderator tea n1"), (0, "dismiss tea n1"), (0, "moderator tea n1")]);
+    let follow = format!("follow {}", nodes.done(1, "invite tea uses 1"));
+    nodes.script(&[(0, "dismiss tea n1"), (3, &follow), (0, "moderator tea n1")]);
+    nodes.script(&[
+        (0, "remove tea n2"),
+        (1, "readmit tea n2"),
+        (0, "dismiss tea n1"),
+        (0, "moderator tea n1"),
+    ]);
+    assert_eq!(nodes.members(0), ["n0", "n1"]);
+}
+
+#[test]
+fn an_admission_is_undone_if_the_invitation_turns_out_to_have_been_closed() {
+    let mut nodes = Nodes::new(4, false);
+    nodes.tea(1, &[2]);
+    nodes.script(&[(1, "moderator tea n2")]);
+    let follow = format!("follow {}", nodes.done(1, "invite tea uses 1"));
+    let cut = nodes.world.partition(&[Peer(2)], &[Peer(0), Peer(1), Peer(3)]);
+    nodes.script(&[(2, "close tea"), (3, &follow), (1, "status")]);
+    assert_eq!(nodes.members(1).len(), 3);
+    for direction in cut {
+        nodes.world.heal(direction);
+    }
+    nodes.run(30);
+    assert_eq!(nodes.members(1), ["n1", "n2"]);
+}
+
+#[test]
+fn a_name_means_a_new_invitation_after_an_old_one_has_failed() {
+    let mut nodes = Nodes::new(2, false);
+    let old = nodes.tea(0, &[]);
+    nodes.script(&[(0, "close tea"), (1, &format!("follow {old}"))]);
+    let new = nodes.done(0, "invite tea");
+    nodes.script(&[(0, &format!("to n1 {new}")), (1, "follow tea")]);
+    assert_eq!(nodes.members(0), ["n0", "n1"]);
+}
+
+#[test]
 fn a_readmitted_user_is_a_member_but_misses_what_was_said_meanwhile() {
     let mut nodes = Nodes::new(2, false);
     nodes.tea(0, &[1]);

@@ -10,26 +10,24 @@ use super::followers::followers;
 use crate::groups::message::GroupId;
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
-use crate::groups::policy::{GroupPolicy, PolicyChange};
+use crate::groups::policy::{GroupPolicy, PolicyChange, Role};
 use crate::sim::HasHerd;
 use crate::sim::journal::{Entry, Journal, Reader};
 
-/// Checks that no revocation that a founder's node has seen is undone without a command to undo it. Other
+/// Checks that no revocation that a founder's node has seen is undone without a later readmission. Other
 /// nodes may see a moderator's revocation that the founder has overruled by dismissing the moderator first.
 pub(in crate::sim) struct Revoked {
     journal: Reader,
-    /// The removed users and closed invitations that each founder has seen.
-    seen: BTreeMap<(Peer, GroupId), BTreeSet<PersonId>>,
+    /// The removed users and closed invitations that each founder has seen, with the time of the setting.
+    seen: BTreeMap<(Peer, GroupId), BTreeMap<PersonId, u64>>,
     /// The founders who have forgotten a group, and may learn of revocations before their own dismissals.
     forgetful: BTreeSet<(Peer, GroupId)>,
-    /// The users whom someone has tried to readmit or appoint.
-    pardoned: BTreeSet<PersonId>,
 }
 
 impl Revoked {
     pub(in crate::sim) fn new(journal: Journal) -> Self {
-        let (seen, forgetful, pardoned) = Default::default();
-        Self { journal: Reader::new(journal), seen, forgetful, pardoned }
+        let (seen, forgetful) = Default::default();
+        Self { journal: Reader::new(journal), seen, forgetful }
     }
 
     fn compare<A: HasHerd>(&mut self, world: &World<A>) -> Result<(), String> {
@@ -41,7 +39,13 @@ impl Revoked {
                     continue;
                 }
                 let (seen, now) = (self.seen.entry((peer, id)).or_default(), revoked(policy));
-                if let Some(key) = seen.difference(&now).find(|key| !self.pardoned.contains(key)) {
+                let is_undone = |(key, time_ms): &(&PersonId, &u64)| {
+                    let readmission = PolicyChange::Removed { person: **key, yes: false };
+                    let is_readmitted =
+                        policy.all_settings().any(|it| it.ruling == readmission && it.time_ms >= **time_ms);
+                    !now.contains_key(key) && !is_readmitted && policy.role(**key) != Role::Moderator
+                };
+                if let Some((key, _)) = seen.iter().find(is_undone) {
                     return Err(format!(
                         "node {peer} admits the user or invitation {key:?} to {:?} again",
                         group.label()
@@ -54,13 +58,16 @@ impl Revoked {
     }
 }
 
-fn revoked(policy: &GroupPolicy) -> BTreeSet<PersonId> {
+fn revoked(policy: &GroupPolicy) -> BTreeMap<PersonId, u64> {
     let keys = policy.settings().filter_map(|setting| match setting.ruling {
-        PolicyChange::Removed { person, .. } if policy.is_removed(person) => Some(person),
-        PolicyChange::Invitation { key, is_open: false } => Some(key),
+        PolicyChange::Removed { person, yes: true } if policy.is_removed(person) => {
+            Some((person, setting.time_ms))
+        }
+        PolicyChange::Invitation { key, is_open: false } => Some((key, setting.time_ms)),
         _ => None,
     });
-    keys.collect()
+    // Keep the latest time for each key.
+    keys.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 impl<A: HasHerd> Checker<A> for Revoked {
@@ -72,12 +79,7 @@ impl<A: HasHerd> Checker<A> for Revoked {
         let mut is_due = false;
         for entry in self.journal.new_entries() {
             match entry {
-                Entry::Command(line) => {
-                    is_due = true;
-                    if let ["readmit" | "moderator", _, key] = line.split(' ').collect::<Vec<_>>()[..] {
-                        self.pardoned.extend(key.parse::<PersonId>());
-                    }
-                }
+                Entry::Command(_) => is_due = true,
                 // A crash can lose the latest settings.
                 Entry::Start(peer) => self.seen.retain(|(of, _), _| *of != peer),
                 Entry::DiskLost(peer) => {

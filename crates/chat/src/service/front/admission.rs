@@ -29,14 +29,16 @@ impl Front {
     /// The command that registers a user whom [`Self::check_admission`] has admitted.
     pub(super) fn registration_command(
         &self,
+        state: &State,
         name: String,
         email: Option<String>,
         hash: String,
         login: Option<&Login>,
     ) -> Change {
         let configured = self.settings.accounts.registration;
-        // Below level 2 there are no codes and no overrides, so registration must be open.
-        if self.feature_level < FEATURE_LEVEL {
+        // The older record uses up no code. A front that has just started can have codes before it knows the
+        // feature level.
+        if self.feature_level < FEATURE_LEVEL && self.registration(state) == Registration::Open {
             return Command::Register { name, email, hash }.into();
         }
         AccessCommand::Register { name, email, hash, code: code(login), configured }.into()

@@ -64,7 +64,8 @@ impl Front {
             PendingRequest { id, on_commit: OnCommit::LogInWithoutPassword(user.uname.clone()) },
         );
         self.hold(conn, StepKey::Proposal);
-        self.propose(turn, self.registration_command(user.uname, email, String::new(), None), waiter);
+        let command = self.registration_command(turn.state, user.uname, email, String::new(), None);
+        self.propose(turn, command, waiter);
     }
 
     fn check_passwordless_registration(&self, turn: &Turn<'_>, name: &str) -> Result<(), Rejection> {

@@ -151,7 +151,7 @@ impl Front {
             (StepKind::Register(registration), Done::Hash(hash)) => {
                 let Registration { id, name, email, login } = registration;
                 if self.clients.contains_key(&conn) {
-                    let command = self.registration_command(name, email, hash, login.as_deref());
+                    let command = self.registration_command(turn.state, name, email, hash, login.as_deref());
                     let on_commit = login.map_or(OnCommit::LogInClassClient, OnCommit::LogIn);
                     let waiter = Waiter::Client(conn, PendingRequest { id, on_commit });
                     self.propose(turn, command, waiter);

@@ -187,9 +187,8 @@ impl ShardFront {
 
     fn tick(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         self.tick_at = now + if self.is_loaded { TICK } else { TICK_LOADING };
-        if self.chat.front.feature_level < FEATURE_LEVEL {
-            self.feeds[0].ask_level(out);
-        }
+        // Also at the highest level: a member that has restarted takes this front for an older one.
+        self.feeds[0].ask_level(out);
         self.probe(out);
         self.in_turn(now, out, Front::expire_reads);
         self.follow_archiver(now);

@@ -6,8 +6,8 @@ use ovid_agent::codec::Encoded as _;
 
 use super::super::super::test_cluster::{PASSWORD, access, group_change, invitations_of, registration};
 use super::*;
-use crate::proto::BLOCKED;
-use crate::service::{AccessCommand, Registration, UserId};
+use crate::proto::{BLOCKED, Login};
+use crate::service::{AccessCommand, CodeHash, Registration, UserId};
 
 fn admin(host: &mut Host, front: u32, command: &AccessCommand) -> String {
     host.command(front, &format!("admin apply {}", BASE64_STANDARD.encode(command.encoded())))
@@ -83,4 +83,31 @@ fn no_new_kind_of_record_is_proposed_while_a_front_is_not_upgraded() {
     host.old_front = None;
     host.start_front(FAR, 3);
     assert_eq!(admin(&mut host, NEAR, &AccessCommand::Barrier), "ok applied");
+}
+
+#[test]
+fn a_restarted_front_learns_the_level_from_a_member_that_had_forgotten_the_other_front() {
+    let mut host = Host::new("{}");
+    host.held.insert((FAR, DIRECTORY));
+    host.advance(32_000);
+    host.release();
+    host.start_front(NEAR, 3);
+    host.advance(1000);
+    assert_eq!(admin(&mut host, NEAR, &AccessCommand::Barrier), "ok applied");
+}
+
+#[test]
+fn a_front_that_does_not_know_the_level_admits_nobody_without_using_up_their_code() {
+    let mut host = Host::with(r#""accounts": {"registration": "invitation"}"#);
+    let code = AccessCommand::AddCode { code: CodeHash::of(b"once"), uses: 1, lifetime_ms: u64::MAX };
+    assert_eq!(admin(&mut host, NEAR, &code), "ok applied");
+    let register = |host: &mut Host, front, name| {
+        let (client, login) = (host.connect(front), Login { token: Some("once".into()), ..Login::default() });
+        host.send(client, registration(name, Some(login)));
+        host.codes(client)
+    };
+    host.old_front = Some(FAR);
+    host.start_front(FAR, 3);
+    assert_eq!(register(&mut host, FAR, "ann"), [ErrorCode::Forbidden]);
+    assert_eq!(register(&mut host, NEAR, "ann"), [ErrorCode::None]);
 }

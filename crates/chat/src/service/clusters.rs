@@ -37,6 +37,7 @@
 //!   committed. So no batch can overtake an earlier one, which would then be skipped as a duplicate.
 //! - A re-created cluster counts as a different cluster, even with the same tag, because import progress is
 //!   tracked by cluster identity.
+//! - A user who registers a freed name fetches nothing that was sent to its previous owner (`owner.rs`).
 //! - Messages from another cluster are never forwarded, neither back nor to a third cluster.
 //! - Each subscription has a limit on messages in flight.
 //!
@@ -46,6 +47,7 @@
 mod accounts;
 mod feed;
 mod known_clusters;
+mod owner;
 mod publisher;
 mod pull;
 mod settings;
@@ -276,7 +278,9 @@ impl Clusters {
 
     /// The commands to propose, each with a token for [`Clusters::on_proposal_result`].
     pub fn take_proposals(&mut self) -> Vec<(u64, Command)> {
-        self.subscriber.take_proposals()
+        // The subscriber's tokens start at 1, so the results for token 0 are ignored.
+        let replacements = self.publisher.replacements.drain(..).map(|command| (0, command));
+        self.subscriber.take_proposals().into_iter().chain(replacements).collect()
     }
 
     /// Handles the result of a proposal.

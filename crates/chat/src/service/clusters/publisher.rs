@@ -15,14 +15,14 @@ use ovid_agent::{Conn, NetworkRequest, Outbox, RangeRows, Why, log_throttle};
 
 use super::feed::{Feed, FeedStep};
 use super::wire::{frame, packet, route};
-use super::{CLUSTER_TOKENS_FROM, ClusterSettings, SharedSecret};
+use super::{CLUSTER_TOKENS_FROM, ClusterSettings, SharedSecret, owner};
 use crate::proto::network_discovery_packet::{Mode, Sender};
 use crate::proto::route::{Path, Payload};
 use crate::proto::{
     Account, ErrorCode, Message, MessagesRequest, MessagesResponse, NetworkDiscoveryPacket, Response, Route,
     Welcome, messages_request, read_route,
 };
-use crate::service::{ConversationId, Place, Sequence, State, Stored, UserId};
+use crate::service::{Command, ConversationId, Place, Sequence, State, Stored, UserId};
 
 /// The incoming connections from other clusters.
 #[derive(Debug)]
@@ -38,6 +38,8 @@ pub(super) struct Publisher {
     /// Account queries that are waiting for a barrier, each with its connection and request id.
     queries: BTreeMap<u64, (Conn, i64, Account)>,
     marks: Vec<(UserId, Place)>,
+    /// Commands to propose, which replace deleted guests. If one is lost, the next subscription repeats it.
+    pub(super) replacements: Vec<Command>,
     counts: Counts,
 }
 
@@ -81,6 +83,7 @@ impl Publisher {
             last_token: CLUSTER_TOKENS_FROM,
             queries: BTreeMap::new(),
             marks: Vec::new(),
+            replacements: Vec::new(),
             counts: Counts::default(),
         }
     }
@@ -273,7 +276,13 @@ impl Publisher {
 
     fn subscribe<M>(&mut self, conn: Conn, request: &Route, name: &str, state: &State, out: &mut Outbox<M>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        let found = find_unbanned(state, name);
+        let mut found = find_unbanned(state, name);
+        if let Some(user) = found
+            && let Some(id) = owner::other_account(request, user, state)
+        {
+            self.replacements.extend(owner::replacement(user, id, state));
+            found = None;
+        }
         let full = session.feeds.len() >= FEEDS_MAX;
         let (error, message) = match found {
             None => {

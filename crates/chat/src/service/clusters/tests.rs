@@ -3,7 +3,7 @@ use ovid_agent::rng::Probability;
 use super::super::{GroupChange, Target};
 use super::*;
 use crate::proto::route::Payload;
-use crate::service::{Effect, Sequence};
+use crate::service::{ClusterKey, Effect, Home, Sequence};
 
 mod net;
 
@@ -424,4 +424,43 @@ fn an_idle_connection_is_closed() {
     net.online(EAST, 0, ann[0]);
     run(&mut net, 50);
     assert_eq!(net.counter(EAST, 0, "clusters_up"), 1);
+}
+
+/// Ann has deleted her account in the east, and someone else has registered the name. She is still a guest in
+/// the west. Returns the new user and the guest.
+fn name_with_new_owner() -> (Net, UserId, UserId) {
+    let mut net = Net::new(1, &[("east", 1), ("west", 1)]);
+    let key = ClusterKey::new([1; 32]);
+    let cluster = Origin { tag: "east".to_owned(), identity: Some(key.identity()) };
+    net.apply(EAST, Command::Key { key });
+    let user = net.register(EAST, "ann");
+    let (name, hash) = ("ann".to_owned(), Some("hash".to_owned()));
+    net.apply(WEST, Command::Vouch { name, home: Home { cluster, user }, hash });
+    net.apply(EAST, Command::Unregister { user });
+    let (heir, guest) = (net.register(EAST, "ann"), net.groups[WEST].state.find_user("ann"));
+    (net, heir, guest.expect("a guest"))
+}
+
+#[test]
+fn the_next_owner_of_a_name_replaces_the_guest_and_fetches_only_their_own_messages() {
+    let (mut net, heir, guest) = name_with_new_owner();
+    let bob = net.register(WEST, "bob");
+    net.post(WEST, bob, Target::User(guest), "for the first ann");
+    net.online(EAST, 0, heir);
+    run(&mut net, 200);
+    let ann = net.groups[WEST].state.find_user("ann").expect("a guest");
+    net.post(WEST, bob, Target::User(ann), "for the second ann");
+    run(&mut net, 8000);
+    assert_eq!(texts(&net, EAST, heir), ["for the second ann"]);
+}
+
+#[test]
+fn a_deleted_guest_does_not_fetch_the_messages_of_the_next_owner_of_the_name() {
+    let (mut net, heir, guest) = name_with_new_owner();
+    let bob = net.register(EAST, "bob");
+    net.post(EAST, bob, Target::User(heir), "for the second ann");
+    net.online(WEST, 0, guest);
+    run(&mut net, 200);
+    assert_eq!(texts(&net, WEST, guest), [""; 0]);
+    assert_eq!(net.groups[EAST].state.find_user("ann"), Some(heir));
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, NetworkRequest, Outbox};
 
+use super::super::owner::with_account;
 use super::super::pull::Pull;
 use super::super::wire::{frame, route, subscription};
 use crate::proto::route::{Path, Payload};
@@ -56,7 +57,8 @@ impl ClusterConnection {
         self.next_id += 1;
         self.pulls.insert(user, Pull::new(self.next_id));
         let (arrived, acknowledged) = positions(state.unread_imports(user, &self.from));
-        let bytes = frame(&Route { arrived, acknowledged, ..subscription(self.next_id, name) });
+        let request = with_account(subscription(self.next_id, name), user, state);
+        let bytes = frame(&Route { arrived, acknowledged, ..request });
         out.outside(NetworkRequest::Frames { conn: self.conn, bytes });
     }
 

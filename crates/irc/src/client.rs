@@ -9,6 +9,7 @@ use ovid_agent::wire::LineCutter;
 use ovid_agent::{Conn, Secret};
 
 use super::caps::{Cap, Caps};
+use super::extensions::Action;
 use super::service::{Event, Kind, Request, Rules, Said, Stamp};
 use super::websocket::WebSocket;
 use crate::wire::{LINE_BYTES_MAX, Reply, TAGS_BYTES_MAX, time_of};
@@ -31,10 +32,13 @@ pub(super) struct Client {
     pub(super) lines_bytes: usize,
     /// The remaining requests of the current command.
     pub(super) requests: VecDeque<Request>,
+    pub(super) actions: VecDeque<Action>,
     /// Whether the chat service is still executing a request of this client.
     pub(super) waits: bool,
     /// Whether error replies are suppressed, because the current command is a `NOTICE`.
     pub(super) is_quiet: bool,
+    /// Whether the client has been told that typing notifications are not relayed.
+    pub(super) was_refused_typing: bool,
     response: Option<Response>,
     /// Whether the lines being sent belong to the current command's response.
     pub(super) answers: bool,
@@ -104,8 +108,10 @@ impl Client {
             lines: VecDeque::new(),
             lines_bytes: 0,
             requests: VecDeque::new(),
+            actions: VecDeque::new(),
             waits: false,
             is_quiet: false,
+            was_refused_typing: false,
             response: None,
             answers: false,
             batches: 0,
@@ -311,5 +317,6 @@ impl Client {
         self.closing.get_or_insert_with(|| why.to_owned());
         self.lines.clear();
         self.requests.clear();
+        self.actions.clear();
     }
 }

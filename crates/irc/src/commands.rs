@@ -3,6 +3,7 @@
 
 use super::caps::Cap;
 use super::client::{Client, Stage};
+use super::extensions::Action;
 use super::limits::{CHANGES_MAX, REALNAME_BYTES_MAX, TARGETS_MAX, TEXT_BYTES_MAX};
 use super::service::{Kind, ModeChange, Moment, Request, Rules, Service, Tags};
 use crate::wire::{Line, Reply, beginning};
@@ -37,7 +38,8 @@ impl Client {
                 let why = why.map(|why| beginning(why, TEXT_BYTES_MAX).to_owned());
                 self.requests.push_back(Request::Away(why));
             }
-            "SETNAME" => match line.params.first() {
+            "SILENCE" => self.silence(line, service),
+            "SETNAME" if !rules.without.contains(&Cap::Setname) => match line.params.first() {
                 None => self.needs_more(rules, "SETNAME"),
                 Some(name) if name.is_empty() || name.len() > REALNAME_BYTES_MAX => {
                     self.fail(rules, "SETNAME", "INVALID_REALNAME", &[], "This name cannot be used");
@@ -73,6 +75,15 @@ impl Client {
         let targets: Vec<&str> = targets.split(',').filter(|target| !target.is_empty()).collect();
         if targets.len() > TARGETS_MAX {
             return self.error(rules, 407, &[targets[TARGETS_MAX]], "Too many recipients");
+        }
+        if kind == Kind::Tags && rules.supports.iter().any(|token| token == "CLIENTTAGDENY=*") {
+            // A client that ignores `CLIENTTAGDENY` repeats its typing notification every few seconds.
+            let is_typing = matches!(&tags[..], [(key, _)] if key == "+typing" || key == "+draft/typing");
+            if !(is_typing && std::mem::replace(&mut self.was_refused_typing, true)) {
+                let why = "This server does not relay reactions, typing notifications or other client tags";
+                self.numeric(rules, 404, &[line.params[0]], why);
+            }
+            return;
         }
         let own = self.nick.as_deref().and_then(|nick| service.find(self.conn, nick));
         for to in targets {
@@ -175,6 +186,27 @@ impl Client {
                 let (nick, channel) = (nick.to_owned(), channel.to_owned());
                 self.requests.push_back(Request::Invite { nick, channel });
             }
+        }
+    }
+
+    /// `SILENCE +nick` blocks a user, `SILENCE -nick` unblocks them, and `SILENCE` lists the blocked users.
+    fn silence(&mut self, line: &Line<'_>, service: &dyn Service) {
+        let rules = service.rules();
+        let Some(blocked) = service.overview(self.conn).blocked else {
+            return self.numeric(rules, 421, &["SILENCE"], "Unknown command");
+        };
+        let Some(masks) = line.params.first().filter(|masks| !masks.is_empty() && !self.is(masks)) else {
+            let own = self.nick.clone().unwrap_or_default();
+            for nick in blocked {
+                let reply = self.server_reply(rules, "271").param(&own).param(&format!("{nick}!*@*"));
+                self.send(reply);
+            }
+            return self.numeric(rules, 272, &[&own], "End of the list of blocked users");
+        };
+        for mask in masks.split(',') {
+            let nick = mask.strip_prefix(['+', '-']).unwrap_or(mask);
+            let nick = nick.strip_suffix("!*@*").unwrap_or(nick).to_owned();
+            self.actions.push_back(Action::Block { nick, yes: !mask.starts_with('-') });
         }
     }
 

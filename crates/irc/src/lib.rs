@@ -20,6 +20,7 @@ mod caps;
 mod client;
 mod commands;
 mod events;
+mod extensions;
 mod history;
 mod limits;
 mod negotiation;
@@ -47,6 +48,7 @@ use ovid_agent::{Conn, DRAINED_BYTES};
 pub use self::caps::Cap;
 use self::client::Client;
 pub(crate) use self::commands::is_channel;
+pub use self::extensions::{Action, Delivery, Overview, Registration};
 use self::queries::Counts;
 pub use self::registration::is_nick;
 pub use self::server::IrcServer;
@@ -270,6 +272,12 @@ impl Irc {
             if let Some(request) = client.requests.pop_front() {
                 let mut events = Events::default();
                 client.waits = service.request(at, conn, request, &mut events) == Progress::Later;
+                self.show(at, Some(conn), events, service);
+                continue;
+            }
+            if let Some(action) = client.actions.pop_front() {
+                let mut events = Events::default();
+                client.waits = service.act(at, conn, action, &mut events) == Progress::Later;
                 self.show(at, Some(conn), events, service);
                 continue;
             }

@@ -8,6 +8,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Conn, Secret};
 
 use super::caps::Cap;
+use super::extensions::{Action, Delivery, Overview, Registration};
 
 /// The time of an input, on the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +87,27 @@ pub trait Service {
         Admission::default()
     }
 
+    /// Who can create an account, if the service has accounts.
+    fn registration(&self) -> Registration {
+        Registration::Open
+    }
+
+    /// A secret with which a web client that has just logged in can do so again after a restart of the
+    /// server ([`Action::Resume`]).
+    fn credential(&self, _client: Conn) -> Option<Secret> {
+        None
+    }
+
+    /// What the client shows besides its conversations.
+    fn overview(&self, _client: Conn) -> Overview {
+        Overview::default()
+    }
+
+    /// How far a message of the client's user has travelled, if the service tracks that.
+    fn delivery(&self, _client: Conn, _message: &Said) -> Option<Delivery> {
+        None
+    }
+
     /// The maximum size of a message from a web client, in bytes. The message may have several lines.
     fn text_bytes_max(&self) -> usize {
         if self.rules().any_length { 64 * 1024 } else { 400 }
@@ -105,6 +127,12 @@ pub trait Service {
     /// Executes a request. If this returns [`Progress::Later`], the agent that embeds the front end must
     /// later pass the results to [`Irc::finish`](super::Irc::finish).
     fn request(&mut self, at: Moment, client: Conn, request: Request, events: &mut Events) -> Progress;
+
+    /// Executes an action in the same way as a [request](Self::request).
+    fn act(&mut self, _at: Moment, _client: Conn, _action: Action, events: &mut Events) -> Progress {
+        events.numeric(421, &["*"], "This server does not support that");
+        Progress::Done
+    }
 
     /// Called when a client has quit or its connection has closed.
     fn left(&mut self, at: Moment, client: Conn, why: &str, events: &mut Events);

@@ -27,8 +27,11 @@
 //!   being read.
 //! - Only the holder of a token can use its session. [`HttpSettings::admit`] rejects requests from other
 //!   sites.
+//! - Sessions are not stored. The cookie also holds the service's [credential](Service::credential), with
+//!   which the page starts a new session when the server has lost the old one.
 
 mod jobs;
+mod login;
 mod openapi;
 mod routes;
 mod search;
@@ -39,7 +42,6 @@ mod tokens;
 mod views;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,11 +49,11 @@ use ovid_agent::time::Time;
 use ovid_agent::{Conn, Exchange, HttpRequest, HttpResponse, HttpSettings, NetworkRequest, web};
 
 use self::jobs::{Answer, Job, Step};
-use self::routes::{NewSession, Plan};
+use self::routes::Plan;
 use self::session::Session;
 use self::tokens::Tokens;
 use crate::{
-    Accounts, Event, Events, Forwarded, Irc, Moment, Progress, Receivers, Service, WEB_CLIENTS_FROM,
+    Delivery, Event, Events, Forwarded, Irc, Moment, Progress, Receivers, Service, WEB_CLIENTS_FROM,
 };
 
 /// The web sessions of one server.
@@ -84,10 +86,11 @@ impl WebFrontEnd {
     /// Session tokens are derived from `secret`, so pass a new secret each time the agent starts
     /// ([`Setup::secret`](ovid_agent::Setup::secret)).
     pub fn new(secret: [u8; 32], tls: bool) -> Self {
+        let tokens = Tokens::new(secret, tls);
         Self {
-            tokens: Tokens::new(secret, tls),
+            next: tokens.first_session(),
+            tokens,
             sessions: BTreeMap::new(),
-            next: WEB_CLIENTS_FROM,
             open: BTreeMap::new(),
             output: Vec::new(),
             forwarded: Events::default(),
@@ -169,6 +172,24 @@ impl WebFrontEnd {
         self.tick_at = (!self.sessions.is_empty()).then_some(at.now + HEARTBEAT_INTERVAL);
     }
 
+    /// Tells all sessions that [`Service::overview`] has changed.
+    pub fn overview_changed(&mut self) {
+        self.broadcast(&HttpResponse::event("overview", "{}"));
+    }
+
+    /// Tells all sessions the [`Service::delivery`] of a message. Use this only if they belong to one user.
+    pub fn delivery_changed(&mut self, id: &str, delivery: Option<Delivery>) {
+        let data = serde_json::json!({ "id": id, "delivery": delivery });
+        self.broadcast(&HttpResponse::event("delivery", &data.to_string()));
+    }
+
+    fn broadcast(&mut self, event: &Bytes) {
+        for session in self.sessions.values_mut().filter(|session| session.nick.is_some()) {
+            let bytes = session.push(event.clone());
+            send(session, Some(bytes), &mut self.output);
+        }
+    }
+
     /// Exchanges the pending events between the two front ends, and takes the output of both.
     pub fn take_output(
         &mut self,
@@ -220,14 +241,17 @@ impl WebFrontEnd {
         }
         let client = self.tokens.client_of(request).filter(|conn| self.is_in(*conn));
         match (&*request.method, &*request.path) {
-            ("GET", "/v1/service") => return Ok(Some(self.about(client, service))),
+            ("GET", "/v1/service") => return Ok(Some(self.about(request, client, service))),
             ("POST", "/v1/session") => return self.enter(at, exchange, request, client, service),
             _ => {}
         }
         let session = client.and_then(|conn| self.sessions.get_mut(&conn));
         let Some(session) = session else {
             let why = "this needs a session: POST /v1/session, then send its bearer token or its cookie";
-            return Err(HttpResponse::error(401, why).with_header("www-authenticate", "Bearer"));
+            let response = HttpResponse::error(401, why).with_header("www-authenticate", "Bearer");
+            // Without its session, the cookie could still resume the login.
+            let logs_out = request.method == "DELETE" && &*request.path == "/v1/session";
+            return Err(if logs_out { self.tokens.cookie(request).delete(response) } else { response });
         };
         session.used_at = at.now;
         let conn = session.conn;
@@ -236,6 +260,7 @@ impl WebFrontEnd {
             Plan::Do(requests, answer) => {
                 self.add(at, conn, Job::new(exchange, requests, answer), service)?;
             }
+            Plan::Act(action, answer) => self.add(at, conn, Job::of(exchange, action, answer), service)?,
             Plan::Post(say, id) => {
                 self.add(at, conn, Job::new(exchange, [say], Answer::Posted(id)), service)?;
             }
@@ -252,8 +277,7 @@ impl WebFrontEnd {
             }
             Plan::End => {
                 self.end(at, conn, "The session has ended", service);
-                let cookie = self.tokens.cookie(request, "");
-                return Ok(Some(HttpResponse::empty(204).with_header("set-cookie", cookie)));
+                return Ok(Some(self.tokens.cookie(request).delete(HttpResponse::empty(204))));
             }
         }
         Ok(None)
@@ -262,61 +286,6 @@ impl WebFrontEnd {
     /// Whether this session has completed its login.
     fn is_in(&self, conn: Conn) -> bool {
         self.sessions.get(&conn).is_some_and(|session| session.nick.is_some())
-    }
-
-    /// The response to `GET /v1/service`, which a client needs before logging in.
-    fn about(&self, client: Option<Conn>, service: &dyn Service) -> HttpResponse {
-        let (rules, admission) = (service.rules(), service.admission());
-        let nick = client.and_then(|conn| self.sessions.get(&conn)?.nick.as_deref().map(|nick| (conn, nick)));
-        let accounts = match admission.accounts {
-            Accounts::None => "none",
-            Accounts::Optional => "optional",
-            Accounts::Required => "required",
-        };
-        HttpResponse::json(&views::ServiceView {
-            name: rules.network.to_string(),
-            server: rules.server.to_string(),
-            version: env!("CARGO_PKG_VERSION"),
-            greeting: rules.greeting.clone(),
-            accounts,
-            password: admission.password,
-            nick: admission.nick.as_deref().map(str::to_owned),
-            text_bytes_max: service.text_bytes_max(),
-            // The mode `t` controls who can set topics, so a service that has this mode supports topics.
-            topics: rules.channel_modes[3].contains('t'),
-            own: nick.and_then(|(conn, nick)| jobs::own(conn, nick, service)),
-        })
-    }
-
-    /// Starts a new session, and ends the client's previous session if there is one.
-    fn enter(
-        &mut self,
-        at: Moment,
-        exchange: Exchange,
-        request: &HttpRequest,
-        former: Option<Conn>,
-        service: &mut dyn Service,
-    ) -> Result<Option<HttpResponse>, HttpResponse> {
-        let peer = request.peer.unwrap_or_else(|| SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
-        let requests = NewSession::requests(routes::body(request)?, peer.ip(), service)?;
-        if let Some(conn) = former {
-            self.end(at, conn, "Replaced by a new session", service);
-        }
-        if self.sessions.len() >= SESSIONS_MAX {
-            return Err(
-                HttpResponse::error(503, "the server has too many sessions").with_header("retry-after", "60")
-            );
-        }
-        let conn = self.next;
-        service.opened(at, conn, peer).map_err(|why| HttpResponse::error(503, why))?;
-        self.next = Conn(conn.0 + 1);
-        self.sessions.insert(conn, Session::new(conn, at.now));
-        self.tick_at.get_or_insert(at.now + HEARTBEAT_INTERVAL);
-        let token = self.tokens.token(conn);
-        let cookie = self.tokens.cookie(request, &token);
-        let job = Job::new(exchange, requests, Answer::Session { token, cookie });
-        self.add(at, conn, job, service)?;
-        Ok(None)
     }
 
     /// Queues a job (the work for one HTTP request) for a session.
@@ -351,15 +320,18 @@ impl WebFrontEnd {
                 _ => None,
             };
             let nick = session.nick.clone().unwrap_or_default();
-            match again.map_or_else(|| job.step(at, conn, &nick, service), Step::Respond) {
-                Step::Request(request) => {
-                    session.current = Some(job);
-                    let mut events = Events::default();
-                    session.waits = service.request(at, conn, request, &mut events) == Progress::Later;
-                    self.show(Some(conn), events);
+            let mut events = Events::default();
+            let progress = match again.map_or_else(|| job.step(at, conn, &nick, service), Step::Respond) {
+                Step::Request(request) => service.request(at, conn, request, &mut events),
+                Step::Act(action) => service.act(at, conn, action, &mut events),
+                Step::Respond(response) => {
+                    self.answer(at, conn, job, response, service);
+                    continue;
                 }
-                Step::Respond(response) => self.answer(at, conn, job, response, service),
-            }
+            };
+            session.current = Some(job);
+            session.waits = progress == Progress::Later;
+            self.show(Some(conn), events);
         }
     }
 
@@ -475,5 +447,7 @@ fn send(session: &Session, event: Option<Bytes>, output: &mut Vec<NetworkRequest
 const PAGE_SCRIPTS: &[&str] = &[
     include_str!("web_client/page/data.js"),
     include_str!("web_client/page/messages.js"),
+    include_str!("web_client/page/overview.js"),
+    include_str!("web_client/page/login.js"),
     include_str!("web_client/page/chat.js"),
 ];

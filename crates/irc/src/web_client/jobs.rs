@@ -3,18 +3,20 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ovid_agent::{Conn, Exchange, HttpResponse};
+use ovid_agent::{Conn, Exchange, HttpResponse, Secret};
 
 use super::search::{self, Search};
 use super::session;
+use super::tokens::Cookie;
 use super::views::{ChannelView, ConversationView, MemberView, MessageView, PersonView};
-use crate::{Event, Moment, Request, Service};
+use crate::{Action, Event, Moment, Request, Service};
 
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) exchange: Exchange,
     /// The requests that remain to be executed.
     pub(super) requests: VecDeque<Request>,
+    pub(super) action: Option<Action>,
     /// The service's replies so far.
     pub(super) replies: Vec<Event>,
     pub(super) answer: Answer,
@@ -26,7 +28,9 @@ pub(super) enum Answer {
     /// A new session, with its token and the cookie that holds the token.
     Session {
         token: String,
-        cookie: String,
+        cookie: Cookie,
+        /// The credential, if the session resumes an earlier login.
+        resumed: Option<Secret>,
     },
     /// The current state of the session's user.
     Own,
@@ -41,6 +45,8 @@ pub(super) enum Answer {
     },
     /// The posted message. The field is the client's idempotency key.
     Posted(Option<String>),
+    /// A new invitation to a channel.
+    Invitation,
     Search(Box<Search>),
     /// The results from the service's search index.
     Found,
@@ -51,12 +57,17 @@ pub(super) enum Answer {
 #[derive(Debug)]
 pub(super) enum Step {
     Request(Request),
+    Act(Action),
     Respond(HttpResponse),
 }
 
 impl Job {
     pub(super) fn new(exchange: Exchange, requests: impl Into<VecDeque<Request>>, answer: Answer) -> Self {
-        Self { exchange, requests: requests.into(), replies: Vec::new(), answer }
+        Self { exchange, requests: requests.into(), action: None, replies: Vec::new(), answer }
+    }
+
+    pub(super) fn of(exchange: Exchange, action: Action, answer: Answer) -> Self {
+        Self { action: Some(action), ..Self::new(exchange, [], answer) }
     }
 
     /// Advances the job after the replies to its most recent request have arrived. `nick` is the client's
@@ -70,7 +81,13 @@ impl Job {
             }
             // A direct conversation without messages is empty, not an error.
             (Answer::Messages { with_person: true }, Some(HttpResponse { status: 404, .. })) | (_, None) => {}
+            (Answer::Session { cookie, resumed: Some(_), .. }, Some(error)) if error.status == 403 => {
+                return Step::Respond(cookie.delete(error));
+            }
             (_, Some(error)) => return Step::Respond(error),
+        }
+        if let Some(action) = self.action.take() {
+            return Step::Act(action);
         }
         match self.requests.pop_front() {
             Some(request) => Step::Request(request),
@@ -80,11 +97,13 @@ impl Job {
 
     fn respond(&mut self, client: Conn, nick: &str, service: &dyn Service) -> HttpResponse {
         match &self.answer {
-            Answer::Session { token, cookie } => {
+            Answer::Session { token, cookie, resumed } => {
                 let own = own(client, nick, service);
                 let begin = session::event_id(client, 0);
                 let session = serde_json::json!({ "token": token, "own": own, "events": begin });
-                HttpResponse::json(&session).with_status(201).with_header("set-cookie", cookie)
+                // Resuming keeps the credential, so that it does not extend the login.
+                let credential = resumed.clone().or_else(|| service.credential(client));
+                cookie.set(HttpResponse::json(&session).with_status(201), token, credential.as_ref())
             }
             Answer::Own => HttpResponse::json(&own(client, nick, service)),
             Answer::Channel(name) => channel(client, name, service),
@@ -96,13 +115,20 @@ impl Job {
                     Event::History { items, .. } => Some(items),
                     _ => None,
                 });
-                HttpResponse::json(&serde_json::json!({ "messages": messages(items.into_iter().flatten()) }))
+                let messages = with_delivery(client, items.into_iter().flatten(), service);
+                HttpResponse::json(&serde_json::json!({ "messages": messages }))
             }
             Answer::Found => search::found(&self.replies),
-            Answer::Posted(_) => match messages(&self.replies).into_iter().next() {
+            Answer::Posted(_) => match with_delivery(client, &self.replies, service).into_iter().next() {
                 Some(message) => HttpResponse::json(&message).with_status(201),
                 None => self.without_message(),
             },
+            Answer::Invitation => HttpResponse::found(self.replies.iter().find_map(|event| match event {
+                Event::Numeric { code: 341, about, .. } => {
+                    Some(serde_json::json!({ "invitation": about.first()? }))
+                }
+                _ => None,
+            })),
             Answer::Nothing | Answer::Search(_) => HttpResponse::empty(204),
         }
     }
@@ -135,6 +161,21 @@ impl Job {
 pub(super) fn messages<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<MessageView> {
     let said = events.into_iter().filter_map(|event| match event {
         Event::Said(said) => MessageView::of(said),
+        _ => None,
+    });
+    said.collect()
+}
+
+/// Like [`messages`], and adds how far each of the user's own messages has travelled.
+fn with_delivery<'a>(
+    client: Conn,
+    events: impl IntoIterator<Item = &'a Event>,
+    service: &dyn Service,
+) -> Vec<MessageView> {
+    let said = events.into_iter().filter_map(|event| match event {
+        Event::Said(said) => {
+            Some(MessageView { delivery: service.delivery(client, said), ..MessageView::of(said)? })
+        }
         _ => None,
     });
     said.collect()
@@ -214,7 +255,7 @@ pub(super) fn error(event: &Event) -> Option<HttpResponse> {
             let status = match *code {
                 "INVALID_TARGET" | "UNKNOWN_MSGID" => 404,
                 "ACCOUNT_EXISTS" => 409,
-                "REDACT_FORBIDDEN" => 403,
+                "REDACT_FORBIDDEN" | "REGISTRATION_REFUSED" => 403,
                 "TEMPORARILY_UNAVAILABLE" | "MESSAGE_ERROR" => 503,
                 _ => 400,
             };

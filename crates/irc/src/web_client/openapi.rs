@@ -7,8 +7,8 @@ use serde::Serialize;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
-use super::routes::{JoinOptions, NewMessage, NewSession, NewTopic, OwnChanges, ReadMark};
-use super::views::{ChannelView, ConversationView, MessageView, PersonView, ServiceView};
+use super::routes::{JoinOptions, NewChannel, NewMessage, NewSession, NewTopic, OwnChanges, ReadMark};
+use super::views::{ChannelView, ConversationView, MessageView, OverviewView, PersonView, ServiceView};
 
 pub(super) fn document() -> HttpResponse {
     HttpResponse::openapi(&Interface::openapi())
@@ -24,7 +24,8 @@ pub(super) fn document() -> HttpResponse {
     ),
     paths(
         service, enter, change, leave, conversations, channels, channel, join, part, topic, invite, remove, people, person,
-        channel_messages, channel_post, channel_redact, channel_read, messages, post, redact, read, search, events
+        channel_messages, channel_post, channel_redact, channel_read, messages, post, redact, read, search, events,
+        overview, found, new_invitation, block, unblock
     ),
     components(schemas(ErrorView)),
     modifiers(&Token),
@@ -60,6 +61,12 @@ struct SessionView {
 }
 
 #[derive(Serialize, ToSchema)]
+struct NewInvitationView {
+    /// Whoever has this text can join the channel.
+    invitation: String,
+}
+
+#[derive(Serialize, ToSchema)]
 struct MessagesView {
     /// Oldest first.
     messages: Vec<MessageView>,
@@ -77,7 +84,7 @@ struct FoundView {
 #[utoipa::path(get, path = "/v1/service", security(()), responses((status = 200, body = ServiceView)))]
 fn service() {}
 
-/// Start a session. It expires after an hour without a request or an open stream.
+/// Start a session. It expires after an hour without a request or an open stream, or when the server stops.
 #[utoipa::path(post, path = "/v1/session", security(()), request_body = NewSession, responses(
     (status = 201, body = SessionView), (status = 403, body = ErrorView), (status = 409, description = "The name is taken", body = ErrorView)
 ))]
@@ -90,6 +97,26 @@ fn change() {}
 /// End the session.
 #[utoipa::path(delete, path = "/v1/session", responses((status = 204)))]
 fn leave() {}
+
+/// Get your open invitations, the users that you have blocked, and the state of a peer-to-peer node.
+#[utoipa::path(get, path = "/v1/overview", responses((status = 200, body = OverviewView)))]
+fn overview() {}
+
+/// Create a private channel, if the service supports it. The response has the name under which you see it.
+#[utoipa::path(post, path = "/v1/channels", request_body = NewChannel, responses((status = 200, body = ChannelView), (status = 409, description = "The name is taken", body = ErrorView)))]
+fn found() {}
+
+/// Create an invitation to a private channel that you pass on yourself, if the service supports it.
+#[utoipa::path(post, path = "/v1/channels/{channel}/invitations", params(("channel" = String, Path)), responses((status = 200, body = NewInvitationView)))]
+fn new_invitation() {}
+
+/// Block a user, if the service supports it.
+#[utoipa::path(put, path = "/v1/people/{nick}/block", params(("nick" = String, Path)), responses((status = 204)))]
+fn block() {}
+
+/// Unblock a user.
+#[utoipa::path(delete, path = "/v1/people/{nick}/block", params(("nick" = String, Path)), responses((status = 204)))]
+fn unblock() {}
 
 /// List your channels and direct conversations, most recently active first.
 #[utoipa::path(get, path = "/v1/conversations", responses((status = 200, body = [ConversationView])))]
@@ -109,7 +136,7 @@ fn channel() {}
 #[utoipa::path(put, path = "/v1/channels/{channel}", params(("channel" = String, Path)), request_body = Option<JoinOptions>, responses((status = 200, body = ChannelView), (status = 403, body = ErrorView), (status = 409, description = "You are already in the channel of this invitation", body = ErrorView)))]
 fn join() {}
 
-/// Leave a channel.
+/// Leave a channel, or decline an invitation to it.
 #[utoipa::path(delete, path = "/v1/channels/{channel}", params(("channel" = String, Path), ("why" = Option<String>, Query)), responses((status = 204)))]
 fn part() {}
 
@@ -182,9 +209,9 @@ fn read() {}
 fn search() {}
 
 /// Stream server-sent events. The first is `hello` and the last is `ended`. In between come `message`,
-/// `joined`, `left`, `renamed`, `topic`, `invited`, `person`, `removed`, `read`, `remark` and `beat`. To
-/// resume after a disconnect, send the last event's id as `Last-Event-ID` or `after`. If `hello` has `anew`
-/// set, some events were lost.
+/// `joined`, `left`, `renamed`, `topic`, `invited`, `person`, `removed`, `read`, `remark`, `delivery`,
+/// `overview` and `beat`. To resume after a disconnect, send the last event's id as `Last-Event-ID` or
+/// `after`. If `hello` has `anew` set, some events were lost.
 #[utoipa::path(get, path = "/v1/events", params(("after" = Option<String>, Query), ("last-event-id" = Option<String>, Header)), responses(
     (status = 200, body = String, content_type = "text/event-stream")
 ))]

@@ -11,9 +11,9 @@ use utoipa::ToSchema;
 
 use super::jobs::{self, Answer, LIST_MAX};
 use super::search::Search;
-use super::views::PersonView;
+use super::views::{OverviewView, PersonView};
 use crate::{
-    Accounts, Admission, Entry, HistoryRequest, Kind, Moment, Part, Place, Request, Service, Tags,
+    Accounts, Action, Admission, Entry, HistoryRequest, Kind, Moment, Part, Place, Request, Service, Tags,
     is_channel, is_nick,
 };
 
@@ -22,6 +22,7 @@ use crate::{
 pub(super) enum Plan {
     Now(HttpResponse),
     Do(VecDeque<Request>, Answer),
+    Act(Action, Answer),
     /// Posts a message, unless it was already posted with this idempotency key.
     Post(Request, Option<String>),
     Listen,
@@ -40,8 +41,20 @@ pub(super) struct NewSession {
     /// Whether to create the account.
     #[serde(default)]
     pub(super) register: bool,
+    /// The invitation code, if creating an account requires one.
+    pub(super) invitation: Option<String>,
     /// The server password, if one is required.
     pub(super) server_password: Option<String>,
+    /// Whether to resume the login in the cookie, for example after a restart of the server. The other fields
+    /// are then ignored.
+    #[serde(default)]
+    pub(super) resume: bool,
+}
+
+/// A new private channel.
+#[derive(Debug, Deserialize, ToSchema)]
+pub(super) struct NewChannel {
+    pub(super) name: String,
 }
 
 /// A new message.
@@ -100,7 +113,7 @@ impl NewSession {
         peer: IpAddr,
         service: &dyn Service,
     ) -> Result<VecDeque<Request>, HttpResponse> {
-        let Self { nick, account, password, register, server_password } = self;
+        let Self { nick, account, password, register, invitation, server_password, .. } = self;
         let Admission { nick: given, accounts, password: is_closed } = service.admission();
         let name = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
         let (nick, account) = (name(nick), name(account));
@@ -117,7 +130,12 @@ impl NewSession {
             Some(password) => {
                 let (account, password) = (account.unwrap_or_else(|| nick.clone()), secret(password));
                 requests.push_back(if register {
-                    Request::Register { account: Some(account), nick: None, email: None, password }
+                    Request::Register {
+                        account: Some(account),
+                        nick: None,
+                        email: name(invitation),
+                        password,
+                    }
                 } else {
                     Request::LogIn { account, password }
                 });
@@ -170,6 +188,17 @@ pub(super) fn plan(
             one(Request::Channels { conditions: Vec::new() }, Answer::Channels)
         }
         ("GET", ["channels"]) => Ok(Plan::Now(jobs::channels(client, service))),
+        ("POST", ["channels"]) => {
+            let NewChannel { name } = request.json()?;
+            let channel = channel_name(&name, service)?;
+            Ok(Plan::Act(Action::Found { channel: channel.clone() }, Answer::Joined(channel)))
+        }
+        ("POST", ["channels", name, "invitations"]) => {
+            Ok(Plan::Act(Action::NewInvitation { channel: channel_name(name, service)? }, Answer::Invitation))
+        }
+        ("PUT" | "DELETE", ["people", name, "block"]) => {
+            Ok(Plan::Act(Action::Block { nick: person(name)?, yes: method == "PUT" }, Answer::Nothing))
+        }
         ("GET", ["people"]) => {
             let people = service.people(client);
             let people: Vec<_> = people.iter().take(LIST_MAX).map(|person| PersonView::of(person)).collect();
@@ -178,6 +207,9 @@ pub(super) fn plan(
         ("GET", ["people", name]) => Ok(Plan::Now(HttpResponse::found(jobs::own(client, name, service)))),
         ("GET", ["search"]) => search(at, request, service),
         ("GET", ["events"]) => Ok(Plan::Listen),
+        ("GET", ["overview"]) => {
+            Ok(Plan::Now(HttpResponse::json(&OverviewView::of(service.overview(client)))))
+        }
         ("DELETE", ["session"]) => Ok(Plan::End),
         ("PATCH", ["session"]) => change_own(request, service),
         (_, ["channels", name]) => channel(client, &channel_name(name, service)?, request, service),
@@ -209,7 +241,7 @@ pub(super) fn plan(
 }
 
 fn is_path(parts: &[&str]) -> bool {
-    matches!(parts, ["conversations" | "channels" | "people" | "search" | "events" | "session"])
+    matches!(parts, ["conversations" | "channels" | "people" | "search" | "events" | "session" | "overview"])
 }
 
 fn channel(

@@ -14,6 +14,8 @@ pub(super) struct Session {
     pub(super) conn: Conn,
     /// The nickname, once the login has completed.
     pub(super) nick: Option<Arc<str>>,
+    /// The digest of the credential with which this session resumed a login.
+    pub(super) login: Option<[u8; 32]>,
     /// The jobs (one per HTTP request) that are queued behind the current job.
     pub(super) jobs: VecDeque<Job>,
     pub(super) current: Option<Job>,
@@ -39,6 +41,7 @@ impl Session {
         Self {
             conn,
             nick: None,
+            login: None,
             jobs: VecDeque::new(),
             current: None,
             waits: false,

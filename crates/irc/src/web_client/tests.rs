@@ -296,3 +296,20 @@ fn the_interface_describes_itself() {
     let page = lab.send(&HttpRequest::new("GET", "/"));
     assert!(lab.responses[&page].header("content-security-policy").is_some());
 }
+
+#[test]
+fn a_service_without_the_optional_actions_refuses_them() {
+    let mut lab = Lab::with("{}");
+    let (ann, bob) = (lab.enter("ann"), lab.irc_user("bob"));
+    let overview = lab.get(&ann, "/v1/overview");
+    assert_eq!((&overview["blocked"], &overview["founds"]), (&Value::Null, &json!(false)));
+    for (method, target, body) in [
+        ("PUT", "/v1/people/bob/block", Value::Null),
+        ("POST", "/v1/channels", json!({ "name": "family" })),
+        ("POST", "/v1/channels/tea/invitations", Value::Null),
+        ("POST", "/v1/session", json!({ "resume": true })),
+    ] {
+        assert_eq!(lab.ask(&ann, method, target, &body).0, 403, "{target}");
+    }
+    assert!(lab.say(bob, "SILENCE +ann")[0].contains(" 421 bob SILENCE "));
+}

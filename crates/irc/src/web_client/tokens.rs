@@ -5,8 +5,10 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use ovid_agent::{Conn, HttpRequest};
+use ovid_agent::{Conn, HttpRequest, HttpResponse, Secret};
 use sha2::Sha256;
+
+use crate::WEB_CLIENTS_FROM;
 
 /// Issues and verifies tokens. A token consists of the session number and an HMAC, so no token has to be
 /// stored.
@@ -14,6 +16,13 @@ pub(super) struct Tokens {
     secret: [u8; 32],
     /// Whether cookies get the `Secure` attribute.
     tls: bool,
+}
+
+/// The session cookie. Its value is the token, followed by `~` and the service's credential if there is one.
+#[derive(Debug)]
+pub(super) struct Cookie {
+    name: String,
+    is_secure: bool,
 }
 
 impl fmt::Debug for Tokens {
@@ -28,6 +37,19 @@ impl Tokens {
         Self { secret, tls }
     }
 
+    /// The number of the first session. It differs after each restart, so that a stream cannot continue from
+    /// the event id of an earlier session.
+    pub(super) fn first_session(&self) -> Conn {
+        let digest = self.mac(b"ovid page sessions", &[]).finalize().into_bytes();
+        let number = digest.iter().take(7).fold(0, |number, byte| number << 8 | u64::from(*byte));
+        Conn(WEB_CLIENTS_FROM.0 + number)
+    }
+
+    /// Identifies a credential. Unlike credentials, digests can be compared in variable time.
+    pub(super) fn digest(&self, credential: &Secret) -> [u8; 32] {
+        self.mac(b"ovid page login", &credential.0).finalize().into_bytes().into()
+    }
+
     pub(super) fn token(&self, session: Conn) -> String {
         let signature = self.signature(session).finalize().into_bytes();
         format!("{:x}.{}", session.0, URL_SAFE_NO_PAD.encode(signature))
@@ -38,11 +60,7 @@ impl Tokens {
         let bearer = request.header("authorization").and_then(|value| value.split_once(' '));
         let token = match bearer {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
-            _ => {
-                let name = cookie_name(request);
-                let cookies = request.header("cookie")?.split(';');
-                cookies.filter_map(|cookie| cookie.trim().split_once('=')).find(|(key, _)| *key == name)?.1
-            }
+            _ => cookie_value(request)?.split('~').next()?,
         };
         let (number, signature) = token.split_once('.')?;
         let session = Conn(u64::from_str_radix(number, 16).ok()?);
@@ -51,20 +69,54 @@ impl Tokens {
         Some(session)
     }
 
-    /// The `Set-Cookie` value for a token. An empty token deletes the cookie.
-    pub(super) fn cookie(&self, request: &HttpRequest, token: &str) -> String {
-        let age = if token.is_empty() { 0 } else { COOKIE_SECONDS };
-        let secure = if self.tls { "; Secure" } else { "" };
-        let name = cookie_name(request);
-        format!("{name}={token}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
+    pub(super) fn cookie(&self, request: &HttpRequest) -> Cookie {
+        Cookie { name: cookie_name(request), is_secure: self.tls }
     }
 
     fn signature(&self, session: Conn) -> Hmac<Sha256> {
+        self.mac(b"ovid page 1", &session.0.to_be_bytes())
+    }
+
+    fn mac(&self, purpose: &[u8], bytes: &[u8]) -> Hmac<Sha256> {
         let mut mac = Hmac::<Sha256>::new_from_slice(&self.secret).expect("HMAC accepts keys of any length");
-        mac.update(b"ovid page 1");
-        mac.update(&session.0.to_be_bytes());
+        mac.update(purpose);
+        mac.update(bytes);
         mac
     }
+}
+
+impl Cookie {
+    pub(super) fn set(
+        &self,
+        response: HttpResponse,
+        token: &str,
+        credential: Option<&Secret>,
+    ) -> HttpResponse {
+        let credential = credential.map(|credential| format!("~{}", URL_SAFE_NO_PAD.encode(&credential.0)));
+        self.put(response, &format!("{token}{}", credential.unwrap_or_default()), COOKIE_SECONDS)
+    }
+
+    pub(super) fn delete(&self, response: HttpResponse) -> HttpResponse {
+        self.put(response, "", 0)
+    }
+
+    fn put(&self, response: HttpResponse, value: &str, age: u32) -> HttpResponse {
+        let (name, secure) = (&self.name, if self.is_secure { "; Secure" } else { "" });
+        let cookie = format!("{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}");
+        response.with_header("set-cookie", cookie)
+    }
+}
+
+/// The credential in a request's cookie. Only the service can verify it.
+pub(super) fn credential_of(request: &HttpRequest) -> Option<Secret> {
+    let (_, credential) = cookie_value(request)?.split_once('~')?;
+    Some(Secret(URL_SAFE_NO_PAD.decode(credential).ok()?.into()))
+}
+
+fn cookie_value(request: &HttpRequest) -> Option<&str> {
+    let name = cookie_name(request);
+    let mut cookies = request.header("cookie")?.split(';').filter_map(|cookie| cookie.trim().split_once('='));
+    Some(cookies.find(|(key, _)| *key == name)?.1)
 }
 
 /// The name of the session cookie. Browsers send a cookie to all ports of a host, so the name includes the
@@ -94,10 +146,17 @@ mod tests {
         for wrong in [&other, &token[..token.len() - 2], "", ".", "5."] {
             assert_eq!(tokens.client_of(&with(wrong)), None, "{wrong}");
         }
-        let cookie = tokens.cookie(&get, &token);
+        let credential = Secret("a; b~c".into());
+        let cookie_of = |tokens: &Tokens| {
+            let response = tokens.cookie(&get).set(HttpResponse::empty(201), &token, Some(&credential));
+            response.header("set-cookie").expect("a cookie").to_owned()
+        };
+        let cookie = cookie_of(&tokens);
         let (pair, rules) = cookie.split_once(';').expect("rules");
         assert!(rules.contains("HttpOnly") && rules.contains("SameSite=Strict") && !rules.contains("Secure"));
-        assert!(Tokens::new([7; 32], true).cookie(&get, &token).ends_with("; Secure"));
+        assert!(cookie_of(&Tokens::new([7; 32], true)).ends_with("; Secure"));
+        assert_eq!(credential_of(&get.clone().with_header("cookie", pair)), Some(credential));
+        assert_ne!(tokens.first_session(), Tokens::new([8; 32], false).first_session());
         let others = format!("a=b; chat-81=x; {pair}");
         assert_eq!(tokens.client_of(&get.clone().with_header("cookie", others)), Some(session));
         let elsewhere = HttpRequest::new("GET", "/").with_header("host", "127.0.0.1:81");

@@ -5,7 +5,7 @@ use ovid_agent::HttpResponse;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{Channel, Event, Kind, Member, Person, Said};
+use crate::{Channel, Delivery, Event, Kind, Member, Overview, Person, Registration, Said};
 
 /// Information about the service, available without a session.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -16,8 +16,12 @@ pub(super) struct ServiceView {
     pub(super) greeting: Vec<String>,
     /// Whether users log in to an account: `none`, `optional` or `required`.
     pub(super) accounts: &'static str,
+    /// Who can create an account, if the service has accounts.
+    pub(super) registration: Option<Registration>,
     /// Whether a server password is required.
     pub(super) password: bool,
+    /// Whether your cookie holds a login that you can try to resume.
+    pub(super) resumable: bool,
     /// The nickname that every client gets, if clients cannot choose their own.
     pub(super) nick: Option<String>,
     /// The maximum size of a message's text, in bytes.
@@ -26,6 +30,37 @@ pub(super) struct ServiceView {
     pub(super) topics: bool,
     /// Your user, if you have a session.
     pub(super) own: Option<PersonView>,
+}
+
+/// What a client shows besides its conversations. The events `overview` and `invited` announce changes.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct OverviewView {
+    /// Present only on a peer-to-peer node.
+    connection: Option<ConnectionView>,
+    /// The steps by which a newcomer reaches a friend. Commands are enclosed in backticks.
+    guide: Vec<String>,
+    /// Your open invitations. Join the channel to accept one, or leave the channel to decline it.
+    invitations: Vec<InvitationView>,
+    /// The users that you have blocked, if the service supports blocking.
+    blocked: Option<Vec<String>>,
+    /// Whether you can create private channels.
+    founds: bool,
+    /// Whether you can create invitations to pass on yourself.
+    writes_invitations: bool,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct ConnectionView {
+    /// Whether the node is connected to other nodes.
+    connected: bool,
+    text: String,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct InvitationView {
+    channel: String,
+    /// The inviter's nickname.
+    by: String,
 }
 
 /// A message.
@@ -43,6 +78,9 @@ pub(super) struct MessageView {
     pub(super) kind: &'static str,
     /// The text, which may have several lines.
     pub(super) text: String,
+    /// How far your own message has travelled, if the service tracks that. The event `delivery` updates it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) delivery: Option<Delivery>,
 }
 
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -53,7 +91,7 @@ pub(super) struct ChannelView {
     pub(super) size: usize,
     /// Whether you are a member.
     pub(super) joined: bool,
-    /// Whether the channel is invite-only.
+    /// Whether the channel is private. Anyone can join and read the other channels.
     pub(super) by_invitation: bool,
     /// The members. Present only in responses about a single channel.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,8 +102,9 @@ pub(super) struct ChannelView {
 pub(super) struct MemberView {
     #[serde(flatten)]
     pub(super) person: PersonView,
-    /// Whether the member is a channel operator.
+    /// Whether the member is a channel operator or the founder.
     pub(super) operator: bool,
+    pub(super) founder: bool,
 }
 
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -96,6 +135,23 @@ pub(super) struct ConversationView {
     pub(super) channel: Option<ChannelView>,
 }
 
+impl OverviewView {
+    pub(super) fn of(overview: Overview) -> Self {
+        let Overview { connection, guide, invitations, blocked, founds, writes_invitations } = overview;
+        let invitations = invitations
+            .iter()
+            .map(|(channel, by)| InvitationView { channel: channel.to_string(), by: by.to_string() });
+        Self {
+            connection: connection.map(|(connected, text)| ConnectionView { connected, text }),
+            guide,
+            invitations: invitations.collect(),
+            blocked: blocked.map(|nicks| nicks.iter().map(ToString::to_string).collect()),
+            founds,
+            writes_invitations,
+        }
+    }
+}
+
 impl MessageView {
     /// Returns `None` for messages that are not meant for display: `TAGMSG`, and CTCP other than `ACTION`.
     pub(super) fn of(said: &Said) -> Option<Self> {
@@ -113,6 +169,7 @@ impl MessageView {
             to: said.to.to_string(),
             kind,
             text: text.to_owned(),
+            delivery: None,
         })
     }
 }
@@ -132,7 +189,8 @@ impl ChannelView {
 
 impl MemberView {
     pub(super) fn of(member: &Member) -> Self {
-        Self { person: PersonView::of(&member.person), operator: member.prefixes.starts_with('@') }
+        let (operator, founder) = (member.prefixes.contains(['~', '@']), member.prefixes.contains('~'));
+        Self { person: PersonView::of(&member.person), operator, founder }
     }
 }
 

@@ -24,6 +24,7 @@ async function followAddress() {
   const name = decodeURIComponent(address.split("@")[0]);
   chat.open = name ? conversationOf(name) : null;
   chat.members = [];
+  byId("invitation").hidden = true;
   const { open } = chat;
   byId("text").value = open?.draft ?? "";
   show();
@@ -91,18 +92,29 @@ function show() {
   byId("who").hidden = !open || !isChannel(open.name);
   setText(byId("who"), chat.members.length ? plural(chat.members.length, "member") : "members");
   byId("text").placeholder = open ? `Message to ${open.name}` : "";
+  showAccess();
+  showOverview();
   showMessages();
   showPeople();
+}
+
+/** Says who can read the open channel, next to where the user writes. */
+function showAccess() {
+  const channel = chat.open?.channel;
+  byId("access").hidden = !channel;
+  byId("access").className = channel?.by_invitation ? "private" : "public";
+  setText(byId("access"), channel?.by_invitation ? "Private: only invited members can read this." : "Public: anyone can join and read this.");
 }
 
 function showConversations() {
   const unread = [...chat.conversations.values()].filter((one) => one.unread && (one !== chat.open || document.hidden)).length;
   document.title = `${unread ? `(${unread}) ` : ""}${chat.open?.name ?? chat.service.name}`;
   const all = [...chat.conversations.values()].sort((one, other) => (other.last_ms ?? 0) - (one.last_ms ?? 0) || byName(({ name }) => name)(one, other));
-  const create = ({ name }) => make("li", {}, make("a", { href: addressOf(name) }, faceOf(name), make("span", { className: "name" }, name), make("span", { className: "count" })));
+  const create = ({ name }) => make("li", {}, make("a", { href: addressOf(name) }, faceOf(name), make("span", { className: "name" }, name), make("small"), make("span", { className: "count" })));
   fill(byId("conversations"), all, ({ name }) => name, create, (row, conversation) => {
     const [link] = row.children;
-    const [face, , count] = link.children;
+    const [face, , access, count] = link.children;
+    setText(access, !conversation.channel ? "" : conversation.channel.by_invitation ? "private" : "public");
     const isOpen = conversation === chat.open;
     link.ariaCurrent = isOpen ? "page" : null;
     row.classList.toggle("unread", !isOpen && conversation.unread > 0);
@@ -135,6 +147,7 @@ function showMessages() {
       drop(open, message);
       show();
     },
+    lastDelivered: messages.findLast((message) => deliveryOf(message) === "delivered"),
     place: search && ((message) => make("a", { className: "place", href: addressOf(placeOf(message), message.id) }, `in ${placeOf(message)}, ${new Date(message.time_ms).toLocaleDateString()}`)),
   };
   fill(byId("messages"), rows, ({ key }) => key, makeRow, (row, entry) => showRow(row, entry, retry));
@@ -142,7 +155,7 @@ function showMessages() {
   byId("newest").hidden = !open?.hasNewer;
   const isLoading = search ? !search.messages : open && !open.messages;
   const none = search ? "No message has all these words." : open ? "Nobody has written here yet." : "Choose a conversation, or open a new one.";
-  byId("empty").hidden = messages.length > 0;
+  byId("empty").hidden = messages.length > 0 || !byId("guide").hidden;
   setText(byId("empty"), isLoading ? "…" : none);
   if (isAtEnd && !search) scroll.scrollTop = scroll.scrollHeight;
   if (open && isAtEnd) markRead(open);
@@ -157,17 +170,17 @@ function showPeople() {
   const isOperator = members.some(({ nick, operator }) => operator && isOwn(nick));
   const create = ({ nick }) => {
     const remove = make("button", { type: "button", title: `Remove ${nick}`, ariaLabel: `Remove ${nick}` }, "✕");
-    remove.addEventListener("click", () => attempt(() => ask("DELETE", `${pathOf(open.name)}/members/${encodeURIComponent(nick)}`)));
+    remove.addEventListener("click", () => attempt(() => ask("DELETE", `${pathOf(open.name)}/members/${encodeURIComponent(nick)}`)).then(loadWho));
     return make("li", {}, make("a", { href: addressOf(nick) }, faceOf(nick), make("span", { className: "name" }, nick), make("small")), remove);
   };
   const sorted = [...members].sort((one, other) => other.online - one.online || byName(({ nick }) => nick)(one, other));
-  fill(byId("members"), sorted, ({ nick }) => nick, create, (row, { nick, online, operator, away }) => {
+  fill(byId("members"), sorted, ({ nick }) => nick, create, (row, { nick, online, operator, founder, away }) => {
     const [link, remove] = row.children;
     row.classList.toggle("gone", !online);
     link.firstChild.classList.toggle("online", online && !away);
     link.title = away ?? (online ? "online" : "offline");
-    setText(link.lastChild, isOwn(nick) ? "you" : operator ? "operator" : "");
-    remove.hidden = !isOperator || isOwn(nick);
+    setText(link.lastChild, isOwn(nick) ? "you" : founder ? "founder" : operator ? "operator" : "");
+    remove.hidden = !isOperator || isOwn(nick) || founder;
   });
   byId("set-topic").hidden = !chat.service.topics;
 }
@@ -188,7 +201,7 @@ function loadWho() {
 
 // User actions
 
-/** Opens a conversation by name, joining it first if it is a channel. */
+/** Opens a conversation by name, joining it first if it is a channel. Returns whether it succeeded. */
 async function openName(name) {
   if (isChannel(name) || isInvitation(name)) {
     const isDone = await attempt(async () => {
@@ -196,8 +209,9 @@ async function openName(name) {
       const channel = await ask("PUT", `channels/${encodeURIComponent(name)}`);
       [name, conversationOf(channel.name).channel] = [channel.name, channel];
       await loadConversations();
+      await loadOverview();
     });
-    if (!isDone) return;
+    if (!isDone) return false;
   } else {
     // Normalise the nickname's case. The lookup may fail, because some services know a user only after the
     // first message.
@@ -208,6 +222,7 @@ async function openName(name) {
   // Rejoining the open channel does not change the URL and fires no `hashchange` event, so navigate directly.
   if (location.hash === addressOf(name)) await followAddress();
   else location.hash = addressOf(name);
+  return true;
 }
 
 async function leave() {
@@ -217,7 +232,7 @@ async function leave() {
     await loadConversations();
     location.hash = "";
   });
-  if (channel?.by_invitation) remark(`You will need an invitation to rejoin ${name}.`, "Leave", isLeft);
+  if (channel?.by_invitation) remark(`${name} is private, so you may need a new invitation to return.`, "Leave", isLeft);
   else await isLeft();
 }
 
@@ -273,7 +288,9 @@ const listeners = {
     setText(byId("own"), nick);
     if (!anew) return;
     for (const conversation of chat.conversations.values()) conversation.messages = null;
+    chat.deliveries.clear();
     await attempt(loadConversations);
+    await attempt(loadOverview);
     await followAddress();
     await attempt(loadOthers);
     show();
@@ -293,7 +310,7 @@ const listeners = {
     show();
   },
   async joined({ nick, channel }) {
-    if (isOwn(nick)) await attempt(loadConversations);
+    if (isOwn(nick)) await attempt(() => Promise.all([loadConversations(), loadOverview()]));
     changed(channel);
   },
   async left({ nick, channel, by }) {
@@ -323,6 +340,16 @@ const listeners = {
   },
   invited({ nick, channel, by }) {
     if (isOwn(nick)) remark(`${by} invites you to ${channel}.`, "Join", () => openName(channel));
+    listeners.overview();
+  },
+  overview: () => attempt(loadOverview).then(show),
+  delivery({ id, delivery }) {
+    chat.deliveries.set(id, delivery);
+    // Keep the state in the message too, since the map is limited.
+    const message = [...chat.conversations.values()].flatMap(({ messages }) => messages ?? []).find((one) => one.id === id);
+    if (message) message.delivery = delivery;
+    if (chat.deliveries.size > MESSAGES_KEPT) chat.deliveries.delete(chat.deliveries.keys().next().value);
+    show();
   },
   person({ nick, online }) {
     const conversation = chat.conversations.get(nick);
@@ -353,7 +380,8 @@ function changed(channel = null) {
 
 /** Reloads the page after the session has ended. Unsent messages and drafts are preserved. */
 function begin() {
-  location.reload();
+  // A reload could abort the response that deletes the cookie.
+  if (!chat.isLeaving) location.reload();
 }
 
 async function onBreak() {
@@ -361,31 +389,7 @@ async function onBreak() {
   if (service && !service.own) begin();
 }
 
-// Login
-
-function offerToEnter() {
-  const { name, greeting, accounts, password } = chat.service;
-  setText(byId("enter-title"), name);
-  setText(byId("greeting"), greeting[0] ?? "");
-  document.title = name;
-  byId("password-field").hidden = byId("register-field").hidden = accounts === "none";
-  byId("password-field").firstChild.data = accounts === "optional" ? "Password, if you have an account " : "Password ";
-  byId("password").required = accounts === "required";
-  byId("server-field").hidden = !password;
-  byId("enter").hidden = false;
-  byId("nick").focus();
-}
-
-async function enter(form) {
-  try {
-    await ask("POST", "session", form);
-    byId("enter").hidden = true;
-    await start();
-  } catch (error) {
-    setText(byId("enter-error"), error.message);
-    if (byId("enter").hidden) offerToEnter();
-  }
-}
+// Startup
 
 function onSubmit(id, act) {
   byId(id).addEventListener("submit", (event) => {
@@ -396,18 +400,20 @@ function onSubmit(id, act) {
 
 function listen() {
   offerThemes();
-  onSubmit("enter", () => {
-    const valueOf = (id) => byId(id).value || null;
-    enter({ nick: byId("nick").value.trim(), password: valueOf("password"), register: byId("register").checked, server_password: valueOf("server-password") });
-  });
+  listenToLogin();
+  listenToOverview();
   onSubmit("write", write);
-  onSubmit("open", () => {
-    openName(byId("open-name").value.trim());
+  onSubmit("open", async () => {
+    const name = byId("open-name").value.trim();
     byId("open-name").value = "";
+    if (!(await openName(name))) byId("open-name").value ||= name;
   });
   onSubmit("invite", async () => {
     const nick = byId("invite-name").value.trim();
-    if (await attempt(() => ask("PUT", `${pathOf(chat.open.name)}/members/${encodeURIComponent(nick)}`, {}))) byId("invite-name").value = "";
+    const { name } = chat.open;
+    if (!(await attempt(() => ask("PUT", `${pathOf(name)}/members/${encodeURIComponent(nick)}`, {})))) return;
+    byId("invite-name").value = "";
+    remark(`You have invited ${nick} to ${name}.`);
   });
   onSubmit("set-topic", () => attempt(() => ask("PUT", `${pathOf(chat.open.name)}/topic`, { text: byId("new-topic").value })));
   byId("text").addEventListener("keydown", (event) => {
@@ -425,16 +431,10 @@ function listen() {
   byId("leave").addEventListener("click", leave);
   byId("earlier").addEventListener("click", toEarlier);
   byId("newest").addEventListener("click", toNewest);
-  byId("exit").addEventListener("click", () => {
-    // Discard unsent messages, so that the next user does not see them.
-    chat.open = null;
-    chat.conversations.clear();
-    attempt(() => ask("DELETE", "session")).then(() => location.reload());
-  });
   window.addEventListener("pagehide", () => {
     keepDraft();
     // Save only when logged in. Before login, saving would overwrite the unsent messages that were stored earlier.
-    if (chat.own) keepUnsent();
+    if (chat.own && !chat.isLeaving) keepUnsent();
   });
   document.addEventListener("keydown", onKey);
   document.addEventListener("visibilitychange", () => chat.open && show());
@@ -443,12 +443,12 @@ function listen() {
 
 async function start() {
   chat.service = await ask("GET", "service");
-  const { name, own, nick } = chat.service;
+  const { name, own, nick, password } = chat.service;
   setText(byId("title"), name);
-  if (!own) return nick ? enter({}) : offerToEnter();
+  if (!own) return logIn();
   chat.own = own.nick;
   restoreUnsent();
-  byId("exit").hidden = Boolean(nick);
+  byId("exit").hidden = Boolean(nick) && !password;
   byId("chat").hidden = false;
   byId("who").ariaExpanded = String(isWide.matches);
   const address = () => `v1/events?after=${encodeURIComponent(chat.last)}`;
@@ -460,4 +460,4 @@ async function start() {
 }
 
 listen();
-start().catch((error) => setText(byId("enter-error"), error.message));
+attempt(start);

@@ -3,8 +3,14 @@
 const chat = {
   /** The response of v1/service. */
   service: null,
+  /** The response of v1/overview. */
+  overview: { guide: [], invitations: [] },
+  /** The latest delivery state of each of the user's recent messages, by id. */
+  deliveries: new Map(),
   /** The user's nickname. */
   own: "",
+  /** Whether the user is logging out. */
+  isLeaving: false,
   conversations: new Map(),
   /** Channels that can be joined. */
   others: [],

@@ -6,6 +6,9 @@ const WHOLE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "full", timeS
 /** Consecutive messages from one sender within this time are grouped. */
 const TOGETHER_MS = 5 * 60_000;
 
+const DELIVERIES = { waiting: "Waiting: no other node has it yet", held: "Held by a relay", partial: "Delivered to some members", delivered: "Delivered" };
+
+const deliveryOf = (message) => (chat.deliveries.has(message.id) ? chat.deliveries.get(message.id) : message.delivery);
 const dayOf = (message) => new Date(message.time_ms).toDateString();
 
 /** Builds the rows for `messages`, adding date separators and marking the first message of each group. */
@@ -31,11 +34,14 @@ function makeRow({ day, message }) {
   const time = make("time", { dateTime: new Date(message.time_ms).toISOString(), title: WHOLE_TIME.format(message.time_ms) }, TIME.format(message.time_ms));
   const row = make("li", {}, make("div", { className: "head" }, from, time), make("div", { className: "text" }, ...partsOf(message)));
   from.style.setProperty("--hue", hueOf(message.from));
+  // Herd sends an invitation as a direct message that ends with the IRC command.
+  const [, channel] = /\/join (#[^\s,]+)$/.exec(message.text) ?? [];
+  if (channel && !isOwn(message.from)) row.append(button(`Join ${channel.split("@")[0]}`, () => openName(channel)));
   return row;
 }
 
 /** Updates the mutable parts of a row. For a failed message, `again` resends it and `remove` discards it. */
-function showRow(row, { message, isFirst }, { again, remove, place }) {
+function showRow(row, { message, isFirst }, { again, remove, place, lastDelivered }) {
   if (!message) return;
   const isWaiting = Boolean(message.key);
   row.className = `${message.kind}${isFirst ? " first" : ""}${isWaiting ? " pending" : ""}`;
@@ -49,6 +55,13 @@ function showRow(row, { message, isFirst }, { again, remove, place }) {
   if (Boolean(message.error) !== Boolean(failed)) {
     failed?.remove();
     if (message.error) row.append(failure(message, again, remove));
+  }
+  // Of the delivered messages, only the last one says so.
+  const delivery = deliveryOf(message);
+  const label = delivery !== "delivered" || message === lastDelivered ? DELIVERIES[delivery] : undefined;
+  if (row.querySelector(".delivery")?.textContent !== label) {
+    row.querySelector(".delivery")?.remove();
+    if (label) row.append(make("div", { className: `delivery ${delivery}` }, label));
   }
   if (place && !row.querySelector(".place")) row.querySelector(".head").append(place(message));
 }

@@ -1,0 +1,85 @@
+// Logging in and out.
+
+const RESUME_RETRY_MS = 1000;
+
+/** Starts a session, and asks the user only if necessary. */
+async function logIn() {
+  const { resumable, nick, password } = chat.service;
+  if (resumable) await resume();
+  else if (nick && !password) await enter({});
+  else offerToEnter();
+}
+
+/** Resumes the login in the cookie. A server that has just restarted may need a while to verify it. */
+async function resume() {
+  for (;;) {
+    const error = await ask("POST", "session", { resume: true }).then(() => null, (error) => error);
+    if (!error) {
+      remark("");
+      return start();
+    }
+    if (error.status === 403) {
+      remark("");
+      setText(byId("enter-error"), error.message);
+      return offerToEnter();
+    }
+    remark(`Trying to log you in again: ${error.message}`);
+    await new Promise((resolve) => setTimeout(resolve, RESUME_RETRY_MS));
+  }
+}
+
+function offerToEnter() {
+  const { name, accounts, registration, password, nick } = chat.service;
+  setText(byId("enter-title"), name);
+  setText(byId("greeting"), registration === "closed" ? "Registration is closed. Ask the admin if you need an account." : "");
+  document.title = name;
+  byId("nick").readOnly = Boolean(nick);
+  byId("nick").value ||= nick ?? "";
+  byId("password-field").hidden = accounts === "none";
+  byId("register-field").hidden = accounts === "none" || registration === "closed";
+  byId("password-field").firstChild.data = accounts === "optional" ? "Password, if you have an account " : "Password ";
+  byId("password").required = accounts === "required";
+  byId("server-field").hidden = !password;
+  showCodeField();
+  byId("enter").hidden = false;
+  byId(nick ? "server-password" : "nick").focus();
+}
+
+function showCodeField() {
+  const isNeeded = byId("register").checked && chat.service.registration === "invitation";
+  byId("code-field").hidden = !isNeeded;
+  byId("code").required = isNeeded;
+}
+
+async function enter(form) {
+  try {
+    await ask("POST", "session", form);
+    byId("enter").hidden = true;
+    await start();
+  } catch (error) {
+    setText(byId("enter-error"), error.message);
+    // The admin may have changed who can register.
+    chat.service = await ask("GET", "service").catch(() => chat.service);
+    offerToEnter();
+  }
+}
+
+async function logOut() {
+  // Do not save unsent messages, so that the next user does not see them.
+  chat.isLeaving = true;
+  // The server also deletes the cookie of a session that it no longer knows.
+  const error = await ask("DELETE", "session").catch((error) => error);
+  chat.isLeaving = !error || error.status === 401;
+  if (chat.isLeaving) location.reload();
+  else remark(`You are still logged in: ${error.message}`);
+}
+
+function listenToLogin() {
+  onSubmit("enter", () => {
+    const valueOf = (id) => byId(id).value || null;
+    const [nick, invitation] = [byId("nick").value.trim(), byId("code").value.trim()];
+    enter({ nick, password: valueOf("password"), register: byId("register").checked, invitation, server_password: valueOf("server-password") });
+  });
+  byId("register").addEventListener("change", showCodeField);
+  byId("exit").addEventListener("click", logOut);
+}

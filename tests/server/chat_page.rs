@@ -1,19 +1,33 @@
-//! Tests the chat's web page: two users talk in two browsers, through two servers.
+//! Tests the chat's web page: conversations, invitations, blocking and restarts.
 
 use serde_json::Value;
 
 use crate::server::boxes::Boxes;
 use crate::server::replicated::{MEMBERS, configuration_with, start};
 use crate::support::browser::{Browser, browser};
-use crate::support::{wait_for, wait_until};
+use crate::support::{connect, free_ports, localhost, wait_for, wait_until};
 
 const ATTRS: &str = r#", "clients": "127.0.0.1:0", "http": "127.0.0.1:0", "group_tag": "east", "password": {"memory_kib": 64, "passes": 1}"#;
 
 /// Types into a field, and sends its form.
-fn submit(browser: &mut Browser, field: &str, text: &str) {
+pub(super) fn submit(browser: &mut Browser, field: &str, text: &str) {
     browser.evaluate(&format!("document.querySelector({field:?}).focus()"));
     browser.write(text);
     browser.evaluate(&format!("document.querySelector({field:?}).form.requestSubmit()"));
+}
+
+/// Clicks the middle of an element once it is visible, so that the click fails if something covers it.
+pub(super) fn press(browser: &mut Browser, selector: &str) {
+    wait_until(selector, || !browser.text(selector).is_empty());
+    let area = format!("document.querySelector({selector:?}).getBoundingClientRect()");
+    let x = browser.number(&format!("{area}.x + {area}.width / 2"));
+    let y = browser.number(&format!("{area}.y + {area}.height / 2"));
+    browser.click(x, y);
+}
+
+/// Waits until an element shows a text.
+pub(super) fn see(browser: &mut Browser, selector: &str, text: &str) {
+    wait_until(&format!("{selector} shows {text:?}"), || browser.text(selector).contains(text));
 }
 
 /// Registers a user on a server's page.
@@ -68,4 +82,53 @@ fn two_users_talk_in_two_browsers_through_two_servers() {
     for browser in [&mut ann, &mut bob] {
         assert_eq!(browser.problems(), Vec::<Value>::new());
     }
+}
+
+#[test]
+fn a_user_on_a_phone_accepts_an_invitation_blocks_and_stays_logged_in_over_a_restart() {
+    let Some(mut phone) = browser() else { return };
+    phone.resize(360, 640);
+    let at = localhost(free_ports(1).0);
+    let attrs = ATTRS.replace(r#""http": "127.0.0.1:0""#, &format!(r#""http": "{at}""#));
+    let attrs = format!(r#"{{"log": "local", "accounts": {{"group_invitations": true}}{attrs}}}"#);
+    let mut boxes =
+        Boxes::new(1, &format!(r#""s0": {{"type": "messenger", "box": "{{0}}", "attrs": {attrs}}}"#));
+    boxes.start(0, &[]);
+    register(&boxes, 0, &mut phone, "bob");
+    press(&mut phone, "#exit");
+    see(&mut phone, "#enter", "Password");
+    register(&boxes, 0, &mut phone, "ann");
+    submit(&mut phone, "#open-name", "#no way");
+    see(&mut phone, "#remark", "invalid channel name");
+    press(&mut phone, "#new-group");
+    submit(&mut phone, "#found-name", "tea");
+    see(&mut phone, "#access", "Private");
+    press(&mut phone, "#to-invite");
+    submit(&mut phone, "#invite-name", "bob");
+    see(&mut phone, "#remark", "You have invited bob");
+    press(&mut phone, "#close-people");
+    press(&mut phone, "#back");
+    press(&mut phone, "#exit");
+    see(&mut phone, "#enter", "Password");
+    phone.evaluate("document.querySelector('#nick').value = 'bob'");
+    submit(&mut phone, "#password", "open sesame");
+    see(&mut phone, "#invitations", "ann invites you to #tea");
+
+    phone.evaluate("window.isFirstLoad = true");
+    boxes.kill(0);
+    see(&mut phone, "#lost", "No connection");
+    boxes.start(0, &[]);
+    connect(at);
+    wait_until("the page has reloaded", || phone.evaluate("'isFirstLoad' in window") == false);
+    press(&mut phone, "#invitations .main");
+    see(&mut phone, "#name", "#tea");
+    press(&mut phone, "#back");
+    wait_until("the invitation is used up", || {
+        !phone.text("#own").is_empty() && phone.text("#invitations").is_empty()
+    });
+    submit(&mut phone, "#open-name", "ann");
+    press(&mut phone, "#block");
+    see(&mut phone, "#block", "Unblock");
+    press(&mut phone, "#back");
+    see(&mut phone, "#blocked", "ann");
 }

@@ -13,6 +13,8 @@
 //! Web clients differ in three ways. They see names unescaped ([`names`]). They fetch the messages that they
 //! display, so unread messages are not pushed to them. And leaving a channel removes the user from the group.
 
+mod access;
+mod login;
 mod names;
 mod requests;
 mod responses;
@@ -253,7 +255,8 @@ fn moment(turn: &Turn<'_>) -> Moment {
 fn rules(group_tag: &str) -> Rules {
     let greeting = [
         "You have joined all your groups and will receive your unread messages.",
-        "/join #name creates a group, /invite adds someone to it, /list shows your groups.",
+        "/join #name creates a private group or accepts an invitation to it, and /invite invites someone.",
+        "/list shows your groups. /quote SILENCE +name blocks a user, and -name unblocks them.",
         "/part hides a group until you join it again. To leave it permanently, /kick yourself.",
     ];
     Rules {
@@ -263,7 +266,7 @@ fn rules(group_tag: &str) -> Rules {
         channel_modes: ["b", "k", "l", "ins"],
         prefixes: &[('o', '@')],
         user_modes: "i",
-        supports: vec!["CLIENTTAGDENY=*".to_owned()],
+        supports: vec!["CLIENTTAGDENY=*".to_owned(), "SILENCE".to_owned()],
         nick_bytes_max: names::NICK_BYTES_MAX,
         channel_bytes_max: names::NICK_BYTES_MAX,
         without: &[

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ovid_agent::{Conn, Secret};
+use ovid_agent::Conn;
 use ovid_irc::{
-    Entry, Event, Events, HistoryRequest, Kind, Part, Place, Progress, Request, Stamp, WEB_CLIENTS_FROM,
+    Event, Events, HistoryRequest, Kind, Part, Place, Progress, Request, Stamp, WEB_CLIENTS_FROM,
 };
 
 use super::super::{
@@ -12,39 +12,44 @@ use super::super::{
 };
 use super::Chat;
 use super::names::Names;
-use super::session::{Numbers, Pending};
-use crate::proto::{
-    Group, Login, Message, MessagesRequest, Position as ProtoPosition, Route, User, group, message,
-    messages_request, route, user,
-};
+use super::session::Pending;
+use crate::proto::{Group, Message, MessagesRequest, Route, group, message, messages_request, route, user};
 
-/// The password prefix that registers a new user.
-const REGISTER: &str = "register:";
-const NO_ACCOUNT: &str =
-    "Log in by SASL or with a server password. For a new user, put register: before the password";
 /// The error for a nickname such as `ann[west]` if the local user `ann` is not a guest from `west`.
 const OTHER_USER: &str = "This name belongs to another user here";
+/// The chat's protocol has only one kind of message, so the text starts with the kind.
+pub(super) const KINDS: [(Kind, &str); 2] = [(Kind::Action, "/me "), (Kind::Notice, "/notice ")];
 
 impl Chat<'_, '_> {
     pub(super) fn carry_out(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
         match request {
             Request::LogIn { account, password } => {
                 let name = self.account(client, &account);
-                self.log_in(client, name, &password, user::Action::Access, Pending::LogIn);
+                self.log_in(client, name, &password, None, user::Action::Access, Pending::LogIn);
                 return Progress::Later;
             }
             Request::Register { .. } if self.user(client).is_some() => {
                 let (about, text) = (vec!["*".to_owned()], "You are logged in already".to_owned());
                 events.reply(Event::Fail { command: "REGISTER", code: "ALREADY_AUTHENTICATED", about, text });
             }
-            Request::Register { account, nick, email: _, password } => {
+            Request::Register { account, nick, email: code, password } => {
                 let name = Names::of(client).new_name(&account.or(nick).unwrap_or_default());
-                self.log_in(client, name, &password, user::Action::Register, Pending::Register);
+                self.log_in(
+                    client,
+                    name,
+                    &password,
+                    code.map(Into::into),
+                    user::Action::Register,
+                    Pending::Register,
+                );
                 return Progress::Later;
             }
             Request::Enter(entry) => return self.enter(client, &entry, events),
             Request::Nick(_) => events.numeric(484, &[], "Your nickname is your name in the chat"),
             Request::Join { channel, .. } => return self.join(client, channel, events),
+            Request::Part { channel, .. } if self.is_invited(self.user(client), client, &channel) => {
+                return self.answer_invitation(client, channel, false);
+            }
             // An IRC client's `PART` only hides the group, whereas a web client's removes the user from it.
             Request::Part { channel, .. } if client >= WEB_CLIENTS_FROM => {
                 let own = self.user(client).and_then(|user| self.person(client, user));
@@ -124,74 +129,7 @@ impl Chat<'_, '_> {
         Progress::Later
     }
 
-    /// Resolves an account name that the user typed, which may be an escaped IRC nickname, to the user's name
-    /// in the chat.
-    fn account(&self, client: Conn, typed: &str) -> String {
-        if self.turn.state.find_user(typed).is_some() {
-            return typed.to_owned();
-        }
-        let found =
-            Names::of(client).find_user(self.turn.state, typed).and_then(|user| self.turn.state.user(user));
-        found.map_or_else(|| typed.to_owned(), |user| user.name.to_string())
-    }
-
-    pub(super) fn log_in(
-        &mut self,
-        client: Conn,
-        name: String,
-        password: &Secret,
-        action: user::Action,
-        then: Pending,
-    ) {
-        let password = String::from_utf8_lossy(&password.0).into_owned();
-        let is_page = client >= WEB_CLIENTS_FROM;
-        let have = if is_page { self.newest(&name) } else { Vec::new() };
-        let instance = is_page.then(|| self.front.client_instance());
-        if let Some(session) = self.sessions.get_mut(&client) {
-            session.numbers = is_page.then(Numbers::new);
-        }
-        let user = User { uname: name, password: Some(password), action: action.into(), ..User::default() };
-        let login = Some(Login { echo: Some(true), have, client: instance, ..Login::default() });
-        let payload = Some(route::Payload::User(user));
-        self.ask(client, Route { path: route::Path::User.into(), payload, login, ..Route::default() }, then);
-    }
-
-    /// The last position in each of a user's conversations. Web clients fetch what they display, so at log-in
-    /// they report these positions as already received, and the server pushes no backlog.
-    fn newest(&self, name: &str) -> Vec<ProtoPosition> {
-        let state = self.turn.state;
-        let conversations = state.find_user(name).into_iter().flat_map(|user| state.conversations_of(user));
-        let last = conversations.filter_map(|conversation| {
-            let sequence = state.conversation(conversation)?.last();
-            Some(Position { conversation, sequence }.into())
-        });
-        last.collect()
-    }
-
-    /// Completes IRC registration. If the client did not use SASL, logs in with the password (`PASS`) that it
-    /// sent.
-    fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) -> Progress {
-        if self.user(client).is_some() {
-            self.greet(client, events);
-            return Progress::Done;
-        }
-        let Some(password) = entry.password.clone() else {
-            events.reply(Event::Rejected(NO_ACCOUNT.to_owned()));
-            return Progress::Done;
-        };
-        if let Some(new) = password.0.strip_prefix(REGISTER.as_bytes()) {
-            let name = Names::of(client).new_name(&entry.nick);
-            let password = Secret(password.0.slice_ref(new));
-            let then = Pending::EnterNew { name: name.clone(), password: password.clone() };
-            self.log_in(client, name, &password, user::Action::Register, then);
-        } else {
-            let name = self.account(client, &entry.nick);
-            self.log_in(client, name, &password, user::Action::Access, Pending::Enter);
-        }
-        Progress::Later
-    }
-
-    fn join(&mut self, client: Conn, channel: String, events: &mut Events) -> Progress {
+    pub(super) fn join(&mut self, client: Conn, channel: String, events: &mut Events) -> Progress {
         if let Some((id, _)) = self.own_group(client, &channel) {
             if self.sessions.get_mut(&client).is_some_and(|session| session.hidden.remove(&id)) {
                 self.show_group(client, id, events);
@@ -207,6 +145,9 @@ impl Chat<'_, '_> {
             }
             return Progress::Done;
         }
+        if self.is_invited(self.user(client), client, &channel) {
+            return self.answer_invitation(client, channel, true);
+        }
         let names = Names::of(client);
         if names.find_group(self.turn.state, &channel).is_some() {
             events.numeric(473, &[&channel], "Ask a member of the group to /invite you");
@@ -221,7 +162,7 @@ impl Chat<'_, '_> {
     }
 
     /// The name of a group in the chat's protocol.
-    fn conversation_name(&self, id: ConversationId) -> Option<String> {
+    pub(super) fn conversation_name(&self, id: ConversationId) -> Option<String> {
         match self.turn.state.conversation(id)?.kind() {
             ChatKind::Group { name, .. } => Some(name.to_string()),
             ChatKind::Foreign { cluster, name, .. } => Some(format!("{name}@{cluster}")),
@@ -245,7 +186,6 @@ impl Chat<'_, '_> {
 
     fn say(&mut self, client: Conn, to: &str, kind: Kind, text: String, events: &mut Events) -> Progress {
         let (kind, text) = match text.strip_prefix('\u{1}').map(|text| text.trim_end_matches('\u{1}')) {
-            _ if kind == Kind::Tags => return Progress::Done,
             None => (kind, text),
             Some(command) => {
                 if let Some(action) = command.strip_prefix("ACTION ") {
@@ -281,7 +221,8 @@ impl Chat<'_, '_> {
             let nick = names.nick_of(&name, None);
             (name, nick)
         };
-        let payload = if kind == Kind::Action { format!("/me {text}") } else { text.clone() };
+        let prefix = KINDS.iter().find(|(other, _)| *other == kind).map_or("", |(_, prefix)| prefix);
+        let payload = format!("{prefix}{text}");
         let mut message = Message {
             r#type: if is_channel { message::Type::Group } else { message::Type::Single }.into(),
             payload,
@@ -324,7 +265,8 @@ impl Chat<'_, '_> {
                 events.numeric(443, &[nick, channel], "is already on channel");
                 return Progress::Done;
             }
-            group::Action::Removeuser if !is_member => {
+            // Removing a user who is only invited withdraws the invitation.
+            group::Action::Removeuser if !is_member && !self.is_invited(user, client, channel) => {
                 events.numeric(441, &[nick, channel], "They aren't on that channel");
                 return Progress::Done;
             }
@@ -385,7 +327,7 @@ pub(super) fn message_route(message: Message) -> Route {
     Route { path: route::Path::Message.into(), payload, ..Route::default() }
 }
 
-fn group_route(action: group::Action, name: String, user: Option<String>) -> Route {
+pub(super) fn group_route(action: group::Action, name: String, user: Option<String>) -> Route {
     let group = Group { gname: name, gid: None, action: action.into(), username: user };
     Route { path: route::Path::Group.into(), payload: Some(route::Payload::Group(group)), ..Route::default() }
 }

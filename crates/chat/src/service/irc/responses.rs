@@ -4,17 +4,18 @@
 
 use std::sync::Arc;
 
-use ovid_agent::Conn;
+use ovid_agent::{Conn, Secret};
 use ovid_irc::{Event, Events, Kind, Person, Said, Stamp, Tags, WEB_CLIENTS_FROM};
 
 use super::super::{ConversationId, Place};
 use super::Chat;
+use super::login::LOGIN_ENDED;
 use super::names::Names;
-use super::requests::{id_of, message_route};
+use super::requests::{KINDS, id_of, message_route};
 use super::session::Pending;
 use crate::proto::user::Action;
 use crate::proto::{
-    ErrorCode, GroupNews, Message, MessagesResponse, Presence, Response, Route, message, route,
+    ErrorCode, Group, GroupNews, Message, MessagesResponse, Presence, Response, Route, message, route,
 };
 
 /// The maximum number of groups that a client joins automatically. It can join the others explicitly.
@@ -55,7 +56,7 @@ impl Chat<'_, '_> {
             (Pending::EnterNew { name, password }, Some((ErrorCode::NameTaken, _))) => {
                 // The name is taken, probably by this user: a reconnecting client sends `register:` again.
                 // Try to log in instead.
-                self.log_in(client, name, &password, Action::Access, Pending::Enter);
+                self.log_in(client, name, &password, None, Action::Access, Pending::Enter);
                 return false;
             }
             (Pending::History { target, items, limit, then }, None) => {
@@ -83,15 +84,15 @@ impl Chat<'_, '_> {
 
     fn succeeded(&mut self, client: Conn, pending: Pending, route: &Route, events: &mut Events) {
         match pending {
-            Pending::LogIn => self.logged_in(client, events),
+            Pending::LogIn => self.logged_in(client, route, events),
             Pending::Register => {
                 if let Some((_, name)) = self.front.internal_user(client) {
                     events.reply(Event::Registered { account: name });
                 }
-                self.logged_in(client, events);
+                self.logged_in(client, route, events);
             }
-            Pending::Enter | Pending::EnterNew { .. } => {
-                self.logged_in(client, events);
+            Pending::Enter | Pending::EnterNew { .. } | Pending::Resume => {
+                self.logged_in(client, route, events);
                 self.greet(client, events);
             }
             Pending::Say { to, is_channel, kind, text, .. } => {
@@ -108,10 +109,11 @@ impl Chat<'_, '_> {
         }
     }
 
-    fn logged_in(&mut self, client: Conn, events: &mut Events) {
+    fn logged_in(&mut self, client: Conn, route: &Route, events: &mut Events) {
         let Some((user, name)) = self.front.internal_user(client) else { return };
         if let Some(session) = self.sessions.get_mut(&client) {
             session.log_in(self.turn.state, user, Arc::clone(&name));
+            session.token = route.welcome.as_ref().and_then(|welcome| welcome.token.clone()).map(Secret);
         }
         let source = self.named(client, &name, None).source();
         events.reply(Event::LoggedIn { account: name, source });
@@ -202,7 +204,7 @@ impl Chat<'_, '_> {
         true
     }
 
-    /// Handles a push: messages, presence changes and group membership changes.
+    /// Handles a push: messages, invitations, presence changes and group membership changes.
     fn pushed(&mut self, client: Conn, route: Route, events: &mut Events) {
         match route.payload {
             Some(route::Payload::MessagesResponse(MessagesResponse { messages, .. })) => {
@@ -213,6 +215,13 @@ impl Chat<'_, '_> {
                     {
                         events.send([client], Event::Said(said));
                     }
+                }
+            }
+            Some(route::Payload::Group(Group { gname, username: Some(by), .. })) => {
+                if let Some(own) = self.user(client).and_then(|user| self.person(client, user)) {
+                    let (by, channel) =
+                        (self.by_name(client, &by), Names::of(client).channel_of(&gname, None).into());
+                    events.send([client], Event::Invited { by, nick: Arc::clone(&own.nick), channel });
                 }
             }
             Some(route::Payload::Response(response)) => {
@@ -298,10 +307,9 @@ impl Chat<'_, '_> {
         };
         // Replace the CTCP delimiter, so that another user's text cannot be interpreted as a CTCP command.
         let text = message.payload.replace('\u{1}', " ");
-        let (kind, text) = match text.strip_prefix("/me ") {
-            Some(action) => (Kind::Action, action.to_owned()),
-            None => (Kind::Message, text),
-        };
+        let marked =
+            KINDS.iter().find_map(|(kind, prefix)| Some((*kind, text.strip_prefix(prefix)?.to_owned())));
+        let (kind, text) = marked.unwrap_or((Kind::Message, text));
         let time_ms = message.time_ms.and_then(|ms| u64::try_from(ms).ok()).unwrap_or_default();
         let stamp = Stamp { id: message.position.map(|at| id_of(at.into())), time_ms };
         Some(Arc::new(Said { from, to: to.into(), kind, text, tags: Tags::new(), stamp }))
@@ -315,12 +323,18 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         Pending::Register => {
             let code = match code {
                 ErrorCode::NameTaken => "ACCOUNT_EXISTS",
+                ErrorCode::Forbidden => "REGISTRATION_REFUSED",
                 ErrorCode::Invalid => "UNACCEPTABLE_PASSWORD",
                 _ => "TEMPORARILY_UNAVAILABLE",
             };
             events.reply(Event::Fail { command: "REGISTER", code, about: vec!["*".to_owned()], text: why });
         }
         Pending::Enter | Pending::EnterNew { .. } => events.reply(Event::Rejected(why)),
+        Pending::Resume if matches!(code, ErrorCode::WrongPassword | ErrorCode::Forbidden) => {
+            events.reply(Event::Rejected(LOGIN_ENDED.to_owned()));
+        }
+        // For example, the server has just started and has not found the leader yet.
+        Pending::Resume => events.numeric(437, &["*"], &why),
         Pending::Say { to, is_channel, .. } => {
             let number = match code {
                 // Web clients get the numeric reply 437, which makes the web page tell the user that the

@@ -4,12 +4,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ovid_agent::Conn;
+use ovid_agent::{Conn, Secret};
 use ovid_irc::{
-    Accounts, Admission, Channel, Events, Member, Moment, Person, Progress, Request, Rules, Service,
+    Accounts, Action, Admission, Channel, Events, Member, Moment, Overview, Person, Progress, Registration,
+    Request, Rules, Service,
 };
 
-use super::super::{Conversation, ConversationId, Kind, UserId};
+use super::super::{Conversation, ConversationId, Kind, Registration as Mode, UserId};
 use super::Chat;
 use super::names::{self, Names};
 use super::session::Session;
@@ -191,6 +192,26 @@ impl Service for Chat<'_, '_> {
         Admission { accounts: Accounts::Required, ..Admission::default() }
     }
 
+    fn registration(&self) -> Registration {
+        match self.front.registration(self.turn.state) {
+            Mode::Open => Registration::Open,
+            Mode::Invitation => Registration::Invitation,
+            Mode::Closed => Registration::Closed,
+        }
+    }
+
+    fn credential(&self, client: Conn) -> Option<Secret> {
+        self.credential_of(client)
+    }
+
+    fn overview(&self, client: Conn) -> Overview {
+        self.overview_of(client)
+    }
+
+    fn invitations(&self, client: Conn) -> Vec<Arc<str>> {
+        self.overview_of(client).invitations.into_iter().map(|(channel, _)| channel).collect()
+    }
+
     fn unread(&self, client: Conn, target: &str) -> Option<u64> {
         let (state, user) = (self.turn.state, self.user(client)?);
         let id = self.find_conversation(client, target)?;
@@ -205,6 +226,10 @@ impl Service for Chat<'_, '_> {
 
     fn request(&mut self, _: Moment, client: Conn, request: Request, events: &mut Events) -> Progress {
         self.carry_out(client, request, events)
+    }
+
+    fn act(&mut self, _: Moment, client: Conn, action: Action, events: &mut Events) -> Progress {
+        self.perform(client, action, events)
     }
 
     fn left(&mut self, _: Moment, client: Conn, _: &str, _: &mut Events) {

@@ -16,6 +16,8 @@ use crate::proto::{ErrorCode, Message, MessagesResponse, Route, route};
 pub(super) struct Session {
     /// The user, once logged in.
     pub(super) user: Option<(UserId, Arc<str>)>,
+    /// The token of the log-in, with which the user can log in again.
+    pub(super) token: Option<Secret>,
     /// Whether the client has been sent the IRC welcome. Until then it gets no messages.
     pub(super) is_greeted: bool,
     /// The `Route`s that arrived before the welcome was sent.
@@ -46,6 +48,8 @@ pub(super) enum Pending {
     Register,
     /// A log-in by `PASS`, after which the client is sent the welcome.
     Enter,
+    /// A web client's log-in with the token in its cookie.
+    Resume,
     /// A registration by `PASS`. If the user already exists, the name and password are used to log in.
     EnterNew {
         name: String,

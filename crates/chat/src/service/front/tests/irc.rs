@@ -183,3 +183,94 @@ fn an_irc_confirmation_advances_the_read_mark() {
     let upto = Position { conversation: 1, sequence: 1 };
     assert!(marks.iter().any(|mark| mark.user == "bob" && mark.position == upto), "{marks:?}");
 }
+
+#[test]
+fn a_notice_stays_a_notice() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let (ann, _) = log_in(&mut cluster, 0, "ann", "register:sesame");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    cluster.irc(ann, "NOTICE bob :do not reply");
+    for command in ["", "CHATHISTORY LATEST ann * 1"] {
+        let lines = cluster.irc(bob, command);
+        assert!(lines.iter().any(|line| line.ends_with(" NOTICE bob :do not reply")), "{lines:?}");
+    }
+}
+
+#[test]
+fn features_that_the_chat_lacks_are_neither_offered_nor_silently_dropped() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let ann = cluster.connect_irc(0);
+    let greeting =
+        cluster.irc(ann, "CAP LS 302\nPASS register:sesame\nNICK ann\nUSER a 0 * :x\nCAP END").concat();
+    assert!(greeting.contains("CLIENTTAGDENY=*") && !greeting.contains("read-marker"), "{greeting}");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    for (command, code) in [
+        ("@+draft/react=x TAGMSG ann", " 404 "),
+        ("@+draft/react=y TAGMSG ann", " 404 "),
+        ("@+typing=active TAGMSG ann", " 404 "),
+        ("MARKREAD ann", " 421 "),
+        ("SETNAME :Bob", " 421 "),
+    ] {
+        assert!(cluster.irc(bob, command).concat().contains(code), "{command}");
+    }
+    assert_eq!(cluster.irc(bob, "@+typing=active TAGMSG ann"), [""; 0], "typing is refused only once");
+}
+
+#[test]
+fn an_invitation_is_accepted_by_join_and_declined_by_part() {
+    let mut cluster =
+        TestCluster::with(1, r#"{"irc": "127.0.0.1:6667", "accounts": {"group_invitations": true}}"#);
+    let (ann, _) = log_in(&mut cluster, 0, "ann", "register:sesame");
+    let (bob, _) = log_in(&mut cluster, 0, "bob", "register:sesame");
+    cluster.irc(ann, "JOIN #tea\nINVITE bob #tea");
+    let lines = cluster.irc(bob, "");
+    assert!(lines.len() == 1 && lines[0].ends_with(":ann!ann@east INVITE bob #tea"), "{lines:?}");
+    assert!(cluster.irc(bob, "INVITE")[0].ends_with(" 336 bob #tea"));
+    assert!(cluster.irc(bob, "PART #tea")[0].contains("declined"));
+    assert!(cluster.irc(bob, "JOIN #tea")[0].contains(" 473 "));
+    cluster.irc(ann, "INVITE bob #tea\nKICK #tea bob");
+    assert!(cluster.irc(bob, "JOIN #tea").concat().contains(" 473 "), "the invitation was withdrawn");
+    cluster.close(bob);
+    cluster.irc(ann, "INVITE bob #tea");
+    let (bob, lines) = log_in(&mut cluster, 0, "bob", "sesame");
+    assert!(lines.iter().any(|line| line.ends_with(" INVITE bob #tea")), "{lines:?}");
+    let lines = cluster.irc(bob, "JOIN #tea");
+    assert_eq!(lines.iter().filter(|line| line.ends_with(" JOIN #tea")).count(), 1, "{lines:?}");
+    cluster.irc(ann, "PRIVMSG #tea :welcome");
+    assert!(cluster.irc(bob, "").concat().contains("PRIVMSG #tea :welcome"));
+}
+
+#[test]
+fn silence_blocks_a_user() {
+    let mut cluster = TestCluster::with(1, IRC);
+    let (ann, _) = log_in(&mut cluster, 0, "ann", "register:sesame");
+    let (eve, _) = log_in(&mut cluster, 0, "eve", "register:sesame");
+    assert!(cluster.irc(ann, "SILENCE +nobody")[0].contains(" 401 "));
+    assert!(cluster.irc(ann, "SILENCE +eve!*@*\nSILENCE")[1].ends_with(" 271 ann ann eve!*@*"));
+    assert!(cluster.irc(eve, "PRIVMSG ann :one")[0].contains(" 404 "));
+    assert!(cluster.irc(ann, "SILENCE -eve\nSILENCE")[1].contains(" 272 "));
+    cluster.irc(eve, "PRIVMSG ann :two");
+    let lines = cluster.irc(ann, "").concat();
+    assert!(lines.contains(":two") && !lines.contains(":one"), "{lines}");
+}
+
+#[test]
+fn an_irc_client_registers_with_an_invitation_code() {
+    let mut cluster =
+        TestCluster::with(1, r#"{"irc": "127.0.0.1:6667", "accounts": {"registration": "invitation"}}"#);
+    let password = format!("invite:{}:open:sesame", cluster.invitation_code());
+    for (nick, password, is_in) in [
+        ("ann", "register:sesame", false),
+        ("ann", "invite:wrong:sesame", false),
+        ("ann", &password, true),
+        // A client that reconnects sends the same password again.
+        ("ann", &password, true),
+        ("ann", "open:sesame", true),
+        ("eve", &password, false),
+    ] {
+        let (client, lines) = log_in(&mut cluster, 0, nick, password);
+        assert_eq!(!cluster.is_hung_up(client), is_in, "{nick} {password}: {lines:?}");
+    }
+    let (bob, code) = (cluster.connect_irc(0), cluster.invitation_code());
+    assert!(cluster.irc(bob, &format!("REGISTER bob {code} sesame"))[0].contains("REGISTER SUCCESS bob"));
+}

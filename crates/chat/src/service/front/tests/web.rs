@@ -1,9 +1,10 @@
 //! Tests of the web page and the HTTP API.
 
-use ovid_agent::HttpRequest;
+use ovid_agent::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 
 use super::super::test_cluster::*;
+use crate::service::{AccessCommand, UserId};
 
 const WEB: &str = r#"{"irc": "127.0.0.1:6667", "http": "127.0.0.1:8080"}"#;
 
@@ -167,4 +168,93 @@ fn a_page_searches_while_the_archive_is_down() {
     assert_eq!(ann.texts(&mut cluster, "/v1/search?q=TEA"), ["tea with eve", "tea with bob"]);
     assert_eq!(ann.texts(&mut cluster, "/v1/search?q=tea&in=bob"), ["tea with bob"]);
     assert_eq!(ann.ask(&mut cluster, "GET", "/v1/search?q=tea&in=carl", &Value::Null).0, 404);
+}
+
+/// Sends a request as a browser does, and stores the cookie that the response sets.
+fn browse(cluster: &mut TestCluster, cookie: &mut String, request: HttpRequest) -> HttpResponse {
+    let exchange = cluster.send_http(0, &request.with_header("cookie", cookie.clone()));
+    let response = cluster.response(0, exchange);
+    if let Some(new) = response.header("set-cookie").and_then(|new| new.split(';').next()) {
+        new.clone_into(cookie);
+    }
+    response
+}
+
+fn resumption() -> HttpRequest {
+    HttpRequest::new("POST", "/v1/session").with_json(&json!({ "resume": true }))
+}
+
+/// A server that has restarted, and the cookie with which Ann had logged in before.
+fn restarted() -> (TestCluster, String) {
+    let (mut cluster, mut cookie) = (TestCluster::with(1, WEB), String::new());
+    let body = json!({ "nick": "Ann.Lee", "password": "sesame", "register": true });
+    browse(&mut cluster, &mut cookie, HttpRequest::new("POST", "/v1/session").with_json(&body));
+    cluster.restart(0, WEB);
+    (cluster, cookie)
+}
+
+#[test]
+fn a_login_survives_a_restart_and_all_tabs_share_the_new_session() {
+    let (mut cluster, mut cookie) = restarted();
+    let service: Value =
+        browse(&mut cluster, &mut cookie, HttpRequest::new("GET", "/v1/service")).read().expect("JSON");
+    assert_eq!((&service["own"], &service["resumable"]), (&Value::Null, &json!(true)));
+    let mut forged = format!("{}AAAA", &cookie[..cookie.len() - 4]);
+    assert_eq!(browse(&mut cluster, &mut forged, resumption()).status, 403);
+    let tabs = [(); 2].map(|()| cluster.send_http(0, &resumption().with_header("cookie", cookie.clone())));
+    let [one, other] = tabs.map(|tab| cluster.response(0, tab).read::<Value>().expect("JSON"));
+    assert_eq!((&one["own"]["nick"], &one["token"]), (&json!("Ann.Lee"), &other["token"]));
+    browse(&mut cluster, &mut cookie, resumption());
+    assert_eq!(browse(&mut cluster, &mut cookie, HttpRequest::new("PUT", "/v1/channels/tea")).status, 200);
+    cluster.restart(0, WEB);
+    assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 201, "and a second restart");
+}
+
+#[test]
+fn a_login_is_kept_while_the_cluster_cannot_verify_it() {
+    let (mut cluster, mut cookie) = restarted();
+    cluster.is_up = false;
+    let exchange = cluster.send_http(0, &resumption().with_header("cookie", cookie.clone()));
+    cluster.advance(30_000);
+    let response = cluster.response(0, exchange);
+    assert_eq!((response.status, response.header("set-cookie")), (503, None));
+    cluster.is_up = true;
+    assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 201);
+}
+
+#[test]
+fn logging_out_after_a_restart_deletes_the_cookie() {
+    let (mut cluster, mut cookie) = restarted();
+    browse(&mut cluster, &mut cookie, HttpRequest::new("DELETE", "/v1/session"));
+    assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 403);
+}
+
+#[test]
+fn a_ban_a_new_password_or_a_deletion_ends_a_login() {
+    let commands: [fn(UserId) -> AccessCommand; 3] = [
+        |user| AccessCommand::Ban { user, is_banned: true },
+        |user| AccessCommand::ResetPassword { user, hash: "hash of another".to_owned() },
+        |user| AccessCommand::Delete { user },
+    ];
+    for command in commands {
+        let (mut cluster, mut cookie) = restarted();
+        assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 201);
+        cluster.admin(command(cluster.user_id("Ann.Lee")));
+        assert_eq!(browse(&mut cluster, &mut cookie, HttpRequest::new("GET", "/v1/channels")).status, 401);
+        assert_eq!(browse(&mut cluster, &mut cookie, resumption()).status, 403);
+        assert!(cookie.ends_with('='), "the cookie is deleted: {cookie}");
+    }
+}
+
+#[test]
+fn a_web_client_registers_with_an_invitation_code() {
+    let mut cluster =
+        TestCluster::with(1, r#"{"http": "127.0.0.1:8080", "accounts": {"registration": "invitation"}}"#);
+    let nobody = User { server: 0, token: String::new() };
+    assert_eq!(nobody.get(&mut cluster, "/v1/service")["registration"], "invitation");
+    let code = cluster.invitation_code();
+    for (invitation, error) in [("", Some(403)), ("wrong", Some(403)), (&code, None)] {
+        let body = json!({ "nick": "ann", "password": "sesame", "register": true, "invitation": invitation });
+        assert_eq!(log_in(&mut cluster, 0, &body).err(), error, "{invitation}");
+    }
 }

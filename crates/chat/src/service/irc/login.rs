@@ -84,8 +84,8 @@ impl Chat<'_, '_> {
         Progress::Later
     }
 
-    /// The credential that the page keeps in its cookie: the user's name and the token of the log-in. A ban or
-    /// a new password invalidates the token on all servers.
+    /// The credential that the page keeps in its cookie: the user's name and the token of the log-in. A ban
+    /// or a new password invalidates the token on all servers.
     pub(super) fn credential_of(&self, client: Conn) -> Option<Secret> {
         let session = self.sessions.get(&client)?;
         let ((_, name), token) = (session.user.as_ref()?, session.token.as_ref()?);

@@ -1,4 +1,4 @@
-// What the page shows besides conversations: the state of a node, the guide for newcomers, invitations and blocking.
+// The state of a node, the guide for newcomers, invitations and blocking.
 
 let overviewLoads = 0;
 
@@ -17,7 +17,7 @@ function showOverview() {
   showGuide(byId("guide"), open || search ? [] : guide);
   showGuide(byId("side-guide"), guide);
   byId("new-group").hidden = !founds;
-  if (writes_invitations) byId("open-name").placeholder = "#group, name or invitation";
+  if (writes_invitations) byId("open-name").placeholder = "#group or invitation";
   byId("to-invite").hidden = !open?.channel;
   byId("new-invitation").hidden = !writes_invitations || !open?.channel?.by_invitation;
   byId("block").hidden = !blocked || !open || isChannel(open.name) || isOwn(open.name);

@@ -18,6 +18,7 @@ mod gossip_page;
 pub(crate) mod grid;
 #[cfg(target_os = "linux")]
 mod herd_original;
+mod herd_page;
 #[cfg(target_os = "linux")]
 mod herd_tls;
 mod http;

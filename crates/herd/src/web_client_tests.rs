@@ -10,6 +10,7 @@ use ovid_sim::{Carrier, Settings, World};
 use serde_json::{Value, json};
 
 use crate::groups::Herd;
+use crate::groups::person::seed_letters;
 
 const PORT: u16 = 8080;
 
@@ -19,20 +20,23 @@ struct Lab {
     tokens: Vec<String>,
 }
 
+fn node(world: &World<Herd>, peer: Peer, nick: &str, password: &str) -> Herd {
+    let at = |peer, port| format!("{}:{port}", world.address(peer));
+    let attrs = json!({
+        "at": at(peer, 7870), "join": [at(Peer(0), 7870)], "puzzle_bits": 0, "nick": nick, "password": password,
+        "http": at(peer, PORT), "identity": seed_letters([nick.as_bytes()[0]; 32]),
+    });
+    let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
+    let calendar = Calendar::new(1_800_000_000_000);
+    let mut setup = Setup::new(nick, &attrs, &[], world.seed_for(peer)).with_calendar(calendar);
+    Herd::configure(&mut setup).expect("the attributes are valid")
+}
+
 impl Lab {
     fn new() -> Self {
         let mut world = World::new(Settings::new(5, Carrier::Stream));
         for (peer, nick) in [(Peer(0), "ann"), (Peer(1), "bob")] {
-            let at = |peer, port| format!("{}:{port}", world.address(peer));
-            let attrs = json!({
-                "at": at(peer, 7870), "join": [at(Peer(0), 7870)], "puzzle_bits": 0, "nick": nick, "password": "x", "http": at(peer, PORT),
-            });
-            let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
-            let seed = world.seed_for(peer);
-            let mut setup =
-                Setup::new(nick, &attrs, &[], seed).with_calendar(Calendar::new(1_800_000_000_000));
-            let node = Herd::configure(&mut setup).expect("the attributes are valid");
-            world.add(node);
+            world.add(node(&world, peer, nick, "x"));
             world.give_log(peer);
         }
         let mut lab = Self { world, tokens: vec![String::new(); 2] };
@@ -108,4 +112,51 @@ fn channels_are_discovered_before_they_are_listed() {
     assert_eq!(lab.ask(0, "PUT", "/v1/channels/mercury", &Value::Null).0, 200);
     lab.run(10);
     assert_eq!(lab.channels(1), [("#mercury".to_owned(), false)]);
+}
+
+#[test]
+fn a_founder_invites_a_friend_sees_the_delivery_and_removes_him_while_he_is_offline() {
+    let (mut lab, none) = (Lab::new(), Value::Null);
+    assert_eq!(lab.ask(0, "PUT", "/v1/channels/town", &none).1["by_invitation"], false);
+    assert_eq!(lab.ask(0, "POST", "/v1/channels/town/invitations", &none).0, 403);
+    let (_, family) = lab.ask(0, "POST", "/v1/channels", &json!({ "name": "Family" }));
+    assert_eq!((&family["name"], &family["by_invitation"]), (&json!("#family"), &json!(true)));
+    let founder = &family["members"][0];
+    assert_eq!((&founder["operator"], &founder["founder"]), (&json!(true), &json!(true)));
+    let (_, answer) = lab.ask(0, "POST", "/v1/channels/family/invitations", &none);
+    let path = format!("/v1/channels/{}", answer["invitation"].as_str().expect("an invitation"));
+    assert_eq!(lab.ask(1, "PUT", &path, &none).1["by_invitation"], true);
+    lab.run(10);
+    lab.ask(0, "POST", "/v1/channels/family/messages", &json!({ "text": "hello" }));
+    lab.run(10);
+    for (node, delivery) in [(0, json!("delivered")), (1, Value::Null)] {
+        let (_, history) = lab.ask(node, "GET", "/v1/channels/family/messages", &none);
+        assert_eq!(
+            (&history["messages"][0]["text"], &history["messages"][0]["delivery"]),
+            (&json!("hello"), &delivery)
+        );
+    }
+    lab.world.crash(Peer(1));
+    lab.run(300);
+    let bob = lab.ask(0, "GET", "/v1/channels/family", &none).1["members"][1].take();
+    assert_eq!((&bob["nick"], &bob["online"]), (&json!("bob"), &json!(false)));
+    assert_eq!(lab.ask(0, "DELETE", "/v1/channels/family/members/bob", &none).0, 204);
+    assert_eq!(lab.ask(0, "GET", "/v1/channels/family", &none).1["members"][1], none);
+}
+
+#[test]
+fn a_login_survives_a_restart_unless_the_password_changes() {
+    let mut lab = Lab::new();
+    let session = |body: Value| HttpRequest::new("POST", "/v1/session").with_json(&body);
+    let response = lab.world.fetch(Peer(0), PORT, session(json!({ "server_password": "x" })));
+    let response = response.expect("an answer");
+    let cookie = response.header("set-cookie").and_then(|cookie| cookie.split(';').next()).expect("a cookie");
+    let forged = format!("{}AAAA", &cookie[..cookie.len() - 4]);
+    for (password, cookie, status) in [("x", cookie, 201), ("x", &forged, 403), ("y", cookie, 403)] {
+        lab.world.crash(Peer(0));
+        lab.world.restart(Peer(0), node(&lab.world, Peer(0), "ann", password));
+        lab.run(1);
+        let resumption = session(json!({ "resume": true })).with_header("cookie", cookie);
+        assert_eq!(lab.world.fetch(Peer(0), PORT, resumption).expect("an answer").status, status);
+    }
 }

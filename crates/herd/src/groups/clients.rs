@@ -14,11 +14,14 @@
 mod events;
 mod history;
 mod invitations;
+mod login;
+mod message_ids;
 mod people;
 mod read_state;
 mod replies;
 mod requests;
 mod service;
+mod status;
 #[cfg(test)]
 mod tests;
 
@@ -41,6 +44,7 @@ use ovid_irc::{Cap, Events, Irc, Moment, Rules};
 use self::people::Known;
 pub(super) use self::read_state::ReadMarker;
 use self::read_state::ReadState;
+use self::status::Status;
 use super::message::{GroupId, Place};
 use super::node::{Node, NodeEvent};
 use super::person::{PersonId, to_base32};
@@ -88,6 +92,7 @@ struct State {
     /// The group names from the last directory read.
     listed: Vec<String>,
     next_writer: u64,
+    status: Status,
 }
 
 struct Writer {
@@ -164,7 +169,16 @@ impl Clients {
 
     pub(super) fn deadline(&self) -> Option<Time> {
         let arriving = self.state.arriving.iter().filter_map(|id| self.state.read_states.get(id)?.deadline());
-        [self.listen_at, self.irc.deadline(), self.web.deadline(), arriving.min()].into_iter().flatten().min()
+        [
+            self.listen_at,
+            self.irc.deadline(),
+            self.web.deadline(),
+            arriving.min(),
+            self.state.status.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     pub(super) fn timeout(&mut self, now: Time, node: &mut Node, out: &mut Outbox<NoMessage>) {
@@ -241,6 +255,7 @@ impl Clients {
         let mut chat = Chat { node, state, now };
         let mut events = Events::default();
         chat.follow_own_changes(&mut events);
+        chat.report_status(web, &mut events);
         irc.deliver(at, events, &mut chat);
         let waiting = std::mem::take(&mut chat.state.waiting);
         let mut is_busy = !waiting.is_empty();
@@ -294,6 +309,7 @@ impl State {
             lists: BTreeMap::new(),
             listed: Vec::new(),
             next_writer: WRITERS_FROM,
+            status: Status::default(),
         }
     }
 
@@ -331,6 +347,7 @@ impl Chat<'_> {
                 .insert(id, ReadState::restore(&mark, others.map(|message| message.place())));
         }
         self.state.own = (self.node.me().nick.as_str().into(), self.node.me().away.clone());
+        self.restore_status();
     }
 
     /// Stores the read markers that have changed.
@@ -354,7 +371,7 @@ fn rules() -> Rules {
         server: "herd.node".into(),
         network: "herd".into(),
         greeting: greeting.map(str::to_owned).to_vec(),
-        channel_modes: ["bq", "", "", "nst"],
+        channel_modes: ["bq", "", "", "inst"],
         prefixes: &[(FOUNDER, '~'), ('o', '@')],
         user_modes: "i",
         supports: vec!["CLIENTTAGDENY=*".to_owned()],

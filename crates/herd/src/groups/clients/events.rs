@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ovid_agent::Conn;
-use ovid_irc::{Event, Events, Kind, Said, Stamp, Tags};
+use ovid_irc::{Event, Events, Kind, Said, Stamp, Tags, WEB_CLIENTS_FROM};
 
 use super::invitations::with_short_invitations;
 use super::people::{Known, mask_of};
 use super::read_state::ReadState;
-use super::{Chat, Writer, stored_name};
+use super::{Chat, Writer, message_ids, stored_name};
 use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::message::{Content, GroupId, Kind as HerdKind, Message, Place};
 use crate::groups::node::NodeEvent;
@@ -67,11 +67,14 @@ impl Chat<'_> {
         }
     }
 
-    /// Joins a client to a group's channel.
+    /// Joins a client to a group's channel, and tells an IRC client who can read it.
     pub(super) fn show_group(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
         let Some(channel) = self.channel_name(id) else { return };
         let stamp = Stamp { id: None, time_ms: self.unix_ms() };
-        events.send([conn], Event::Joined { who: self.own(), channel, stamp });
+        events.send([conn], Event::Joined { who: self.own(), channel: Arc::clone(&channel), stamp });
+        if conn < WEB_CLIENTS_FROM {
+            self.notice_in(conn, channel, &self.node.about(id), events);
+        }
     }
 
     fn unfollowed(&mut self, id: GroupId, label: &str, events: &mut Events) {
@@ -88,6 +91,7 @@ impl Chat<'_> {
         }
         self.state.read_states.remove(&id);
         self.state.arriving.remove(&id);
+        self.state.status.forget(id);
         self.node.stored.set(stored_name(id), None);
         for person in self.state.present.remove(&id).unwrap_or_default() {
             if !self.is_present_anywhere(person) {
@@ -142,6 +146,7 @@ impl Chat<'_> {
         events: &mut Events,
     ) -> Option<Conn> {
         self.show_answerable(id, events);
+        self.watch(id, message.id);
         if let Some(read_state) = self.state.read_states.get_mut(&id) {
             read_state.saw(message.place());
             self.state.touched.insert(id);
@@ -212,7 +217,7 @@ impl Chat<'_> {
         if group.other(self.me()).is_some() && text.contains(INVITATION_PREFIX) {
             text = with_short_invitations(&text, &self.person(author).nick);
         }
-        let stamp = Stamp { id: Some(message.id.to_string().into()), time_ms: message.time_ms };
+        let stamp = Stamp { id: Some(message_ids::format(id, message.id)), time_ms: message.time_ms };
         Some(Arc::new(Said { from: self.person(author), to, kind, text, tags: Tags::new(), stamp }))
     }
 
@@ -348,7 +353,8 @@ impl Chat<'_> {
         };
         match change {
             Change::Topic(text) => {
-                let by = self.setter_or_service(id, |change| matches!(change, PolicyChange::Topic(_)));
+                let setter = self.node.group(id).and_then(|group| group.follower().policy().topic_setter());
+                let by = setter.map_or_else(|| self.service(), |(author, _)| self.person(author));
                 let (text, stamp) = (text.as_str().into(), Stamp { id: None, time_ms: self.unix_ms() });
                 events.send(viewers, Event::Topic { by, channel, text, stamp });
             }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use ovid_agent::Conn;
 use ovid_irc::{self as irc, Event, Events, HistoryRequest, Part};
 
-use super::Chat;
-use crate::groups::message::{GroupId, MessageId, MessageName, Place, Stream};
+use super::{Chat, message_ids};
+use crate::groups::message::{GroupId, MessageId, Place, Stream};
 use crate::groups::person::PersonId;
 
 /// A range of the history. If the range holds more messages than the limit, the oldest are returned, or the
@@ -99,7 +99,7 @@ impl Chat<'_> {
     fn bound(&self, id: GroupId, place: &irc::Place, is_behind: bool) -> Option<Bound<Place>> {
         match place {
             irc::Place::Id(id_of_message) => {
-                let name: MessageName = id_of_message.parse().ok()?;
+                let name = message_ids::parse(id, id_of_message)?;
                 Some(Excluded(self.node.group(id)?.follower().history().find(&name)?.place()))
             }
             irc::Place::Time(time_ms) if is_behind => Some(Included(first_at(time_ms.saturating_add(1)))),
@@ -136,14 +136,15 @@ impl Chat<'_> {
     /// Notes that a client has received these messages and all that were sent before them.
     pub(super) fn confirmed(&mut self, client: Conn, ids: &[Arc<str>]) {
         let Some(session) = self.state.sessions.get_mut(&client) else { return };
-        for name in ids.iter().filter_map(|id| id.parse::<MessageName>().ok()) {
+        for id in ids {
+            let Some((id, name)) = message_ids::find(session.sent.keys().copied(), id) else { continue };
             let matches = |place: &Place| {
                 let MessageId { stream: Stream { author, start }, number } = place.id;
                 (number, start) == (name.number, name.start) && author.mark() == name.mark
             };
-            let found =
-                session.sent.iter().find_map(|(id, sent)| Some((*id, sent.iter().position(matches)?)));
-            let Some((id, position)) = found else { continue };
+            let Some(position) = session.sent.get(&id).and_then(|sent| sent.iter().position(matches)) else {
+                continue;
+            };
             let Some(read_state) = self.state.read_states.get_mut(&id) else { continue };
             if let Some(sent) = session.sent.get_mut(&id) {
                 sent.drain(..=position).for_each(|place| read_state.saw(place));

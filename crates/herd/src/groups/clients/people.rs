@@ -132,25 +132,17 @@ impl Chat<'_> {
         }
     }
 
-    /// The author and time of the latest policy setting for which `matches` returns `true`.
-    pub(super) fn setter(
-        &self,
-        group: GroupId,
-        matches: impl Fn(&PolicyChange) -> bool,
-    ) -> Option<(PersonId, u64)> {
-        let settings = self.node.group(group)?.follower().policy().settings();
-        let setting =
-            settings.filter(|setting| matches(&setting.ruling)).max_by_key(|setting| setting.time_ms)?;
-        Some((setting.author, setting.time_ms))
-    }
-
-    /// Like [`setter`](Self::setter), but returns a displayable user and falls back to the service bot.
+    /// The author of the latest policy setting for which `matches` returns `true`, or else the service bot.
     pub(super) fn setter_or_service(
         &self,
         group: GroupId,
         matches: impl Fn(&PolicyChange) -> bool,
     ) -> Arc<Person> {
-        self.setter(group, matches).map_or_else(|| self.service(), |(author, _)| self.person(author))
+        let settings =
+            self.node.group(group).into_iter().flat_map(|group| group.follower().policy().settings());
+        let setting =
+            settings.filter(|setting| matches(&setting.ruling)).max_by_key(|setting| setting.time_ms);
+        setting.map_or_else(|| self.service(), |setting| self.person(setting.author))
     }
 }
 

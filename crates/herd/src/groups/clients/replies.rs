@@ -37,13 +37,18 @@ pub(super) fn refuse(about: &str, error: &CommandError, events: &mut Events) {
     events.numeric(code, &[about], &error.to_string());
 }
 
-const HELP: [&str; 16] = [
+const HELP: [&str; 21] = [
     "follow mercury, leave mercury: same as /join and /part",
     "found tea: create a group that you moderate. found private tea: create it for invited users only",
     "invite tea: show an invitation to a private group. /invite ann #tea sends it to ann",
+    "invite tea uses 1 minutes 60: limit the invitation. close tea: close the group's invitations",
+    "follow public tea: follow the public group, although you have an invitation of that name",
     "follow herd-invite-...: join a private group. /join #tea herd-invite-... does the same",
     "groups: list all known groups, same as /list",
     "who tea: list the users in a group and their keys",
+    "members tea: list the members of a private group, including those who are offline",
+    "about tea: show whether a group is public or private",
+    "connection: show whether this node is connected. delivery tea: show how far your messages are",
     "log tea 20: show the last 20 messages",
     "say tea hello, do tea waves, to ann hello: send a message",
     "topic tea Earl Grey: same as /topic",
@@ -119,7 +124,7 @@ impl Chat<'_> {
             Answer::Groups(groups) => {
                 for group in groups {
                     let people = group.people.map(|people| format!(", {people} people")).unwrap_or_default();
-                    let privacy = if group.is_private { ", private" } else { "" };
+                    let privacy = if group.is_private { ", private" } else { ", public" };
                     let line = format!("{}: {} messages{people}{privacy}", group.name, group.messages);
                     self.notice(client, &line, events);
                 }
@@ -146,8 +151,13 @@ impl Chat<'_> {
 
     /// Sends a notice from the service bot.
     fn notice(&self, client: Conn, text: &str, events: &mut Events) {
+        self.notice_in(client, Arc::clone(&self.state.own.0), text, events);
+    }
+
+    /// Sends a notice from the service bot, which the client shows in the conversation `to`.
+    pub(super) fn notice_in(&self, client: Conn, to: Arc<str>, text: &str, events: &mut Events) {
         let text = text.replace('\u{1}', "");
-        let (to, stamp) = (Arc::clone(&self.state.own.0), Stamp { id: None, time_ms: self.unix_ms() });
+        let stamp = Stamp { id: None, time_ms: self.unix_ms() };
         let said = Said { from: self.service(), to, kind: Kind::Notice, text, tags: Tags::new(), stamp };
         // Do not use `reply`, which would treat the notice as the client's own message.
         events.send([client], Event::Said(Arc::new(said)));

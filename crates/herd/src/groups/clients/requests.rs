@@ -2,7 +2,7 @@
 
 use ovid_agent::Conn;
 use ovid_irc::wire::{beginning, matches_mask};
-use ovid_irc::{Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
+use ovid_irc::{Action, Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
 
 use super::people::{SERVICE, mask_of};
 use super::replies::refuse;
@@ -45,6 +45,39 @@ impl Chat<'_> {
                 return Progress::Done;
             }
         };
+        self.conclude(client, result, events)
+    }
+
+    pub(super) fn perform(&mut self, client: Conn, action: Action, events: &mut Events) -> Progress {
+        let result = match action {
+            Action::Resume { credential } => {
+                self.resume(client, &credential, events);
+                Ok(())
+            }
+            Action::Found { channel } => {
+                let founded = self.node.found(self.now, channel.trim_start_matches('#'), true);
+                founded.map(drop).map_err(|error| (channel, error))
+            }
+            Action::NewInvitation { channel } => {
+                let id = self.find_channel(&channel).ok_or(CommandError::NotFollowed);
+                let invitation = id.and_then(|id| self.node.invite(self.now, id));
+                let reply = invitation.map(|it| events.numeric(341, &[&it.to_string(), &channel], ""));
+                reply.map_err(|error| (channel, error))
+            }
+            _ => {
+                events.numeric(421, &["*"], "Herd does not support that; see /msg herd help");
+                Ok(())
+            }
+        };
+        self.conclude(client, result, events)
+    }
+
+    fn conclude(
+        &mut self,
+        client: Conn,
+        result: Result<(), (String, CommandError)>,
+        events: &mut Events,
+    ) -> Progress {
         if let Err((about, error)) = result {
             refuse(&about, &error, events);
         }
@@ -87,7 +120,7 @@ impl Chat<'_> {
         }
     }
 
-    fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) {
+    pub(super) fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) {
         let password = entry.password.as_ref().map(|password| &password.0);
         if self.state.password.as_ref().is_some_and(|wanted| Some(&wanted.0) != password) {
             return events.reply(Event::Rejected("This is not the password of this node".to_owned()));
@@ -120,6 +153,8 @@ impl Chat<'_> {
             for (id, read_state) in &self.state.read_states {
                 session.listed.extend(read_state.unseen().map(|place| (place, *id)));
             }
+        } else {
+            self.greet_with_status(client, events);
         }
         self.state.sessions.insert(client, session);
         for id in groups {
@@ -308,9 +343,6 @@ impl Chat<'_> {
 /// Messages.
 impl Chat<'_> {
     fn say(&mut self, client: Conn, to: &str, kind: Kind, text: &str, events: &mut Events) -> Progress {
-        if kind == Kind::Tags {
-            return Progress::Done;
-        }
         if to.eq_ignore_ascii_case(SERVICE) {
             return self.command(client, text, events);
         }

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use ovid_agent::Conn;
+use ovid_agent::{Conn, Secret};
 use ovid_irc::{
-    Admission, Channel, Events, Member, Moment, Person, Progress, Request, Rules, Service, Topic,
+    Action, Admission, Channel, Delivery, Events, Member, Moment, Overview, Person, Progress, Request, Rules,
+    Said, Service, Topic, WEB_CLIENTS_FROM,
 };
 
 use super::Chat;
@@ -13,7 +14,6 @@ use super::people::SERVICE;
 use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::message::{GroupId, TEXT_BYTES_MAX};
 use crate::groups::person::PersonId;
-use crate::groups::policy::PolicyChange;
 
 impl Chat<'_> {
     /// The channel name of a group, or `None` for a direct conversation.
@@ -31,8 +31,7 @@ impl Chat<'_> {
         let (name, group) = (self.channel_name(id)?, self.node.group(id)?);
         let policy = group.follower().policy();
         let topic = (!policy.topic().is_empty()).then(|| {
-            let setter = self.setter(id, |change| matches!(change, PolicyChange::Topic(_)));
-            let (by, at_ms) = setter.map_or_else(
+            let (by, at_ms) = policy.topic_setter().map_or_else(
                 || (self.service().nick.clone(), 0),
                 |(author, at_ms)| (self.person(author).nick.clone(), at_ms),
             );
@@ -42,7 +41,7 @@ impl Chat<'_> {
         let modes = match group.follower().group().access() {
             Access::Open => "+n",
             Access::Founded => "+nt",
-            Access::Private { .. } | Access::Direct { .. } => "+nst",
+            Access::Private { .. } | Access::Direct { .. } => "+inst",
         };
         Some(Channel {
             name,
@@ -86,11 +85,14 @@ impl Service for Chat<'_> {
         self.info(client, self.find_channel(name)?)
     }
 
-    fn members(&self, _: Conn, channel: &str) -> Vec<Member> {
+    fn members(&self, client: Conn, channel: &str) -> Vec<Member> {
         let Some(id) = self.find_channel(channel) else { return Vec::new() };
         let member =
             |person| Member { person: self.person(person), prefixes: self.prefixes(id, person).into() };
-        self.people_in(id).map(member).collect()
+        // On IRC, the names of a channel are those of the users who are present.
+        let all = if client >= WEB_CLIENTS_FROM { self.node.members(id) } else { Vec::new() };
+        let absent = all.iter().map(|member| member.person).filter(|person| !self.is_present(id, *person));
+        self.people_in(id).chain(absent).map(member).collect()
     }
 
     fn channels(&self, client: Conn) -> Vec<Channel> {
@@ -133,6 +135,18 @@ impl Service for Chat<'_> {
         }
     }
 
+    fn credential(&self, _: Conn) -> Option<Secret> {
+        self.new_credential()
+    }
+
+    fn overview(&self, _: Conn) -> Overview {
+        self.node_overview()
+    }
+
+    fn delivery(&self, _: Conn, message: &Said) -> Option<Delivery> {
+        self.delivery_of(message)
+    }
+
     fn text_bytes_max(&self) -> usize {
         TEXT_BYTES_MAX
     }
@@ -153,6 +167,10 @@ impl Service for Chat<'_> {
 
     fn request(&mut self, _: Moment, client: Conn, request: Request, events: &mut Events) -> Progress {
         self.execute(client, request, events)
+    }
+
+    fn act(&mut self, _: Moment, client: Conn, action: Action, events: &mut Events) -> Progress {
+        self.perform(client, action, events)
     }
 
     fn left(&mut self, _: Moment, client: Conn, _: &str, _: &mut Events) {

@@ -1,5 +1,7 @@
 //! Tests Herd nodes together with their IRC clients, in the simulator.
 
+mod status;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,0 +1,201 @@
+//! Tells clients whether the node is connected, and how far the user's messages have travelled.
+//!
+//! The page gets every change. An IRC client cannot mark a line that it has shown, so it gets a notice per
+//! conversation, and only about messages that are still undelivered after [`NOTICE_DELAY`].
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::Unbounded;
+use std::time::Duration;
+
+use ovid_agent::Conn;
+use ovid_agent::time::Time;
+use ovid_irc::web_client::WebFrontEnd;
+use ovid_irc::{self as irc, Event, Events, Overview, Said, WEB_CLIENTS_FROM};
+
+use super::{Chat, message_ids};
+use crate::groups::message::{GroupId, MessageId, Stream};
+use crate::groups::node::{Connection, Delivery, StatusEvent};
+
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// How many undelivered messages are watched per group. The page sees changes of older ones when it reloads.
+const WATCHED_MAX: usize = 200;
+
+/// The status as last reported to the clients.
+#[derive(Default)]
+pub(super) struct Status {
+    connection: Option<Connection>,
+    /// The user's undelivered messages, oldest first.
+    watched: BTreeMap<GroupId, VecDeque<Watched>>,
+    /// The groups with a new watched message.
+    written: BTreeSet<GroupId>,
+    /// The last notice about each group that has undelivered messages.
+    noticed: BTreeMap<GroupId, Delivery>,
+    /// When to check whether a group needs a notice.
+    notice_at: BTreeMap<GroupId, Time>,
+}
+
+struct Watched {
+    id: MessageId,
+    since: Time,
+    /// `None` until it has been reported.
+    delivery: Option<Delivery>,
+}
+
+impl Status {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.notice_at.values().min().copied()
+    }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.watched.remove(&group);
+        self.noticed.remove(&group);
+    }
+}
+
+impl Chat<'_> {
+    /// Watches the messages that were undelivered before the restart.
+    pub(super) fn restore_status(&mut self) {
+        let messages = self.node.groups().flat_map(|(group, followed)| {
+            followed.follower().history().range(Unbounded, Unbounded).map(move |message| (group, message.id))
+        });
+        let undelivered = messages.filter(|(group, id)| !is_final(self.node.delivery(*group, *id)));
+        for (group, id) in undelivered.collect::<Vec<_>>() {
+            self.watch(group, id);
+        }
+    }
+
+    /// Reports the delivery of one of the user's messages from now on.
+    pub(super) fn watch(&mut self, group: GroupId, id: MessageId) {
+        if self.node.delivery(group, id).is_none() {
+            return;
+        }
+        let watched = self.state.status.watched.entry(group).or_default();
+        if watched.len() >= WATCHED_MAX {
+            watched.pop_front();
+        }
+        watched.push_back(Watched { id, since: self.now, delivery: None });
+        self.state.status.written.insert(group);
+    }
+
+    /// Reports what has changed.
+    pub(super) fn report_status(&mut self, web: &mut WebFrontEnd, events: &mut Events) {
+        let mut groups = std::mem::take(&mut self.state.status.written);
+        while let Some(event) = self.node.next_status() {
+            if let StatusEvent::Delivery(group) = event {
+                groups.insert(group);
+            }
+        }
+        let connection = self.node.connection();
+        let former = self.state.status.connection.replace(connection);
+        if former != Some(connection) {
+            web.overview_changed();
+        }
+        if former.is_some_and(|former| former.is_connected != connection.is_connected) {
+            events.send(self.irc_clients(), Event::Remark(connection.to_string()));
+        }
+        for group in groups {
+            self.update_page(group, web);
+        }
+        let due = self.state.status.notice_at.iter().filter(|(_, at)| **at <= self.now);
+        for group in due.map(|(group, _)| *group).collect::<Vec<_>>() {
+            self.state.status.notice_at.remove(&group);
+            self.send_notice(group, events);
+        }
+    }
+
+    /// Tells an IRC client that has just connected what the others know.
+    pub(super) fn greet_with_status(&self, client: Conn, events: &mut Events) {
+        events.send([client], Event::Remark(self.node.connection().to_string()));
+        for (group, delivery) in &self.state.status.noticed {
+            events.send([client], self.notice_about(*group, &delivery.to_string()));
+        }
+    }
+
+    pub(super) fn delivery_of(&self, said: &Said) -> Option<irc::Delivery> {
+        let groups = self.node.groups().map(|(group, _)| group);
+        let id = said.stamp.id.as_deref().filter(|_| said.from.nick == self.state.own.0)?;
+        let (group, name) = message_ids::find(groups, id)?;
+        let id = MessageId { stream: Stream { author: self.me(), start: name.start }, number: name.number };
+        self.node.delivery(group, id).map(shown)
+    }
+
+    pub(super) fn node_overview(&self) -> Overview {
+        let (mut overview, connection) = (Overview::default(), self.node.connection());
+        overview.connection = Some((connection.is_connected, connection.to_string()));
+        let relays = self.node.relay_addresses();
+        let connect = match relays.iter().find(|address| !address.ip().is_loopback()) {
+            Some(address) => format!("Your friend joins the same node as you: `ovid herd --join {address}`"),
+            None => "Connect your nodes. In one local network, you both start with `ovid herd --lan`. Otherwise, a \
+                machine that you both can reach runs `ovid herd --listen 0.0.0.0`, and you both start with \
+                `ovid herd --join HOST`."
+                .to_owned(),
+        };
+        overview.guide = vec![
+            connect,
+            "Press \"New private group\", then \"Invite\" and \"Create an invitation\".".to_owned(),
+            "Send the invitation to your friend, who pastes it into the field next to \"Open\".".to_owned(),
+            "Write in the group, or choose your friend among its members for a direct conversation."
+                .to_owned(),
+        ];
+        (overview.founds, overview.writes_invitations) = (true, true);
+        overview
+    }
+
+    fn update_page(&mut self, group: GroupId, web: &mut WebFrontEnd) {
+        let Status { watched, notice_at, .. } = &mut self.state.status;
+        let Some(messages) = watched.get_mut(&group) else { return };
+        messages.retain_mut(|message| {
+            let delivery = self.node.delivery(group, message.id);
+            if std::mem::replace(&mut message.delivery, delivery) != delivery {
+                web.delivery_changed(&message_ids::format(group, message.id), delivery.map(shown));
+                notice_at.entry(group).or_insert(self.now + NOTICE_DELAY);
+            }
+            !is_final(delivery)
+        });
+        if messages.is_empty() {
+            watched.remove(&group);
+        }
+    }
+
+    /// Tells IRC clients the state of the group's least advanced message, if that has changed.
+    fn send_notice(&mut self, group: GroupId, events: &mut Events) {
+        let Status { watched, noticed, notice_at, .. } = &mut self.state.status;
+        let messages = watched.get(&group).into_iter().flatten();
+        let (old, new): (Vec<_>, Vec<_>) =
+            messages.partition(|message| message.since + NOTICE_DELAY <= self.now);
+        notice_at.extend(new.first().map(|message| (group, message.since + NOTICE_DELAY)));
+        let deliveries = old.iter().filter_map(|message| message.delivery);
+        let text = match deliveries.min_by_key(|delivery| shown(*delivery)) {
+            Some(least) if noticed.insert(group, least) != Some(least) => least.to_string(),
+            None if new.is_empty() && noticed.remove(&group).is_some() => {
+                // Public groups have no receipts.
+                let is_private = self.node.group(group).is_some_and(|it| it.follower().group().is_sealed());
+                if is_private { "delivered" } else { "sent" }.to_owned()
+            }
+            _ => return,
+        };
+        events.send(self.irc_clients(), self.notice_about(group, &text));
+    }
+
+    fn notice_about(&self, group: GroupId, state: &str) -> Event {
+        let name = self.channel_name(group).unwrap_or_else(|| self.node.label(group).into());
+        Event::Remark(format!("Your messages to {name}: {state}"))
+    }
+
+    fn irc_clients(&self) -> impl Iterator<Item = Conn> + use<> {
+        self.state.all().into_iter().filter(|conn| *conn < WEB_CLIENTS_FROM)
+    }
+}
+
+fn is_final(delivery: Option<Delivery>) -> bool {
+    delivery.is_none_or(|delivery| shown(delivery) == irc::Delivery::Delivered)
+}
+
+fn shown(delivery: Delivery) -> irc::Delivery {
+    match delivery {
+        Delivery::Waiting => irc::Delivery::Waiting,
+        Delivery::Held => irc::Delivery::Held,
+        Delivery::Delivered { to, of } if to < of => irc::Delivery::Partial,
+        Delivery::Delivered { .. } => irc::Delivery::Delivered,
+    }
+}

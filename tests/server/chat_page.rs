@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::server::boxes::Boxes;
 use crate::server::replicated::{MEMBERS, configuration_with, start};
 use crate::support::browser::{Browser, browser};
-use crate::support::{connect, free_ports, localhost, wait_for, wait_until};
+use crate::support::{free_ports, localhost, wait_for, wait_until};
 
 const ATTRS: &str = r#", "clients": "127.0.0.1:0", "http": "127.0.0.1:0", "group_tag": "east", "password": {"memory_kib": 64, "passes": 1}"#;
 
@@ -16,13 +16,16 @@ pub(super) fn submit(browser: &mut Browser, field: &str, text: &str) {
     browser.evaluate(&format!("document.querySelector({field:?}).form.requestSubmit()"));
 }
 
-/// Clicks the middle of an element once it is visible, so that the click fails if something covers it.
+/// Clicks an element once it is visible and nothing covers it.
 pub(super) fn press(browser: &mut Browser, selector: &str) {
-    wait_until(selector, || !browser.text(selector).is_empty());
-    let area = format!("document.querySelector({selector:?}).getBoundingClientRect()");
-    let x = browser.number(&format!("{area}.x + {area}.width / 2"));
-    let y = browser.number(&format!("{area}.y + {area}.height / 2"));
-    browser.click(x, y);
+    let click = "(element) => {
+        const { x, y, width, height } = element?.getBoundingClientRect() ?? {};
+        const isHit = width > 0 && element.contains(document.elementFromPoint(x + width / 2, y + height / 2));
+        if (isHit) element.click();
+        return isHit;
+    }";
+    let click = format!("({click})(document.querySelector({selector:?}))");
+    wait_until(selector, || browser.evaluate(&click) == true);
 }
 
 /// Waits until an element shows a text.
@@ -95,7 +98,7 @@ fn a_user_on_a_phone_accepts_an_invitation_blocks_and_stays_logged_in_over_a_res
         Boxes::new(1, &format!(r#""s0": {{"type": "messenger", "box": "{{0}}", "attrs": {attrs}}}"#));
     boxes.start(0, &[]);
     register(&boxes, 0, &mut phone, "bob");
-    press(&mut phone, "#exit");
+    phone.load_after(|phone| press(phone, "#exit"));
     see(&mut phone, "#enter", "Password");
     register(&boxes, 0, &mut phone, "ann");
     submit(&mut phone, "#open-name", "#no way");
@@ -108,18 +111,15 @@ fn a_user_on_a_phone_accepts_an_invitation_blocks_and_stays_logged_in_over_a_res
     see(&mut phone, "#remark", "You have invited bob");
     press(&mut phone, "#close-people");
     press(&mut phone, "#back");
-    press(&mut phone, "#exit");
+    phone.load_after(|phone| press(phone, "#exit"));
     see(&mut phone, "#enter", "Password");
     phone.evaluate("document.querySelector('#nick').value = 'bob'");
     submit(&mut phone, "#password", "open sesame");
     see(&mut phone, "#invitations", "ann invites you to #tea");
 
-    phone.evaluate("window.isFirstLoad = true");
     boxes.kill(0);
     see(&mut phone, "#lost", "No connection");
-    boxes.start(0, &[]);
-    connect(at);
-    wait_until("the page has reloaded", || phone.evaluate("'isFirstLoad' in window") == false);
+    phone.load_after(|_| boxes.start(0, &[]));
     press(&mut phone, "#invitations .main");
     see(&mut phone, "#name", "#tea");
     press(&mut phone, "#back");

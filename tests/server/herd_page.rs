@@ -43,7 +43,8 @@ fn a_newcomer_founds_a_private_group_invites_a_friend_and_sees_the_delivery() {
     see(&mut page, "#members", "founder");
     see(&mut page, "#access", "Private");
 
-    page.open_address(&format!("{}#%23family", address(0)));
+    page.open_address(&address(0));
+    press(&mut page, "#conversations a[href$=family]");
     see(&mut page, "#members", "bob");
     submit(&mut page, "#text", "one");
     see(&mut page, "#messages .delivery", "Delivered");

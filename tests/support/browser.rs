@@ -110,8 +110,13 @@ impl Browser {
 
     /// Presses a key that navigates to another page, and waits until that page has loaded.
     pub(crate) fn press_and_load(&mut self, key: &str) {
+        self.load_after(|browser| browser.press(key));
+    }
+
+    /// Does something that makes the browser load a page, and waits until that page has loaded.
+    pub(crate) fn load_after(&mut self, act: impl FnOnce(&mut Self)) {
         self.events.clear();
-        self.press(key);
+        act(self);
         self.wait_for_page();
     }
 

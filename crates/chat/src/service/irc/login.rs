@@ -26,6 +26,24 @@ impl Chat<'_, '_> {
         found.map_or_else(|| typed.to_owned(), |user| user.name.to_string())
     }
 
+    pub(super) fn register(
+        &mut self,
+        client: Conn,
+        nick: &str,
+        password: &Secret,
+        code: Option<String>,
+        events: &mut Events,
+    ) -> Progress {
+        if self.user(client).is_some() {
+            let (about, text) = (vec!["*".to_owned()], "You are logged in already".to_owned());
+            events.reply(Event::Fail { command: "REGISTER", code: "ALREADY_AUTHENTICATED", about, text });
+            return Progress::Done;
+        }
+        let (name, code) = (Names::of(client).new_name(nick), code.map(Bytes::from));
+        self.log_in(client, name, password, code, user::Action::Register, Pending::Register);
+        Progress::Later
+    }
+
     /// `token` replaces the password of a log-in, and is the invitation code of a registration.
     pub(super) fn log_in(
         &mut self,

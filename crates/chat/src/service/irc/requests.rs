@@ -28,21 +28,8 @@ impl Chat<'_, '_> {
                 self.log_in(client, name, &password, None, user::Action::Access, Pending::LogIn);
                 return Progress::Later;
             }
-            Request::Register { .. } if self.user(client).is_some() => {
-                let (about, text) = (vec!["*".to_owned()], "You are logged in already".to_owned());
-                events.reply(Event::Fail { command: "REGISTER", code: "ALREADY_AUTHENTICATED", about, text });
-            }
             Request::Register { account, nick, email: code, password } => {
-                let name = Names::of(client).new_name(&account.or(nick).unwrap_or_default());
-                self.log_in(
-                    client,
-                    name,
-                    &password,
-                    code.map(Into::into),
-                    user::Action::Register,
-                    Pending::Register,
-                );
-                return Progress::Later;
+                return self.register(client, &account.or(nick).unwrap_or_default(), &password, code, events);
             }
             Request::Enter(entry) => return self.enter(client, &entry, events),
             Request::Nick(_) => events.numeric(484, &[], "Your nickname is your name in the chat"),
@@ -88,14 +75,7 @@ impl Chat<'_, '_> {
             Request::Targets { after_ms, before_ms, limit } => {
                 events.reply(Event::Targets(self.targets(client, (after_ms, before_ms), limit)));
             }
-            Request::Arrived { ids } => {
-                if let Some(session) = self.sessions.get_mut(&client) {
-                    let places =
-                        ids.iter().filter_map(|id| position(id)).map(|place| session.confirmed(place));
-                    let places: Vec<_> = places.collect();
-                    self.acknowledge(client, places);
-                }
-            }
+            Request::Arrived { ids } => self.arrived(client, &ids),
             Request::Channels { .. }
             | Request::UserModes { .. }
             | Request::Realname(_)
@@ -103,6 +83,13 @@ impl Chat<'_, '_> {
             | Request::Redact { .. } => {}
         }
         Progress::Done
+    }
+
+    /// Handles a client's confirmation that it has received these messages.
+    fn arrived(&mut self, client: Conn, ids: &[Arc<str>]) {
+        let Some(session) = self.sessions.get_mut(&client) else { return };
+        let places = ids.iter().filter_map(|id| position(id)).map(|place| session.confirmed(place)).collect();
+        self.acknowledge(client, places);
     }
 
     /// Sends a request to the chat, and returns its id.

@@ -32,7 +32,8 @@ impl Locks {
     fn new(attrs: &Value) -> Self {
         let (ports, control) = free_ports(6);
         let addresses = |first: u16| (first..first + 3).map(localhost).collect::<Vec<_>>();
-        let mut configuration: Value = serde_json::from_str(&text("examples/locks/locks.json")).unwrap();
+        let mut configuration: Value =
+            serde_json::from_str(&text("examples/locks/locks.json")).expect("JSON");
         configuration["locks"]["boxes"] = json!(addresses(ports));
         configuration["locks"]["attrs"] = attrs.clone();
         configuration["locks"]["attrs"]["http"] = json!(addresses(ports + 3));
@@ -46,8 +47,9 @@ impl Locks {
 
     /// Writes the configuration, and returns a command of the service's program.
     fn command(&self, words: &[&str]) -> Command {
-        fs::write(self.folder.path().join("new.json"), self.configuration.to_string()).unwrap();
-        fs::rename(self.folder.path().join("new.json"), self.folder.path().join("grid.json")).unwrap();
+        fs::write(self.folder.path().join("new.json"), self.configuration.to_string()).expect("written");
+        fs::rename(self.folder.path().join("new.json"), self.folder.path().join("grid.json"))
+            .expect("renamed");
         let mut command = Command::new(&self.program);
         command.args(words).current_dir(&self.folder).stdin(Stdio::null());
         command
@@ -74,8 +76,8 @@ impl Locks {
     fn call(&self, on: u16, target: &str, options: &[&str]) -> Value {
         wait_for(target, || {
             let output = self.curl(on, target, options).run().stdout;
-            assert!(!output.rsplit('\n').next().unwrap().starts_with('4'), "{output}");
-            Some(serde_json::from_str(output.strip_suffix("\n200")?).unwrap())
+            assert!(!output.rsplit('\n').next().expect("a status").starts_with('4'), "{output}");
+            Some(serde_json::from_str(output.strip_suffix("\n200")?).expect("JSON"))
         })
     }
 
@@ -91,7 +93,7 @@ impl Locks {
         let status = Master::connect(self.control + on).status();
         status["agents"]
             .as_array()
-            .unwrap()
+            .expect("a list")
             .iter()
             .find(|agent| agent["id"] == id)
             .cloned()

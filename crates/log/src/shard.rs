@@ -103,7 +103,8 @@ pub trait Divisible: Agent {
         None
     }
 
-    /// Returns the size of the largest key that can move. A move waits at a larger key, which stays in service.
+    /// Returns the size of the largest key that can move. A move waits at a larger key, without freezing
+    /// it.
     #[doc(hidden)]
     fn key_bytes_max() -> usize {
         usize::MAX

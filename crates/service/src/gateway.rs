@@ -1,8 +1,8 @@
 //! The client port of a service. The gateway runs inside the service's front, which routes its messages to
 //! the shards. It holds only soft state, and resends each request until a response arrives or time runs out.
 //!
-//! **Invariant.** A command that is answered with a status from 400 to 499 has not been applied and never will
-//! be. After any other error, its outcome is unknown.
+//! **Invariant.** A command that is answered with a status from 400 to 499 has not been applied and never
+//! will be. After any other error, its outcome is unknown.
 
 mod batches;
 mod http;

@@ -18,8 +18,7 @@ struct Bank<const IS_KEYED: bool, const BUG: u8> {
     unsaved: u64,
     extra: u64,
     /// This type and the next need care in comparisons through JSON.
-    #[expect(clippy::disallowed_types, reason = "`apply` does not depend on its order")]
-    unordered: std::collections::HashSet<u64>,
+    unordered: Unordered,
     narrow: f32,
 }
 
@@ -31,6 +30,9 @@ struct Transfer {
     amount: i64,
     undo_after_ms: Option<u64>,
 }
+
+#[expect(clippy::disallowed_types, reason = "builders use it")]
+type Unordered = std::collections::HashSet<u64>;
 
 const CORRECT: u8 = 0;
 const FINE_CLOCK: u8 = 1;
@@ -46,7 +48,7 @@ impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
     type Reply = i64;
     const KEY: Option<fn(&Transfer) -> &str> = if IS_KEYED { Some(|transfer| &transfer.bank) } else { None };
 
-    #[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "these are the planted bugs")]
+    #[expect(clippy::disallowed_methods, reason = "the clock is a planted bug")]
     fn apply(&mut self, transfer: Transfer, cx: &mut Context<Transfer>) -> i64 {
         let Transfer { bank, from, to, amount, undo_after_ms } = transfer;
         let clock = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -54,7 +56,7 @@ impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
             FINE_CLOCK => self.extra = u64::try_from(clock().as_micros()).unwrap(),
             COARSE_CLOCK => self.extra = clock().as_secs(),
             HASH_ORDER => {
-                let accounts: std::collections::HashSet<u64> = self.balances.keys().copied().collect();
+                let accounts: Unordered = self.balances.keys().copied().collect();
                 self.extra = accounts.into_iter().next().unwrap_or_default();
             }
             UNSAVED_FIELD => self.unsaved += 1,

@@ -265,6 +265,12 @@ impl Follower {
         is_all: bool,
         is_settled: bool,
     ) {
+        // A message is refused while its author's admission has not arrived. Its successors must keep
+        // waiting.
+        let is_settled = is_settled
+            && messages
+                .iter()
+                .all(|it| self.policy.is_removed(it.id.stream.author) || self.is_credible(at, it));
         let new = messages.into_iter().filter(|message| self.take(at, message.clone(), true)).count();
         if new > 0 {
             self.repair.ask_others(from);

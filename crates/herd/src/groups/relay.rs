@@ -14,7 +14,8 @@
 //! - A client proves its key by signing a fresh challenge, so a recorded session cannot be replayed. Its key
 //!   is different for each relay, so one relay cannot use a client's quota or delete its mail at another.
 //! - A subscription needs a signature by the topic's secret key. The signature does not name the relay, so a
-//!   relay can pass its client's subscriptions on to another relay, and get the same topics' ciphertext there.
+//!   relay can pass its client's subscriptions on to another relay, and get the same topics' ciphertext
+//!   there.
 //! - Only an item's writer can delete it. Fetching never does, so one reader cannot take mail from another.
 //! - An item is acknowledged once it is on the relay's disk. It is never evicted to make room for another.
 //! - A relay is trusted for nothing but availability. Only a recipient's signed receipt marks a message as

@@ -10,7 +10,8 @@ use crate::sim::journal::Secret;
 #[test]
 fn correct_nodes_pass_all_checkers_under_all_faults() {
     // Seed 127 showed a reply first when a follower refused its predecessor and stopped waiting for it.
-    for seed in [1, 2, 127] {
+    // Seed 922 showed a message again after a restart.
+    for seed in [1, 2, 127, 922] {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
     }

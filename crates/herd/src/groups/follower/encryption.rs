@@ -17,7 +17,7 @@ use crate::groups::clock::Moment;
 use crate::groups::group::GroupRef;
 use crate::groups::history::History;
 use crate::groups::keys::{Envelope, KeyId, Keyring, Opened, SealError};
-use crate::groups::message::{Content, Message, Place};
+use crate::groups::message::{Content, Message, MessageId, Place};
 use crate::groups::packet::Packet;
 use crate::groups::person::{Identity, PersonId};
 use crate::groups::policy::GroupPolicy;
@@ -187,6 +187,16 @@ impl Follower {
         self.encryption.keys.encoded().into()
     }
 
+    /// The messages that are held back, for storage, if they have changed.
+    pub(in crate::groups) fn take_held(&mut self, unix_ms: u64) -> Option<Vec<MessageId>> {
+        self.encryption.unread.take_held(unix_ms)
+    }
+
+    /// Call this after [`Follower::restore`], which cannot tell which of the waiting messages were shown.
+    pub(in crate::groups) fn restore_held(&mut self, held: Vec<MessageId>) {
+        self.encryption.unread.restore_held(held);
+    }
+
     /// The content of a message, if it can be decrypted and is not held back.
     pub fn read(&self, message: &Message) -> Option<Content> {
         if self.encryption.unread.is_held(message.place()) {
@@ -303,7 +313,7 @@ mod tests {
     use crate::groups::follower::Transmission;
     use crate::groups::group::GroupSecret;
     use crate::groups::history::Limits;
-    use crate::groups::message::{Kind, MessageId};
+    use crate::groups::message::Kind;
 
     /// Gives the follower a message that needs the missing key with this `number`. Returns the time of the
     /// next key request.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 
 use crate::groups::keys::KeyId;
-use crate::groups::message::{Content, Message, Place};
+use crate::groups::message::{Content, Message, MessageId, Place};
 
 #[derive(Debug, Default)]
 pub(super) struct Unread {
@@ -21,6 +21,8 @@ pub(super) struct Unread {
     behind: BTreeMap<Place, Behind>,
     /// The earliest time at which a dependent message times out.
     due_at: Option<Time>,
+    /// The last result of [`Unread::take_held`].
+    stored: Vec<MessageId>,
 }
 
 #[derive(Debug)]
@@ -92,6 +94,29 @@ impl Unread {
         self.behind.get(&place).is_some_and(|behind| behind.content.is_some())
     }
 
+    /// Returns the recent messages that are held back, if they have changed. A restart makes only recent
+    /// messages wait again.
+    pub(super) fn take_held(&mut self, unix_ms: u64) -> Option<Vec<MessageId>> {
+        let is_recent =
+            |place: &Place| Duration::from_millis(unix_ms.saturating_sub(place.time_ms)) < KEY_TIMEOUT;
+        let recent = self.behind.iter().rev().take_while(|(place, _)| is_recent(place));
+        let held: Vec<MessageId> =
+            recent.filter(|(_, behind)| behind.content.is_some()).map(|(place, _)| place.id).collect();
+        (held != self.stored).then(|| {
+            self.stored.clone_from(&held);
+            held
+        })
+    }
+
+    /// After a restart, keeps the content of only the messages that were `held`. The others have been shown.
+    pub(super) fn restore_held(&mut self, held: Vec<MessageId>) {
+        let ids: BTreeSet<&MessageId> = held.iter().collect();
+        for (_, behind) in self.behind.iter_mut().filter(|(place, _)| !ids.contains(&place.id)) {
+            behind.content = None;
+        }
+        self.stored = held;
+    }
+
     /// Removes the locked messages so that the caller can retry them.
     pub(super) fn take_locked(&mut self) -> Vec<(Arc<Message>, Time)> {
         let locked = std::mem::take(&mut self.locked);
@@ -142,7 +167,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::groups::message::{GroupId, Kind, MessageId, Stream};
+    use crate::groups::message::{GroupId, Kind, Stream};
     use crate::groups::person::Identity;
 
     const KEY: KeyId = KeyId([1; 16]);
@@ -200,6 +225,16 @@ mod tests {
         assert_eq!(ready(&mut unread, end), [3, 4]);
         assert_eq!((unread.due_at(), unread.missing_keys()), (None, [KEY].into()));
         assert!(!unread.is_behind(&message(5, &[&more]), true));
+    }
+
+    #[test]
+    fn a_message_that_was_shown_before_a_restart_is_not_shown_again() {
+        let (mut unread, [.., answer, more]) = conversation();
+        assert_eq!((unread.take_held(5), unread.take_held(5)), (Some(vec![more.id, answer.id]), None));
+        let (mut restarted, _) = conversation();
+        restarted.restore_held(vec![more.id]);
+        assert_eq!(ready(&mut restarted, Time::ZERO + KEY_TIMEOUT), [4]);
+        assert_eq!(restarted.take_held(5), Some(Vec::new()));
     }
 
     #[test]

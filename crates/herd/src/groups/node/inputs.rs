@@ -13,7 +13,7 @@ use ovid_overlay::{MemberEvent, Reason};
 
 use super::discovery::SEARCH_BACKOFF_FIRST;
 use super::relaying::MAIL_DELAY;
-use super::subscriptions::{keys_name, message_name};
+use super::subscriptions::{held_name, keys_name, message_name};
 use super::{Contact, DHT_PORT, LAN, Node, NodeEvent, StatusEvent};
 use crate::dht::Dht;
 use crate::groups::follower::{FollowerEvent, Transmission};
@@ -193,6 +193,9 @@ impl Node {
                 Transmission::ToAll(bytes) => drop(member.broadcast(now, bytes)),
                 Transmission::To(peer, bytes) => drop(member.send(peer, &bytes)),
             });
+        }
+        if let Some(held) = group.follower.take_held(self.clock.at(now).unix_ms) {
+            self.stored.set(held_name(id), (!held.is_empty()).then(|| held.encoded().into()));
         }
         for dropped in group.follower.take_dropped() {
             self.stored.set(message_name(id, dropped), None);

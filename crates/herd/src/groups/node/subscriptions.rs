@@ -209,7 +209,9 @@ impl Node {
         for message in group.follower.history().range(Unbounded, Unbounded) {
             self.stored.set(message_name(id, message.id), None);
         }
-        for name in [group_name, settings_name, keys_name, topics_name, limited_name, receipts_name] {
+        for name in
+            [group_name, settings_name, keys_name, held_name, topics_name, limited_name, receipts_name]
+        {
             self.stored.set(name(id), None);
         }
         if let Some(topic) = group.topic {
@@ -258,6 +260,7 @@ impl Node {
         let messages: Vec<Message> =
             under(former, &prefix).filter_map(|(_, bytes)| read(Some(bytes))).collect();
         group.follower.restore(at, me, former.get(&keys_name(id)), settings, messages);
+        group.follower.restore_held(read(former.get(&held_name(id))).unwrap_or_default());
         group.follower.restore_topics(read(former.get(&topics_name(id))).unwrap_or_default());
         group.follower.restore_receipts(read(former.get(&receipts_name(id))).unwrap_or_default());
         group.limited = read(former.get(&limited_name(id))).unwrap_or_default();
@@ -295,6 +298,11 @@ pub(super) fn message_name(group: GroupId, id: MessageId) -> String {
 /// The storage key of a group's settings.
 fn settings_name(group: GroupId) -> String {
     format!("settings/{}", to_base32(&group.0))
+}
+
+/// The storage key of the messages that wait for a predecessor's key.
+pub(super) fn held_name(group: GroupId) -> String {
+    format!("held/{}", to_base32(&group.0))
 }
 
 /// The storage key of a private group's keyring.

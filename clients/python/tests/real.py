@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
+import atexit
 import json
 import os
 import pathlib
+import random
 import signal
 import socket
 import subprocess
@@ -23,10 +24,24 @@ needs_servers = unittest.skipUnless(
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on now."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [one.getsockname()[1] for one in sockets]
+    """Unused ports, none of which was returned before.
+
+    They are below the ephemeral range, so that no outgoing connection takes one before its server listens.
+    A UDP socket reserves each port against this process and other test processes, until this one exits.
+    """
+    ports: list[int] = []
+    while len(ports) < count:
+        port = random.randrange(20000, 32000)
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            reservation.bind(("127.0.0.1", port + 20000))
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            reservation.close()
+        else:
+            atexit.register(reservation.close)
+            ports.append(port)
+    return ports
 
 
 class Servers:

@@ -57,6 +57,11 @@ pub trait ErasedAgent: Send {
         1
     }
 
+    #[doc(hidden)]
+    fn wanted_feature_level(&self) -> u8 {
+        u8::MAX
+    }
+
     /// See [`Agent::set_feature_level`].
     fn set_feature_level(&mut self, _level: u8) {}
 
@@ -133,6 +138,10 @@ where
 
     fn feature_level(&self) -> u8 {
         self.agent.feature_level()
+    }
+
+    fn wanted_feature_level(&self) -> u8 {
+        self.agent.wanted_feature_level()
     }
 
     fn set_disk_space(&mut self, space: DiskSpace) {
@@ -230,6 +239,10 @@ impl Agent for AnyAgent {
 
     fn feature_level(&self) -> u8 {
         self.agent.feature_level()
+    }
+
+    fn wanted_feature_level(&self) -> u8 {
+        self.agent.wanted_feature_level()
     }
 
     fn set_disk_space(&mut self, space: DiskSpace) {

@@ -1,16 +1,20 @@
 //! The client port of a service that uses the generic fronts ([`Division`](super::Division)).
 
+use std::net::SocketAddr;
+
 use super::registry::Make;
-use super::{Agent, Configure, ErasedAgent, Mistake, Setup};
+use super::{Agent, Configure, ErasedAgent, HttpAccess, HttpSettings, Mistake, Setup};
+use crate::rng::Rng;
 
 /// An agent that runs inside each front of a service, and turns clients' requests into the service's
-/// messages. It gets all attributes of the service, except those of the log.
+/// messages. By default it gets all attributes of the service, except those of the log.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Gateway {
     make: Make,
     /// The attributes that hold client-facing addresses. Each may be a list with one entry per box.
     pub addresses: &'static [&'static str],
+    attrs: Option<&'static [&'static str]>,
 }
 
 impl Gateway {
@@ -19,11 +23,62 @@ impl Gateway {
     where
         <G as Agent>::Msg: Send,
     {
-        Self { make: |setup| G::configure(setup).map(<dyn ErasedAgent>::of), addresses }
+        Self { make: |setup| G::configure(setup).map(<dyn ErasedAgent>::of), addresses, attrs: None }
+    }
+
+    /// Gives the gateway only `attrs`, and the members of the shards all other attributes. The type then also
+    /// runs without fronts.
+    #[must_use]
+    pub fn only_with(self, attrs: &'static [&'static str]) -> Self {
+        Self { attrs: Some(attrs), ..self }
+    }
+
+    /// Whether the service's attribute `name` belongs to the gateway.
+    pub fn takes(&self, name: &str) -> bool {
+        self.attrs.is_none_or(|attrs| attrs.contains(&name))
+    }
+
+    /// Whether the type runs only as a service with fronts.
+    pub fn is_required(&self) -> bool {
+        self.attrs.is_none()
     }
 
     /// Creates the gateway of one front.
     pub fn make(&self, setup: &mut Setup<'_>) -> Result<Box<dyn ErasedAgent>, Mistake> {
         (self.make)(setup)
+    }
+
+    /// Reads the attributes `http`, `tokens`, `origins` and `tls`. Returns the address of the client port, if
+    /// there is one, and its settings with the default limits.
+    pub fn read_port(setup: &mut Setup<'_>) -> Result<(Option<SocketAddr>, HttpSettings), Mistake> {
+        let at: Option<SocketAddr> = setup.attr("http").map_err(|_| {
+            Mistake::in_attr("http", "expected an IP address and a port, such as \"127.0.0.1:8080\"")
+        })?;
+        // The errors of serde would quote the token.
+        let invalid = || Mistake::in_attr("tokens", "expected a list of tokens without spaces");
+        let tokens: Option<Vec<String>> = setup.attr("tokens").map_err(|_| invalid())?;
+        let is_token =
+            |token: &String| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        if !tokens.iter().flatten().all(is_token) {
+            return Err(invalid());
+        }
+        if tokens.is_none() && at.is_some_and(|at| !at.ip().is_loopback()) {
+            let what =
+                "other machines can reach this address: set \"tokens\", to [] if anyone may use the service";
+            return Err(Mistake::in_attr("http", what));
+        }
+        let access = HttpAccess {
+            tokens: tokens.unwrap_or_default(),
+            origins: setup.attr_or("origins", Vec::new())?,
+            ..HttpAccess::default()
+        };
+        Ok((at, HttpSettings { tls: setup.attr_or("tls", false)?, access, ..HttpSettings::default() }))
+    }
+
+    /// A generator for IDs that must differ between an agent's incarnations. `Setup::rng` alone repeats after
+    /// a restart if the box has a fixed seed, and the secret alone repeats after a reload.
+    pub fn unique_ids(setup: &Setup<'_>) -> Rng {
+        let secret = setup.secret();
+        Rng::new(setup.rng().number() ^ u64::from_le_bytes(*secret.first_chunk().expect("it has 32 bytes")))
     }
 }

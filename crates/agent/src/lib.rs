@@ -194,6 +194,13 @@ pub trait Agent {
         1
     }
 
+    /// Returns the level to which the log may rise while this replica leads. A higher level prevents going
+    /// back to an older version, so an agent can hold it down until a new feature is used.
+    #[doc(hidden)]
+    fn wanted_feature_level(&self) -> u8 {
+        u8::MAX
+    }
+
     /// Tells the agent the feature level of its replicated log, before the first input and after each change.
     /// The agent must not propose records of a higher level. This is never called if the log is not
     /// replicated, so an agent starts by assuming its own level.

@@ -23,7 +23,7 @@
 //!
 //! **Routes.** The route `<port>/<shard>.<member>` leads to a client port of one member of a shard. Shards
 //! and members are numbered from 1. While a shard's leader is unknown, the front tries the shard's members in
-//! numerical order.
+//! numerical order. The console can send a request without a key to any shard, by naming one of its routes.
 
 mod calls;
 mod shards;
@@ -34,7 +34,7 @@ use std::fmt;
 pub use ovid_agent::FRONT;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, AgentBytes, Commands, Division, ErasedAgent, Gateway, Input, Key, Mistake, Outbox, Outcome,
+    Agent, AgentBytes, Commands, Dest, Division, ErasedAgent, Gateway, Input, Key, Mistake, Outbox, Outcome,
     Output, Peer, Port, Routed, Setup,
 };
 
@@ -134,19 +134,21 @@ impl Front {
         self.ports.first().copied().unwrap_or(Port(1))
     }
 
-    /// Handles a message from a client, a shard, or the console. For the console, `from` is `None`.
+    /// Handles a message from a client, a shard, or the console. For the console, `from` is `None`. A
+    /// request without a key goes to `shard`.
     fn message(
         &mut self,
         now: Time,
         from: Option<Peer>,
         port: Port,
+        shard: usize,
         message: AgentBytes,
         out: &mut Outbox<AgentBytes>,
     ) {
         match (self.division.read)(port, &message.bytes) {
             Ok(Routed::Request { key, call }) => {
                 let port = if self.ports.contains(&port) { port } else { self.own_port() };
-                self.request(Call::new(now, from, port, key, message), call, out);
+                self.request(Call { shard, ..Call::new(now, from, port, key, message) }, call, out);
             }
             Ok(Routed::Answer { call, outcome }) => self.answer(now, from, call, outcome, message, out),
             Ok(Routed::Other) | Err(_) => self.counts.dropped += 1,
@@ -154,7 +156,7 @@ impl Front {
     }
 
     fn request(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
-        call.shard = call.key.map_or(0, |key| key.shard(self.divided)) as usize;
+        call.shard = call.key.map_or(call.shard, |key| key.shard(self.divided) as usize);
         if let Some(before) = self.calls.remove(number).filter(|before| before.key == call.key) {
             self.counts.repeated += 1;
             self.failed(call.since, &before);
@@ -240,7 +242,11 @@ impl Front {
         }
         for output in outbox.drain() {
             match output {
-                Output::Send { message, .. } => self.message(now, None, self.own_port(), message, out),
+                Output::Send { to, message } => {
+                    let route = if let Dest::Route(name) = &to { parse_route(name) } else { None };
+                    let shard = route.map_or(0, |(_, shard, _)| shard);
+                    self.message(now, None, self.own_port(), shard, message, out);
+                }
                 other => out.push(other),
             }
         }
@@ -288,7 +294,7 @@ impl Agent for Front {
                     self.on_control(now, from, &control, message, out);
                 }
                 Some(_) => self.counts.dropped += 1,
-                None => self.message(now, Some(from), port, message, out),
+                None => self.message(now, Some(from), port, 0, message, out),
             },
             Input::Commands { commands } => self.commands(now, commands, out),
             _ => {}

@@ -227,7 +227,10 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         self.dispatch(now, input, out);
         self.report_space();
         if self.leads
-            && let Some(record) = self.level.raise(now, self.members.own_id(), || self.log.status())
+            && let Some(record) =
+                self.level.raise(now, self.members.own_id(), self.service.wanted_feature_level(), || {
+                    self.log.status()
+                })
         {
             self.log_requests.push_back(LogRequest::Propose(record));
         }

@@ -103,6 +103,18 @@ pub trait Divisible: Agent {
         None
     }
 
+    /// Like `answered_read`, for a service whose responses do not name their keys. Returns the sender, key
+    /// and ID of the read that waits for the barrier `token`. If the key has moved in the meantime, the shard
+    /// redirects the read, and the service does not get the barrier.
+    #[doc(hidden)]
+    fn waiting_read(&self, _token: u64) -> Option<(Peer, Routed<&str>)> {
+        None
+    }
+
+    /// Tells the service, before each input, how far the shard has got in its last move.
+    #[doc(hidden)]
+    fn set_progress(&mut self, _progress: Progress) {}
+
     /// Returns the size of the largest key that can move. A move waits at a larger key, without freezing
     /// it.
     #[doc(hidden)]
@@ -207,6 +219,7 @@ impl<A: Divisible> Shard<A> {
         if out.tracing() != self.service_out.tracing() {
             self.service_out = Outbox::new(out.tracing());
         }
+        self.service.set_progress(self.progress());
         self.service.handle(now, input, &mut self.service_out);
         let mut outputs = std::mem::take(&mut self.service_out);
         for output in outputs.drain() {
@@ -392,6 +405,16 @@ impl<A: Divisible> Agent for Shard<A> {
                 self.restart_transfer(now, out);
             }
             Input::Timeout => self.retransmit(now, out),
+            Input::Barrier { token } if self.progress().to > 1 => {
+                if let Some((front, Routed::Request { key: Some(key), call })) =
+                    self.service.waiting_read(token)
+                {
+                    let key = key.to_owned();
+                    if !self.admits(Routed::Request { key: Some(&key), call }, Some(front), out) {
+                        return;
+                    }
+                }
+            }
             _ => {}
         }
         if let Ok(input) = input.try_map(|_, _| Err(())) {
@@ -438,6 +461,10 @@ impl<A: Divisible> Agent for Shard<A> {
 
     fn feature_level(&self) -> u8 {
         self.service.feature_level()
+    }
+
+    fn wanted_feature_level(&self) -> u8 {
+        self.service.wanted_feature_level()
     }
 
     fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {

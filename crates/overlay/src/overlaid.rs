@@ -224,6 +224,10 @@ impl<A: Agent> Agent for Overlaid<A> {
         self.agent.feature_level()
     }
 
+    fn wanted_feature_level(&self) -> u8 {
+        self.agent.wanted_feature_level()
+    }
+
     fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
         self.agent.set_disk_space(space);
     }

@@ -57,7 +57,7 @@ struct Retry {
 
 impl<S: StateMachine> Configure for Gateway<S> {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
-        let (settings, mut rng) = (Settings::read(setup)?, crate::unique_ids(setup));
+        let (settings, mut rng) = (Settings::read(setup)?, ovid_agent::Gateway::unique_ids(setup));
         Ok(Self {
             batches: Batches::new(rng.number(), settings.timeout, settings.idempotency),
             queries: Queries::new(rng.number(), settings.timeout),

@@ -20,18 +20,9 @@ mod state;
 mod table;
 mod tracked;
 
-use ovid_agent::Setup;
-use ovid_agent::rng::Rng;
 pub use schemars;
 
 pub use self::machine::{Context, StateMachine};
 pub use self::replica::Replica;
 pub use self::sim::{Simulation, Step};
 pub use self::table::Table;
-
-/// A generator for IDs that must differ between an agent's incarnations. `Setup::rng` alone repeats after a
-/// restart if the box has a fixed seed, and the secret alone repeats after a reload.
-fn unique_ids(setup: &Setup<'_>) -> Rng {
-    let secret = setup.secret();
-    Rng::new(setup.rng().number() ^ u64::from_le_bytes(*secret.first_chunk().expect("it has 32 bytes")))
-}

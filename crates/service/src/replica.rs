@@ -58,7 +58,7 @@ impl<S: StateMachine> Configure for Replica<S> {
                 "this service cannot be sharded, because its state machine defines no `KEY`".to_owned();
             return Err(Mistake { field: vec!["shards".to_owned()], what });
         }
-        let (mut rng, keeps_rows) = (crate::unique_ids(setup), setup.log_keeps_rows());
+        let (mut rng, keeps_rows) = (ovid_agent::Gateway::unique_ids(setup), setup.log_keeps_rows());
         Ok(Self {
             state: State::new(rng.number(), keeps_rows),
             reads: Reads::default(),

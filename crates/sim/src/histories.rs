@@ -1,13 +1,16 @@
 //! Per-key histories of a key-value store, and their linearizability check.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
-use crate::linear::{CallId, History, Register, RegisterInput, RegisterOutput, Verdict};
+use crate::linear::{CallId, History, Model, Register, RegisterInput, RegisterOutput, Verdict};
+
+/// The histories of a store that has `put`, `get` and `delete`.
+pub type Histories = HistoriesOf<Register>;
 
 /// The invocations and responses that clients have observed, by key.
-#[derive(Default)]
-pub struct Histories {
-    keys: BTreeMap<String, Key>,
+pub struct HistoriesOf<M: Model> {
+    keys: BTreeMap<String, Key<M>>,
 }
 
 /// Identifies a recorded invocation.
@@ -18,13 +21,24 @@ pub struct Asked {
 }
 
 /// The history of one key.
-#[derive(Default)]
-struct Key {
-    history: History<Register>,
+struct Key<M: Model> {
+    history: History<M>,
     /// The length of the history at the last check.
     checked_len: usize,
     /// Whether the last check exceeded its work limit.
     undecided: bool,
+}
+
+impl<M: Model> Default for HistoriesOf<M> {
+    fn default() -> Self {
+        Self { keys: BTreeMap::new() }
+    }
+}
+
+impl<M: Model> Default for Key<M> {
+    fn default() -> Self {
+        Self { history: History::default(), checked_len: 0, undecided: false }
+    }
 }
 
 impl Histories {
@@ -32,8 +46,15 @@ impl Histories {
     /// `None` for any other command.
     pub fn ask(&mut self, command: &str) -> Option<Asked> {
         let (key, input) = RegisterInput::of_command(command)?;
+        Some(self.invoke(key, input))
+    }
+}
+
+impl<M: Model<Input: Debug, Output = RegisterOutput>> HistoriesOf<M> {
+    /// Records the invocation of an operation on `key`.
+    pub fn invoke(&mut self, key: String, input: M::Input) -> Asked {
         let call = self.keys.entry(key.clone()).or_default().history.ask(input);
-        Some(Asked { key, call })
+        Asked { key, call }
     }
 
     /// Adds a response to the history. If it says that the outcome is unknown, the call stays pending.
@@ -63,7 +84,7 @@ impl Histories {
     }
 }
 
-impl Key {
+impl<M: Model<Input: Debug, Output: Debug>> Key<M> {
     /// Checks the history if it has grown by an eighth or `force` is set. After a check has exceeded the work
     /// limit, only a forced check runs.
     fn check(&mut self, name: &str, force: bool, work_max: u64) -> Result<(), String> {
@@ -98,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_history_that_exceeds_the_work_limit_is_undecided() {
-        let mut key = Key::default();
+        let mut key = Key::<Register>::default();
         // No write wrote the value that is read, so the search has to try every order of the writes before it
         // can fail.
         let puts: Vec<CallId> =
@@ -117,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_successful_final_check_clears_undecided() {
-        let mut key = Key { undecided: true, ..Key::default() };
+        let mut key = Key::<Register> { undecided: true, ..Key::default() };
         let call = key.history.ask(RegisterInput::Get);
         key.history.answer(call, RegisterOutput::Nothing);
         assert_eq!(key.check("k", false, WORK_MAX), Ok(()));

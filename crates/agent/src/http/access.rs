@@ -135,8 +135,8 @@ impl HttpAccess {
     /// Authenticates a request. Returns the user's name, an empty name for a valid token, or `None` if the
     /// credentials are missing or wrong.
     fn user_of(&self, request: &HttpRequest) -> Option<String> {
-        if let Some(given) = request.credentials("bearer") {
-            return self.tokens.iter().any(|token| is_same_secret(token, given)).then(String::new);
+        if let Some(given) = request.token() {
+            return self.tokens.iter().any(|token| is_same_secret(token, &given)).then(String::new);
         }
         let (name, password) = request.user_and_password()?;
         let known = self.users.get(&name).filter(|known| is_same_secret(known, &password))?;
@@ -145,6 +145,15 @@ impl HttpAccess {
 }
 
 impl HttpRequest {
+    /// Returns the request's token. Clients of Consul's API send it in a header of their own, and older ones
+    /// in a parameter.
+    fn token(&self) -> Option<String> {
+        let is_consul = self.path.starts_with("/v1/kv");
+        let header =
+            self.credentials("bearer").or_else(|| self.header("x-consul-token").filter(|_| is_consul));
+        header.map(str::to_owned).or_else(|| is_consul.then(|| self.param("token"))?)
+    }
+
     /// Returns the credentials in the `Authorization` header, if it uses `scheme`.
     fn credentials(&self, scheme: &str) -> Option<&str> {
         let (given, credentials) = self.header("authorization")?.split_once(' ')?;
@@ -241,6 +250,13 @@ mod tests {
             assert_eq!(answer(wrong), Err(401), "{wrong}");
         }
         assert_eq!(status(&settings, &get(&[])), Err(401));
+        for (path, token, result) in
+            [("/v1/kv/a", "t0ken", Ok(None)), ("/v1/kv/a", "x", Err(401)), ("/a", "t0ken", Err(401))]
+        {
+            let in_header = HttpRequest::new("GET", path).with_header("x-consul-token", token);
+            assert_eq!(status(&settings, &in_header), result);
+            assert_eq!(status(&settings, &HttpRequest::new("GET", &format!("{path}?token={token}"))), result);
+        }
         assert!(!format!("{settings:?}").contains("a:b"));
     }
 }

@@ -63,21 +63,24 @@ impl Level {
         self.announced.remove(&member);
     }
 
-    /// Returns the record that the leader `own` should propose now, if the level can rise.
+    /// Returns the record that the leader `own` should propose now, if the level can rise. It rises at most
+    /// to `wanted`.
     pub(super) fn raise(
         &mut self,
         now: Time,
         own: MemberId,
+        wanted: u8,
         status: impl FnOnce() -> Status,
     ) -> Option<Bytes> {
-        if self.applied >= self.supported || now < self.check_at {
+        let wanted = wanted.min(self.supported);
+        if self.applied >= wanted || now < self.check_at {
             return None;
         }
         self.check_at = now + CHECK_INTERVAL;
         let Status { voters, learners, .. } = status();
         let others = voters.iter().chain(&learners).filter(|(member, _)| *member != own);
         let levels = others.map(|(member, _)| self.announced.get(member).copied().unwrap_or(FIRST));
-        let level = levels.fold(self.supported, u8::min);
+        let level = levels.fold(wanted, u8::min);
         (level > self.applied).then(|| [MARK, &[level]].concat().into())
     }
 

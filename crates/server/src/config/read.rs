@@ -377,7 +377,7 @@ impl<'a> Reader<'a> {
             self.errors.report_in(member, &mistake, true);
             None
         });
-        if part.is_none() && self.registry.gateway(kind).is_some() {
+        if part.is_none() && self.registry.gateway(kind).is_some_and(|gateway| gateway.is_required()) {
             let what =
                 "this type runs as a service: replace \"box\" with a list \"boxes\", and set \"replicas\"";
             let mistake = Mistake { field: vec!["box".to_owned()], what: what.to_owned() };

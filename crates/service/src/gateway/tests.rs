@@ -161,7 +161,8 @@ fn a_port_for_other_machines_needs_a_decision_about_tokens() {
 fn a_box_with_a_fixed_seed_still_starts_a_new_session() {
     let attrs = Attrs::default();
     let id = |seed, secret| {
-        crate::unique_ids(&Setup::new("a", &attrs, &[], seed).with_secret(Some([secret; 32]))).number()
+        ovid_agent::Gateway::unique_ids(&Setup::new("a", &attrs, &[], seed).with_secret(Some([secret; 32])))
+            .number()
     };
     assert!(id(1, 1) != id(1, 2) && id(1, 1) != id(2, 1));
 }

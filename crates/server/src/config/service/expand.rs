@@ -221,7 +221,9 @@ impl Service<'_> {
         }
         for attrs in fields.iter_mut().filter(|field| field.name == "attrs") {
             let Value::Table(attrs) = &mut attrs.node.value else { continue };
-            attrs.retain(|attr| self.gateway.is_none() || MEMBER_ONLY_ATTRS.contains(&attr.name.as_str()));
+            let is_of_gateway = |name: &str| self.gateway.is_some_and(|gateway| gateway.takes(name));
+            attrs
+                .retain(|attr| !is_of_gateway(&attr.name) || MEMBER_ONLY_ATTRS.contains(&attr.name.as_str()));
             attrs.push(self.part(part));
             if !self.is_replicated {
                 continue;

@@ -108,6 +108,7 @@ impl Service<'_> {
     /// The attributes of a front that serves clients on the box at `position`.
     pub(super) fn front_attrs(&self, addresses: &[&str], position: usize, part: Member) -> Vec<Member> {
         let own = attrs(self.entry).filter(|attr| !MEMBER_ONLY_ATTRS.contains(&attr.name.as_str()));
+        let own = own.filter(|attr| self.gateway.is_none_or(|gateway| gateway.takes(&attr.name)));
         own.map(|attr| on_box(addresses, attr, position)).chain([part]).collect()
     }
 

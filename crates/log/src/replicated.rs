@@ -210,6 +210,26 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     pub fn service(&self) -> &A {
         &self.service
     }
+
+    /// Whether the service has its state and handles messages.
+    #[doc(hidden)]
+    pub fn is_running(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    /// Starts a membership change or a leadership transfer. The result is the reply to `request`.
+    #[doc(hidden)]
+    pub fn change(
+        &mut self,
+        now: Time,
+        request: Request,
+        change: Change,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        self.last_change_id += 1;
+        self.changes.insert(self.last_change_id, request);
+        self.pass_to_log(now, LogInput::Change { token: self.last_change_id, change }, out);
+    }
 }
 
 impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
@@ -521,12 +541,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         let status = self.log.status();
         let line = String::from_utf8_lossy(line);
         match commands::parse(&line, &status, self.log.number(), self.level(), &self.members) {
-            Ok(commands::LogCommand::Change(change)) => {
-                self.last_change_id += 1;
-                let token = self.last_change_id;
-                self.changes.insert(token, request);
-                self.pass_to_log(now, LogInput::Change { token, change }, out);
-            }
+            Ok(commands::LogCommand::Change(change)) => self.change(now, request, change, out),
             Ok(commands::LogCommand::Answer(text)) | Err(text) => out.reply(request, text),
         }
     }

@@ -1,13 +1,11 @@
 //! The client port of a service. The gateway runs inside the service's front, which routes its messages to
-//! the shards. It holds only soft state, and resends each request until a response arrives or time runs out.
+//! the shards. It holds only soft state.
 //!
 //! **Invariant.** A command that is answered with a status from 400 to 499 has not been applied and never
 //! will be. After any other error, its outcome is unknown.
 
-mod batches;
 mod http;
 mod openapi;
-mod queries;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -23,58 +21,42 @@ use ovid_agent::{
     Setup,
 };
 
-use self::batches::Batches;
 use self::http::Operation;
-use self::queries::Queries;
 use self::settings::Settings;
+use crate::client::{Client, Event, Timing};
 use crate::machine::{StateMachine, key_of};
 use crate::message::{Command, Message, REQUEST_BYTES_MAX, Response};
 
 pub(crate) struct Gateway<S> {
     settings: Settings,
-    batches: Batches,
-    queries: Queries,
-    /// When to look for requests that have to be resent or have timed out.
-    sweep_at: Option<Time>,
+    client: Client<Caller>,
     machine: PhantomData<fn() -> S>,
 }
 
-/// The sender of a command.
-#[derive(Clone, Copy)]
-enum Client {
+/// The sender of a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Caller {
     Http(Exchange),
     /// A session on the control port, which sends one command per line.
     Line(Request),
 }
 
-/// The timers of a request that is waiting for a shard.
-#[derive(Clone, Copy)]
-struct Retry {
-    at: Time,
-    backoff: Duration,
-    give_up_at: Time,
-}
-
 impl<S: StateMachine> Configure for Gateway<S> {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let (settings, mut rng) = (Settings::read(setup)?, ovid_agent::Gateway::unique_ids(setup));
-        Ok(Self {
-            batches: Batches::new(rng.number(), settings.timeout, settings.idempotency),
-            queries: Queries::new(rng.number(), settings.timeout),
-            settings,
-            sweep_at: None,
-            machine: PhantomData,
-        })
+        let Settings { timeout, idempotency, .. } = settings;
+        let client = Client::new(&mut rng, Timing { timeout, backoff: BACKOFF, hold: HOLD, idempotency });
+        Ok(Self { settings, client, machine: PhantomData })
     }
 }
 
 impl<S: StateMachine> Gateway<S> {
     fn on_http(&mut self, now: Time, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<Message>) {
         let accepted = http::parse::<S>(request).and_then(|operation| match operation {
-            Operation::Command(command) => self.on_command(now, Client::Http(exchange), command),
+            Operation::Command(command) => self.on_command(now, Caller::Http(exchange), command),
             Operation::Query(query, wait) => {
                 self.admit(&query.key, query.json.len())?;
-                self.queries.add(now, exchange, query, wait, out);
+                self.client.query(now, Caller::Http(exchange), query, wait);
                 Ok(())
             }
             Operation::OpenApi => {
@@ -83,24 +65,24 @@ impl<S: StateMachine> Gateway<S> {
             }
         });
         if let Err(error) = accepted {
-            Client::Http(exchange).respond(error, out);
+            Caller::Http(exchange).respond(error, out);
         }
     }
 
     fn on_line(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<Message>) {
         let Some(line) = commands.take() else { return };
-        let client = Client::Line(commands.will_answer());
+        let caller = Caller::Line(commands.will_answer());
         let command = http::text_of(line).map(|json| Command { json, idempotency_key: None });
-        if let Err(error) = command.and_then(|command| self.on_command(now, client, command)) {
-            client.respond(error, out);
+        if let Err(error) = command.and_then(|command| self.on_command(now, caller, command)) {
+            caller.respond(error, out);
         }
     }
 
-    fn on_command(&mut self, now: Time, client: Client, command: Command) -> Result<(), Response> {
+    fn on_command(&mut self, now: Time, caller: Caller, command: Command) -> Result<(), Response> {
         let key: Arc<str> = key_of::<S>(&command.json)
             .map_err(|why| Response::error(400, format!("the command is invalid: {why}")))?;
         self.admit(&key, command.json.len())?;
-        self.batches.add(now, key, command, client);
+        self.client.command(now, caller, key, command);
         Ok(())
     }
 
@@ -115,12 +97,7 @@ impl<S: StateMachine> Gateway<S> {
                 format!("the request is longer than {REQUEST_BYTES_MAX} bytes"),
             ));
         }
-        if self.batches.len() + self.queries.len() >= PENDING_MAX
-            || self.batches.bytes() + self.queries.bytes() >= PENDING_BYTES_MAX
-        {
-            return Err(Response::error(429, "too many requests are in flight: try again later"));
-        }
-        Ok(())
+        self.client.admit()
     }
 }
 
@@ -137,38 +114,37 @@ impl<S: StateMachine> Agent for Gateway<S> {
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
                 self.on_http(now, exchange, request, out);
             }
-            Input::Outside(NetworkEvent::HttpClosed { exchange }) => self.queries.cancel(exchange),
+            Input::Outside(NetworkEvent::HttpClosed { exchange }) => {
+                self.client.cancel(Caller::Http(exchange));
+            }
             Input::Commands { commands } => self.on_line(now, commands, out),
-            Input::Message { message: Message::Replies { call, responses }, .. } => {
-                self.batches.finish(call, responses, out);
-            }
-            Input::Message { message: Message::Answer { call, response, .. }, .. } => {
-                self.queries.on_answer(now, call, response, out);
-            }
-            Input::Timeout => {
-                self.batches.flush(out);
-                if self.sweep_at.take_if(|at| *at <= now).is_some() {
-                    self.batches.sweep(now, out);
-                    self.queries.sweep(now, out);
-                }
-            }
+            Input::Message { message, .. } => self.client.on_message(now, message),
+            Input::Timeout => self.client.on_timeout(now),
             _ => {}
         }
-        if self.batches.len() + self.queries.len() > 0 {
-            self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
+        for event in self.client.take_events() {
+            match event {
+                Event::Send(message) => out.send(SHARDS, message),
+                Event::Answered(Caller::Http(exchange), answer) if answer.is_ok() => {
+                    out.respond(exchange, http::answer(answer));
+                }
+                Event::Replied(caller, response) | Event::Answered(caller, response) => {
+                    caller.respond(response, out);
+                }
+            }
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.batches.flush_at().or(self.sweep_at)
+        self.client.deadline()
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        vec![("timeouts", self.batches.timeouts + self.queries.timeouts)]
+        vec![("timeouts", self.client.timeouts())]
     }
 }
 
-impl Client {
+impl Caller {
     fn respond(self, response: Response, out: &mut Outbox<Message>) {
         match self {
             Self::Http(exchange) => out.respond(exchange, http::response(response)),
@@ -186,29 +162,8 @@ impl Client {
     }
 }
 
-impl Retry {
-    /// Starts the timers for a request that a replica may hold for `wait`.
-    fn new(now: Time, wait: Duration, timeout: Duration) -> Self {
-        Self { at: now + wait + BACKOFF_FIRST, backoff: BACKOFF_FIRST, give_up_at: now + wait + timeout }
-    }
-
-    /// Whether to resend the request now. If so, schedules the next attempt.
-    fn take_due(&mut self, now: Time, wait: Duration) -> bool {
-        let is_due = self.at <= now;
-        if is_due {
-            self.backoff = (self.backoff * 3 / 2).min(BACKOFF_MAX);
-            self.at = now + wait + self.backoff;
-        }
-        is_due
-    }
-}
-
 /// The front forwards every message by its key, so the route's name does not matter.
 const SHARDS: &str = "shards";
 const KEY_BYTES_MAX: usize = 1024;
-/// The limits for batches and queries in flight. They are below the front's, which would drop requests.
-const PENDING_MAX: usize = 8192;
-const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
-const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-const BACKOFF_FIRST: Duration = Duration::from_millis(400);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Duration = Duration::from_millis(400);
+const HOLD: Duration = Duration::from_secs(1);

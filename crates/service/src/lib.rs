@@ -4,16 +4,18 @@
 //! client ── HTTP ──► gateway ──► front ──► replica ──► log ──► `apply` on every replica
 //! ```
 //!
-//! Every box runs a `gateway` inside the service's [front](ovid_log::front). The gateway batches commands and
+//! Every box runs a `gateway` inside the service's [front](ovid_log::front). Its [`client`] batches commands and
 //! retries them until a shard responds. Each member of a shard is a [`Replica`], which proposes the batches
 //! and applies the committed ones to its `state`. A [`Simulation`] runs the same agents under fault
 //! injection.
 
+pub mod client;
+pub mod consul_kv;
 pub mod counter;
 mod gateway;
 mod json;
 mod machine;
-mod message;
+pub mod message;
 mod replica;
 mod sim;
 mod state;

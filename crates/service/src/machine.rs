@@ -39,6 +39,14 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
     /// Answers a query.
     fn query(&self, query: Self::Query) -> Self::Reply;
 
+    /// Names the part of the state that a query reads. A long poll of that query runs again at once only after
+    /// a command has [changed](Context::changed) a part whose name is a prefix of this one, or starts with
+    /// it. With the default, the empty name, it runs again after every command.
+    fn watches(query: &Self::Query) -> String {
+        let _ = query;
+        String::new()
+    }
+
     /// Converts the JSON of a state that the earlier version `from` has stored into the JSON of this version.
     /// An error halts the replica and leaves the stored data unchanged.
     fn migrate(from: u8, state: Value) -> Result<Value, String> {
@@ -55,12 +63,13 @@ pub struct Context<C> {
     version: u8,
     /// The scheduled commands, each with the time at which it is due.
     scheduled: Vec<(u64, C)>,
+    changed: Vec<String>,
 }
 
 impl<C> Context<C> {
     /// Creates a context, for unit tests of a state machine.
     pub fn new(now_ms: u64, version: u8) -> Self {
-        Self { now_ms, version, scheduled: Vec::new() }
+        Self { now_ms, version, scheduled: Vec::new(), changed: Vec::new() }
     }
 
     /// The agreed time of this command, in milliseconds since the Unix epoch. It never decreases for a key.
@@ -80,6 +89,11 @@ impl<C> Context<C> {
         let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX).max(1);
         self.scheduled.push((self.now_ms.saturating_add(delay_ms), command));
     }
+
+    /// Wakes the long polls that [watch](StateMachine::watches) the part of the state with this name.
+    pub fn changed(&mut self, name: impl Into<String>) {
+        self.changed.push(name.into());
+    }
 }
 
 /// The result of one call of `apply`.
@@ -87,6 +101,7 @@ pub(crate) struct Effect<R> {
     pub(crate) reply: R,
     /// The scheduled commands as JSON, each with the time at which it is due.
     pub(crate) scheduled: Vec<(u64, String)>,
+    pub(crate) changed: Vec<String>,
 }
 
 impl<R: Serialize> Effect<R> {
@@ -113,7 +128,7 @@ pub(crate) fn apply<S: StateMachine>(
         let json = json::to_string(command);
         Ok((*due_ms, json.map_err(|error| format!("cannot serialize a scheduled command: {error}"))?))
     });
-    Ok(Effect { reply, scheduled: scheduled.collect::<Result<_, String>>()? })
+    Ok(Effect { reply, scheduled: scheduled.collect::<Result<_, String>>()?, changed: cx.changed })
 }
 
 /// Returns the key of a command that is given as JSON, which also validates the command.

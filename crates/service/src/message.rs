@@ -50,9 +50,9 @@ pub struct Batch {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Command {
-    pub(crate) json: String,
-    pub(crate) idempotency_key: Option<Arc<str>>,
+pub struct Command {
+    pub json: String,
+    pub idempotency_key: Option<Arc<str>>,
 }
 
 /// What a replica adds to a record when it proposes it.
@@ -70,7 +70,7 @@ pub struct Query {
     pub(crate) call: u64,
     pub(crate) key: Arc<str>,
     pub(crate) json: String,
-    pub(crate) is_stale: bool,
+    pub is_stale: bool,
     /// The replica holds the answer back for up to `wait_ms`, as long as it has this entity tag.
     pub(crate) etag: Option<u64>,
     pub(crate) wait_ms: u64,
@@ -79,8 +79,8 @@ pub struct Query {
 /// An HTTP status code, with a reply as JSON if it is 200 and an error message otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    pub(crate) status: u32,
-    pub(crate) body: Bytes,
+    pub status: u32,
+    pub body: Bytes,
 }
 
 encoded! {
@@ -150,9 +150,16 @@ impl Batch {
     }
 }
 
+impl Query {
+    /// A query that has not been sent. A long poll waits as long as the answer has the entity tag `etag`.
+    pub fn new(key: Arc<str>, json: String, is_stale: bool, etag: Option<u64>) -> Self {
+        Self { call: 0, key, json, is_stale, etag, wait_ms: 0 }
+    }
+}
+
 impl Response {
     /// Serializes a reply, unless it is longer than `bytes_max`.
-    pub(crate) fn of(reply: &impl serde::Serialize, bytes_max: usize) -> Self {
+    pub fn of(reply: &impl serde::Serialize, bytes_max: usize) -> Self {
         match serde_json::to_vec(reply) {
             Ok(json) if json.len() <= bytes_max => Self { status: 200, body: json.into() },
             Ok(json) => {
@@ -170,21 +177,21 @@ impl Response {
         Self { status, body: why.into().into() }
     }
 
-    pub(crate) fn is_ok(&self) -> bool {
+    pub fn is_ok(&self) -> bool {
         self.status == 200
     }
 
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         str::from_utf8(&self.body).unwrap_or_default()
     }
 
     /// The entity tag, a hash of the body. It is the same on every replica and shard.
-    pub(crate) fn etag(&self) -> u64 {
+    pub fn etag(&self) -> u64 {
         fnv(self.text())
     }
 }
 
 /// The limit for a request body.
 pub(crate) const REQUEST_BYTES_MAX: usize = 512 * 1024;
-/// The limit for the answer to a query, and for all replies to a batch together.
+/// The limit for all replies to a batch together, and by default for the answer to a query.
 pub(crate) const REPLY_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -86,6 +86,14 @@ impl<S: StateMachine> Configure for Replica<S> {
 }
 
 impl<S: StateMachine> Replica<S> {
+    /// Raises the limit for the answer to a query, for a host that can carry longer messages than a box.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_answer_bytes_max(mut self, bytes_max: usize) -> Self {
+        self.reads.answer_bytes_max = Some(bytes_max);
+        self
+    }
+
     pub(crate) fn with_journal(self, journal: Journal) -> Self {
         Self { journal: Some(journal), ..self }
     }
@@ -104,7 +112,7 @@ impl<S: StateMachine> Replica<S> {
                 Response::error(503, format!("a replica runs another version of the service: {why}"))
             }
             None if self.is_disk_full => {
-                Response::error(507, "the disks of the shard are almost full: free some space")
+                Response::error(507, "the disks of the replicas are almost full: free some space")
             }
             None => {
                 batch.stamp = self.stamp(now, front);
@@ -143,7 +151,7 @@ impl<S: StateMachine> Replica<S> {
             _ => return Err(unknown_data::error(format_args!("record {index}"))),
         };
         self.clock_behind_ms = self.state.now_ms().saturating_sub(self.calendar.unix_ms(now));
-        self.reads.on_change(now, &key);
+        self.reads.on_change(now, &key, self.state.changed.drain(..));
         if let (Some(journal), Some(executions)) = (&self.journal, self.state.executions.take()) {
             for execution in &executions {
                 out.note(|| format!("apply {execution}: {}", execution.results));

@@ -46,6 +46,8 @@ pub(crate) struct State<S> {
     /// The size of the largest state in any snapshot of this incarnation, excluding its tables.
     largest_bytes: usize,
     applied: u64,
+    /// The names of the changed parts, since the owner last took them.
+    pub(crate) changed: Vec<String>,
     /// The calls of `apply` since the owner last took them. Only a simulation records them.
     pub(crate) executions: Option<Vec<Execution>>,
 }
@@ -83,6 +85,7 @@ impl<S: StateMachine> State<S> {
             long_rows: LongRows::default(),
             largest_bytes: 0,
             applied: 0,
+            changed: Vec::new(),
             executions: None,
         }
     }
@@ -193,6 +196,7 @@ impl<S: StateMachine> State<S> {
         for (due_ms, command) in effect.scheduled {
             self.timers.add(key, due_ms, command);
         }
+        self.changed.extend(effect.changed);
         Ok(effect.reply)
     }
 

@@ -46,6 +46,7 @@ impl LogChoice {
             None => Ok(Self::None),
             Some(Value::String(text)) if text == "memory" => Ok(Self::Memory),
             Some(Value::String(text)) if text == "local" => Ok(Self::Local),
+            Some(Value::String(text)) if text == OWN => Ok(Self::None),
             Some(Value::Object(log)) => shared(log).map(Self::Replicated),
             Some(other) => {
                 let what = format!(
@@ -79,6 +80,11 @@ impl Entry {
         matches!(self.log, LogChoice::Replicated(_))
     }
 
+    /// Whether the agent implements a log itself, so that it needs only a store from its box.
+    pub(crate) fn has_own_log(&self) -> bool {
+        self.attrs.0.get(LOG_ATTR).is_some_and(|log| log == OWN)
+    }
+
     /// The name of the folder that holds the log of the agent `id`, if the log is on disk.
     #[cfg(feature = "service")]
     #[doc(hidden)]
@@ -107,6 +113,7 @@ fn static_attrs(attrs: &Attrs) -> Attrs {
     attrs
 }
 
+const OWN: &str = "own";
 pub(super) const JETSTREAM: &str = "jetstream";
 const NAMES: [&str; 8] = [
     "members",

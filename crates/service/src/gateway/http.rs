@@ -32,6 +32,12 @@ pub(super) fn response(response: Response) -> HttpResponse {
     HttpResponse::error(u16::try_from(response.status).unwrap_or(500), response.text())
 }
 
+/// The response to a successful query.
+pub(super) fn answer(answer: Response) -> HttpResponse {
+    let etag = format!("\"{:016x}\"", answer.etag());
+    response(answer).with_header("etag", etag).with_header("access-control-expose-headers", "etag")
+}
+
 pub(super) fn text_of(body: &[u8]) -> Result<String, Response> {
     String::from_utf8(body.to_vec()).map_err(|_| invalid("the request is not UTF-8"))
 }
@@ -77,7 +83,7 @@ fn query<S: StateMachine>(request: &HttpRequest) -> Result<Operation, Response> 
         u64::from_str_radix(text.trim_matches('"'), 16)
             .map_err(|_| invalid("etag must be the ETag of an answer"))
     });
-    let query = Query { call: 0, key, json, is_stale, etag: etag.transpose()?, wait_ms: 0 };
+    let query = Query::new(key, json, is_stale, etag.transpose()?);
     Ok(Operation::Query(query, wait.transpose()?.unwrap_or_default()))
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ovid_agent::{Gateway, HttpSettings, Mistake, Setup};
 
-use super::PENDING_MAX;
 use super::http::WAIT_MAX;
+use crate::client::PENDING_MAX;
 use crate::message::REQUEST_BYTES_MAX;
 
 pub(super) struct Settings {

@@ -2,6 +2,7 @@ use ovid_agent::{Attrs, HttpResponse, NetworkRequest, Output};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::client::PENDING_MAX;
 use crate::counter::Counter;
 
 struct Harness {
@@ -115,7 +116,7 @@ fn commands_are_batched_by_key_and_resent_until_the_outcome_is_unknown() {
     assert_eq!(harness.sent, first);
     harness.run_for(10_000);
     assert_eq!(harness.responses.iter().map(|response| response.status).collect::<Vec<_>>(), [504; 4]);
-    assert_eq!((harness.gateway.deadline(), harness.gateway.batches.bytes()), (None, 0));
+    assert_eq!((harness.gateway.deadline(), harness.gateway.client.bytes()), (None, 0));
 }
 
 #[test]

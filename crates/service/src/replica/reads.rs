@@ -17,12 +17,15 @@ pub(super) struct Reads {
     last_token: u64,
     /// The queries that wait for a barrier, by token.
     unconfirmed: BTreeMap<u64, Read>,
-    /// The long polls, by key and token.
-    polls: BTreeMap<(Arc<str>, u64), Read>,
-    poll_deadlines: BTreeSet<(Time, (Arc<str>, u64))>,
-    /// The keys with long polls that have changed. They are checked together at `check_at`, so that a busy
+    /// The long polls by token, each with the name of the part that it watches.
+    polls: BTreeMap<u64, (Read, String)>,
+    poll_deadlines: BTreeSet<(Time, u64)>,
+    /// The tokens of the long polls, by key and watched part.
+    watchers: BTreeMap<Arc<str>, BTreeMap<String, BTreeSet<u64>>>,
+    /// The watched parts that have changed, by key. They are checked together at `check_at`, so that a busy
     /// key does not run every poll's query for every command.
-    changed: BTreeSet<Arc<str>>,
+    changed: BTreeMap<Arc<str>, BTreeSet<String>>,
+    pub(super) answer_bytes_max: Option<usize>,
     check_at: Option<Time>,
     answered: u64,
 }
@@ -66,10 +69,23 @@ impl Reads {
         }
     }
 
-    pub(super) fn on_change(&mut self, now: Time, key: &Arc<str>) {
-        if self.polls_of(key).next().is_some() {
-            self.changed.insert(Arc::clone(key));
+    pub(super) fn on_change(&mut self, now: Time, key: &Arc<str>, names: impl Iterator<Item = String>) {
+        let Some(watchers) = self.watchers.get(key) else { return };
+        let mut wake = |part: &str| {
+            let changed = self.changed.entry(Arc::clone(key)).or_default();
+            if !changed.contains(part) {
+                changed.insert(part.to_owned());
+            }
             self.check_at.get_or_insert(now + CHECK_DELAY);
+        };
+        if watchers.contains_key("") {
+            wake("");
+        }
+        for name in names {
+            let above = name.char_indices().map(|(end, _)| &name[..end]);
+            above.filter(|part| watchers.contains_key(*part)).for_each(&mut wake);
+            let below = watchers.range::<String, _>(&name..).map(|(part, _)| part.as_str());
+            below.take_while(|part| part.starts_with(&name)).for_each(&mut wake);
         }
     }
 
@@ -83,19 +99,18 @@ impl Reads {
             first.remove();
         }
         let expired = self.poll_deadlines.iter().take_while(|(until, _)| *until <= now);
-        let mut due: BTreeSet<_> = expired.map(|(_, poll)| poll.clone()).collect();
+        let mut due: BTreeSet<_> = expired.map(|(_, token)| *token).collect();
         if self.check_at.take_if(|at| *at <= now).is_some() {
-            for key in std::mem::take(&mut self.changed) {
-                due.extend(self.polls_of(&key).cloned());
+            for (key, parts) in std::mem::take(&mut self.changed) {
+                due.extend(parts.iter().filter_map(|part| self.watchers.get(&key)?.get(part)).flatten());
             }
         }
-        for poll in due {
-            let read = &self.polls[&poll];
-            let response = evaluate(&read.query, state);
+        for token in due {
+            let (read, _) = &self.polls[&token];
+            let response = self.evaluate(&read.query, state);
             if (read.until <= now || read.query.etag != Some(response.etag()))
-                && let Some(read) = self.polls.remove(&poll)
+                && let Some(read) = self.remove_poll(token)
             {
-                self.poll_deadlines.remove(&(read.until, poll));
                 self.answer(read, response, out);
             }
         }
@@ -111,8 +126,19 @@ impl Reads {
         [("queries_answered", self.answered), ("long_polls", self.polls.len() as u64)]
     }
 
-    fn polls_of<'a>(&'a self, key: &'a Arc<str>) -> impl Iterator<Item = &'a (Arc<str>, u64)> {
-        self.polls.range((Arc::clone(key), 0)..).map(|(poll, _)| poll).take_while(move |poll| poll.0 == *key)
+    fn remove_poll(&mut self, token: u64) -> Option<Read> {
+        let (read, part) = self.polls.remove(&token)?;
+        self.poll_deadlines.remove(&(read.until, token));
+        let parts = self.watchers.get_mut(&read.query.key)?;
+        let tokens = parts.get_mut(&part)?;
+        tokens.remove(&token);
+        if tokens.is_empty() {
+            parts.remove(&part);
+        }
+        if parts.is_empty() {
+            self.watchers.remove(&read.query.key);
+        }
+        Some(read)
     }
 
     fn answer_or_hold<S: StateMachine>(
@@ -123,27 +149,36 @@ impl Reads {
         state: &State<S>,
         out: &mut Outbox<Message>,
     ) {
-        let response = evaluate(&read.query, state);
+        let response = self.evaluate(&read.query, state);
         if read.query.wait_ms == 0 || read.query.etag != Some(response.etag()) {
             return self.answer(read, response, out);
         }
         read.until = now + Duration::from_millis(read.query.wait_ms);
-        let poll = (Arc::clone(&read.query.key), token);
-        self.poll_deadlines.insert((read.until, poll.clone()));
-        self.polls.insert(poll, read);
+        let parsed = serde_json::from_str(&read.query.json).ok();
+        let part = parsed.and_then(|query| catch(|| S::watches(&query)).ok()).unwrap_or_default();
+        self.watchers
+            .entry(Arc::clone(&read.query.key))
+            .or_default()
+            .entry(part.clone())
+            .or_default()
+            .insert(token);
+        self.poll_deadlines.insert((read.until, token));
+        self.polls.insert(token, (read, part));
     }
 
     fn answer(&mut self, read: Read, response: Response, out: &mut Outbox<Message>) {
         self.answered += 1;
         out.send(read.front, Message::Answer { call: read.query.call, key: read.query.key, response });
     }
-}
 
-fn evaluate<S: StateMachine>(query: &Query, state: &State<S>) -> Response {
-    match serde_json::from_str(&query.json).map(|parsed| catch(|| state.get(&query.key).query(parsed))) {
-        Ok(Ok(reply)) => Response::of(&reply, REPLY_BYTES_MAX),
-        Ok(Err(panic)) => Response::error(500, format!("`query` panicked: {panic}")),
-        Err(error) => Response::error(503, format!("a replica runs another version of the service: {error}")),
+    fn evaluate<S: StateMachine>(&self, query: &Query, state: &State<S>) -> Response {
+        match serde_json::from_str(&query.json).map(|parsed| catch(|| state.get(&query.key).query(parsed))) {
+            Ok(Ok(reply)) => Response::of(&reply, self.answer_bytes_max.unwrap_or(REPLY_BYTES_MAX)),
+            Ok(Err(panic)) => Response::error(500, format!("`query` panicked: {panic}")),
+            Err(error) => {
+                Response::error(503, format!("a replica runs another version of the service: {error}"))
+            }
+        }
     }
 }
 

@@ -171,6 +171,10 @@ fn read_head(head: &Parts) -> Result<HttpRequest, HttpResponse> {
     // Agents see HEAD as GET. The server omits the response body.
     let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
     let mut request = HttpRequest::new(method.as_str(), target);
+    // The decoded path cannot tell `%252F` from `%2F`, nor show bytes that are not UTF-8.
+    if head.uri.path().contains("%25") || request.path.contains(char::REPLACEMENT_CHARACTER) {
+        request = request.with_header(":path", head.uri.path());
+    }
     // HTTP/2 carries the host in the URI's authority.
     if let Some(authority) = head.uri.authority() {
         request = request.with_header(HOST.as_str(), authority.as_str());

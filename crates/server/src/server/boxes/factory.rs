@@ -128,6 +128,7 @@ pub(super) fn log_of(folder: &str, id: &AgentId, entry: &Entry) -> (LogKind, Str
         LogChoice::Local => LogKind::Local,
         LogChoice::Memory => LogKind::Memory,
         LogChoice::Replicated(_) => LogKind::Own,
+        LogChoice::None if entry.has_own_log() => LogKind::Own,
         LogChoice::None => LogKind::None,
     };
     (kind, format!("{folder}/{}", file_name_of(id.as_str())))

@@ -5,40 +5,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ovid_agent::Outbox;
 use ovid_agent::time::Time;
 
-use super::{Client, Retry, SHARDS};
+use super::{Event, Retry, Timing};
 use crate::message::{Batch, Command, Message, REQUEST_BYTES_MAX, Response, Stamp};
 
-pub(super) struct Batches {
+pub(super) struct Batches<C> {
     session: u64,
-    timeout: Duration,
-    idempotency_ms: u64,
+    timing: Timing,
     last_number: u64,
     /// Batches with higher numbers have not been sent, so they can still grow.
     last_sent: u64,
     flush_at: Option<Time>,
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, Pending<C>>,
     by_key: BTreeSet<(Arc<str>, u64)>,
     bytes: usize,
     pub(super) timeouts: u64,
 }
 
-struct Pending {
+struct Pending<C> {
     key: Arc<str>,
     commands: Vec<Command>,
-    clients: Vec<Client>,
+    clients: Vec<C>,
     bytes: usize,
     retry: Retry,
 }
 
-impl Batches {
-    pub(super) fn new(session: u64, timeout: Duration, idempotency: Duration) -> Self {
+impl<C> Batches<C> {
+    pub(super) fn new(session: u64, timing: Timing) -> Self {
         Self {
             session,
-            timeout,
-            idempotency_ms: u64::try_from(idempotency.as_millis()).unwrap_or(u64::MAX),
+            timing,
             last_number: 0,
             last_sent: 0,
             flush_at: None,
@@ -61,7 +58,7 @@ impl Batches {
         self.flush_at
     }
 
-    pub(super) fn add(&mut self, now: Time, key: Arc<str>, command: Command, client: Client) {
+    pub(super) fn add(&mut self, now: Time, key: Arc<str>, command: Command, client: C) {
         let bytes = command.json.len();
         let has_room = |number: &u64| {
             let batch = &self.pending[number];
@@ -74,7 +71,7 @@ impl Batches {
             self.by_key.insert((Arc::clone(&key), self.last_number));
             self.last_number
         });
-        let retry = Retry::new(now, Duration::ZERO, self.timeout);
+        let retry = Retry::new(now, Duration::ZERO, self.timing);
         let new = || Pending { key, commands: Vec::new(), clients: Vec::new(), bytes: 0, retry };
         let batch = self.pending.entry(number).or_insert_with(new);
         batch.commands.push(command);
@@ -85,7 +82,7 @@ impl Batches {
     }
 
     /// Sends the new batches.
-    pub(super) fn flush(&mut self, out: &mut Outbox<Message>) {
+    pub(super) fn flush(&mut self, out: &mut Vec<Event<C>>) {
         for number in self.last_sent + 1..=self.last_number {
             self.send(number, out);
         }
@@ -93,17 +90,17 @@ impl Batches {
     }
 
     /// Passes a shard's responses to the clients.
-    pub(super) fn finish(&mut self, call: u64, responses: Vec<Response>, out: &mut Outbox<Message>) {
+    pub(super) fn finish(&mut self, call: u64, responses: Vec<Response>, out: &mut Vec<Event<C>>) {
         let lost =
             || Response::error(500, "the command was applied, but its reply was lost during resharding");
         let mut responses = responses.into_iter();
         for client in self.remove(call.wrapping_sub(self.session)) {
-            client.respond(responses.next().unwrap_or_else(lost), out);
+            out.push(Event::Replied(client, responses.next().unwrap_or_else(lost)));
         }
     }
 
     /// Resends or gives up the batches that have had no response.
-    pub(super) fn sweep(&mut self, now: Time, out: &mut Outbox<Message>) {
+    pub(super) fn sweep(&mut self, now: Time, out: &mut Vec<Event<C>>) {
         let (mut expired, mut due) = (Vec::new(), Vec::new());
         for (number, Pending { retry, .. }) in &mut self.pending {
             if retry.give_up_at <= now {
@@ -114,17 +111,33 @@ impl Batches {
         }
         for number in expired {
             let why = format!(
-                "the shard did not respond within {:?}, so the command may or may not be applied; a majority \
-                 of its replicas may be down",
-                self.timeout
+                "the replicas did not respond within {:?}, so the command may or may not be applied; a majority \
+                 of them may be down",
+                self.timing.timeout
             );
-            for client in self.remove(number) {
-                self.timeouts += 1;
-                client.respond(Response::error(504, why.clone()), out);
-            }
+            self.fail(number, &why, out);
         }
         for number in due {
             self.send(number, out);
+        }
+    }
+
+    pub(super) fn resend(&self, out: &mut Vec<Event<C>>) {
+        for (number, _) in self.pending.range(..=self.last_sent) {
+            self.send(*number, out);
+        }
+    }
+
+    pub(super) fn give_up(&mut self, why: &str, out: &mut Vec<Event<C>>) {
+        while let Some(&number) = self.pending.keys().next() {
+            self.fail(number, &format!("the command may or may not be applied: {why}"), out);
+        }
+    }
+
+    fn fail(&mut self, number: u64, why: &str, out: &mut Vec<Event<C>>) {
+        for client in self.remove(number) {
+            self.timeouts += 1;
+            out.push(Event::Replied(client, Response::error(504, why)));
         }
     }
 
@@ -134,7 +147,7 @@ impl Batches {
         (found == key).then_some(*number)
     }
 
-    fn send(&self, number: u64, out: &mut Outbox<Message>) {
+    fn send(&self, number: u64, out: &mut Vec<Event<C>>) {
         let (Some(pending), Some(floor)) = (self.pending.get(&number), self.pending.keys().next()) else {
             return;
         };
@@ -144,14 +157,14 @@ impl Batches {
             number,
             floor: *floor,
             after: self.before(&pending.key, number),
-            idempotency_ms: self.idempotency_ms,
+            idempotency_ms: u64::try_from(self.timing.idempotency.as_millis()).unwrap_or(u64::MAX),
             commands: pending.commands.clone(),
             stamp: Stamp::default(),
         };
-        out.send(SHARDS, Message::Batch(batch));
+        out.push(Event::Send(Message::Batch(batch)));
     }
 
-    fn remove(&mut self, number: u64) -> Vec<Client> {
+    fn remove(&mut self, number: u64) -> Vec<C> {
         let Some(batch) = self.pending.remove(&number) else { return Vec::new() };
         self.by_key.remove(&(batch.key, number));
         self.bytes -= batch.bytes;

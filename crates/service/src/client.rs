@@ -1,0 +1,161 @@
+//! The client side of a service's protocol. It batches commands, resends each request until a response
+//! arrives or time runs out, and repeats long polls. Its owner carries the messages to a replica.
+
+mod batches;
+mod queries;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+use self::batches::Batches;
+use self::queries::Queries;
+use crate::message::{Command, Message, Query, Response};
+
+/// The requests in flight. `C` identifies the caller of a request.
+pub struct Client<C> {
+    batches: Batches<C>,
+    queries: Queries<C>,
+    /// When to look for requests that have to be resent or have timed out.
+    sweep_at: Option<Time>,
+    events: Vec<Event<C>>,
+}
+
+/// What the owner of a [`Client`] has to do.
+pub enum Event<C> {
+    Send(Message),
+    /// A command has ended. With status 504, its outcome is unknown.
+    Replied(C, Response),
+    /// A query has ended.
+    Answered(C, Response),
+}
+
+#[derive(Clone, Copy)]
+pub struct Timing {
+    /// How long to wait for a replica before a request fails with status 504.
+    pub timeout: Duration,
+    /// How long to wait before a request is first resent.
+    pub backoff: Duration,
+    /// How long a replica holds one query of a long poll.
+    pub hold: Duration,
+    /// How long replicas remember an idempotency key.
+    pub idempotency: Duration,
+}
+
+/// The timers of a request that is waiting for a replica.
+#[derive(Clone, Copy)]
+struct Retry {
+    at: Time,
+    backoff: Duration,
+    give_up_at: Time,
+}
+
+impl<C: Copy + Ord> Client<C> {
+    /// `rng` must differ between incarnations.
+    pub fn new(rng: &mut Rng, timing: Timing) -> Self {
+        let (batches, queries) = (Batches::new(rng.number(), timing), Queries::new(rng.number(), timing));
+        Self { batches, queries, sweep_at: None, events: Vec::new() }
+    }
+
+    /// Checks that there is room for another request.
+    pub fn admit(&self) -> Result<(), Response> {
+        if self.len() >= PENDING_MAX || self.bytes() >= PENDING_BYTES_MAX {
+            return Err(Response::error(429, "too many requests are in flight: try again later"));
+        }
+        Ok(())
+    }
+
+    pub fn command(&mut self, now: Time, caller: C, key: Arc<str>, command: Command) {
+        self.batches.add(now, key, command, caller);
+        self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
+    }
+
+    /// Starts a query. Its answer is held back for up to `wait`, as long as it has the query's entity tag.
+    pub fn query(&mut self, now: Time, caller: C, query: Query, wait: Duration) {
+        self.queries.add(now, caller, query, wait, &mut self.events);
+        self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
+    }
+
+    /// Forgets the query of a caller that has gone.
+    pub fn cancel(&mut self, caller: C) {
+        self.queries.cancel(caller);
+    }
+
+    pub fn on_message(&mut self, now: Time, message: Message) {
+        match message {
+            Message::Replies { call, responses } => self.batches.finish(call, responses, &mut self.events),
+            Message::Answer { call, response, .. } => {
+                self.queries.on_answer(now, call, response, &mut self.events);
+            }
+            Message::Batch(_) | Message::Tick { .. } | Message::Query(_) => {}
+        }
+    }
+
+    pub fn on_timeout(&mut self, now: Time) {
+        self.batches.flush(&mut self.events);
+        if self.sweep_at.take_if(|at| *at <= now).is_some() {
+            self.batches.sweep(now, &mut self.events);
+            self.queries.sweep(now, &mut self.events);
+            self.sweep_at = (self.len() > 0).then(|| now + SWEEP_INTERVAL);
+        }
+    }
+
+    /// Resends every request, because messages now take another way.
+    pub fn resend(&mut self, now: Time) {
+        self.batches.resend(&mut self.events);
+        self.queries.resend(now, &mut self.events);
+    }
+
+    /// Ends the commands and the linearizable queries with status 504, and the stale queries too if
+    /// `even_stale` is set.
+    pub fn give_up(&mut self, why: &str, even_stale: bool) {
+        self.batches.give_up(why, &mut self.events);
+        self.queries.give_up(why, even_stale, &mut self.events);
+    }
+
+    pub fn take_events(&mut self) -> Vec<Event<C>> {
+        std::mem::take(&mut self.events)
+    }
+
+    pub fn deadline(&self) -> Option<Time> {
+        self.batches.flush_at().or(self.sweep_at)
+    }
+
+    pub(crate) fn timeouts(&self) -> u64 {
+        self.batches.timeouts + self.queries.timeouts
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.batches.bytes() + self.queries.bytes()
+    }
+
+    fn len(&self) -> usize {
+        self.batches.len() + self.queries.len()
+    }
+}
+
+impl Retry {
+    /// Starts the timers for a request that a replica may hold for `wait`.
+    fn new(now: Time, wait: Duration, timing: Timing) -> Self {
+        let Timing { backoff, timeout, .. } = timing;
+        Self { at: now + wait + backoff, backoff, give_up_at: now + wait + timeout }
+    }
+
+    /// Whether to resend the request now. If so, schedules the next attempt.
+    fn take_due(&mut self, now: Time, wait: Duration) -> bool {
+        let is_due = self.at <= now;
+        if is_due {
+            self.backoff = (self.backoff * 3 / 2).min(BACKOFF_MAX).max(self.backoff);
+            self.at = now + wait + self.backoff;
+        }
+        is_due
+    }
+}
+
+/// The limits for batches and queries in flight. They are below a front's, which would drop requests.
+pub(crate) const PENDING_MAX: usize = 8192;
+const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);

@@ -47,6 +47,9 @@ pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of waiting messages. Further locked messages are not tracked. Once their keys arrive,
 /// they can be read in the history but are not shown as new.
 const UNREAD_MAX: usize = 10_000;
+/// How many held messages are stored as such, since each change rewrites the list. After a restart, older
+/// ones can be read in the history but are not shown as new.
+const STORED_MAX: usize = 100;
 
 impl Unread {
     /// Notes that a message needs a missing key.
@@ -100,8 +103,8 @@ impl Unread {
         let is_recent =
             |place: &Place| Duration::from_millis(unix_ms.saturating_sub(place.time_ms)) < KEY_TIMEOUT;
         let recent = self.behind.iter().rev().take_while(|(place, _)| is_recent(place));
-        let held: Vec<MessageId> =
-            recent.filter(|(_, behind)| behind.content.is_some()).map(|(place, _)| place.id).collect();
+        let held = recent.filter(|(_, behind)| behind.content.is_some()).take(STORED_MAX);
+        let held: Vec<MessageId> = held.map(|(place, _)| place.id).collect();
         (held != self.stored).then(|| {
             self.stored.clone_from(&held);
             held
@@ -235,6 +238,16 @@ mod tests {
         restarted.restore_held(vec![more.id]);
         assert_eq!(ready(&mut restarted, Time::ZERO + KEY_TIMEOUT), [4]);
         assert_eq!(restarted.take_held(5), Some(Vec::new()));
+    }
+
+    #[test]
+    fn only_the_newest_held_messages_are_stored() {
+        let (mut unread, [question, ..]) = conversation();
+        for number in 5..=1_000 {
+            unread.hold(Time::ZERO + KEY_TIMEOUT, &message(number, &[&question]), Some(text("again")));
+        }
+        let held = unread.take_held(1_000).expect("they have changed");
+        assert_eq!((held.len(), held[0].number), (STORED_MAX, 1_000));
     }
 
     #[test]

@@ -70,9 +70,7 @@ impl Node {
             return self.add_new(now, GroupRef::founded(name, me)?, &[]);
         }
         let salt = GroupSecret(self.secrets.fresh());
-        let id = self.add_new(now, GroupRef::private(name, me, salt)?, &[])?;
-        self.introduce(now, id, None)?;
-        Ok(id)
+        self.add_new(now, GroupRef::private(name, me, salt)?, &[])
     }
 
     fn follow_invitation(&mut self, now: Time, invitation: &Invitation) -> Result<GroupId, CommandError> {
@@ -123,6 +121,7 @@ impl Node {
         if self.groups.len() >= GROUPS_MAX {
             return Err(CommandError::TooManyGroups);
         }
+        let is_founder = group.is_private() && group.is_founder(self.me.identity.id());
         let label = self.free_label(group.name());
         let record = GroupRecord { group: group.clone(), label: label.clone() };
         self.stored.set(group_name(id), Some(record.encoded().into()));
@@ -130,6 +129,11 @@ impl Node {
         self.set_abandoned(id, false);
         self.announce_in(now, id);
         self.events.push_back(NodeEvent::Followed(id));
+        // Members encrypt group keys for the key in the founder's membership setting. Do not rely on an
+        // earlier setting: it may have been lost with a disk before any other node had accepted it.
+        if is_founder {
+            self.introduce(now, id, None)?;
+        }
         Ok(id)
     }
 

@@ -1,5 +1,7 @@
 //! Who can read a private group.
 
+use std::sync::{Arc, Mutex};
+
 use ovid_agent::codec::Encoded as _;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
@@ -10,6 +12,7 @@ use crate::groups::follower::{Follower, Me, Transmission};
 use crate::groups::group::{GroupRef, GroupSecret, Invitation};
 use crate::groups::history::{Limits, Run};
 use crate::groups::message::{Content, Kind};
+use crate::groups::node::NodeEvent;
 use crate::groups::packet::{Extension, Signed};
 use crate::groups::person::Identity;
 use crate::groups::policy::PolicyChange;
@@ -91,6 +94,44 @@ fn a_readmitted_user_is_a_member_but_misses_what_was_said_meanwhile() {
     nodes.run(35);
     assert_eq!(nodes.log(0, "tea"), ["n0 meanwhile", "n1 back", "n0 welcome"]);
     assert_eq!(nodes.log(1, "tea"), ["n1 back", "n0 welcome"]);
+}
+
+#[test]
+fn a_message_that_waits_for_a_key_is_shown_once_across_restarts() {
+    let mut nodes = Nodes::new(2, false);
+    nodes.tea(0, &[1]);
+    nodes.script(&[(0, "remove tea n1"), (0, "say tea meanwhile"), (0, "readmit tea n1")]);
+    nodes.script(&[(0, "say tea welcome")]);
+    // The first restart interrupts the wait. At the second, the clock is behind, so the message seems recent.
+    for expected in [&["welcome"][..], &[]] {
+        nodes.world.crash(Peer(1));
+        let (mut again, shown) = (nodes.make(Peer(1), false), Arc::new(Mutex::new(Vec::new())));
+        let texts = Arc::clone(&shown);
+        again.watch(move |event| {
+            if let NodeEvent::Message { content, .. } = event {
+                texts.lock().expect("no panic").push(content.text.clone());
+            }
+        });
+        nodes.clocks[1] = NOON - 3_600_000;
+        nodes.world.restart(Peer(1), again);
+        nodes.run(35);
+        assert_eq!(*shown.lock().expect("no panic"), expected);
+    }
+}
+
+#[test]
+fn a_founder_whose_own_membership_was_lost_still_gets_keys() {
+    // Other nodes refuse the settings of a node whose clock is ahead, so only its disk has them.
+    let mut nodes = Nodes::with_clocks(vec![NOON, NOON + 3_600_000, NOON], false);
+    nodes.script(&[(1, "found private tea")]);
+    nodes.world.crash(Peer(1));
+    nodes.world.log_mut(Peer(1)).clear();
+    nodes.clocks[1] = NOON;
+    nodes.restart(1);
+    let invitation = nodes.done(1, "invite tea");
+    nodes.script(&[(2, &format!("follow {invitation}")), (2, "say tea hello")]);
+    assert_eq!(nodes.log(1, "tea"), ["n2 hello"]);
+    assert_eq!(nodes.members(2), ["n1", "n2"]);
 }
 
 #[test]

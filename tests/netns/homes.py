@@ -11,27 +11,16 @@ Exit status: 0 passed, 1 failed, 2 wrong arguments, 3 namespaces or nftables are
 from __future__ import annotations
 
 import argparse
-import os
 import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
 
-from machines import Machines, wait
-from overlay import (
-    STATUS_FAILED,
-    STATUS_IMPOSSIBLE,
-    Failed,
-    end_with_parent,
-    host,
-    impossible,
-    in_namespaces,
-    ip,
-)
+from machines import Machines, run_in_namespaces, wait
+from overlay import Failed, host, ip
 
 # Machines 1 and 2 are the routers of the two homes.
 HUB, ANN, BEN = 0, 3, 4
@@ -45,8 +34,8 @@ NAT = """table ip home {
 
 
 class Homes:
-    def __init__(self, program: Path) -> None:
-        self.machines = Machines(program)
+    def __init__(self, machines: Machines) -> None:
+        self.machines = machines
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         for router, machine in ((1, ANN), (2, BEN)):
             outer, inner = f"server{router}", f"server{machine}"
@@ -72,7 +61,9 @@ class Homes:
     def start(self, machine: int) -> None:
         name = NAMES[machine]
         others = f"--listen {host(HUB)}" if machine == HUB else f"--join {host(HUB)}"
-        self.nodes[machine] = self.machines.start(machine, f"herd --data {name} --nick {name} {others}")
+        # After its first start, a home's node must remember its nickname and its relay.
+        options = f"--nick {name} {others}" if machine == HUB or machine not in self.nodes else ""
+        self.nodes[machine] = self.machines.start(machine, f"herd --data {name} {options}")
         self.expect(machine, "status", "groups=" if machine == HUB else "with 1 relay")
 
     def kill(self, machine: int) -> None:
@@ -124,6 +115,9 @@ def take_turns(homes: Homes) -> None:
     homes.start(BEN)
     for log in ("ann", "tea"):
         homes.expect(BEN, f"log {log}", f"{SECRET}-later")
+    # A node that listened on loopback would have no contacts in the DHT.
+    if not wait(lambda: "table_contacts=0" not in homes.run(BEN, "status")):
+        raise Failed("after a restart without --join, the node reaches only its relay")
     homes.start(ANN)
     homes.expect(ANN, "log ben", f"[delivered] ann: {SECRET}-later")
 
@@ -137,36 +131,20 @@ def search_hub(homes: Homes) -> None:
             raise Failed(f"the relay's {place} has plaintext")
 
 
+def test(machines: Machines, options: argparse.Namespace) -> None:
+    homes = Homes(machines)
+    talk(homes, options.within)
+    take_turns(homes)
+    search_hub(homes)
+
+
 def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--server", type=Path, required=True, metavar="PATH")
+    parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--within", type=float, default=float("inf"), metavar="SECONDS", help="limit per message"
     )
-    parser.add_argument("--inside", metavar="DIR", help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if not options.inside:
-        if reason := impossible() or ("" if shutil.which("nft") else "`nft` was not found; install nftables"):
-            print(f"homes.py: {reason}", file=sys.stderr)
-            return STATUS_IMPOSSIBLE
-        with tempfile.TemporaryDirectory() as folder:
-            words = [sys.executable, str(Path(__file__).resolve()), "--inside", folder, *sys.argv[1:]]
-            return subprocess.Popen(in_namespaces(words), stdin=subprocess.PIPE).wait()
-    threading.Thread(target=end_with_parent, daemon=True).start()
-    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True)
-    try:
-        homes = Homes(options.server.resolve())
-        os.chdir(options.inside)
-        talk(homes, options.within)
-        take_turns(homes)
-        search_hub(homes)
-    except (Failed, OSError) as error:
-        print(f"FAILED: {error}", file=sys.stderr, flush=True)
-        return STATUS_FAILED
-    print("passed", flush=True)
-    return 0
+    lacking = "" if shutil.which("nft") else "`nft` was not found; install nftables"
+    return run_in_namespaces(parser, test, lacking)
 
 
 if __name__ == "__main__":

@@ -201,32 +201,41 @@ def read_backlog(machines: Machines) -> None:
         raise Failed("messages that have arrived are never marked as read")
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+def run_in_namespaces(
+    parser: argparse.ArgumentParser, test: Callable[[Machines, argparse.Namespace], None], lacking: str = ""
+) -> int:
+    """Starts this script again in new namespaces, and runs `test` there in an empty folder. `lacking` says why
+    the test cannot run here, if so. Returns the exit status."""
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
     parser.add_argument("--server", type=Path, required=True, metavar="PATH")
     parser.add_argument("--inside", metavar="DIR", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not options.inside:
-        if reason := impossible():
-            print(f"machines.py: {reason}", file=sys.stderr)
+        if reason := impossible() or lacking:
+            print(f"{parser.prog}: {reason}", file=sys.stderr)
             return STATUS_IMPOSSIBLE
         with tempfile.TemporaryDirectory() as folder:
-            words = [sys.executable, str(Path(__file__).resolve()), "--inside", folder, *sys.argv[1:]]
+            words = [sys.executable, str(Path(sys.argv[0]).resolve()), "--inside", folder, *sys.argv[1:]]
             return subprocess.Popen(in_namespaces(words), stdin=subprocess.PIPE).wait()
     threading.Thread(target=end_with_parent, daemon=True).start()
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True)
-    machines = Machines(options.server.resolve())
-    os.chdir(options.inside)
     try:
-        read_backlog(machines)
-        operate_stores(machines)
+        machines = Machines(options.server.resolve())
+        os.chdir(options.inside)
+        test(machines, options)
     except (Failed, OSError) as error:
         print(f"FAILED: {error}", file=sys.stderr, flush=True)
         return STATUS_FAILED
     print("passed", flush=True)
     return 0
+
+
+def main() -> int:
+    def test(machines: Machines, _options: argparse.Namespace) -> None:
+        read_backlog(machines)
+        operate_stores(machines)
+
+    return run_in_namespaces(argparse.ArgumentParser(description=__doc__), test)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -26,7 +26,8 @@ pub(super) struct ServeArgs {
     /// Find other nodes on the local network by multicast
     #[arg(long)]
     lan: bool,
-    /// Join through this node, as `host` or `host:port`; can be repeated
+    /// Join through this node, as `host` or `host:port`; can be repeated [default: as at the last start, if
+    /// neither start has --listen and this one has no --lan]
     #[arg(long, value_name = "HOST")]
     join: Vec<String>,
     /// The address to listen on for other nodes, as `address` or `address:port` [default: 127.0.0.1:7870; all
@@ -103,7 +104,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     // The folder holds a key and private messages, so only its owner may access it.
     let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&data);
     folder.with_context(|| format!("data folder {}", data.display()))?;
-    let join = addresses(&args.join)?;
+    let join = bootstrap_nodes(args, &data)?;
     let at = listening(args, &join)?;
     let http =
         args.http.unwrap_or_else(|| Port(Some(TcpListener::bind(HTTP).map_or(HTTP_FALLBACK, |_| HTTP))));
@@ -165,6 +166,24 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     run.die_with_parent = args.die_with_parent;
     run.opportunistic_tls = Some(if args.require_tls { Plaintext::Refuse } else { Plaintext::Allow });
     run_box(&run, configuration, registry)
+}
+
+/// The nodes to join. A start without network options repeats the last `--join`, since a node on loopback
+/// could not reach the peers that it remembers. A `--join` next to `--listen` is not repeated, because the
+/// node would then listen on addresses that the user has excluded.
+fn bootstrap_nodes(args: &ServeArgs, data: &Path) -> anyhow::Result<Vec<SocketAddr>> {
+    let file = data.join("join.txt");
+    let last = fs::read_to_string(&file).unwrap_or_default();
+    if args.join.is_empty() && args.listen.is_none() && !args.lan {
+        return Ok(last.lines().filter_map(|line| line.parse().ok()).collect());
+    }
+    let join = addresses(&args.join)?;
+    let repeated = join.iter().filter(|_| args.listen.is_none()).map(ToString::to_string);
+    let text = repeated.collect::<Vec<_>>().join("\n");
+    if text != last {
+        fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+    }
+    Ok(join)
 }
 
 /// Resolves the `--join` hosts.
@@ -243,5 +262,37 @@ fn print_greeting(args: &ServeArgs, advertised: SocketAddr, http: Port) {
     }
     if let Port(Some(http)) = http {
         let _ = writeln!(out, "in a browser:      http://{http}/");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: ServeArgs,
+    }
+
+    #[test]
+    fn a_start_without_options_listens_and_joins_like_the_last_join() {
+        let data = tempfile::tempdir().expect("a folder");
+        let start = |options: &str| {
+            let Command { args } =
+                Command::parse_from(["herd"].into_iter().chain(options.split_whitespace()));
+            let join = bootstrap_nodes(&args, data.path()).expect("valid addresses");
+            format!("{} {join:?}", listening(&args, &join).expect("a valid address"))
+        };
+        assert_eq!(start(""), "127.0.0.1:7870 []");
+        for other in ["--listen 127.0.0.1", "--lan", "--join 192.0.2.1 --listen 192.0.2.2"] {
+            for options in ["--join 192.0.2.1 --join [2001:db8::1]:9", "", ""] {
+                assert_eq!(start(options), "0.0.0.0:7870 [192.0.2.1:7870, [2001:db8::1]:9]");
+            }
+            start(other);
+            assert_eq!(start(""), "127.0.0.1:7870 []", "after {other}");
+        }
     }
 }

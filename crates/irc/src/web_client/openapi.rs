@@ -62,7 +62,7 @@ struct SessionView {
 
 #[derive(Serialize, ToSchema)]
 struct NewInvitationView {
-    /// Whoever has this text can join the channel.
+    /// Any holder of this text can join the channel.
     invitation: String,
 }
 

@@ -82,6 +82,7 @@ pub(super) enum NewKind {
 /// The last message that you have read.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct ReadMark {
+    /// The message's id. The chat requires it.
     pub(super) id: Option<String>,
     pub(super) time_ms: u64,
 }
@@ -299,6 +300,10 @@ fn conversation(
         }
         ("PUT", ["read"]) => {
             let ReadMark { id, time_ms } = request.json()?;
+            if id.is_none() && service.rules().without.contains(&crate::Cap::ReadMarker) {
+                let why = "this server cannot mark messages as read by their time: also send the `id` of one";
+                return Err(HttpResponse::error(400, why));
+            }
             let arrived = id.map(|id| Request::Arrived { ids: vec![id.into()] });
             let read = Request::Read { target, upto_ms: time_ms };
             Ok(Plan::Do(arrived.into_iter().chain([read]).collect(), Answer::Nothing))

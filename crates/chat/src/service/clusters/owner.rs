@@ -7,7 +7,7 @@
 use crate::proto::{Account, Login, Route};
 use crate::service::{ClusterIdentity, Command, Home, State, UserId};
 
-/// Adds the account of `user` to a subscription. A name without a password belongs to whoever uses it.
+/// Adds the account of `user` to a subscription. A name without a password belongs to its current user.
 pub(super) fn with_account(subscription: Route, user: UserId, state: &State) -> Route {
     let known = state.user(user).filter(|user| !user.hash.is_empty());
     let Some((user, (cluster, id))) = known.zip(account(user, state)) else { return subscription };

@@ -1,4 +1,4 @@
-//! Proposes commands, and passes their outcomes to whoever is waiting for them.
+//! Proposes commands, and passes their outcomes to their waiters.
 
 use ovid_agent::{Conn, Refusal};
 

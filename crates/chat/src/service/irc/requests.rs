@@ -75,7 +75,7 @@ impl Chat<'_, '_> {
             Request::Targets { after_ms, before_ms, limit } => {
                 events.reply(Event::Targets(self.targets(client, (after_ms, before_ms), limit)));
             }
-            Request::Arrived { ids } => self.arrived(client, &ids),
+            Request::Arrived { ids } => self.arrived(client, &ids, events),
             Request::Channels { .. }
             | Request::UserModes { .. }
             | Request::Realname(_)
@@ -86,9 +86,12 @@ impl Chat<'_, '_> {
     }
 
     /// Handles a client's confirmation that it has received these messages.
-    fn arrived(&mut self, client: Conn, ids: &[Arc<str>]) {
+    fn arrived(&mut self, client: Conn, ids: &[Arc<str>], events: &mut Events) {
         let Some(session) = self.sessions.get_mut(&client) else { return };
-        let places = ids.iter().filter_map(|id| position(id)).map(|place| session.confirmed(place)).collect();
+        let Some(places) = ids.iter().map(|id| position(id).map(|place| session.confirmed(place))).collect()
+        else {
+            return events.numeric(461, &["MARKREAD"], "This is not the id of a message");
+        };
         self.acknowledge(client, places);
     }
 

@@ -108,6 +108,10 @@ fn messages_stay_unread_until_the_page_marks_them() {
         .expect("a successful log-in");
     assert_eq!(bob.get(&mut cluster, "/v1/conversations")[0]["unread"], 3);
     let last = bob.get(&mut cluster, "/v1/people/ann/messages")["messages"][1].take();
+    for id in [Value::Null, json!("two")] {
+        let mark = json!({ "id": id, "time_ms": last["time_ms"] });
+        assert_eq!(bob.ask(&mut cluster, "PUT", "/v1/people/ann/read", &mark).0, 400, "{id}");
+    }
     let mark = json!({ "id": last["id"], "time_ms": last["time_ms"] });
     assert_eq!(bob.ask(&mut cluster, "PUT", "/v1/people/ann/read", &mark).0, 204);
     cluster.advance(200);

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import abc
 import base64
+import contextlib
 import json
 import random
 import signal
@@ -11,12 +12,15 @@ import socket
 import subprocess
 import urllib.request
 from pathlib import Path
+from typing import Callable
 
 import ovid_chat
 
 NODES = range(3)
 # What a client gets from a server that is down or still starting.
 UNAVAILABLE = (OSError, subprocess.SubprocessError, ovid_chat.ChatError)
+# Calls a function until it reports no problem.
+WaitUntil = Callable[[Callable[[], "str | None"]], None]
 
 
 class Cluster(abc.ABC):
@@ -28,6 +32,7 @@ class Cluster(abc.ABC):
         self.hosts = [f"{network}.{node + 1}" for node in NODES]
         self.programs: dict[int, Path] = {}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.is_populated = False
         self.configure()
 
     def configure(self) -> None:  # noqa: B027 (not every service has a file)
@@ -44,6 +49,20 @@ class Cluster(abc.ABC):
     @abc.abstractmethod
     def read(self, node: int, wanted: list[str]) -> list[str]:
         """The items that a server has. It may leave out those that are not `wanted`."""
+
+    def populate(self, wait_until: WaitUntil) -> None:  # noqa: B027 (most services have only items)
+        """Creates the state other than items that must survive, and sets `is_populated`."""
+
+    def use(self) -> None:  # noqa: B027
+        """Writes to the state from `populate`."""
+
+    def state(self, node: int) -> tuple[object, object]:
+        """What a server has of the state from `populate` and `use`, and what it should have."""
+        raise NotImplementedError
+
+    def difference(self, node: int) -> str | None:
+        found, expected = self.state(node) if self.is_populated else (None, None)
+        return None if found == expected else f"server {node} has\n{found}\ninstead of\n{expected}"
 
     def start(self, node: int, program: Path) -> None:
         self.programs[node] = program
@@ -163,6 +182,44 @@ class Chat(Cluster):
                 raise OSError(f"the client has moved to {reader.server}")
         return items
 
+    def populate(self, wait_until: WaitUntil) -> None:
+        """Creates a group with a read mark and a removed member, a new password and a deleted account."""
+        for user in ["ann", "ben", "eve", "gone"]:
+            with self.client(0, user) as client:
+                client.register()
+        with self.client(0, "gone") as gone:
+            gone.unregister("sesame")
+        with self.client(0, "ann") as ann, self.client(0, "ben") as ben:
+            ann.create_group("tea")
+            ann.add_to_group("tea", "ben")
+            ann.add_to_group("tea", "eve")
+            self.said = ["first", "second"]
+            for text in self.said:
+                ann.send("tea", text, group=True)
+            ann.remove_from_group("tea", "eve")
+            ben.acknowledge(ben.history("tea", group=True).messages[0])
+            wait_until(lambda: None if ben.conversations()[0].read == 1 else "ben has no read mark")
+            ann.change_password("changed")
+        self.is_populated = True
+
+    def use(self) -> None:
+        self.said.append(f"later{len(self.said)}")
+        with self.client(len(self.said) % len(NODES), "ann", "changed") as ann:
+            ann.send("tea", self.said[-1], group=True)
+
+    def state(self, node: int) -> tuple[object, object]:
+        def logs_in(user: str, password: str) -> bool:
+            with self.client(node, user, password) as client, contextlib.suppress(ovid_chat.WrongPassword):
+                client.log_in()
+                return True
+            return False
+
+        logins = [logs_in("ann", "changed"), logs_in("ann", "sesame"), logs_in("gone", "sesame")]
+        with self.client(node, "ben") as ben, self.client(node, "eve") as eve:
+            groups = [(it.name, it.members, it.read) for it in [*ben.conversations(), *eve.conversations()]]
+            texts = [message.text for message in ben.history("tea", group=True).messages]
+        return (logins, groups, texts), ([True, False, False], [("tea", ("ann", "ben"), 1)], self.said)
+
     def close(self) -> None:
         for writer in self.writers.values():
             writer.__exit__(OSError)
@@ -189,23 +246,3 @@ class Gossip(Cluster):
 
     def read(self, node: int, wanted: list[str]) -> list[str]:
         return list(json.loads(self.request(node, "GET", "catalog/services")))
-
-
-class Herd(Cluster):
-    """An item is a message in a group that all nodes follow."""
-
-    def arguments(self, node: int) -> str:
-        host, join = self.hosts[node], f"--join {self.hosts[0]}" if node else ""
-        addresses = f"--listen {host} --http {host}:8080 --irc none"
-        return f"herd --nick user{node} --data data{node} --follow tea {addresses} {join}"
-
-    def run(self, node: int, verb: str, *words: str) -> str:
-        # After the text of `say`, --http would be a part of that text.
-        command = [str(self.programs[node]), "herd", verb, "--http", f"{self.hosts[node]}:8080", *words]
-        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
-
-    def write(self, node: int, item: str) -> None:
-        self.run(node, "say", "tea", item)
-
-    def read(self, node: int, wanted: list[str]) -> list[str]:
-        return [line.split()[-1] for line in self.run(node, "log", "tea", "--last", "100000").splitlines()]

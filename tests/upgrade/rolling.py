@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import collections
+import functools
 import shutil
 import signal
 import sys
@@ -18,7 +19,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Callable
 
-from clusters import NODES, UNAVAILABLE, Chat, Cluster, Gossip, Herd, LocalStores, Store
+from clusters import NODES, UNAVAILABLE, Chat, Cluster, Gossip, LocalStores, Store
+from herd import Herd
 
 import ovid_chat
 
@@ -88,16 +90,23 @@ class Load:
     def verify(self) -> None:
         """Pauses the writes, and checks the data of every server."""
         self.stop()
-        wanted = [item for items in self.acknowledged for item in items]
-        for node in NODES:
-
-            def problem(node: int = node) -> str | None:
-                counts = collections.Counter(self.cluster.read(node, wanted))
-                wrong = {item: counts[item] for item in wanted if counts[item] != 1}
-                return f"server {node} does not have these items exactly once: {wrong}" if wrong else None
-
-            self.wait_until(problem)
+        self.await_data(NODES)
+        if self.cluster.is_populated:
+            self.cluster.use()
+            self.await_data(NODES)
         self.start()
+
+    def await_data(self, nodes: Iterable[int]) -> None:
+        wanted = [item for items in self.acknowledged for item in items]
+
+        def problem(node: int) -> str | None:
+            counts = collections.Counter(self.cluster.read(node, wanted))
+            if wrong := {item: counts[item] for item in wanted if counts[item] != 1}:
+                return f"server {node} does not have these items exactly once: {wrong}"
+            return self.cluster.difference(node)
+
+        for node in nodes:
+            self.wait_until(functools.partial(problem, node))
 
 
 def replace(load: Load, node: int, program: Path, how: signal.Signals) -> None:
@@ -112,12 +121,24 @@ def replace(load: Load, node: int, program: Path, how: signal.Signals) -> None:
 def replace_all(load: Load, program: Path) -> None:
     """Kills all servers at once, so that `program` has only their disks."""
     load.stop()
-    for node in NODES:
+    for node in list(load.cluster.processes):
         load.cluster.stop(node, signal.SIGKILL)
     for node in NODES:
         load.cluster.start(node, program)
     load.verify()
     load.await_writes(NODES)
+
+
+def open_alone(load: Load, program: Path) -> None:
+    """Runs one server at a time, so that no other server can replace what `program` fails to read."""
+    load.stop()
+    load.await_data(NODES)
+    for node in NODES:
+        load.cluster.stop(node, signal.SIGTERM)
+    for node in NODES:
+        load.cluster.start(node, program)
+        load.await_data([node])
+        load.cluster.stop(node, signal.SIGKILL)
 
 
 def check_level(load: Load, level: int) -> None:
@@ -163,6 +184,8 @@ def at_once(load: Load, _release: str, _old: Path, new: Path) -> None:
     # Write for long enough that some of the data is in a snapshot.
     for _ in range(2):
         load.await_writes(NODES)
+    if isinstance(load.cluster, Herd):
+        open_alone(load, new)
     replace_all(load, new)
     check_level(load, final_level(load))
 
@@ -186,6 +209,9 @@ def main() -> int:
                     load.cluster.start(node, old)
                 load.start()
                 load.await_writes(NODES)
+                if args.release != FIRST_RELEASE:
+                    load.cluster.populate(load.wait_until)
+                    load.verify()
                 plan(load, args.release, old, new)
                 load.verify()
                 load.stop()

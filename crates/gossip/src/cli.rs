@@ -5,11 +5,13 @@ pub mod chaos;
 mod client;
 mod commands;
 mod join;
+mod kv;
 mod monitor;
 mod serve;
 mod services;
 pub mod sim;
 mod tags;
+mod voters;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
@@ -45,6 +47,12 @@ pub enum GossipCommand {
     Tags(tags::TagsArgs),
     /// Compute a value from a tag of all live members; the exit status is 1 if there is no value
     Aggregate(tags::AggregateArgs),
+    /// Read and write the cluster's keys, or back them up; this needs daemons with --voters
+    #[command(subcommand)]
+    Kv(kv::KvCommand),
+    /// List the voters and their leader, or change them
+    #[command(subcommand)]
+    Voters(voters::VotersCommand),
     /// Publish an event, which is delivered once to each member
     Event(commands::EventArgs),
     /// Send a query to the members and print their responses; the exit status is 1 if it reaches nobody
@@ -73,6 +81,8 @@ pub fn run(command: &GossipCommand, registry: &Registry) -> anyhow::Result<ExitC
         GossipCommand::Reload(args) => commands::reload(args)?,
         GossipCommand::Tags(args) => tags::tags(args)?,
         GossipCommand::Aggregate(args) => return tags::aggregate(args),
+        GossipCommand::Kv(command) => return kv::run(command),
+        GossipCommand::Voters(command) => return voters::run(command),
         GossipCommand::Event(args) => commands::event(args)?,
         GossipCommand::Query(args) => return commands::query(args),
         GossipCommand::Monitor(args) => monitor::run(args)?,

@@ -9,6 +9,7 @@
 //! - [`checks`] and [`handlers`]: this host's health checks and event handlers.
 //! - [`gossiperl`]: compatibility with the clients and daemons of gossiperl, an older gossip daemon that this
 //!   one replaces.
+//! - [`quorum`]: keys, sessions and locks, which a few members replicate with Raft.
 //! - [`overlay`] connects these components for one cluster. A daemon can belong to several clusters (called
 //!   overlays in flags and settings), each with its own port and key.
 //!
@@ -34,6 +35,7 @@ mod overlay;
 pub mod page;
 mod problems;
 pub mod prometheus;
+pub(crate) mod quorum;
 mod reads;
 mod registrations;
 pub(crate) mod reload;
@@ -60,13 +62,14 @@ use ovid_agent::{
 };
 use ovid_log::values::{Change, ReplayCheck};
 
-use self::bridge::{BridgeAction, GossiperlBridge};
+use self::bridge::GossiperlBridge;
 pub use self::cluster::keys::Key;
 use self::directory::Directory;
 use self::dns::{Dns, Questions};
 use self::gossiperl::Protocol;
 use self::model::Command;
 use self::overlay::{Overlay, OverlayContext, Ports};
+use self::quorum::Quorum;
 use self::reads::Reads;
 use self::registrations::Registered;
 use self::reload::Reloads;
@@ -96,6 +99,7 @@ pub struct Gossip {
     changes_in_flight: usize,
     reads: Reads,
     reloads: Reloads,
+    quorum: Quorum,
     /// The next time at which member addresses are persisted.
     persist_members_at: Time,
 }
@@ -131,6 +135,13 @@ impl fmt::Debug for Gossip {
 
 impl Configure for Gossip {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        Self::with_voters(setup, None)
+    }
+}
+
+impl Gossip {
+    /// `voters` is the size of the Raft group, if a voter runs beside this daemon.
+    fn with_voters(setup: &mut Setup<'_>, voters: Option<usize>) -> Result<Self, Mistake> {
         let settings = Settings::read(setup)?;
         if settings.http_ports().count() > HTTP_PORTS_MAX {
             return Err(Mistake::in_attr("http", format!("expected at most {HTTP_PORTS_MAX} addresses")));
@@ -138,7 +149,9 @@ impl Configure for Gossip {
         let mut rng = setup.rng();
         let dns = settings.dns.map(|_| Dns::new(&settings.domain, rng.fork()));
         let dns = dns.transpose().map_err(|error| Mistake::in_attr("domain", error.to_string()))?;
+        let secret = Key::new(setup.secret()).derived(&setup.rng().number().to_be_bytes());
         Ok(Self {
+            quorum: Quorum::new(&settings.name, voters, secret),
             settings,
             rng,
             secret: setup.secret(),
@@ -183,9 +196,7 @@ impl Agent for Gossip {
             Input::NotCommitted { record, why } => self.not_committed(record, why, out),
             _ => {}
         }
-        self.flush_bridge(now, out);
-        self.persist_changes(now, out);
-        self.wake_blocking_queries(now);
+        self.flush(now, out);
         if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
             error!(
                 "gossip: the member at {by} already has the name {:?}: choose another name",
@@ -201,6 +212,7 @@ impl Agent for Gossip {
             .chain(self.bridge.as_ref().and_then(GossiperlBridge::deadline))
             .chain(self.bridge.is_some().then_some(self.persist_members_at))
             .chain(self.reads.deadline())
+            .chain(self.quorum.deadline())
             .min()
     }
 
@@ -296,7 +308,18 @@ impl Gossip {
             self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL;
             self.persist_members(out);
         }
+        self.quorum.timeout(now);
         self.answer_read(now, out);
+    }
+
+    /// Executes what an input has caused.
+    fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        if let Some(overlay) = self.overlays.first_mut() {
+            self.quorum.flush(now, overlay, out);
+        }
+        self.flush_bridge(now, out);
+        self.persist_changes(now, out);
+        self.wake_blocking_queries(now);
     }
 
     fn each_overlay(&mut self, act: impl FnMut(&mut Overlay)) {
@@ -408,68 +431,6 @@ impl Gossip {
         let token = self.changes;
         self.waiting.insert(token, pending);
         self.propose(token, values, out);
-    }
-}
-
-/// Support for gossiperl clients and daemons.
-impl Gossip {
-    fn start_bridge(&mut self, now: Time) {
-        let host =
-            gossiperl::Host { calendar: self.calendar.clone(), rng: self.rng.fork(), secret: self.secret };
-        let own = &self.settings.overlays[0];
-        let own_ip = own.advertise.unwrap_or(own.at).ip();
-        let mut bridge =
-            GossiperlBridge::new(self.settings.access(), host, own_ip, self.settings.handlers.clone());
-        for overlay in &self.overlays {
-            bridge.add(now, overlay.name(), overlay.gossiperl_client_settings(), Protocol::Own);
-        }
-        for overlay in self.settings.overlays.iter().filter(|overlay| overlay.wire == Protocol::Gossiperl) {
-            let settings = overlay.to_gossiperl(&self.settings, &self.known_members(&overlay.name));
-            bridge.add(now, &overlay.name, settings, Protocol::Gossiperl);
-        }
-        if let Some(saved) =
-            self.storage.get(GOSSIPERL_KEY).and_then(|saved| serde_json::from_slice(saved).ok())
-        {
-            bridge.restore(now, saved);
-        }
-        bridge.restore_subscribers(now, &self.storage);
-        self.bridge = Some(bridge);
-    }
-
-    fn flush_bridge(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
-        let Some(bridge) = &mut self.bridge else { return };
-        for overlay in &mut self.overlays {
-            for (from, bytes) in std::mem::take(&mut overlay.unopened) {
-                bridge.datagram(now, overlay.name(), from, &bytes);
-            }
-            for happened in std::mem::take(&mut overlay.client_notifications) {
-                bridge.happened(now, overlay.name(), happened);
-            }
-        }
-        let overlays = &mut self.overlays;
-        let actions = bridge.flush(now, |name| overlays.iter().any(|overlay| overlay.name() == name), out);
-        let mut values = Vec::new();
-        for action in actions {
-            let named = |name: &str| overlays.iter().position(|overlay| overlay.name() == name);
-            match action {
-                BridgeAction::Datagram { overlay, to, bytes } => {
-                    if let Some(index) = named(&overlay) {
-                        overlays[index].send_datagram(to, bytes, out);
-                    }
-                }
-                BridgeAction::Publish { overlay, event } => {
-                    if let Some(index) = named(&overlay) {
-                        report(overlays[index].command(now, Command::Publish { event }));
-                        overlays[index].flush(now, out);
-                    }
-                }
-                BridgeAction::Save(saved) => {
-                    let saved = serde_json::to_vec(&saved).expect("strings and numbers serialize");
-                    values.push((GOSSIPERL_KEY.to_owned(), Some(saved.into())));
-                }
-            }
-        }
-        self.propose(0, values, out);
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) struct DaemonArgs {
     /// The cluster, if the daemon belongs to several [default: its first cluster]
     #[arg(long, value_name = "NAME")]
     overlay: Option<String>,
-    /// The daemon's token, required to make changes from another host
+    /// The daemon's token, required to make changes or read keys from another host
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }
@@ -37,6 +37,10 @@ pub(super) struct DaemonArgs {
 /// A URL path with its query string, and the separator (`?` or `&`) to put before the next parameter.
 #[derive(Debug)]
 pub(super) struct Target(String, char);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the daemon has no such resource")]
+struct NotFound;
 
 impl Target {
     /// Builds a path from `segments`, percent-encoding each.
@@ -75,6 +79,13 @@ impl DaemonArgs {
             Ok(())
         })?;
         Ok(answer.into())
+    }
+
+    /// Reads a key. `None` if it does not exist.
+    pub(super) fn find(&self, target: Target) -> anyhow::Result<Option<Bytes>> {
+        self.send("GET", target, Bytes::new())
+            .map(Some)
+            .or_else(|error| error.downcast().map(|NotFound| None))
     }
 
     pub(super) fn get<T: DeserializeOwned>(&self, target: Target) -> anyhow::Result<T> {
@@ -124,6 +135,7 @@ impl DaemonArgs {
             HttpError::Refused { status: 404, text } if text.starts_with('{') => anyhow!(
                 "{daemon} is not a gossip daemon: `ovid gossip serve` starts one, and --http names another port"
             ),
+            HttpError::Refused { status: 404, text } if text.is_empty() => NotFound.into(),
             HttpError::Refused { text, .. } => anyhow!(text),
             HttpError::NoAnswer(error) => error,
         })

@@ -353,11 +353,11 @@ pub(super) fn print(text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn head<const COLUMNS: usize>(names: [&str; COLUMNS]) -> Vec<Vec<String>> {
+pub(super) fn head<const COLUMNS: usize>(names: [&str; COLUMNS]) -> Vec<Vec<String>> {
     vec![names.map(str::to_owned).into()]
 }
 
-fn print_table(rows: &[Vec<String>]) -> anyhow::Result<()> {
+pub(super) fn print_table(rows: &[Vec<String>]) -> anyhow::Result<()> {
     print(&(table::lines(rows).join("\n") + "\n"))
 }
 

@@ -28,6 +28,9 @@ use super::services::{print_warnings, read_files};
 use super::tags::tag;
 use crate::daemon::check_overlay_name;
 use crate::daemon::files::Configured;
+use crate::daemon::files::agent::VOTERS_MAX;
+use crate::daemon::quorum::host::{VOTER, VotingDaemon};
+use crate::daemon::quorum::voter::{DAEMON, Voter};
 use crate::daemon::spec::HostSpec;
 
 #[derive(Clone, Debug, Default, Args)]
@@ -40,6 +43,10 @@ pub struct ServeArgs {
     /// Join through this member, given as `host` or `host:port`, retrying until it responds; can be repeated
     #[arg(long, value_name = "HOST")]
     join: Vec<String>,
+    /// Be one of this many voters, which replicate the cluster's keys, sessions and locks; use 3 or 5, or 1
+    /// for a single host
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(VOTERS_MAX)))]
+    voters: Option<u8>,
     /// Discover members on the local network by multicast; they all need the same --key
     #[arg(long)]
     lan: bool,
@@ -108,7 +115,7 @@ pub struct ServeArgs {
     /// The DNS domain for service lookups: `NAME.service.DOMAIN` [default: ovid]
     #[arg(long, value_name = "DOMAIN", help_heading = "Clients")]
     domain: Option<String>,
-    /// The token that clients on other hosts need to make changes
+    /// The token that clients on other hosts need to make changes and to read keys
     #[arg(
         long,
         value_name = "TOKEN",
@@ -168,6 +175,9 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     {
         bail!("--services and --tag require ovid's own protocol: gossiperl supports neither");
     }
+    if options.voters.is_some() && options.overlays[0].wire == Wire::Gossiperl {
+        bail!("--voters requires ovid's own protocol");
+    }
     check_ports(options)?;
     let keys = find_keys(&options.overlays, &options.data)?;
     let advertised = |(index, overlay): (usize, &OverlayOptions)| match options.advertise {
@@ -181,6 +191,12 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     let mut json = configuration((args, options), &host, (&keys, advertised), on);
     let loader = loader::start(args.clone(), settings, hangups).context("cannot prepare for reloads")?;
     json["gossip"]["attrs"]["loader"] = json!(loader);
+    let mut registry = registry.clone();
+    if let Some(voters) = options.voters {
+        registry = registry.with::<VotingDaemon>("gossip").with::<Voter>(VOTER);
+        add_voter(&mut json, voters);
+    }
+    let registry = &registry;
     let configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
         // Omit line numbers, because they refer to the generated configuration, which the user never sees.
         let what: Vec<String> = findings
@@ -271,6 +287,16 @@ fn configuration(
         "gossip": { "type": "gossip", "box": on.to_string(), "attrs": attrs },
         "host": { "type": "box", "box": on.to_string(), "attrs": settings },
     })
+}
+
+/// Adds the voter to the daemon's configuration.
+fn add_voter(json: &mut Value, voters: u8) {
+    let daemon = &mut json["gossip"];
+    daemon["attrs"]["voters"] = voters.into();
+    daemon["routes"] = json!({ VOTER: { VOTER: 1 } });
+    let attrs = json!({ "log": "own", "name": daemon["attrs"]["name"], "voters": voters });
+    json[VOTER] =
+        json!({ "type": VOTER, "box": daemon["box"], "attrs": attrs, "routes": { DAEMON: { "gossip": 1 } } });
 }
 
 /// Fails early if a port is in use. Without this check the daemon would keep running and wait for the port to

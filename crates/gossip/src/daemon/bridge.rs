@@ -10,6 +10,7 @@
 
 mod subscribers;
 mod view;
+mod wiring;
 
 pub(super) use self::subscribers::Stored as StoredSubscriber;
 

@@ -19,8 +19,8 @@
 //! **Invariants.**
 //! - Only `PUT` requests change state. Browsers do not send cross-origin `PUT` requests without permission,
 //!   which prevents cross-site request forgery.
-//! - Endpoints that need a quorum or are otherwise unsupported return status 501. Nothing is silently
-//!   ignored.
+//! - Unsupported endpoints return status 501. Nothing is silently ignored. The daemon routes the endpoints
+//!   that need a quorum to [`super::quorum`] instead.
 //!
 //! Source: Consul's HTTP API documentation and the requests that its clients send. As in Consul, error
 //! responses are plain text.
@@ -45,10 +45,12 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse};
+use ovid_service::consul_kv::{ReadOptions, read_options};
 use serde_json::Value;
 
 use self::blocking_queries::BlockingQueries;
 pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
+pub(super) use self::responses::{node_id, uuid};
 use super::cluster::Cluster;
 use super::directory::{Directory, Topic};
 use super::model::Command;
@@ -257,8 +259,8 @@ fn index_of(directory: &Directory, topic: &Topic, request: &HttpRequest) -> u64 
     if *topic == Topic::Events { events::index(directory, request) } else { directory.index_of(topic) }
 }
 
-/// The address to report as Consul's Raft leader, which is this member's own. A gossip cluster has no leader,
-/// but clients ask for one to check that their Consul agent is ready.
+/// The address to report as Consul's Raft leader, which is this member's own. A cluster without voters has no
+/// leader, but clients ask for one to check that their Consul agent is ready.
 fn leader(directory: &Directory) -> String {
     directory.member(directory.own()).map(|member| member.address.to_string()).unwrap_or_default()
 }
@@ -274,30 +276,24 @@ fn peers(directory: &Directory) -> Vec<String> {
 /// If the request carries an index above `current`, that index must be from before a restart of this daemon.
 /// The response is then immediate, so that the client learns the new index.
 fn blocking(request: &HttpRequest, current: u64) -> Result<Option<Duration>, HttpResponse> {
-    if request.param("stale").is_some() && request.param("consistent").is_some() {
-        return Err(refused(400, "stale and consistent exclude each other"));
-    }
-    let wait = request.param("wait").filter(|wait| !wait.is_empty());
-    let wait = wait.map_or(Ok(blocking_queries::WAIT_DEFAULT), |wait| {
-        fields::duration(&wait)
-            .ok_or_else(|| refused(400, format!("wait must be a duration such as 10s, not {wait:?}")))
-    })?;
-    let Some(index) = request.param("index").filter(|index| !index.is_empty()) else {
-        return Ok(None);
-    };
-    let index: u64 =
-        index.parse().map_err(|_| refused(400, format!("index must be a number, not {index:?}")))?;
-    let wait = if wait.is_zero() { blocking_queries::WAIT_DEFAULT } else { wait.min(WAIT_MAX) };
-    Ok((index == current).then_some(wait))
+    let ReadOptions { index, wait, .. } = read_options(request)?;
+    let has_index = request.param("index").is_some_and(|index| !index.is_empty());
+    Ok((has_index && index == current).then_some(wait))
 }
+
+/// The explanation for the endpoints that need a quorum, in a cluster that has none.
+pub(super) const NO_VOTERS: &str = "keys, sessions, transactions and external nodes need a quorum, but this \
+    daemon knows no voter: start three daemons with `ovid gossip serve --voters 3`, or one with `--voters 1`";
 
 /// If `path` is an unsupported part of Consul's API, returns the explanation.
 fn unsupported(path: &[&str]) -> Option<&'static str> {
-    const QUORUM: &str = "keys, sessions, locks and transactions need a quorum, which this daemon lacks; \
-        ovid's replicated key-value store has one: `ovid grid init --example replicated`";
     const MESH: &str = "this daemon has no service mesh";
     Some(match path {
-        ["kv" | "session" | "txn" | "snapshot" | "operator", ..] => QUORUM,
+        ["kv" | "session" | "txn", ..] | ["catalog", "register" | "deregister"] => NO_VOTERS,
+        ["snapshot", ..] => "Consul's snapshots are not supported; use `ovid gossip kv backup` and `restore`",
+        ["operator", ..] => {
+            "of the operator endpoints, only those under raft are supported; see `ovid gossip voters`"
+        }
         ["acl", ..] | ["agent", "token", ..] => {
             "ACLs are not supported; the daemon's --token protects the whole port"
         }
@@ -311,16 +307,13 @@ fn unsupported(path: &[&str]) -> Option<&'static str> {
         ["query", ..] => {
             "prepared queries are not supported; use `near` and `filter` with /v1/health/service"
         }
-        ["catalog", "register" | "deregister"] => {
-            "each member registers its own services: use /v1/agent/service/register on that member"
-        }
         ["agent", "monitor"] => "log streaming is not supported; use `ovid gossip monitor`",
         ["agent", "host"] => "host information is not supported",
         _ => return None,
     })
 }
 
-fn unknown(request: &HttpRequest) -> HttpResponse {
+pub(super) fn unknown(request: &HttpRequest) -> HttpResponse {
     refused(404, format!("no such endpoint: {} {}", request.method, request.path))
 }
 
@@ -331,7 +324,7 @@ fn refused(status: u16, why: impl Into<String>) -> HttpResponse {
 
 /// Joins the trailing path segments into a name. A name may contain slashes. Some clients send them
 /// literally, and others as `%2F`, which the HTTP server leaves undecoded.
-fn path_end(parts: &[&str]) -> String {
+pub(super) fn path_end(parts: &[&str]) -> String {
     parts.join("/").replace("%2F", "/").replace("%2f", "/")
 }
 
@@ -345,13 +338,13 @@ fn flag(request: &HttpRequest, name: &str) -> Result<bool, HttpResponse> {
 }
 
 /// Parses the body as JSON, regardless of its content type.
-fn body(request: &HttpRequest) -> Result<Value, HttpResponse> {
+pub(super) fn body(request: &HttpRequest) -> Result<Value, HttpResponse> {
     serde_json::from_slice(&request.body)
         .map_err(|error| refused(400, format!("the body is not valid JSON: {error}")))
 }
 
 /// Pretty-prints a JSON response.
-fn pretty(response: HttpResponse) -> HttpResponse {
+pub(super) fn pretty(response: HttpResponse) -> HttpResponse {
     match response.read::<Value>() {
         Ok(value) => HttpResponse { body: format!("{value:#}\n").into(), ..response },
         Err(_) => response,

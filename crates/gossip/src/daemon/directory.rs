@@ -14,6 +14,7 @@
 //! **Limits.** The last [`EVENTS_MAX`] events are kept. Members and their data need no limit here, because
 //! the membership layer has already limited them.
 
+mod external;
 mod names;
 #[cfg(test)]
 mod properties;
@@ -82,6 +83,8 @@ struct Changed {
 #[derive(Debug, Default)]
 struct Entry {
     member: Option<Member>,
+    /// The address of an external node, as it was registered.
+    external: Option<String>,
     node_indexes: Indexes,
     liveness_indexes: Indexes,
     services: BTreeMap<String, Indexed<ServiceSpec>>,

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use log::{error, info};
 use ovid_agent::rng::Rng;
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{Done, Exchange, NetworkRequest, NoMessage, Outbox, PortId};
+use ovid_agent::{Conn, Done, Exchange, NetworkRequest, NoMessage, Outbox, PortId};
 use serde_json::{Value, json};
 
 pub(super) use self::keys::{KeyGeneration, key_of};
@@ -34,9 +34,10 @@ use super::directory::Directory;
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::model::{Check, ClientNotification, Command, Member};
+use super::model::{Check, ClientNotification, Command, Member, Problem};
 use super::page::Page;
 use super::problems;
+use super::quorum::Advert;
 use super::settings::{OverlaySettings, Settings};
 use super::spec::ServiceSpec;
 use super::streams::Streams;
@@ -81,6 +82,11 @@ pub(super) struct Overlay {
     pub(super) executed: Vec<Command>,
     /// The address of another member that has the same name as this one, and has won the conflict.
     pub(super) name_taken: Option<SocketAddr>,
+    /// The members that run with `--voters`.
+    pub(super) adverts: BTreeMap<String, Advert>,
+    pub(super) quorum_problem: Option<Problem>,
+    /// Whether this member expects other members.
+    pub(super) has_contacts: bool,
 }
 
 /// The range of port ids and work tokens reserved for one cluster.
@@ -94,6 +100,7 @@ const CHECK: &str = "check/";
 const TAGS: &str = "tags";
 const COORDINATE: &str = "place";
 const KEYS: &str = "keys";
+const VOTER: &str = "voter";
 /// How far a member's network coordinate must move, in seconds of round-trip time, before the member
 /// republishes it. Each update costs every member a few packets. Smaller distances, such as those within a
 /// site, do not matter for finding the nearest instance.
@@ -162,6 +169,7 @@ impl Overlay {
         cluster.moves = settings.moves;
         let unix_ms = calendar.unix_ms(now);
         let mut cluster = Cluster::new(cluster, unix_ms, rng.fork(), now);
+        let has_contacts = !settings.join.is_empty() || settings.discovery.is_some() || !contacts.is_empty();
         for contact in contacts {
             cluster.rejoin(contact);
         }
@@ -193,6 +201,9 @@ impl Overlay {
             to_persist: Vec::new(),
             executed: Vec::new(),
             name_taken: None,
+            adverts: BTreeMap::new(),
+            quorum_problem: None,
+            has_contacts,
             cluster,
             settings,
         }
@@ -231,6 +242,18 @@ impl Overlay {
     /// Returns `true` once, when this member has found its first peer.
     pub(super) fn take_first_peer(&mut self) -> bool {
         self.cluster.alive() > 1 && !std::mem::replace(&mut self.has_had_peer, true)
+    }
+
+    /// Tells all members that this one runs with `--voters`.
+    pub(super) fn advertise(&mut self, now: Time, advert: Advert) {
+        if self.adverts.insert(self.directory.own().to_owned(), advert) != Some(advert) {
+            report(self.publish_item(now, VOTER, serde_json::to_vec(&advert).ok()));
+        }
+    }
+
+    /// Gives up a connection to the gossip port. Returns `false` if it is not this cluster's.
+    pub(super) fn release(&mut self, conn: Conn) -> bool {
+        self.streams.closed(conn).is_some()
     }
 
     /// Sends a datagram from this cluster's port.
@@ -309,7 +332,8 @@ impl Overlay {
         self.handlers.timeout(now);
         self.streams.timeout(now);
         self.publish_coordinate(now);
-        problems::show(now, self.cluster.problems(now), &mut self.directory, &mut self.page);
+        let problems = self.cluster.problems(now).into_iter().chain(self.quorum_problem.clone()).collect();
+        problems::show(now, problems, &mut self.directory, &mut self.page);
         for request in self.page.timeout(now) {
             out.outside(request);
         }
@@ -370,6 +394,7 @@ impl Overlay {
                     self.handlers.members(now, MemberChange::Reaped, &[member]);
                 }
                 self.directory.forget(&name);
+                self.adverts.remove(&*name);
                 self.page.member_forgotten(now, &name);
                 self.client_notifications.push(ClientNotification::Forgotten(name.to_string()));
             }
@@ -401,6 +426,7 @@ impl Overlay {
 
     fn member_changed(&mut self, now: Time, id: MemberId) {
         let Some(member) = self.member(id) else { return };
+        self.directory.forget_external_node(&member.name);
         if let Some(change) = MemberChange::of(self.directory.member(&member.name), &member) {
             self.handlers.members(now, change, std::slice::from_ref(&member));
         }
@@ -414,6 +440,7 @@ impl Overlay {
 
     fn item_changed(&mut self, now: Time, id: MemberId, (key, is_old): (&str, bool), value: Option<Bytes>) {
         let Some(name) = self.cluster.member(id).map(|view| view.record.name.clone()) else { return };
+        self.directory.forget_external_node(&name);
         if let Some(service) = key.strip_prefix(SERVICE) {
             let value: Option<ServiceSpec> = value.and_then(|value| serde_json::from_slice(&value).ok());
             self.page.service_changed(now, &name, service, value.as_deref());
@@ -437,6 +464,11 @@ impl Overlay {
             if !is_old {
                 self.on_query(now, id, &name, value);
             }
+        } else if key == VOTER {
+            match value.and_then(|value| serde_json::from_slice(&value).ok()) {
+                Some(advert) => self.adverts.insert(name.to_string(), advert),
+                None => self.adverts.remove(&*name),
+            };
         } else if key == KEYS {
             self.on_keys(now, value);
         } else if key == TAGS || key == COORDINATE {

@@ -189,6 +189,7 @@ pub fn counts(directory: &Directory) -> Vec<Count> {
         (ProblemKind::Join, "join"),
         (ProblemKind::IncompleteTable, "incomplete_table"),
         (ProblemKind::Connect, "connect"),
+        (ProblemKind::Quorum, "quorum"),
     ];
     let problems = kinds.map(|(kind, state)| Count {
         name: "ovid_gossip_problems",

@@ -18,7 +18,7 @@ use super::dns::{self, Questions, Transport};
 use super::model::Command;
 use super::overlay::Overlay;
 use super::settings::Settings;
-use super::{DNS_DATAGRAMS, DNS_STREAMS, Gossip, HTTP, Pending, overlay, page, prometheus, refused};
+use super::{DNS_DATAGRAMS, DNS_STREAMS, Gossip, HTTP, Pending, overlay, page, prometheus, quorum, refused};
 
 /// The paths that concern all clusters at once.
 const DAEMON_WIDE: [&str; 3] = ["/metrics", "/ui/overlays", "/v1/catalog/datacenters"];
@@ -35,7 +35,9 @@ enum Addressee {
 
 impl Gossip {
     pub(super) fn network(&mut self, now: Time, event: NetworkEvent<'_>, out: &mut Outbox<NoMessage>) {
-        if self.loader_event(now, &event, out) {
+        if self.loader_event(now, &event, out)
+            || self.overlays.first_mut().is_some_and(|first| self.quorum.network(&event, first))
+        {
             return;
         }
         match event {
@@ -44,6 +46,7 @@ impl Gossip {
             }
             NetworkEvent::HttpClosed { exchange } => {
                 self.reads.forget(exchange);
+                self.quorum.client_disconnected(exchange);
                 let is_handled =
                     self.bridge.as_mut().is_some_and(|bridge| bridge.client_disconnected(exchange));
                 if !is_handled {
@@ -127,6 +130,13 @@ impl Gossip {
                 refused(403, "changes need the token of this daemon: Authorization: Bearer TOKEN"),
             );
         }
+        let path = request.segments();
+        if quorum::is_route(&path) && !self.may_change(port, request) {
+            return out.respond(
+                exchange,
+                refused(403, "keys need the token of this daemon: Authorization: Bearer TOKEN"),
+            );
+        }
         if request.method == "PUT" && request.path == "/v1/agent/reload" {
             return self.request_reload(exchange, out);
         }
@@ -142,7 +152,16 @@ impl Gossip {
             Err(response) => return out.respond(exchange, response),
         };
         let overlay = &mut self.overlays[index];
-        if is_read && (request.segments().starts_with(&["v1"]) || LISTS.contains(&&*request.path)) {
+        if quorum::is_route(&path) {
+            return match index {
+                0 => self.quorum.request(now, exchange, request, overlay, out),
+                _ => out.respond(exchange, refused(501, "a daemon serves keys only in its first cluster")),
+            };
+        }
+        if let Some(response) = self.quorum.status(&path).filter(|_| is_read && index == 0) {
+            return out.respond(exchange, response);
+        }
+        if is_read && (path.starts_with(&["v1"]) || LISTS.contains(&&*request.path)) {
             return match overlay.consul.hold(now, &overlay.directory, exchange, request) {
                 Ok(true) => {}
                 Ok(false) => self.reads.push(now, exchange, request),
@@ -152,7 +171,7 @@ impl Gossip {
         if let Some(response) = overlay.page.request(now, exchange, request) {
             return out.respond(exchange, response);
         }
-        match request.segments()[..] {
+        match path[..] {
             ["v1", ..] => match overlay.consul.write(&overlay.directory, request) {
                 Ok((Some(operation), response)) => {
                     self.command(now, Pending { exchange, overlay: index, operation, response }, out);
@@ -233,7 +252,7 @@ impl Gossip {
         }
     }
 
-    /// Whether a request may change state. A request to a loopback address always may; any other needs the
+    /// Whether a request may change state or read keys. A request to a loopback address always may; any other needs the
     /// token.
     fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
         let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize).map(|(at, _)| at);
@@ -244,7 +263,14 @@ impl Gossip {
             .header("authorization")
             .and_then(|value| value.split_once(' '))
             .map(|(_, token)| token.trim());
-        let headers = [bearer, request.header("x-consul-token"), request.header("x-session-token")];
+        // Older Consul clients send the token as a parameter.
+        let parameter = request.param("token");
+        let headers = [
+            bearer,
+            request.header("x-consul-token"),
+            request.header("x-session-token"),
+            parameter.as_deref(),
+        ];
         at.is_some_and(|at| at.ip().is_loopback())
             || headers.into_iter().flatten().any(|given| is_same_secret(token, given))
     }

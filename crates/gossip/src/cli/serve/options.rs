@@ -27,6 +27,7 @@ pub(super) struct Options {
     pub(super) dns: Option<SocketAddr>,
     pub(super) domain: String,
     pub(super) remote_scripts: bool,
+    pub(super) voters: Option<u8>,
 }
 
 /// The value of `--advertise`. The port applies to the first cluster.
@@ -99,6 +100,7 @@ impl Options {
             dns: args.dns.or_else(|| dns(files, warnings)),
             domain: args.domain.as_deref().or(files.domain.as_deref()).unwrap_or(domain).to_owned(),
             remote_scripts: args.remote_scripts || files.remote_scripts,
+            voters: args.voters.or_else(|| voters(files, warnings)),
         };
         options.set_https(args, files, warnings)?;
         options.set_http(args, files, warnings);
@@ -160,6 +162,17 @@ fn listeners(files: &AgentSettings, kind: &str, default_port: Option<u16>) -> Ve
     let ips = files.addresses(&[&format!("addresses.{kind}"), "client_addr"]).unwrap_or(LOOPBACK);
     let port = files.port(&format!("ports.{kind}"), default_port);
     ips.iter().filter_map(|ip| Some(SocketAddr::new(*ip, port?))).collect()
+}
+
+fn voters(files: &AgentSettings, warnings: &mut Vec<String>) -> Option<u8> {
+    match (files.is_server, files.voters) {
+        (true, None) => {
+            warnings.push("server: ignored, because neither bootstrap_expect nor --voters is set".to_owned());
+        }
+        (false, Some(_)) => warnings.push("bootstrap_expect: ignored, because server is not true".to_owned()),
+        _ => {}
+    }
+    files.voters.filter(|_| files.is_server)
 }
 
 fn dns(files: &AgentSettings, warnings: &mut Vec<String>) -> Option<SocketAddr> {

@@ -14,11 +14,9 @@ use super::super::directory::{Directory, Topic};
 use super::{index_of, refused};
 
 /// The maximum wait time of a blocking query.
-pub const WAIT_MAX: Duration = Duration::from_secs(600);
+pub const WAIT_MAX: Duration = ovid_service::consul_kv::WAIT_MAX;
 /// The maximum number of pending blocking queries. Further queries are rejected.
 pub const WAITING_MAX: usize = 4096;
-/// The default wait time.
-pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(super) struct BlockingQueries {

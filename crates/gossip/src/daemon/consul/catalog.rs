@@ -6,7 +6,7 @@ use ovid_agent::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::super::directory::{Directory, Instance, Topic, liveness, metadata};
+use super::super::directory::{Directory, Instance, Topic, metadata};
 use super::super::model::{Member, Status};
 use super::filter::{Filter, FilterError};
 use super::responses::{Check, FlatService, HealthEntry, Node, Service};
@@ -191,7 +191,7 @@ fn checks_of<'a>(
     member: &'a Member,
     wanted: Option<Status>,
 ) -> impl Iterator<Item = Check<'a>> {
-    let checks = [liveness(member)].into_iter().chain(directory.checks_of(&member.name));
+    let checks = directory.liveness_of(member).into_iter().chain(directory.checks_of(&member.name));
     let checks = checks.filter(move |check| wanted.is_none_or(|wanted| check.status == wanted));
     checks.map(move |check| Check::of(directory, member, check))
 }

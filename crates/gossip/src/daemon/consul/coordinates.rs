@@ -20,7 +20,13 @@ pub(super) fn answer(
 ) -> Option<Result<HttpResponse, HttpResponse>> {
     let entry = |member: &Member| json!({ "Node": member.name, "Segment": "", "Coord": of(member, local) });
     Some(match path {
-        ["nodes"] => Ok(HttpResponse::json(&directory.nodes().map(entry).collect::<Vec<_>>())),
+        ["nodes"] => Ok(HttpResponse::json(
+            &directory
+                .nodes()
+                .filter(|node| directory.member(&node.name).is_some())
+                .map(entry)
+                .collect::<Vec<_>>(),
+        )),
         ["node", name @ ..] => directory
             .node(&path_end(name))
             .map(|member| HttpResponse::json(&[entry(member)]))

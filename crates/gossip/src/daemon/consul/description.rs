@@ -20,7 +20,7 @@ pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {
         "Config": {
             "Datacenter": directory.overlay(),
             "NodeName": directory.own(),
-            "NodeID": member.map(|member| node_id(directory, member)).unwrap_or_default(),
+            "NodeID": member.map(|member| node_id(directory, &member.name)).unwrap_or_default(),
             "Server": false,
             "Revision": REVISION,
             "Version": API_VERSION,

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::super::directory::{Directory, Host, Indexes, Instance, ip, liveness, metadata};
+use super::super::directory::{Directory, Host, Indexes, Instance, ip, metadata};
 use super::super::model::{self, Member, MemberState, Status};
 use super::description::API_VERSION;
 
@@ -152,11 +152,11 @@ pub(super) struct Event<'a> {
 impl<'a> Node<'a> {
     pub(super) fn of(directory: &'a Directory, member: &'a Member) -> Self {
         Self {
-            id: node_id(directory, member),
+            id: node_id(directory, &member.name),
             node: &member.name,
-            address: ip(member).to_string(),
+            address: directory.host_of(member).to_string(),
             datacenter: directory.overlay(),
-            tagged_addresses: tagged_addresses(member),
+            tagged_addresses: tagged_addresses(directory, member),
             meta: metadata(member).collect(),
             indexes: directory.node_indexes(&member.name),
         }
@@ -186,11 +186,11 @@ impl<'a> FlatService<'a> {
     pub(super) fn of(directory: &'a Directory, instance: Instance<'a>) -> Self {
         let Instance { member, service, .. } = instance;
         Self {
-            id: node_id(directory, member),
+            id: node_id(directory, &member.name),
             node: &member.name,
-            address: ip(member).to_string(),
+            address: directory.host_of(member).to_string(),
             datacenter: directory.overlay(),
-            tagged_addresses: tagged_addresses(member),
+            tagged_addresses: tagged_addresses(directory, member),
             node_meta: metadata(member).collect(),
             service_id: &service.id,
             service_name: &service.name,
@@ -240,10 +240,11 @@ impl<'a> Check<'a> {
 
 impl<'a> HealthEntry<'a> {
     pub(super) fn of(directory: &'a Directory, instance: Instance<'a>) -> Self {
-        let checks = [liveness(instance.member)].into_iter().chain(instance.checks()).map(|check| {
-            let service = Some(instance.service).filter(|_| !check.service.is_empty());
-            Check::with_service(directory, instance.member, check, service)
-        });
+        let checks =
+            directory.liveness_of(instance.member).into_iter().chain(instance.checks()).map(|check| {
+                let service = Some(instance.service).filter(|_| !check.service.is_empty());
+                Check::with_service(directory, instance.member, check, service)
+            });
         Self {
             node: Node::of(directory, instance.member),
             service: Service::of(directory, instance),
@@ -310,17 +311,17 @@ impl From<model::Weights> for Weights {
 
 /// A member's node id. Clients expect a node id to survive restarts, as it does in Consul, so this id is
 /// derived from the member's name.
-pub(super) fn node_id(directory: &Directory, member: &Member) -> String {
+pub(in crate::daemon) fn node_id(directory: &Directory, name: &str) -> String {
     let mut hash = Sha256::new();
     hash.update(directory.overlay());
     hash.update([0]);
-    hash.update(&member.name);
+    hash.update(name);
     let hash = hash.finalize();
     uuid(hash.iter().take(16).fold(0, |number, &byte| number << 8 | u128::from(byte)))
 }
 
 /// Formats a number as a UUID.
-pub(super) fn uuid(number: u128) -> String {
+pub(in crate::daemon) fn uuid(number: u128) -> String {
     let digits = format!("{number:032x}");
     let mut uuid = String::with_capacity(36);
     for part in [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]] {
@@ -329,7 +330,10 @@ pub(super) fn uuid(number: u128) -> String {
     uuid
 }
 
-fn tagged_addresses(member: &Member) -> BTreeMap<&'static str, String> {
+fn tagged_addresses(directory: &Directory, member: &Member) -> BTreeMap<&'static str, String> {
+    if directory.member(&member.name).is_none() {
+        return BTreeMap::new();
+    }
     let names = ["lan", "wan"].into_iter().chain(family_tags(ip(member)));
     names.map(|name| (name, ip(member).to_string())).collect()
 }

@@ -45,14 +45,17 @@ impl Directory {
 
     /// All members, including those that have left.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.entries.values().filter_map(|entry| entry.member.as_ref())
+        self.entries
+            .values()
+            .filter(|entry| entry.external.is_none())
+            .filter_map(|entry| entry.member.as_ref())
     }
 
     pub fn member(&self, name: &str) -> Option<&Member> {
-        self.entries.get(name)?.member.as_ref()
+        self.entries.get(name).filter(|entry| entry.external.is_none())?.member.as_ref()
     }
 
-    /// The members in the catalog, which are those that have not left.
+    /// The nodes in the catalog: the members that have not left, and the external nodes.
     pub(in crate::daemon) fn nodes(&self) -> impl Iterator<Item = &Member> {
         self.entries.values().filter_map(Entry::listed)
     }
@@ -173,7 +176,7 @@ impl<'a> Instance<'a> {
     pub fn host(self) -> Host<'a> {
         let address = &*self.service.address;
         if address.is_empty() {
-            return Host::Ip(ip(self.member));
+            return self.entry.host_of(self.member);
         }
         address.parse().map_or(Host::Name(address), |ip: IpAddr| Host::Ip(ip.to_canonical()))
     }

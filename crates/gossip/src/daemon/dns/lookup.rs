@@ -228,8 +228,14 @@ fn node(directory: &Directory, name: &str, wanted: Rtype) -> LookupResult {
         let has_descendants = directory.nodes().any(|member| is_below(&member.name, name));
         return if has_descendants { LookupResult::empty() } else { LookupResult::missing() };
     };
-    let ip = ip(member);
-    let mut found = LookupResult::of(wants_ip(wanted, ip).then(|| address(ip)));
+    let mut found = match directory.host_of(member) {
+        Host::Ip(ip) => LookupResult::of(wants_ip(wanted, ip).then(|| address(ip))),
+        Host::Name(host) => {
+            return LookupResult::of(
+                Name::<Bytes>::from_chars(host.chars()).ok().map(|name| Data::from(Cname::new(name))),
+            );
+        }
+    };
     if wants(wanted, Rtype::TXT) {
         found.answers.extend(texts(member));
     }

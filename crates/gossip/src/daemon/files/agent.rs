@@ -26,6 +26,9 @@ pub(crate) struct AgentSettings {
     pub(crate) join: Vec<String>,
     pub(crate) key: Option<Key>,
     pub(crate) remote_scripts: bool,
+    pub(crate) is_server: bool,
+    /// The size of the Raft group, from `bootstrap_expect` or `bootstrap`.
+    pub(crate) voters: Option<u8>,
     /// Addresses by the name of their setting. No list is empty.
     addresses: BTreeMap<String, Vec<IpAddr>>,
     /// Ports by the name of their setting. `None` disables a port.
@@ -45,6 +48,8 @@ pub(super) enum NotApplied {
     Ignored(String),
 }
 
+/// The largest Raft group. The names of its members have to fit into Raft's persistent state.
+pub(crate) const VOTERS_MAX: u8 = 7;
 /// The objects whose fields are settings of their own.
 pub(super) const GROUPS: [&str; 5] = ["ports", "addresses", "tls", "tls.defaults", "tls.https"];
 /// The names whose misspellings are errors, because ignoring them would lose something.
@@ -131,6 +136,15 @@ impl AgentSettings {
             "encrypt" => self.key = text_if_set()?.as_deref().map(key).transpose()?,
             "retry_join" | "start_join" => self.add_contacts(read(value, "a list of strings")?)?,
             "enable_script_checks" => self.remote_scripts = flag()?,
+            "server" => self.is_server = flag()?,
+            "bootstrap" => self.voters = if flag()? { Some(1) } else { self.voters },
+            "bootstrap_expect" => {
+                let voters =
+                    read::<u8>(value, "a number from 0 to 7").ok().filter(|voters| *voters <= VOTERS_MAX);
+                self.voters = Some(voters.ok_or_else(|| invalid("a number from 0 to 7"))?)
+                    .filter(|voters| *voters > 0)
+                    .or(self.voters);
+            }
             "enable_local_script_checks" if flag()? => {}
             "bind_addr" | "serf_lan" | "advertise_addr" | "client_addr" | "addresses.http"
             | "addresses.https" | "addresses.dns" => self.set_addresses(name, &text()?)?,
@@ -187,7 +201,6 @@ fn no_equivalent(name: &str) -> NotApplied {
         return NotApplied::Invalid(format!("unknown; do you mean `{near}`?"));
     }
     let why = match name {
-        "server" | "bootstrap" | "bootstrap_expect" => "no member is a server",
         "watches" => "watches are not supported; run `consul watch`, or use --event-handler",
         "recursors" => "DNS queries are never forwarded",
         "ui" | "ui_config" => "the web page is always on",

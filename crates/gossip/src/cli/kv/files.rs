@@ -1,0 +1,174 @@
+//! Export, import, backup and restore. A file is validated in full before anything is sent.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, BufWriter, Read as _, Write, stdin};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, ensure};
+use ovid_agent::text::{print_note, stdout};
+use ovid_grid::progress;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{ExportArgs, FileArgs};
+use crate::cli::client::Target;
+use crate::daemon::quorum::store::{Backup, Exported, Node};
+
+/// The contents of a backup file.
+#[derive(Serialize, Deserialize)]
+struct BackupFile {
+    /// The version of the format.
+    ovid_gossip_backup: u32,
+    keys: Vec<Exported>,
+    nodes: BTreeMap<String, Node>,
+}
+
+const FORMAT: u32 = 1;
+/// The size of a request, unless a single key is larger.
+const PART_BYTES: usize = 256 << 10;
+const TXN_OPS_MAX: usize = 128;
+/// More than the largest export of a full store.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
+    let exported = |entry: &Value| Exported {
+        key: entry["Key"].as_str().unwrap_or_default().to_owned(),
+        flags: entry["Flags"].as_u64().unwrap_or_default(),
+        value: entry["Value"].as_str().unwrap_or_default().to_owned(),
+    };
+    write_json(stdout(), &args.entries()?.iter().map(exported).collect::<Vec<_>>())?;
+    Ok(())
+}
+
+pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
+    let keys: Vec<Exported> = read(file, "a list of keys, as `consul kv export` writes it")?;
+    validate(file, &keys)?;
+    let (total, mut done) = (keys.len(), 0);
+    let bar = progress::bar("importing {pos} of {len} keys", Some(total as u64));
+    for part in parts(keys, TXN_OPS_MAX) {
+        let op = |Exported { key, flags, value }: &Exported| json!({ "KV": { "Verb": "set", "Key": key, "Flags": flags, "Value": value } });
+        let body = part.iter().map(op).collect::<Value>().to_string();
+        let sent = daemon.send("PUT", Target::new(&["v1", "txn"]), body.into());
+        sent.with_context(|| {
+            format!("the import stopped after {done} of {total} keys, and can be repeated")
+        })?;
+        done += part.len();
+        bar.set_position(done as u64);
+    }
+    bar.finish_and_clear();
+    print_note(&format!("keys imported: {total}"));
+    Ok(())
+}
+
+pub(super) fn backup(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
+    let Backup { keys, nodes } = daemon.get(Target::new(&["api", "backup"]))?;
+    let summary = format!("saved keys: {}, external nodes: {}", keys.len(), nodes.len());
+    let contents = BackupFile { ovid_gossip_backup: FORMAT, keys, nodes };
+    if file == Path::new("-") {
+        write_json(stdout(), &contents)?;
+    } else {
+        replace(file, &contents).with_context(|| format!("cannot write {}", file.display()))?;
+    }
+    print_note(&summary);
+    Ok(())
+}
+
+pub(super) fn restore(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
+    let BackupFile { ovid_gossip_backup, keys, nodes } = read(file, "a file from `ovid gossip kv backup`")?;
+    ensure!(
+        ovid_gossip_backup == FORMAT,
+        "{} has format {ovid_gossip_backup}: use a later version of ovid",
+        file.display()
+    );
+    validate(file, &keys)?;
+    let summary = format!("restored keys: {}, external nodes: {}", keys.len(), nodes.len());
+    // There is always a first part, because it starts the restore.
+    let mut all = vec![Backup::default()];
+    all.extend(parts(keys, usize::MAX).into_iter().map(|keys| Backup { keys, ..Backup::default() }));
+    let mut bytes = PART_BYTES;
+    for (name, node) in nodes {
+        if bytes >= PART_BYTES {
+            bytes = 0;
+            all.push(Backup::default());
+        }
+        bytes += node.bytes(&name);
+        all.last_mut().expect("it has a first part").nodes.insert(name, node);
+    }
+    let id = RandomState::new().hash_one(0).to_string();
+    let target = |name, number: usize| {
+        Target::new(&["api", "restore"]).with("id", &id).with(name, &number.to_string())
+    };
+    let bar = progress::bar("restoring {percent} %", Some(all.len() as u64));
+    for (number, part) in all.iter().enumerate() {
+        daemon
+            .send("POST", target("part", number), serde_json::to_vec(part)?.into())
+            .context("nothing was restored")?;
+        bar.inc(1);
+    }
+    daemon.send("POST", target("parts", all.len()), Vec::new().into())?;
+    bar.finish_and_clear();
+    print_note(&summary);
+    Ok(())
+}
+
+fn read<T: DeserializeOwned>(file: &Path, expected: &str) -> anyhow::Result<T> {
+    let mut bytes = Vec::new();
+    let result = if file == Path::new("-") {
+        stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes)
+    } else {
+        File::open(file).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+    };
+    result.with_context(|| format!("cannot read {}", file.display()))?;
+    let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    serde_json::from_slice(json).with_context(|| format!("{} is not {expected}", file.display()))
+}
+
+fn validate(file: &Path, keys: &[Exported]) -> anyhow::Result<()> {
+    keys.iter().enumerate().try_for_each(|(at, exported)| {
+        let refusal =
+            |why: &[u8]| anyhow!("{}: entry {}: {}", file.display(), at + 1, String::from_utf8_lossy(why));
+        exported.check().map_err(|response| refusal(&response.body))
+    })
+}
+
+/// Splits keys into the parts that fit into one request.
+fn parts(keys: Vec<Exported>, keys_max: usize) -> Vec<Vec<Exported>> {
+    let (mut parts, mut bytes) = (Vec::<Vec<Exported>>::new(), 0);
+    for exported in keys {
+        // JSON may need six bytes for one byte of a key.
+        let size = exported.key.len() * 6 + exported.value.len() + 64;
+        bytes += size;
+        match parts.last_mut() {
+            Some(part) if part.len() < keys_max && bytes <= PART_BYTES => part.push(exported),
+            _ => {
+                bytes = size;
+                parts.push(vec![exported]);
+            }
+        }
+    }
+    parts
+}
+
+/// Writes a file that only its owner can read. An earlier backup stays until the new one is on the disk.
+fn replace(file: &Path, contents: &BackupFile) -> io::Result<()> {
+    if fs::metadata(file).is_ok_and(|found| !found.is_file()) {
+        return write_json(OpenOptions::new().write(true).open(file)?, contents);
+    }
+    let unfinished = file.with_extension(format!("{}.new", std::process::id()));
+    let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+    let written =
+        write_json(&new, contents).and_then(|()| new.sync_all()).and_then(|()| fs::rename(&unfinished, file));
+    written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
+    File::open(std::path::absolute(file)?.parent().unwrap_or(file))?.sync_all()
+}
+
+fn write_json(out: impl Write, value: &impl Serialize) -> io::Result<()> {
+    let mut out = BufWriter::new(out);
+    serde_json::to_writer_pretty(&mut out, value)?;
+    writeln!(out)?;
+    out.flush()
+}

@@ -1,0 +1,359 @@
+//! The part of the daemon that needs a quorum: keys, sessions, transactions and external nodes.
+//!
+//! ```text
+//! client ── HTTP ──► api ──► Quorum ── links ──► another daemon ──► its voter ──► Raft ──► store
+//!                              └──────────────────────────────────► own voter
+//! ```
+//!
+//! Every daemon has a [`Quorum`] for its first cluster. It learns the candidates from gossip, keeps a link to
+//! each, and sends its clients' requests to the best [`voter`] ([`group`]). Requests are resent when that
+//! voter changes, and replicas apply each only once.
+//!
+//! **Invariants.**
+//! - Nothing else in the daemon waits for this module, so discovery works without a quorum.
+//! - A write that fails says whether it may still take effect.
+
+mod api;
+mod group;
+pub(crate) mod host;
+mod links;
+pub(crate) mod packet;
+mod reaper;
+pub(crate) mod store;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+pub(crate) mod voter;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ovid_agent::codec::Encoded as _;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
+use ovid_service::client::{Client, Event, Timing};
+use ovid_service::message::{self, Message, Response};
+
+use self::api::Then;
+pub(super) use self::api::is_route;
+pub(super) use self::group::Advert;
+use self::group::{Group, LOCAL, Target};
+use self::links::{LinkEvent, Links};
+use self::packet::{Local, Packet, Status, json_of};
+use self::store::{Query, UNCHANGED};
+use self::upkeep::Upkeep;
+use super::Key;
+use super::overlay::Overlay;
+
+pub(super) struct Quorum {
+    group: Group,
+    links: Links,
+    client: Client<Caller>,
+    target: Option<Target>,
+    /// Since when there has been no leader to send requests to.
+    leaderless_since: Option<Time>,
+    /// What to do with the response to each client's request.
+    pending: BTreeMap<Exchange, Then>,
+    /// The operators' changes in progress by call, each with its link, and its error once it has ended.
+    changes: BTreeMap<u64, (u32, Exchange, Option<String>)>,
+    last_call: u64,
+    /// The parts of a long response so far, by link.
+    partial: BTreeMap<u32, Vec<u8>>,
+    upkeep: Upkeep,
+    /// The source of session ids.
+    secret: Key,
+    /// The messages for this daemon's own voter.
+    to_voter: Vec<Local>,
+}
+
+/// The origin of a request to the store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Caller {
+    Http(Exchange),
+    /// The long poll that keeps the directory's external nodes up to date.
+    Nodes,
+    Reaper,
+    /// A command whose reply does not matter.
+    Nobody,
+}
+
+/// A reply of the store, with its body still as JSON.
+struct Reply {
+    status: u16,
+    index: u64,
+    body: Bytes,
+}
+
+/// Links report lost messages, so the resends by timer are only a backstop.
+const TIMING: Timing = Timing {
+    timeout: Duration::from_secs(30),
+    backoff: Duration::from_secs(5),
+    hold: Duration::from_secs(5),
+    idempotency: Duration::ZERO,
+};
+/// How long requests wait for a leader. An election takes less.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Quorum {
+    /// `size` is the value of `--voters`. `secret` must be unpredictable, and differ on every start.
+    pub(super) fn new(name: &str, size: Option<usize>, secret: Key) -> Self {
+        let seed = u64::from_le_bytes(*secret.derived(b"calls").bytes().first_chunk().expect("32 bytes"));
+        let peers = size.map(|_| (LOCAL, (name.to_owned(), None))).into_iter().collect();
+        Self {
+            group: Group {
+                own: name.to_owned(),
+                size,
+                candidates: BTreeMap::new(),
+                peers,
+                forming_error: String::new(),
+            },
+            links: Links::new(name, size.is_some(), secret.derived(b"links")),
+            client: Client::new(&mut Rng::new(seed), TIMING),
+            target: None,
+            leaderless_since: None,
+            pending: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            last_call: 0,
+            partial: BTreeMap::new(),
+            upkeep: Upkeep::default(),
+            secret: secret.derived(b"sessions"),
+            to_voter: Vec::new(),
+        }
+    }
+
+    /// Handles a network event. Returns `false` if it concerns no link.
+    pub(super) fn network(&mut self, event: &NetworkEvent<'_>, overlay: &mut Overlay) -> bool {
+        if self.links.network(event) {
+            return true;
+        }
+        let is_new =
+            self.group.size.is_some() && Links::greeted_on(event).is_some_and(|conn| overlay.release(conn));
+        if is_new {
+            self.links.accept(event, overlay.cluster.keys().keys());
+        }
+        is_new
+    }
+
+    /// Handles a message from this daemon's own voter.
+    fn on_local(&mut self, now: Time, message: Local) {
+        match message {
+            Local::Packet { link: LOCAL, packet } => self.on_packet(now, LOCAL, packet),
+            Local::Packet { link, packet } => self.links.send(link, &packet),
+            _ => {}
+        }
+    }
+
+    pub(super) fn client_disconnected(&mut self, exchange: Exchange) {
+        self.pending.remove(&exchange);
+        self.client.cancel(Caller::Http(exchange));
+    }
+
+    pub(super) fn timeout(&mut self, now: Time) {
+        self.client.on_timeout(now);
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.client.deadline().into_iter().chain(self.upkeep.deadline()).min()
+    }
+
+    /// Does everything that is due. The daemon calls this after each input.
+    pub(super) fn flush(&mut self, now: Time, overlay: &mut Overlay, out: &mut Outbox<NoMessage>) {
+        loop {
+            while let Some(event) = self.links.events.pop_front() {
+                self.on_link_event(now, event);
+            }
+            self.keep_up(now, overlay);
+            self.finish_changes(out);
+            let events = self.client.take_events();
+            if events.is_empty() && self.links.events.is_empty() {
+                break;
+            }
+            for event in events {
+                match event {
+                    Event::Send(message) => self.forward(&message),
+                    Event::Replied(caller, response) | Event::Answered(caller, response) => {
+                        self.on_response(now, caller, &response, overlay, out);
+                    }
+                }
+            }
+        }
+        self.links.requests.drain(..).for_each(|request| out.outside(request));
+    }
+
+    fn on_link_event(&mut self, now: Time, event: LinkEvent) {
+        match event {
+            LinkEvent::Up { link, name, is_candidate } => {
+                if let Some(status) = self.group.own_status().map(json_of) {
+                    self.links.send(link, &Packet::Status(status.into()));
+                }
+                if !is_candidate {
+                    return;
+                }
+                // The peer has given up its earlier link, even if this end has not noticed.
+                let earlier =
+                    self.group.peers.iter().find(|(other, (known, _))| **other != LOCAL && *known == name);
+                if let Some((&earlier, _)) = earlier {
+                    self.links.close(earlier);
+                    self.on_link_event(now, LinkEvent::Down(earlier));
+                }
+                self.group.peers.insert(link, (name, None));
+                self.tell_voter(Local::Up { link });
+            }
+            LinkEvent::Down(link) => {
+                self.group.peers.remove(&link);
+                self.partial.remove(&link);
+                self.tell_voter(Local::Down { link });
+                self.retarget(now);
+            }
+            LinkEvent::Packet(link, packet) => self.on_packet(now, link, packet),
+        }
+    }
+
+    fn on_packet(&mut self, now: Time, link: u32, packet: Packet) {
+        match packet {
+            Packet::Status(json) => self.on_status(now, link, serde_json::from_slice(&json).ok()),
+            Packet::Response { offset, total, bytes } => {
+                let message = self.join_parts(link, offset, total, bytes);
+                if let Some(Ok(message)) = message.map(|bytes| Message::decode_shared(Port::ANSWERS, bytes)) {
+                    self.client.on_message(now, message);
+                }
+            }
+            Packet::Changed { call: 0, error } => self.group.forming_error = error,
+            Packet::Changed { call, error } => {
+                self.changes.entry(call).and_modify(|(.., result)| *result = Some(error));
+            }
+            Packet::Raft(_) | Packet::Request(_) | Packet::Change { .. } => {
+                self.tell_voter(Local::Packet { link, packet });
+            }
+            Packet::Hello { .. } | Packet::Ping => {}
+        }
+    }
+
+    fn on_status(&mut self, now: Time, link: u32, status: Option<Status>) {
+        let Some((_, known)) = self.group.peers.get_mut(&link) else { return };
+        if link == LOCAL && status.is_some() {
+            self.upkeep.voter_silent_ticks = 0;
+        }
+        if *known == status {
+            return;
+        }
+        let life = |status: &Option<Status>| status.as_ref().map(|status| status.life);
+        let is_restarted = life(known) != life(&status);
+        *known = status;
+        if link == LOCAL {
+            self.announce();
+            let links = self.group.peers.keys().filter(|link| is_restarted && **link != LOCAL);
+            self.to_voter.extend(links.map(|&link| Local::Up { link }));
+        }
+        self.upkeep.has_news = true;
+        self.retarget(now);
+    }
+
+    /// Tells all peers the status of the own voter. A daemon without one just shows that it is alive.
+    fn announce(&mut self) {
+        let packet = match self.group.size {
+            Some(_) => Packet::Status(json_of(&self.group.own_status()).into()),
+            None => Packet::Ping,
+        };
+        self.links.broadcast(&packet);
+    }
+
+    /// Returns a response once all its parts have arrived.
+    fn join_parts(&mut self, link: u32, offset: usize, total: usize, bytes: Bytes) -> Option<Bytes> {
+        if bytes.len() == total {
+            return Some(bytes);
+        }
+        let mut whole = self.partial.remove(&link).filter(|_| offset > 0).unwrap_or_default();
+        if whole.len() != offset {
+            return None;
+        }
+        whole.extend_from_slice(&bytes);
+        if whole.len() >= total {
+            return Some(whole.into());
+        }
+        self.partial.insert(link, whole);
+        None
+    }
+
+    fn retarget(&mut self, now: Time) {
+        let target = self.group.target();
+        if target != self.target {
+            self.target = target;
+            self.client.resend(now);
+        }
+        self.leaderless_since = (!self.has_leader()).then(|| self.leaderless_since.unwrap_or(now));
+    }
+
+    fn has_leader(&self) -> bool {
+        self.target.is_some_and(|target| target.has_leader)
+    }
+
+    /// Whether the wait for a leader has been given up.
+    fn is_unavailable(&self, now: Time) -> bool {
+        self.leaderless_since.is_some_and(|since| now.since(since) >= LEADER_TIMEOUT)
+    }
+
+    /// Sends a request if some voter can answer it. Otherwise it is resent when the target changes.
+    fn forward(&mut self, message: &Message) {
+        let is_stale = matches!(message, Message::Query(query) if query.is_stale);
+        if let Some(target) = self.target.filter(|target| target.has_leader || is_stale) {
+            self.send(target.link, Packet::Request(message.encoded().into()));
+        }
+    }
+
+    fn send(&mut self, link: u32, packet: Packet) {
+        if link == LOCAL {
+            self.tell_voter(Local::Packet { link, packet });
+        } else {
+            self.links.send(link, &packet);
+        }
+    }
+
+    fn tell_voter(&mut self, message: Local) {
+        self.to_voter.extend(self.group.size.map(|_| message));
+    }
+
+    fn command(&mut self, now: Time, caller: Caller, json: String) {
+        self.client.command(now, caller, "".into(), message::Command { json, idempotency_key: None });
+    }
+
+    /// Starts a query, which waits for up to `wait` as long as the reply is [`UNCHANGED`].
+    fn query(&mut self, now: Time, caller: Caller, query: &Query, is_stale: bool, wait: Duration) {
+        let etag = (!wait.is_zero()).then(|| Response::of(&UNCHANGED, usize::MAX).etag());
+        self.client.query(now, caller, message::Query::new("".into(), json_of(query), is_stale, etag), wait);
+    }
+
+    fn on_response(
+        &mut self,
+        now: Time,
+        caller: Caller,
+        response: &Response,
+        overlay: &mut Overlay,
+        out: &mut Outbox<NoMessage>,
+    ) {
+        let reply = Reply::of(response);
+        match caller {
+            Caller::Http(exchange) => self.respond(now, exchange, reply.ok_or(response), overlay, out),
+            Caller::Nodes => self.on_nodes(now, reply, overlay),
+            Caller::Reaper => self.on_leases(now, reply, overlay),
+            Caller::Nobody => {}
+        }
+    }
+}
+
+impl Reply {
+    /// Splits `[STATUS,INDEX,BODY]` without parsing the body, which may be long.
+    fn of(response: &Response) -> Option<Self> {
+        let fields = response.body.strip_prefix(b"[")?.strip_suffix(b"]").filter(|_| response.is_ok())?;
+        let mut fields = fields.splitn(3, |byte| *byte == b',');
+        let mut number = || str::from_utf8(fields.next()?).ok()?.parse::<u64>().ok();
+        let (status, index) = (number()?.try_into().ok()?, number()?);
+        Some(Self { status, index, body: response.body.slice_ref(fields.next()?) })
+    }
+
+    fn is_unchanged(&self) -> bool {
+        self.status == 304
+    }
+}

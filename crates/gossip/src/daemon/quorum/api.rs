@@ -1,0 +1,229 @@
+//! The HTTP endpoints that need the voters. The submodules turn requests into [`Call`]s, and this module
+//! turns the store's replies into responses.
+
+mod catalog;
+mod keys;
+mod sessions;
+mod voters;
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
+use ovid_service::consul_kv::{self, ReadOptions, error, with_index};
+use ovid_service::message::Response;
+use serde_json::Value;
+
+use super::packet::{Change, json_of};
+use super::store::{Command, Query, Read};
+use super::{Caller, Quorum, Reply};
+use crate::daemon::consul::{self, NO_VOTERS, fields::FieldError};
+use crate::daemon::overlay::Overlay;
+
+/// What a request asks for.
+enum Call {
+    Respond(HttpResponse),
+    Command(Command),
+    Read { read: Read, options: ReadOptions, is_raw: bool },
+    Query { query: Query, is_stale: bool },
+    Change(Change),
+}
+
+/// What to do with the store's reply.
+pub(super) enum Then {
+    Respond {
+        is_raw: bool,
+        is_pretty: bool,
+    },
+    /// The same, but if a blocking query has timed out, first reads its result.
+    RespondOrRead {
+        read: Read,
+        is_stale: bool,
+        is_raw: bool,
+        is_pretty: bool,
+    },
+    /// Fetches the external nodes, so that the client finds its own change in the catalog.
+    FetchNodes,
+    ShowNodes,
+}
+
+/// A command has to fit into one record of the log.
+const COMMAND_BYTES_MAX: usize = 1_000_000;
+
+/// Whether a request is for this module. All of these need the token, even to read.
+pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
+    matches!(
+        path,
+        ["v1", "kv" | "session" | "txn", ..]
+            | ["v1", "catalog", "register" | "deregister"]
+            | ["v1", "operator", "raft", ..]
+            | ["api", "voters" | "backup" | "restore"]
+    )
+}
+
+impl Quorum {
+    /// Handles a request for which [`is_route`] holds.
+    pub(in crate::daemon) fn request(
+        &mut self,
+        now: Time,
+        exchange: Exchange,
+        request: &HttpRequest,
+        overlay: &Overlay,
+        out: &mut Outbox<NoMessage>,
+    ) {
+        let started =
+            if self.has_voters() { self.parse(request, overlay) } else { Err(error(501, NO_VOTERS)) };
+        let is_pretty = request.param("pretty").is_some();
+        if let Err(response) = started.and_then(|call| self.start(now, exchange, call, is_pretty)) {
+            out.respond(exchange, response);
+        }
+    }
+
+    fn parse(&mut self, request: &HttpRequest, overlay: &Overlay) -> Result<Call, HttpResponse> {
+        let directory = &overlay.directory;
+        if request.path.starts_with(consul_kv::PATH) {
+            return keys::kv(request);
+        }
+        match (&*request.method, &request.segments()[1..]) {
+            ("PUT", ["txn"]) => keys::txn(request),
+            ("GET", ["backup"]) => keys::query(request, Query::Backup),
+            ("POST", ["restore"]) => keys::restore(request),
+            ("PUT", ["session", "create"]) => {
+                self.last_call += 1;
+                sessions::create(request, self.secret.derived(&self.last_call.to_be_bytes()), directory)
+            }
+            (_, ["session", path @ ..]) => sessions::existing(request, path),
+            ("PUT", ["catalog", "register"]) => catalog::register(request, directory),
+            ("PUT", ["catalog", "deregister"]) => catalog::deregister(request, directory),
+            ("GET", ["voters"]) => Ok(Call::Respond(self.voter_list())),
+            ("POST", ["voters"]) => request.json().map(Call::Change),
+            (_, ["operator", "raft", path @ ..]) => self.operator(request, path, directory),
+            (_, ["txn"] | ["catalog", _]) => {
+                Err(error(405, "this endpoint needs PUT").with_header("allow", "PUT"))
+            }
+            _ => Err(consul::unknown(request)),
+        }
+    }
+
+    /// Starts a call. The error is the response if there is nothing to wait for.
+    fn start(
+        &mut self,
+        now: Time,
+        exchange: Exchange,
+        call: Call,
+        is_pretty: bool,
+    ) -> Result<(), HttpResponse> {
+        let (caller, respond) = (Caller::Http(exchange), Then::Respond { is_raw: false, is_pretty });
+        let then = match call {
+            Call::Respond(response) => return Err(response),
+            Call::Change(change) => return self.start_change(exchange, &change),
+            Call::Command(command) => {
+                self.admit(now, false, "; nothing was changed")?;
+                let json = json_of(&command);
+                if json.len() > COMMAND_BYTES_MAX {
+                    return Err(error(
+                        413,
+                        format!("a request is limited to {COMMAND_BYTES_MAX} bytes, with values in base64"),
+                    ));
+                }
+                self.command(now, caller, json);
+                if matches!(command, Command::Register(_) | Command::Deregister { .. }) {
+                    Then::FetchNodes
+                } else {
+                    respond
+                }
+            }
+            Call::Query { query, is_stale } => {
+                self.admit(now, is_stale, "")?;
+                self.query(now, caller, &query, is_stale, Duration::ZERO);
+                respond
+            }
+            Call::Read { read, options: ReadOptions { is_stale, index, wait }, is_raw } => {
+                self.admit(now, is_stale, "")?;
+                if index == 0 {
+                    self.query(now, caller, &Query::Read { read, after: 0 }, is_stale, Duration::ZERO);
+                    Then::Respond { is_raw, is_pretty }
+                } else {
+                    self.query(
+                        now,
+                        caller,
+                        &Query::Read { read: read.clone(), after: index },
+                        is_stale,
+                        wait,
+                    );
+                    Then::RespondOrRead { read, is_stale, is_raw, is_pretty }
+                }
+            }
+        };
+        self.pending.insert(exchange, then);
+        Ok(())
+    }
+
+    fn admit(&self, now: Time, is_stale: bool, consequence: &str) -> Result<(), HttpResponse> {
+        if self.is_unavailable(now) && !(is_stale && self.target.is_some()) {
+            return Err(error(500, self.no_leader() + consequence));
+        }
+        self.client.admit().map_err(|refusal| failure(&refusal))
+    }
+
+    pub(super) fn respond(
+        &mut self,
+        now: Time,
+        exchange: Exchange,
+        reply: Result<Reply, &Response>,
+        overlay: &mut Overlay,
+        out: &mut Outbox<NoMessage>,
+    ) {
+        let Some(then) = self.pending.remove(&exchange) else { return };
+        let (read, is_stale, then) = match (then, reply) {
+            (Then::ShowNodes, reply) => {
+                // The change is committed even if this fails, and the long poll will bring it.
+                reply.map(|reply| self.show_nodes(&reply, overlay)).ok();
+                return out.respond(exchange, HttpResponse::json(&true));
+            }
+            (_, Err(response)) => return out.respond(exchange, failure(response)),
+            (Then::FetchNodes, Ok(reply)) if reply.status == 200 => (Read::Nodes, false, Then::ShowNodes),
+            (Then::FetchNodes, Ok(reply)) => {
+                return out.respond(exchange, self.response(reply, false, false));
+            }
+            (Then::RespondOrRead { read, is_stale, is_raw, is_pretty }, Ok(reply))
+                if reply.is_unchanged() =>
+            {
+                (read, is_stale, Then::Respond { is_raw, is_pretty })
+            }
+            (
+                Then::Respond { is_raw, is_pretty } | Then::RespondOrRead { is_raw, is_pretty, .. },
+                Ok(reply),
+            ) => {
+                return out.respond(exchange, self.response(reply, is_raw, is_pretty));
+            }
+        };
+        self.pending.insert(exchange, then);
+        self.query(now, Caller::Http(exchange), &Query::Read { read, after: 0 }, is_stale, Duration::ZERO);
+    }
+
+    fn response(&self, Reply { status, index, body }: Reply, is_raw: bool, is_pretty: bool) -> HttpResponse {
+        let parsed = || serde_json::from_slice::<Value>(&body).unwrap_or_default();
+        let response = match body.first() {
+            Some(b'n') => HttpResponse::empty(status),
+            Some(b'"') => error(status, parsed().as_str().unwrap_or_default()),
+            _ if is_raw => consul_kv::raw(
+                STANDARD.decode(parsed()[0]["Value"].as_str().unwrap_or_default()).unwrap_or_default(),
+            ),
+            _ if is_pretty => consul::pretty(HttpResponse::new("application/json", body).with_status(status)),
+            _ => HttpResponse::new("application/json", body).with_status(status),
+        };
+        with_index(response, index, self.has_leader())
+    }
+}
+
+/// The response to a request that the store has not answered. Consul's clients retry after status 500.
+fn failure(response: &Response) -> HttpResponse {
+    error(u16::try_from(response.status).ok().filter(|status| *status != 504).unwrap_or(500), response.text())
+}
+
+fn invalid(FieldError { field, why }: FieldError) -> HttpResponse {
+    error(400, format!("{field}: {why}"))
+}

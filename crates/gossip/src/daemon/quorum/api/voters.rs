@@ -1,0 +1,164 @@
+//! The endpoints that show and change the voters: `/api/voters`, `/v1/operator/raft` and `/v1/status`.
+
+use std::collections::BTreeSet;
+
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
+use ovid_service::consul_kv::error;
+use serde_json::{Value, json};
+
+use super::Call;
+use crate::daemon::consul::{node_id, unknown};
+use crate::daemon::directory::Directory;
+use crate::daemon::quorum::Quorum;
+use crate::daemon::quorum::group::LOCAL;
+use crate::daemon::quorum::packet::{Change, Packet, Status, json_of};
+
+/// The limit for operators' changes in progress.
+const CHANGES_MAX: usize = 16;
+
+impl Quorum {
+    /// Answers `/v1/status/leader` and `/v1/status/peers`, if the cluster has voters.
+    pub(in crate::daemon) fn status(&self, path: &[&str]) -> Option<HttpResponse> {
+        match path {
+            _ if !self.has_voters() => None,
+            ["v1", "status", "leader"] => Some(HttpResponse::json(
+                &self.leader_name().map(|name| self.address_of(name)).unwrap_or_default(),
+            )),
+            ["v1", "status", "peers"] => {
+                let voters = self.group.seats().iter().filter(|seat| seat.votes);
+                Some(HttpResponse::json(&voters.map(|seat| self.address_of(&seat.name)).collect::<Vec<_>>()))
+            }
+            _ => None,
+        }
+    }
+
+    /// The members of the Raft group and the other candidates.
+    pub(super) fn voter_list(&self) -> HttpResponse {
+        let (seats, leader) = (self.group.seats(), self.leader_name());
+        let names: BTreeSet<&String> =
+            seats.iter().map(|seat| &seat.name).chain(self.group.candidates.keys()).collect();
+        let describe = |name: &String| {
+            let (seat, status) = (seats.iter().find(|seat| seat.name == *name), self.group.status_of(name));
+            let role = match seat {
+                _ if leader == Some(name) => "leader",
+                Some(seat) if seat.votes => "follower",
+                Some(_) => "joining",
+                None => "standby",
+            };
+            let state = match status {
+                None => "unreachable".to_owned(),
+                Some(Status { trouble: Some(why), .. }) => format!("failed: {why}"),
+                Some(status)
+                    if self.target.is_some_and(|target| status.log.is_some() && status.log != target.log) =>
+                {
+                    "has the data of another group".to_owned()
+                }
+                Some(_) if leader.is_some() && seat.is_some_and(|seat| !seat.is_current) => {
+                    "behind".to_owned()
+                }
+                Some(_) => "up".to_owned(),
+            };
+            json!({ "name": name, "address": self.address_of(name), "role": role, "state": state })
+        };
+        let problem = (!self.has_leader()).then(|| self.group.trouble());
+        HttpResponse::json(
+            &json!({ "voters": names.into_iter().map(describe).collect::<Value>(), "problem": problem }),
+        )
+    }
+
+    /// Parses a request of `consul operator raft`. `path` follows `/v1/operator/raft`.
+    pub(super) fn operator(
+        &self,
+        request: &HttpRequest,
+        path: &[&str],
+        directory: &Directory,
+    ) -> Result<Call, HttpResponse> {
+        let seats = self.group.seats();
+        match (&*request.method, path) {
+            ("GET", ["configuration"]) if !self.has_leader() && request.param("stale").is_none() => {
+                Err(error(500, self.no_leader()))
+            }
+            ("GET", ["configuration"]) => {
+                let servers = seats.iter().map(|seat| {
+                    json!({
+                        "ID": node_id(directory, &seat.name), "Node": seat.name, "Address": self.address_of(&seat.name),
+                        "Leader": self.leader_name() == Some(&seat.name), "Voter": seat.votes, "ProtocolVersion": "3",
+                    })
+                });
+                Ok(Call::Respond(HttpResponse::json(
+                    &json!({ "Servers": servers.collect::<Value>(), "Index": 0 }),
+                )))
+            }
+            ("DELETE", ["peer"]) => {
+                let (id, address) =
+                    (request.param("id"), request.param("address").filter(|address| !address.is_empty()));
+                let is_meant = |name: &&String| {
+                    id == Some(node_id(directory, name)) || address == Some(self.address_of(name))
+                };
+                let name = seats.iter().map(|seat| &seat.name).find(is_meant);
+                let name = name.ok_or_else(|| error(400, "no voter has this id or address"))?;
+                Ok(Call::Change(Change::Voters { add: Vec::new(), remove: vec![name.clone()] }))
+            }
+            _ => Err(unknown(request)),
+        }
+    }
+
+    pub(super) fn start_change(&mut self, exchange: Exchange, change: &Change) -> Result<(), HttpResponse> {
+        if self.changes.len() >= CHANGES_MAX {
+            return Err(error(429, "other changes of the voters are in progress"));
+        }
+        let link = match (change, self.group.leader().filter(|_| self.has_leader())) {
+            (Change::Recover, Some((_, leader, _))) => {
+                return Err(error(409, format!("the group needs no recovery: {leader} is its leader")));
+            }
+            (Change::Recover, None) if self.group.own_status().is_some_and(|status| status.has_state) => {
+                LOCAL
+            }
+            (Change::Recover, None) => {
+                return Err(error(409, "this daemon has no copy of the keys: ask a voter that has"));
+            }
+            (_, None) => return Err(error(500, self.no_leader())),
+            (Change::Voters { add, .. }, Some((link, _, status))) => {
+                if let Some(name) =
+                    add.iter().find(|name| self.group.joinable(status.log).all(|able| able != *name))
+                {
+                    let why = format!(
+                        "{name:?} cannot become a voter: it must run with --voters, be reachable, and have no data of another group"
+                    );
+                    return Err(error(409, why));
+                }
+                link
+            }
+            (Change::Transfer(_), Some((link, ..))) => link,
+        };
+        self.last_call += 1;
+        self.changes.insert(self.last_call, (link, exchange, None));
+        self.send(link, Packet::Change { call: self.last_call, json: json_of(change).into() });
+        Ok(())
+    }
+
+    /// Responds to the changes that have a result, or whose voter has gone.
+    pub(in crate::daemon::quorum) fn finish_changes(&mut self, out: &mut Outbox<NoMessage>) {
+        self.changes.retain(|_, (link, exchange, result)| {
+            let response = match result.take() {
+                Some(why) if why.is_empty() => HttpResponse::empty(200),
+                Some(why) => error(409, why),
+                None if self.group.statuses().any(|(known, ..)| known == *link) => return true,
+                None => error(
+                    500,
+                    "the leader is gone, so the change may or may not be complete: see `ovid gossip voters`",
+                ),
+            };
+            out.respond(*exchange, response);
+            false
+        });
+    }
+
+    fn leader_name(&self) -> Option<&String> {
+        self.group.leader().filter(|_| self.has_leader()).map(|(_, name, _)| name)
+    }
+
+    fn address_of(&self, name: &str) -> String {
+        self.group.candidates.get(name).map(|candidate| candidate.address.to_string()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,212 @@
+//! What a daemon knows about the Raft group, and what follows from it: where requests go, and how the group
+//! forms.
+//!
+//! **Forming.** A *candidate* is a daemon that was started with `--voters N`. Once N candidates are connected
+//! and no member has ever had a log, the one whose name sorts first founds a log with itself as the only
+//! voter. It then adds the others by joint consensus, so all agree on the membership at every step. Further
+//! candidates stand by until an operator adds them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::packet::{Seat, Status};
+
+pub(super) struct Group {
+    pub(super) own: String,
+    /// The value of `--voters`, if this daemon is a candidate.
+    pub(super) size: Option<usize>,
+    /// All candidates, as gossip describes them.
+    pub(super) candidates: BTreeMap<String, Candidate>,
+    /// The connected candidates by link, and this daemon's own voter as [`LOCAL`].
+    pub(super) peers: BTreeMap<u32, (String, Option<Status>)>,
+    /// Why this daemon's last attempt to add the other candidates has failed.
+    pub(super) forming_error: String,
+}
+
+/// The item that a candidate publishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::daemon) struct Advert {
+    pub(super) voters: usize,
+    pub(super) has_log: bool,
+}
+
+pub(super) struct Candidate {
+    pub(super) advert: Advert,
+    pub(super) address: SocketAddr,
+    pub(super) is_alive: bool,
+}
+
+/// The voter that gets this daemon's requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) link: u32,
+    /// Without a leader, it answers only stale reads.
+    pub(super) has_leader: bool,
+    /// The voter's incarnation and term. When either changes, requests may have been lost.
+    epoch: (u64, u64),
+    pub(super) log: Option<u64>,
+}
+
+/// The next step in forming the group.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Found,
+    /// Joins the log of these voters.
+    Join(Vec<String>),
+    /// Adds these candidates to the log that this daemon has founded.
+    Add(Vec<String>),
+}
+
+pub(super) const LOCAL: u32 = 0;
+
+impl Group {
+    pub(super) fn statuses(&self) -> impl Iterator<Item = (u32, &String, &Status)> {
+        self.peers.iter().filter_map(|(link, (name, status))| Some((*link, name, status.as_ref()?)))
+    }
+
+    pub(super) fn own_status(&self) -> Option<&Status> {
+        self.peers.get(&LOCAL)?.1.as_ref()
+    }
+
+    /// The connected leader with the highest term.
+    pub(super) fn leader(&self) -> Option<(u32, &String, &Status)> {
+        let leader =
+            self.statuses().filter(|(.., status)| status.leads).max_by_key(|(.., status)| status.term)?;
+        let is_later =
+            |status: &Status| status.is_ready && status.log == leader.2.log && status.term > leader.2.term;
+        (!self.statuses().any(|(.., status)| is_later(status))).then_some(leader)
+    }
+
+    /// The members of the Raft group, according to the best informed voter.
+    pub(super) fn seats(&self) -> &[Seat] {
+        let best = self
+            .statuses()
+            .max_by_key(|(.., status)| (status.is_ready, status.has_state, status.term, status.leads));
+        best.map_or(&[], |(.., status)| &status.seats)
+    }
+
+    pub(super) fn target(&self) -> Option<Target> {
+        if self.is_split() {
+            return None;
+        }
+        let leader = self.leader();
+        // The own voter saves a hop and spares the leader, unless it is still catching up.
+        let is_current = leader.is_none_or(|(.., status)| {
+            status.seats.iter().any(|seat| seat.name == self.own && seat.is_current)
+        });
+        let usable = self.statuses().filter(|(.., status)| status.has_state);
+        let rank = |(link, _, status): &(u32, _, &Status)| {
+            (status.is_ready, status.term, *link == LOCAL && is_current, status.leads)
+        };
+        let (link, _, status) = usable.max_by_key(rank)?;
+        Some(Target { link, has_leader: status.is_ready, epoch: (status.life, status.term), log: status.log })
+    }
+
+    pub(super) fn next_step(&self) -> Option<Step> {
+        let (own, size) = (self.own_status()?, self.size?);
+        if own.leads && !own.has_state && own.seats.len() == 1 {
+            let others: Vec<String> =
+                self.joinable(own.log).filter(|name| **name != self.own).take(size - 1).cloned().collect();
+            return (size > 1 && others.len() == size - 1).then_some(Step::Add(others));
+        }
+        if !own.is_fresh {
+            return None;
+        }
+        let lists_own = |(.., status): &(u32, _, &Status)| {
+            status.log.is_some() && status.seats.iter().any(|seat| seat.name == self.own)
+        };
+        if let Some((.., status)) = self.statuses().find(lists_own) {
+            // A joiner must not be among its own initial voters, or it could found another log with them.
+            let others = status.seats.iter().filter(|seat| seat.votes && seat.name != self.own);
+            return Some(Step::Join(others.map(|seat| seat.name.clone()).collect()));
+        }
+        let is_first = self.statuses().all(|(_, name, status)| !status.is_fresh || *name >= self.own);
+        let is_complete = self
+            .candidates
+            .iter()
+            .all(|(name, candidate)| !candidate.is_alive || self.status_of(name).is_some());
+        let may_found = is_first && is_complete && !self.has_log() && self.disagreement().is_none();
+        (may_found && self.joinable(None).count() >= size).then_some(Step::Found)
+    }
+
+    /// Why there is no leader to send requests to, and what to do about it.
+    pub(super) fn trouble(&self) -> String {
+        let list = |names: &mut dyn Iterator<Item = &String>| {
+            names.map(String::as_str).collect::<Vec<_>>().join(", ")
+        };
+        if self.is_split() {
+            let leaders =
+                list(&mut self.statuses().filter(|(.., status)| status.leads).map(|(_, name, _)| name));
+            return format!(
+                "the voters have formed separate groups (leaders: {leaders}); stop the voters of all but one group, and move their data folders away"
+            );
+        }
+        if let Some(disagreement) = self.disagreement().filter(|_| !self.has_log()) {
+            return disagreement;
+        }
+        let is_down = |name: &&String| self.status_of(name).is_none_or(|status| status.trouble.is_some());
+        let voters: Vec<&String> = match self.seats() {
+            seats if self.statuses().any(|(.., status)| status.has_state) => {
+                seats.iter().filter(|seat| seat.votes).map(|seat| &seat.name).collect()
+            }
+            _ => self.candidates.keys().collect(),
+        };
+        let size =
+            self.candidates.values().map(|candidate| candidate.advert.voters).max().unwrap_or_default();
+        match list(&mut voters.iter().copied().filter(is_down)) {
+            _ if !self.has_log() && voters.len() < size => {
+                format!(
+                    "the group forms when {size} daemons with --voters {size} have joined, and {} have",
+                    voters.len()
+                )
+            }
+            _ if !self.forming_error.is_empty() && self.own_status().is_some_and(|own| own.leads) => {
+                format!("the group cannot form: {}", self.forming_error)
+            }
+            down if down.is_empty() => {
+                "the voters are connected, but have not elected a leader; see `ovid gossip voters`".to_owned()
+            }
+            down => format!(
+                "most of the {} voters are needed, and these are down or unreachable: {down}",
+                voters.len()
+            ),
+        }
+    }
+
+    pub(super) fn status_of(&self, name: &str) -> Option<&Status> {
+        self.statuses().find(|(_, known, _)| *known == name).map(|(.., status)| status)
+    }
+
+    /// The connected candidates that have no log other than `log`, sorted.
+    pub(super) fn joinable(&self, log: Option<u64>) -> impl Iterator<Item = &String> {
+        let fits = |status: &Status| status.trouble.is_none() && (status.log.is_none() || status.log == log);
+        let names = self.statuses().filter(|(.., status)| fits(status)).map(|(_, name, _)| name);
+        names.collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// Whether any candidate has a log, even one that is down.
+    fn has_log(&self) -> bool {
+        self.candidates.values().any(|candidate| candidate.advert.has_log)
+            || self.statuses().any(|(.., status)| status.log.is_some())
+    }
+
+    /// Whether two different logs have leaders, as when two clusters were joined. Using either would let two
+    /// clients hold the same lock.
+    fn is_split(&self) -> bool {
+        let mut logs = self.statuses().filter(|(.., status)| status.is_ready).map(|(.., status)| status.log);
+        logs.next().is_some_and(|first| logs.any(|log| log != first))
+    }
+
+    fn disagreement(&self) -> Option<String> {
+        let mut alive = self
+            .candidates
+            .iter()
+            .filter(|(_, candidate)| candidate.is_alive)
+            .map(|(name, candidate)| (name, candidate.advert.voters));
+        let (first, size) = alive.next()?;
+        let (other, theirs) = alive.find(|(_, theirs)| *theirs != size)?;
+        Some(format!("{first} has --voters {size} and {other} has --voters {theirs}; they must agree"))
+    }
+}

@@ -1,0 +1,149 @@
+//! The messages between daemons, and between a daemon and its own voter.
+
+use bytes::Bytes;
+use ovid_agent::codec::{Encoded, Reader, encoded};
+use ovid_agent::{Port, Wire, WireError};
+use serde::{Deserialize, Serialize};
+
+/// A message on a link. A receiver ignores tags that it does not know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Packet {
+    /// The first packet in each direction.
+    Hello {
+        name: String,
+        is_candidate: bool,
+    },
+    Ping,
+    /// A [`Status`] as JSON, so that later versions can add fields.
+    Status(Bytes),
+    Raft(Bytes),
+    /// A message from a service's client to its replica.
+    Request(Bytes),
+    /// A part of a replica's message, which has `total` bytes. A message that fits into one part may overtake
+    /// a longer one.
+    Response {
+        offset: usize,
+        total: usize,
+        bytes: Bytes,
+    },
+    /// A [`Change`] as JSON.
+    Change {
+        call: u64,
+        json: Bytes,
+    },
+    /// The error is empty if the change has succeeded.
+    Changed {
+        call: u64,
+        error: String,
+    },
+}
+
+/// A message between the daemon, which has the links, and the voter in the same process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Local {
+    /// A packet from or for a link. Link 0 is the daemon itself.
+    Packet {
+        link: u32,
+        packet: Packet,
+    },
+    /// A link to another candidate is up.
+    Up {
+        link: u32,
+    },
+    Down {
+        link: u32,
+    },
+    /// Makes a fresh voter found a log, or join the log of `voters`.
+    Begin {
+        voters: Vec<String>,
+    },
+}
+
+encoded! {
+    enum Packet {
+        1 => Hello { name, is_candidate },
+        2 => Ping,
+        3 => Status(json),
+        4 => Raft(bytes),
+        5 => Request(bytes),
+        6 => Response { offset, total, bytes },
+        7 => Change { call, json },
+        8 => Changed { call, error },
+    }
+}
+
+encoded! {
+    enum Local {
+        1 "packet" => Packet { link, packet },
+        2 "up" => Up { link },
+        3 "down" => Down { link },
+        4 "begin" => Begin { voters },
+    }
+}
+
+/// What a candidate knows about the Raft group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts in a report")]
+pub(super) struct Status {
+    /// Differs on every start of the voter.
+    pub(super) life: u64,
+    /// Whether the disk is empty, and the candidate has neither founded nor joined a log.
+    pub(super) is_fresh: bool,
+    pub(super) log: Option<u64>,
+    pub(super) term: u64,
+    pub(super) leads: bool,
+    /// Whether it is a member of a formed group and has a state, which may be stale.
+    pub(super) has_state: bool,
+    /// Whether it also follows a leader or is the leader.
+    pub(super) is_ready: bool,
+    pub(super) seats: Vec<Seat>,
+    /// Why its disk has failed.
+    pub(super) trouble: Option<String>,
+}
+
+/// A member of the Raft group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Seat {
+    pub(super) name: String,
+    pub(super) votes: bool,
+    /// Whether it is connected and has all but the latest entries. Only the leader knows.
+    pub(super) is_current: bool,
+}
+
+/// An operator's request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Change {
+    /// Adds and removes voters in one step.
+    Voters {
+        add: Vec<String>,
+        remove: Vec<String>,
+    },
+    Transfer(String),
+    /// Continues with the asked voter alone, after the others have lost their disks.
+    Recover,
+}
+
+impl Wire for Local {
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        self.put(bytes);
+    }
+
+    fn decode(_: Port, bytes: &[u8]) -> Result<Self, WireError> {
+        Reader::copying(bytes).read_all()
+    }
+
+    fn decode_shared(_: Port, bytes: Bytes) -> Result<Self, WireError> {
+        Reader::new(&bytes).read_all()
+    }
+
+    fn kind(&self) -> &'static str {
+        self.kind_name()
+    }
+}
+
+pub(super) fn json_of(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("texts and numbers")
+}

@@ -1,0 +1,82 @@
+//! Ends sessions and lock delays. Only the leader's daemon does this, by proposing commands.
+//!
+//! It times them with its own monotonic clock, from when it first saw them. So a session never ends early,
+//! whatever the voters' clocks say, and a new leader gives every session its full time again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use log::info;
+use ovid_agent::time::Time;
+
+use super::store::{Command, Lease, Leases};
+use crate::daemon::directory::{Directory, LIVENESS};
+use crate::daemon::model::Status;
+
+#[derive(Default)]
+pub(super) struct Reaper {
+    sessions: BTreeMap<String, Seen>,
+    /// When each lock delay was first seen.
+    delays: BTreeMap<u64, Time>,
+}
+
+#[derive(Clone, Copy)]
+struct Seen {
+    first_at: Time,
+    renewals: u64,
+    renewed_at: Time,
+    was_healthy: bool,
+}
+
+/// As in Consul, a session outlives its TTL by this factor, so that a late renewal still arrives.
+const TTL_FACTOR: u32 = 2;
+/// How long gossip may take to tell the leader that a new session's checks pass.
+const GOSSIP_GRACE: Duration = Duration::from_secs(10);
+
+impl Reaper {
+    /// Returns the commands that are due, given the current leases.
+    pub(super) fn sweep(&mut self, now: Time, leases: Leases, directory: &Directory) -> Vec<Command> {
+        let (Self { sessions, delays }, mut commands) = (std::mem::take(self), Vec::new());
+        for (id, lease) in leases.sessions {
+            let Lease { renewals, ttl_ms, .. } = lease;
+            let new = Seen { first_at: now, renewals, renewed_at: now, was_healthy: false };
+            let mut seen = sessions.get(&id).copied().unwrap_or(new);
+            if std::mem::replace(&mut seen.renewals, renewals) != renewals {
+                seen.renewed_at = now;
+            }
+            let health = check_health(&lease, directory);
+            seen.was_healthy |= health.is_ok();
+            if let Some(why) =
+                health.err().filter(|_| seen.was_healthy || now.since(seen.first_at) >= GOSSIP_GRACE)
+            {
+                info!("gossip: session ends id={id} why=\"{why}\"");
+                commands.push(Command::Destroy(id.clone()));
+            } else if ttl_ms > 0 && now.since(seen.renewed_at) >= Duration::from_millis(ttl_ms) * TTL_FACTOR {
+                info!("gossip: session ends id={id} why=\"its TTL has expired\"");
+                commands.push(Command::Expire { id: id.clone(), renewals });
+            }
+            self.sessions.insert(id, seen);
+        }
+        for (since, ms) in leases.delays {
+            let first_at = delays.get(&since).copied().unwrap_or(now);
+            commands.extend(
+                (now.since(first_at) >= Duration::from_millis(ms)).then_some(Command::EndDelay(since)),
+            );
+            self.delays.insert(since, first_at);
+        }
+        commands
+    }
+}
+
+/// Fails if the lease's node or one of its checks is missing, or if a check is critical.
+pub(super) fn check_health(Lease { node, checks, .. }: &Lease, directory: &Directory) -> Result<(), String> {
+    let member = directory.node(node).ok_or_else(|| format!("the node {node:?} is not in the catalog"))?;
+    checks.iter().try_for_each(|id| {
+        let check = if id == LIVENESS { directory.liveness_of(member) } else { directory.check(node, id) };
+        match check.map(|check| check.status) {
+            None => Err(format!("{node} has no check {id:?}")),
+            Some(Status::Critical) => Err(format!("the check {id:?} on {node} is critical")),
+            Some(_) => Ok(()),
+        }
+    })
+}

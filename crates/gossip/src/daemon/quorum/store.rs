@@ -1,0 +1,291 @@
+//! The replicated state: keys, sessions and external nodes, as one [`StateMachine`].
+//!
+//! **Indexes.** Each command that changes something visible gets the next index. The index of a read is the
+//! highest index among the data that it covers, so it rises whenever the result changes. A deleted key leaves
+//! a tombstone for that purpose. When there are too many, they are all replaced by `floor`.
+//!
+//! **Invariants.**
+//! - A key is locked by at most one session, and only by one that exists.
+//! - A command takes effect completely or not at all.
+//! - No clock decides that a session ends. The leader's [`reaper`](super::reaper) proposes that.
+//!
+//! Commands and the state are stored as JSON, so their names are part of the data format.
+
+mod backup;
+mod keys;
+mod nodes;
+mod sessions;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use ovid_service::consul_kv::Entry;
+use ovid_service::schemars::{JsonSchema, Schema, SchemaGenerator};
+use ovid_service::{Context, StateMachine, Table};
+use serde::{Deserialize, Serialize};
+
+use self::backup::Staged;
+pub(crate) use self::backup::{Backup, Exported};
+use self::keys::Stored;
+pub(super) use self::keys::{Op, Verb, check_entry};
+pub(crate) use self::nodes::Node;
+pub(super) use self::nodes::Registration;
+pub(super) use self::sessions::{Lease, Leases, Session};
+use self::sessions::{LockDelay, SessionInfo};
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Store {
+    index: u64,
+    keys: Table<String, Stored>,
+    /// The size of `keys`, as the quota counts it.
+    key_bytes: usize,
+    tombstones: Table<String, u64>,
+    /// The lowest index of any prefix or missing key.
+    floor: u64,
+    /// The index of the last restore, which is also the index of the keys that it brought.
+    restored: u64,
+    sessions: Table<String, Session>,
+    sessions_index: u64,
+    /// `SESSION/KEY` for each locked key.
+    locks: Table<String, ()>,
+    delays: Table<String, LockDelay>,
+    nodes: Table<String, Node>,
+    node_bytes: usize,
+    nodes_index: u64,
+    staged: Option<Staged>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Command {
+    /// Changes nothing. As the first record of a log, it marks the group as formed.
+    Begin,
+    /// A write to `/v1/kv`. The reply says whether its condition held.
+    Write(Op),
+    Txn(Vec<Op>),
+    CreateSession(String, Session),
+    Renew(String),
+    Destroy(String),
+    /// Destroys a session unless it has been renewed in the meantime.
+    Expire {
+        id: String,
+        renewals: u64,
+    },
+    /// Ends the lock delays that began at this index.
+    EndDelay(u64),
+    Register(Box<Registration>),
+    /// Removes a service or a check, or the whole node if both are empty.
+    Deregister {
+        node: String,
+        service: String,
+        check: String,
+    },
+    /// Adds a part of a backup to the restore `id`. Part 0 starts the restore.
+    Stage {
+        id: u64,
+        part: u64,
+        contents: Backup,
+    },
+    /// Replaces all keys and nodes by the staged ones, and destroys all sessions.
+    Restore {
+        id: u64,
+        parts: u64,
+    },
+    Abandon {
+        id: u64,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Query {
+    /// The reply is [`UNCHANGED`] unless the index of the result is above `after`.
+    Read {
+        read: Read,
+        after: u64,
+    },
+    /// A transaction without writes.
+    Txn(Vec<Op>),
+    Leases,
+    Backup,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Read {
+    Key(String),
+    Tree(String),
+    Names {
+        prefix: String,
+        separator: String,
+    },
+    Session(String),
+    /// The sessions of one node, or all.
+    Sessions(Option<String>),
+    Nodes,
+}
+
+/// An HTTP status, an index and the body of the response.
+#[derive(Serialize)]
+pub(super) struct Reply(u16, u64, Body);
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Body {
+    Nothing,
+    Done(bool),
+    Error(String),
+    Entries(Vec<Entry>),
+    Names(Vec<String>),
+    Txn(keys::Outcome),
+    Sessions(Vec<SessionInfo>),
+    Created {
+        #[serde(rename = "ID")]
+        id: String,
+    },
+    Leases(Leases),
+    Nodes(BTreeMap<String, Node>),
+    Backup(Backup),
+}
+
+pub(super) const UNCHANGED: Reply = Reply(304, 0, Body::Nothing);
+/// The names of the parts that long polls watch. A key follows `KEYS`.
+const KEYS: &str = "key/";
+const SESSIONS: &str = "sessions";
+const NODES: &str = "nodes";
+
+impl StateMachine for Store {
+    type Command = Command;
+    type Query = Query;
+    type Reply = Reply;
+
+    fn apply(&mut self, command: Command, cx: &mut Context<Command>) -> Reply {
+        // Clients take the index 1 to mean that nothing has happened yet.
+        self.index = self.index.max(1);
+        let result = match command {
+            Command::Begin => Ok(Body::Done(true)),
+            Command::Write(op) => self.write(op, cx),
+            Command::Txn(ops) => self.transact(ops, cx),
+            Command::CreateSession(id, session) => self.create_session(id, session, cx),
+            Command::Renew(id) => self.renew(&id),
+            Command::Destroy(id) => Ok(self.destroy(&id, None, cx)),
+            Command::Expire { id, renewals } => Ok(self.destroy(&id, Some(renewals), cx)),
+            Command::EndDelay(since) => Ok(self.end_delay(since)),
+            Command::Register(registration) => self.register(*registration, cx),
+            Command::Deregister { node, service, check } => self.deregister(&node, &service, &check, cx),
+            Command::Stage { id, part, contents } => self.stage(id, part, contents, cx),
+            Command::Restore { id, parts } => self.restore(id, parts, cx),
+            Command::Abandon { id } => {
+                Ok(Body::Done(self.staged.take_if(|staged| staged.id == id).is_some()))
+            }
+        };
+        Reply::of(self.index, result)
+    }
+
+    fn query(&self, query: Query) -> Reply {
+        match query {
+            Query::Read { read, after } => match self.index_of(&read).max(1) {
+                index if index <= after => UNCHANGED,
+                index => Reply::of(index, self.read(&read)),
+            },
+            Query::Txn(ops) => Reply::of(self.index, self.transact_reads(ops)),
+            Query::Leases => Reply(200, self.index, Body::Leases(self.leases())),
+            Query::Backup => Reply(200, self.index, Body::Backup(self.backup())),
+        }
+    }
+
+    fn watches(query: &Query) -> String {
+        let Query::Read { read, .. } = query else { return String::new() };
+        match read {
+            Read::Key(key) | Read::Tree(key) | Read::Names { prefix: key, .. } => format!("{KEYS}{key}"),
+            Read::Session(_) | Read::Sessions(_) => SESSIONS.to_owned(),
+            Read::Nodes => NODES.to_owned(),
+        }
+    }
+}
+
+/// The status and the body of a response that is no success.
+struct Refusal(u16, Body);
+
+impl Refusal {
+    fn new(status: u16, why: impl Into<String>) -> Self {
+        Self(status, Body::Error(why.into()))
+    }
+}
+
+impl Reply {
+    fn of(index: u64, result: Result<Body, Refusal>) -> Self {
+        match result {
+            Ok(body) => Self(200, index, body),
+            Err(Refusal(status, body)) => Self(status, index, body),
+        }
+    }
+}
+
+impl Store {
+    fn next_index(&mut self) -> u64 {
+        self.index += 1;
+        self.index
+    }
+
+    fn index_of(&self, read: &Read) -> u64 {
+        match read {
+            Read::Key(key) => self.key_index(key),
+            Read::Tree(prefix) | Read::Names { prefix, .. } => self.tree_index(prefix),
+            Read::Session(_) | Read::Sessions(_) => self.sessions_index,
+            Read::Nodes => self.nodes_index,
+        }
+    }
+
+    fn read(&self, read: &Read) -> Result<Body, Refusal> {
+        let body = match read {
+            Read::Key(key) => {
+                Body::Entries(self.keys.get(key).map(|stored| self.entry(key, stored)).into_iter().collect())
+            }
+            Read::Tree(prefix) => Body::Entries(
+                under(&self.keys, prefix).map(|(key, stored)| self.entry(key, stored)).collect(),
+            ),
+            Read::Names { prefix, separator } => {
+                let keys = under(&self.keys, prefix).map(|(key, _)| key.as_str());
+                let names = ovid_service::consul_kv::names(keys, prefix, separator);
+                if names.is_empty() && !prefix.is_empty() {
+                    return Err(Refusal(404, Body::Nothing));
+                }
+                Body::Names(names)
+            }
+            Read::Session(id) => Body::Sessions(self.session_info(id).into_iter().collect()),
+            Read::Sessions(node) => Body::Sessions(self.sessions_of(node.as_deref())),
+            Read::Nodes => Body::Nodes(BTreeMap::clone(&self.nodes)),
+        };
+        match body {
+            Body::Entries(entries) if entries.is_empty() => Err(Refusal(404, Body::Nothing)),
+            body => Ok(body),
+        }
+    }
+}
+
+/// The entries of `map` whose keys start with `prefix`.
+fn under<'a, V>(map: &'a BTreeMap<String, V>, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a V)> {
+    let from = map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    from.take_while(move |(key, _)| key.starts_with(prefix))
+}
+
+/// Clients use Consul's API instead of these types, so no page describes them.
+macro_rules! without_schema {
+    ($($type:ident),*) => {$(
+        impl JsonSchema for $type {
+            fn schema_name() -> Cow<'static, str> {
+                stringify!($type).into()
+            }
+
+            fn json_schema(_: &mut SchemaGenerator) -> Schema {
+                true.into()
+            }
+        }
+    )*};
+}
+
+without_schema!(Command, Query, Reply);

@@ -1,0 +1,355 @@
+//! Keys and transactions. Every write is a [`Draft`], which becomes visible only when it is committed.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ovid_agent::HttpResponse;
+use ovid_service::consul_kv::{self, Entry, error};
+use ovid_service::{Context, Table};
+use serde::{Deserialize, Serialize};
+
+use super::{Body, Command, KEYS, Refusal, Store, under};
+
+/// A key's data.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Stored {
+    /// Base64, in which values arrive, are stored and leave again.
+    pub(super) value: Box<str>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) flags: u64,
+    pub(super) created: u64,
+    pub(super) modified: u64,
+    /// How often the key has been locked.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) locks: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) session: Option<Box<str>>,
+}
+
+/// One operation of a transaction.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Op {
+    pub(crate) verb: Verb,
+    pub(crate) key: String,
+    /// Base64.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) value: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) flags: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) index: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) session: String,
+}
+
+/// The verbs of Consul's `/v1/txn`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Verb {
+    #[default]
+    Get,
+    GetOrEmpty,
+    GetTree,
+    CheckIndex,
+    CheckSession,
+    CheckNotExists,
+    Set,
+    Cas,
+    Lock,
+    Unlock,
+    Delete,
+    DeleteCas,
+    DeleteTree,
+}
+
+/// The response to a transaction.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Outcome {
+    results: Option<Vec<OpResult>>,
+    errors: Option<Vec<OpError>>,
+}
+
+#[derive(Serialize)]
+struct OpResult {
+    #[serde(rename = "KV")]
+    entry: Entry,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct OpError {
+    op_index: usize,
+    what: String,
+}
+
+enum Failure {
+    /// The operation's condition does not hold.
+    Conflict(String),
+    UnknownSession(String),
+}
+
+/// New data by key. `None` deletes the key.
+pub(super) type Writes = BTreeMap<String, Option<Stored>>;
+
+/// The keys as they would be after some operations.
+struct Draft<'s> {
+    store: &'s Store,
+    now_ms: u64,
+    writes: Writes,
+}
+
+/// The limit for all keys together. Every voter keeps them in memory.
+pub(super) const QUOTA_BYTES: usize = 256 << 20;
+const KEY_OVERHEAD_BYTES: usize = 64;
+const TOMBSTONES_MAX: usize = 4096;
+
+impl Verb {
+    pub(crate) fn writes(self) -> bool {
+        matches!(
+            self,
+            Self::Set
+                | Self::Cas
+                | Self::Lock
+                | Self::Unlock
+                | Self::Delete
+                | Self::DeleteCas
+                | Self::DeleteTree
+        )
+    }
+}
+
+impl Stored {
+    /// The size of the key as the quota counts it.
+    pub(super) fn bytes(&self, key: &str) -> usize {
+        key.len() + self.value.len() + KEY_OVERHEAD_BYTES
+    }
+}
+
+impl Store {
+    pub(super) fn write(&mut self, op: Op, cx: &mut Context<Command>) -> Result<Body, Refusal> {
+        let mut draft = Draft { store: self, now_ms: cx.now_ms(), writes: Writes::new() };
+        match draft.execute(op, None) {
+            Ok(()) => {
+                let writes = draft.writes;
+                self.commit_within_quota(writes, cx).map(|()| Body::Done(true))
+            }
+            Err(Failure::Conflict(_)) => Ok(Body::Done(false)),
+            // Clients recognise this error by its status and its first words.
+            Err(Failure::UnknownSession(what)) => Err(Refusal::new(500, what)),
+        }
+    }
+
+    pub(super) fn transact(&mut self, ops: Vec<Op>, cx: &mut Context<Command>) -> Result<Body, Refusal> {
+        let mut draft = Draft { store: self, now_ms: cx.now_ms(), writes: Writes::new() };
+        let body = draft.execute_all(ops)?;
+        let writes = draft.writes;
+        self.commit_within_quota(writes, cx).map(|()| body)
+    }
+
+    pub(super) fn transact_reads(&self, ops: Vec<Op>) -> Result<Body, Refusal> {
+        Draft { store: self, now_ms: 0, writes: Writes::new() }.execute_all(ops)
+    }
+
+    pub(super) fn entry(&self, key: &str, stored: &Stored) -> Entry {
+        Entry {
+            value: (!stored.value.is_empty()).then(|| stored.value.to_string()),
+            ..self.entry_without_value(key, stored)
+        }
+    }
+
+    fn entry_without_value(&self, key: &str, stored: &Stored) -> Entry {
+        Entry {
+            lock_index: stored.locks,
+            key: key.to_owned(),
+            flags: stored.flags,
+            value: None,
+            session: stored.session.as_deref().map(str::to_owned),
+            create_index: stored.created.max(self.restored),
+            modify_index: self.modify_index(stored),
+        }
+    }
+
+    fn modify_index(&self, stored: &Stored) -> u64 {
+        stored.modified.max(self.restored)
+    }
+
+    pub(super) fn key_index(&self, key: &str) -> u64 {
+        let deleted = || self.tombstones.get(key).copied().unwrap_or(self.floor);
+        self.keys.get(key).map_or_else(deleted, |stored| self.modify_index(stored))
+    }
+
+    pub(super) fn tree_index(&self, prefix: &str) -> u64 {
+        let modified = under(&self.keys, prefix).map(|(_, stored)| stored.modified);
+        modified.chain(under(&self.tombstones, prefix).map(|(_, index)| *index)).fold(self.floor, u64::max)
+    }
+
+    fn commit_within_quota(&mut self, writes: Writes, cx: &mut Context<Command>) -> Result<(), Refusal> {
+        let added: usize = writes.iter().filter_map(|(key, new)| Some(new.as_ref()?.bytes(key))).sum();
+        let removed: usize = writes.keys().filter_map(|key| Some(self.keys.get(key)?.bytes(key))).sum();
+        if added > removed && self.key_bytes + added - removed > QUOTA_BYTES {
+            return Err(over_quota());
+        }
+        if !writes.is_empty() {
+            self.next_index();
+            self.commit(writes, cx);
+        }
+        Ok(())
+    }
+
+    /// Makes `writes` visible, at the current index.
+    pub(super) fn commit(&mut self, writes: Writes, cx: &mut Context<Command>) {
+        for (key, new) in writes {
+            cx.changed(format!("{KEYS}{key}"));
+            let lock_of = |stored: &Stored| Some(format!("{}/{key}", stored.session.as_ref()?));
+            let lock = new.as_ref().and_then(lock_of);
+            let old = if let Some(new) = new {
+                self.key_bytes += new.bytes(&key);
+                self.tombstones.remove(&key);
+                self.keys.insert(key.clone(), new)
+            } else {
+                self.tombstones.insert(key.clone(), self.index);
+                self.keys.remove(&key)
+            };
+            if let Some(old) = old {
+                self.key_bytes -= old.bytes(&key);
+                lock_of(&old).and_then(|lock| self.locks.remove(&lock));
+            }
+            lock.and_then(|lock| self.locks.insert(lock, ()));
+        }
+        if self.tombstones.len() > TOMBSTONES_MAX {
+            (self.tombstones, self.floor) = (Table::default(), self.index);
+        }
+    }
+}
+
+impl Draft<'_> {
+    fn execute_all(&mut self, ops: Vec<Op>) -> Result<Body, Refusal> {
+        let (mut entries, mut errors) = (Vec::new(), Vec::new());
+        for (op_index, op) in ops.into_iter().enumerate() {
+            if let Err(Failure::Conflict(what) | Failure::UnknownSession(what)) =
+                self.execute(op, Some(&mut entries))
+            {
+                errors.push(OpError { op_index, what });
+            }
+        }
+        if !errors.is_empty() {
+            return Err(Refusal(409, Body::Txn(Outcome { results: None, errors: Some(errors) })));
+        }
+        let results = entries.into_iter().map(|entry| OpResult { entry }).collect();
+        Ok(Body::Txn(Outcome { results: Some(results), errors: None }))
+    }
+
+    fn execute(&mut self, op: Op, results: Option<&mut Vec<Entry>>) -> Result<(), Failure> {
+        self.check(&op)?;
+        let Op { verb, key, value, flags, session, .. } = op;
+        match verb {
+            Verb::Set | Verb::Cas | Verb::Lock | Verb::Unlock => {
+                self.set(verb, &key, (value, flags), session);
+            }
+            Verb::Delete | Verb::DeleteCas if self.get(&key).is_some() => {
+                drop(self.writes.insert(key.clone(), None));
+            }
+            Verb::DeleteTree => {
+                let keys: Vec<String> = self.tree(&key).into_keys().cloned().collect();
+                self.writes.extend(keys.into_iter().map(|key| (key, None)));
+            }
+            _ => {}
+        }
+        let Some(results) = results else { return Ok(()) };
+        match (verb, self.get(&key)) {
+            (Verb::GetTree, _) => {
+                results
+                    .extend(self.tree(&key).into_iter().map(|(key, stored)| self.store.entry(key, stored)));
+            }
+            (Verb::Get | Verb::GetOrEmpty, Some(stored)) => results.push(self.store.entry(&key, stored)),
+            (Verb::GetOrEmpty, None) => {
+                results.push(Entry {
+                    create_index: 0,
+                    modify_index: 0,
+                    ..self.store.entry(&key, &Stored::default())
+                });
+            }
+            (_, Some(stored)) => results.push(self.store.entry_without_value(&key, stored)),
+            (_, None) => {}
+        }
+        Ok(())
+    }
+
+    fn check(&self, Op { verb, key, index, session, .. }: &Op) -> Result<(), Failure> {
+        let stored = self.get(key);
+        let modified = stored.map_or(0, |stored| self.store.modify_index(stored));
+        let holder = stored.and_then(|stored| stored.session.as_deref());
+        let is_delayed = || self.store.delays.get(key).is_some_and(|delay| self.now_ms < delay.until_ms);
+        let why = match verb {
+            Verb::Get | Verb::CheckIndex | Verb::CheckSession if stored.is_none() => {
+                "does not exist".to_owned()
+            }
+            Verb::CheckNotExists if stored.is_some() => "exists".to_owned(),
+            Verb::DeleteCas if stored.is_none() => return Ok(()),
+            Verb::Cas | Verb::DeleteCas | Verb::CheckIndex if modified != *index => {
+                format!("has the index {modified}, so the index {index} is stale")
+            }
+            Verb::Lock if !self.store.sessions.contains_key(session) => {
+                return Err(Failure::UnknownSession(format!(
+                    "invalid session {session:?}: it has ended or never existed"
+                )));
+            }
+            Verb::Lock if holder.is_some_and(|holder| holder != session) => {
+                "is locked by another session".to_owned()
+            }
+            Verb::Lock if is_delayed() => "is in the lock delay of a session that has ended".to_owned(),
+            Verb::Unlock | Verb::CheckSession if holder != Some(session) => {
+                "is not locked by this session".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::Conflict(format!("the key {key:?} {why}")))
+    }
+
+    fn set(&mut self, verb: Verb, key: &str, (value, flags): (String, u64), session: String) {
+        let (old, index) = (self.get(key), self.store.index + 1);
+        let holder = old.and_then(|old| old.session.clone());
+        let locks = old.map_or(0, |old| old.locks) + u64::from(verb == Verb::Lock && holder.is_none());
+        let session = match verb {
+            Verb::Lock => Some(session.into()),
+            Verb::Unlock => None,
+            _ => holder,
+        };
+        // As in Consul, a write that changes nothing keeps the key's index.
+        if old.is_some_and(|old| (&*old.value, old.flags, &old.session) == (&*value, flags, &session)) {
+            return;
+        }
+        let created = old.map_or(index, |old| old.created);
+        let new = Stored { value: value.into(), flags, created, modified: index, locks, session };
+        self.writes.insert(key.to_owned(), Some(new));
+    }
+
+    fn get(&self, key: &str) -> Option<&Stored> {
+        self.writes.get(key).map_or_else(|| self.store.keys.get(key), Option::as_ref)
+    }
+
+    fn tree<'a>(&'a self, prefix: &'a str) -> BTreeMap<&'a String, &'a Stored> {
+        let kept = under(&self.store.keys, prefix).filter(|(key, _)| !self.writes.contains_key(*key));
+        kept.chain(under(&self.writes, prefix).filter_map(|(key, new)| Some((key, new.as_ref()?)))).collect()
+    }
+}
+
+/// Validates a key and its value before they reach the store.
+pub(crate) fn check_entry(key: &str, is_prefix: bool, base64: &str) -> Result<(), HttpResponse> {
+    consul_kv::check_key(key, is_prefix)?;
+    consul_kv::check_value(
+        &STANDARD.decode(base64).map_err(|_| error(400, format!("the value of {key:?} is not base64")))?,
+    )
+}
+
+pub(super) fn over_quota() -> Refusal {
+    Refusal::new(507, format!("the keys would exceed the limit of {} MiB: delete some", QUOTA_BYTES >> 20))
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -1,0 +1,158 @@
+//! Sessions, which hold the locks of keys.
+
+use std::collections::BTreeMap;
+
+use ovid_service::Context;
+use serde::{Deserialize, Serialize};
+
+use super::keys::{Stored, Writes};
+use super::{Body, Command, Refusal, SESSIONS, Store, under};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Session {
+    pub(crate) name: String,
+    /// The TTL as the client wrote it.
+    pub(crate) ttl: String,
+    pub(crate) lock_delay_ns: u64,
+    /// Whether the session's keys are deleted when it ends, instead of released.
+    pub(crate) deletes: bool,
+    /// The checks in the lease that the client named as `ServiceChecks`.
+    pub(crate) service_checks: Vec<String>,
+    pub(crate) lease: Lease,
+    pub(crate) created: u64,
+}
+
+/// What keeps a session alive.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Lease {
+    pub(crate) node: String,
+    pub(crate) checks: Vec<String>,
+    /// 0 if the session has no TTL.
+    pub(crate) ttl_ms: u64,
+    pub(crate) renewals: u64,
+}
+
+/// Everything that the leader has to time.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Leases {
+    pub(crate) sessions: BTreeMap<String, Lease>,
+    /// The length of each lock delay in milliseconds, by the index at which it began.
+    pub(crate) delays: BTreeMap<u64, u64>,
+}
+
+/// The time after a session's end in which its keys cannot be locked, so that their holder can notice.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct LockDelay {
+    since: u64,
+    ms: u64,
+    /// The end by the agreed time. That time stands still after a voter's clock has run ahead, so the leader
+    /// also ends the delay by its own timer.
+    pub(super) until_ms: u64,
+}
+
+/// A session in a response.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct SessionInfo {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    node: String,
+    lock_delay: u64,
+    behavior: &'static str,
+    #[serde(rename = "TTL")]
+    ttl: String,
+    node_checks: Vec<String>,
+    service_checks: Option<Vec<BTreeMap<&'static str, String>>>,
+    create_index: u64,
+    modify_index: u64,
+}
+
+const SESSIONS_MAX: usize = 10_000;
+/// Consul's limit.
+const LOCK_DELAY_MS_MAX: u64 = 60_000;
+
+impl Store {
+    pub(super) fn create_session(
+        &mut self,
+        id: String,
+        session: Session,
+        cx: &mut Context<Command>,
+    ) -> Result<Body, Refusal> {
+        if self.sessions.len() >= SESSIONS_MAX {
+            return Err(Refusal::new(429, format!("the cluster is limited to {SESSIONS_MAX} sessions")));
+        }
+        self.sessions_index = self.next_index();
+        self.sessions.insert(id.clone(), Session { created: self.index, ..session });
+        cx.changed(SESSIONS);
+        Ok(Body::Created { id })
+    }
+
+    pub(super) fn renew(&mut self, id: &str) -> Result<Body, Refusal> {
+        let unknown =
+            || Refusal::new(404, format!("Session id '{id}' not found: it has ended or never existed"));
+        self.sessions.get_mut(id).ok_or_else(unknown)?.lease.renewals += 1;
+        Ok(Body::Sessions(self.session_info(id).into_iter().collect()))
+    }
+
+    /// Ends a session. With `renewals`, it does so only if the session has been renewed just that often.
+    pub(super) fn destroy(&mut self, id: &str, renewals: Option<u64>, cx: &mut Context<Command>) -> Body {
+        let is_due = |session: &&Session| renewals.is_none_or(|renewals| renewals == session.lease.renewals);
+        let Some(&Session { lock_delay_ns, deletes, .. }) = self.sessions.get(id).filter(is_due) else {
+            return Body::Done(true);
+        };
+        self.sessions.remove(id);
+        self.sessions_index = self.next_index();
+        cx.changed(SESSIONS);
+        let prefix = format!("{id}/");
+        let released =
+            |key: &str| Some(Stored { session: None, modified: self.index, ..self.keys.get(key)?.clone() });
+        let held = under(&self.locks, &prefix).map(|(lock, ())| &lock[prefix.len()..]);
+        let writes: Writes = held.map(|key| (key.to_owned(), released(key).filter(|_| !deletes))).collect();
+        let ms = lock_delay_ns.div_ceil(1_000_000).min(LOCK_DELAY_MS_MAX);
+        for key in writes.keys().filter(|_| ms > 0) {
+            self.delays.insert(key.clone(), LockDelay { since: self.index, ms, until_ms: cx.now_ms() + ms });
+        }
+        self.commit(writes, cx);
+        Body::Done(true)
+    }
+
+    pub(super) fn end_delay(&mut self, since: u64) -> Body {
+        let ending = self.delays.iter().filter(|(_, delay)| delay.since == since);
+        for key in ending.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.delays.remove(&key);
+        }
+        Body::Done(true)
+    }
+
+    pub(super) fn leases(&self) -> Leases {
+        Leases {
+            sessions: self.sessions.iter().map(|(id, session)| (id.clone(), session.lease.clone())).collect(),
+            delays: self.delays.values().map(|delay| (delay.since, delay.ms)).collect(),
+        }
+    }
+
+    pub(super) fn sessions_of(&self, node: Option<&str>) -> Vec<SessionInfo> {
+        let wanted =
+            self.sessions.iter().filter(|(_, session)| node.is_none_or(|node| session.lease.node == node));
+        wanted.filter_map(|(id, _)| self.session_info(id)).collect()
+    }
+
+    pub(super) fn session_info(&self, id: &str) -> Option<SessionInfo> {
+        let Session { name, ttl, lock_delay_ns, deletes, service_checks, lease, created } =
+            self.sessions.get(id)?.clone();
+        let named = service_checks.iter().map(|check| BTreeMap::from([("ID", check.clone())]));
+        Some(SessionInfo {
+            id: id.to_owned(),
+            name,
+            node: lease.node,
+            lock_delay: lock_delay_ns,
+            behavior: if deletes { "delete" } else { "release" },
+            ttl,
+            service_checks: (!service_checks.is_empty()).then(|| named.collect()),
+            node_checks: lease.checks.into_iter().filter(|check| !service_checks.contains(check)).collect(),
+            create_index: created,
+            modify_index: created,
+        })
+    }
+}

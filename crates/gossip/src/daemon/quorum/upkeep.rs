@@ -1,0 +1,202 @@
+//! The quorum's periodic work: dialling candidates, forming the group, following the external nodes, and
+//! ending sessions. A cluster without candidates has none, and sets no timer for it.
+
+use std::time::Duration;
+
+use log::{info, warn};
+use ovid_agent::time::Time;
+use ovid_service::consul_kv::WAIT_MAX;
+
+use super::group::{Advert, Candidate, LOCAL, Step};
+use super::links::SILENT_TICKS_MAX;
+use super::packet::{Change, Local, Packet, json_of};
+use super::reaper::Reaper;
+use super::store::{Command, Query, Read};
+use super::{Caller, Quorum, Reply};
+use crate::daemon::model::{Problem, ProblemKind};
+use crate::daemon::overlay::Overlay;
+
+#[derive(Default)]
+pub(super) struct Upkeep {
+    tick_at: Option<Time>,
+    ticks: u64,
+    /// Whether a voter's status has changed since the last step in forming the group.
+    pub(super) has_news: bool,
+    pub(super) voter_silent_ticks: u32,
+    /// For how many ticks this daemon could have founded a log.
+    founding_ticks: u32,
+    /// The log and the index of the external nodes in the directory.
+    nodes_seen: (Option<u64>, u64),
+    is_polling_nodes: bool,
+    /// The reaper, with the term in which this daemon leads.
+    reaper: Option<(u64, Reaper)>,
+    is_polling_leases: bool,
+}
+
+const TICK: Duration = Duration::from_millis(500);
+/// How often a candidate that gossip takes for dead is dialled.
+const DEAD_DIAL_TICKS: u64 = 4;
+/// How long a founder waits for gossip to bring news of an existing log. A daemon that has contacts but has
+/// not reached any waits longer.
+const FOUNDING_TICKS: u32 = 2;
+const FOUNDING_TICKS_ALONE: u32 = 20;
+
+impl Upkeep {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.tick_at
+    }
+}
+
+impl Quorum {
+    pub(super) fn keep_up(&mut self, now: Time, overlay: &mut Overlay) {
+        let is_needed = self.group.size.is_some() || !overlay.adverts.is_empty();
+        if self.upkeep.tick_at.map_or(is_needed, |at| at <= now) {
+            self.tick(now, overlay);
+            self.upkeep.tick_at = (is_needed || !self.links.is_empty()).then(|| now + TICK);
+        } else if std::mem::take(&mut self.upkeep.has_news) {
+            self.form(now, overlay, 0);
+            self.poll(now, false);
+        }
+    }
+
+    fn tick(&mut self, now: Time, overlay: &mut Overlay) {
+        self.upkeep.ticks += 1;
+        self.upkeep.voter_silent_ticks += 1;
+        if self.upkeep.voter_silent_ticks > SILENT_TICKS_MAX {
+            self.on_status(now, LOCAL, None);
+        }
+        self.links.tick(overlay.cluster.keys().keys());
+        self.announce();
+        self.form(now, overlay, 1);
+        self.dial(overlay);
+        self.retarget(now);
+        self.poll(now, true);
+        let trouble = (self.is_unavailable(now) && self.has_voters()).then(|| self.group.trouble());
+        if self.is_unavailable(now) {
+            self.client.give_up(&self.no_leader(), self.target.is_none());
+        }
+        let own = self.group.own_status().and_then(|status| status.trouble.as_ref());
+        let text = trouble.map(|why| format!("keys and sessions are unavailable: {why}"));
+        let text = text.or(own.map(|why| format!("this daemon cannot vote: {why}")));
+        overlay.quorum_problem = text.map(|text| Problem { kind: ProblemKind::Quorum, text });
+    }
+
+    pub(super) fn has_voters(&self) -> bool {
+        self.group.size.is_some() || !self.group.candidates.is_empty()
+    }
+
+    /// The error while there is no leader. Consul's clients know its first words.
+    pub(super) fn no_leader(&self) -> String {
+        format!("No cluster leader: {}", self.group.trouble())
+    }
+
+    /// Takes the next step in forming the group. `ticks` have passed since the last call.
+    fn form(&mut self, now: Time, overlay: &mut Overlay, ticks: u32) {
+        if let Some(voters) = self.group.size {
+            // Until its disk has been read, a candidate may have a log, but nobody founds one without its status.
+            let has_log = self.group.own_status().map(|status| status.log.is_some());
+            let known = overlay.adverts.get(&self.group.own).is_some_and(|advert| advert.has_log);
+            overlay.advertise(now, Advert { voters, has_log: has_log.unwrap_or(known) });
+        }
+        let candidate = |(name, advert): (&String, &Advert)| {
+            let member = overlay.directory.member(name)?;
+            Some((
+                name.clone(),
+                Candidate { advert: *advert, address: member.address, is_alive: member.state.is_alive() },
+            ))
+        };
+        self.group.candidates = overlay.adverts.iter().filter_map(candidate).collect();
+        let step = self.group.next_step();
+        self.upkeep.founding_ticks =
+            if step == Some(Step::Found) { self.upkeep.founding_ticks + ticks } else { 0 };
+        let wait = match (overlay.cluster.alive() > 1, overlay.has_contacts) {
+            (true, _) => FOUNDING_TICKS,
+            (false, true) => FOUNDING_TICKS_ALONE,
+            (false, false) => 0,
+        };
+        match step {
+            Some(Step::Found) if self.upkeep.founding_ticks >= wait => {
+                info!("gossip: founding the Raft group");
+                self.tell_voter(Local::Begin { voters: vec![self.group.own.clone()] });
+            }
+            Some(Step::Join(voters)) => {
+                info!("gossip: joining the Raft group of {}", voters.join(", "));
+                self.tell_voter(Local::Begin { voters });
+            }
+            Some(Step::Add(add)) => {
+                let json = json_of(&Change::Voters { add, remove: Vec::new() }).into();
+                self.send(LOCAL, Packet::Change { call: 0, json });
+            }
+            Some(Step::Found) | None => {}
+        }
+    }
+
+    /// Dials the candidates without a link. Of two candidates, the one whose name sorts first dials.
+    fn dial(&mut self, overlay: &Overlay) {
+        for (name, candidate) in &self.group.candidates {
+            let is_own_turn = self.group.size.is_none() || self.group.own < *name;
+            let is_due = candidate.is_alive || self.upkeep.ticks.is_multiple_of(DEAD_DIAL_TICKS);
+            if is_own_turn && is_due && *name != self.group.own && !self.links.has(name) {
+                self.links.dial(name, candidate.address, overlay.cluster.keys().first());
+            }
+        }
+    }
+
+    fn poll(&mut self, now: Time, is_tick: bool) {
+        if let Some(target) = self.target.filter(|_| !self.upkeep.is_polling_nodes) {
+            let (log, index) = self.upkeep.nodes_seen;
+            let query = Query::Read { read: Read::Nodes, after: if log == target.log { index } else { 0 } };
+            self.upkeep.is_polling_nodes = true;
+            self.query(now, Caller::Nodes, &query, true, WAIT_MAX);
+        }
+        let term = self.leading_term();
+        let is_new = term != self.upkeep.reaper.as_ref().map(|(term, _)| *term);
+        if is_new {
+            self.upkeep.reaper = term.map(|term| (term, Reaper::default()));
+        }
+        if term.is_some() && (is_tick || is_new) && !self.upkeep.is_polling_leases {
+            self.upkeep.is_polling_leases = true;
+            self.query(now, Caller::Reaper, &Query::Leases, false, Duration::ZERO);
+        }
+    }
+
+    fn leading_term(&self) -> Option<u64> {
+        self.group.own_status().filter(|status| status.leads && status.is_ready).map(|status| status.term)
+    }
+
+    pub(super) fn on_nodes(&mut self, now: Time, reply: Option<Reply>, overlay: &mut Overlay) {
+        self.upkeep.is_polling_nodes = false;
+        // After an error, the next tick polls again.
+        if reply.is_some_and(|reply| reply.is_unchanged() || self.show_nodes(&reply, overlay)) {
+            self.poll(now, false);
+        }
+    }
+
+    /// Puts the external nodes into the directory, unless it has later ones. Returns whether the reply is valid.
+    pub(super) fn show_nodes(&mut self, reply: &Reply, overlay: &mut Overlay) -> bool {
+        let (log, (known, index)) = (self.target.and_then(|target| target.log), self.upkeep.nodes_seen);
+        if log == known && reply.index <= index {
+            return true;
+        }
+        let nodes = serde_json::from_slice(&reply.body)
+            .inspect_err(|error| warn!("gossip: cannot read the external nodes why=\"{error}\""));
+        let Ok(nodes) = nodes else { return false };
+        overlay.directory.set_external_nodes(nodes);
+        self.upkeep.nodes_seen = (log, reply.index);
+        true
+    }
+
+    pub(super) fn on_leases(&mut self, now: Time, reply: Option<Reply>, overlay: &Overlay) {
+        self.upkeep.is_polling_leases = false;
+        let term = self.leading_term();
+        let Some((_, reaper)) = self.upkeep.reaper.as_mut().filter(|(known, _)| Some(*known) == term) else {
+            return;
+        };
+        let Some(Reply { index, body, .. }) = reply else { return };
+        let commands =
+            serde_json::from_slice(&body).map(|leases| reaper.sweep(now, leases, &overlay.directory));
+        for command in commands.into_iter().flatten().chain((index == 0).then_some(Command::Begin)) {
+            self.command(now, Caller::Nobody, json_of(&command));
+        }
+    }
+}

@@ -46,7 +46,7 @@ impl Registry {
             .with::<ovid_herd::original::HerdManager>("herd-manager")
             .with::<ovid_irc::IrcServer>("irc")
             .with::<ovid_kvs::Client>("client")
-            .with::<ovid_kvs::Kvs>("kvs")
+            .with::<ovid_kvs::Store>("kvs")
             .with::<ovid_log::ledger::Ledger>("ledger")
             .with::<ovid_chat::service::Messenger>("messenger")
             .with::<ovid_labs::paxos::Paxos>("paxos")

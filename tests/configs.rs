@@ -124,6 +124,7 @@ impl Host {
                 self.proposed += 1;
                 self.handle(index, Input::Committed { index: Index(self.proposed), record: &record });
             }
+            Output::Barrier { token } => self.handle(index, Input::Barrier { token }),
             Output::Lines { .. }
             | Output::Stop
             | Output::Discard
@@ -131,7 +132,6 @@ impl Host {
             | Output::Link { .. }
             | Output::Unlink { .. }
             | Output::Post { .. }
-            | Output::Barrier { .. }
             | Output::Look(_)
             | Output::Outside(_)
             | Output::Compute { .. }

@@ -9,7 +9,7 @@ use ovid_chat::cli::bench::ChatArgs;
 use ovid_chat::cli::bench_archive::ArchiveArgs;
 use ovid_gossip::cli::bench::GossipArgs;
 use ovid_herd::cli::bench::HerdArgs;
-use ovid_kvs::cli::bench::ShardsArgs;
+use ovid_kvs::cli::bench::{KeysArgs, ShardsArgs};
 use ovid_testbed::bench::groups;
 use ovid_testbed::cli::bench::{
     BroadcastArgs, DetectArgs, IdleArgs, LatencyArgs, NodeArgs, OverlayArgs, StartupArgs,
@@ -41,6 +41,9 @@ enum Bench {
     Log(log::LogArgs),
     /// Measure the key-value store on one box, with replicas and with shards, and how fast a shard moves.
     Shards(ShardsArgs),
+    /// Measure Consul's key API on Consul, the gossip daemon and the key-value store: puts, linearizable
+    /// reads and memory.
+    Keys(KeysArgs),
     /// Measure the gossip daemon, optionally against Serf: joining, failure detection, events and traffic per
     /// member.
     Gossip(GossipArgs),
@@ -71,6 +74,7 @@ pub(super) fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         Bench::Overlay(args) => args.run(),
         Bench::Log(args) => args.run(),
         Bench::Shards(args) => args.run(),
+        Bench::Keys(args) => args.run(),
         Bench::Gossip(args) => args.run(),
         Bench::Herd(args) => args.run(),
         Bench::Archive(args) => args.run(),

@@ -43,7 +43,7 @@ fn holds_records(log: &Path) -> bool {
 #[test]
 fn lost_writes_of_a_store_are_found() {
     let folder = temp_dir();
-    let mut run = chaos(2, "--servers 1 --faults kill --seconds 5 --dir").arg(folder.path()).start();
+    let mut run = chaos(3, "--servers 1 --faults kill --seconds 5 --dir").arg(folder.path()).start();
     let mut lost = 0;
     wait_until("it has ended", || {
         // The running server keeps writing to its deleted files, and finds no log after the next kill.
@@ -54,7 +54,7 @@ fn lost_writes_of_a_store_are_found() {
     });
     let output = run.finish();
     assert!(lost > 0, "no log was deleted: {output}");
-    assert_violation(&output, &["VIOLATION: the history is not linearizable: Get of k"], folder.path());
+    assert_violation(&output, &["VIOLATION: the history is not linearizable: ", " of k"], folder.path());
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn gossip_daemons_survive_faults() {
 #[test]
 fn a_run_that_is_interrupted_leaves_nothing_behind() {
     let temporary = temp_dir();
-    let mut run = chaos(2, "--servers 1 --faults kill --seconds 600").env("TMPDIR", temporary.path()).start();
+    let mut run = chaos(3, "--servers 1 --faults kill --seconds 600").env("TMPDIR", temporary.path()).start();
     let is_empty = || fs::read_dir(temporary.path()).expect("there").next().is_none();
     wait_until("a server has written something", || !logs_in(temporary.path()).is_empty());
     run.signal(Signal::INT);

@@ -3,6 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
+pub(crate) mod keys;
 mod store;
 
 use std::path::PathBuf;

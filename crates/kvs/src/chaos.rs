@@ -78,10 +78,11 @@ fn run_with_faults(
     let padding_bytes = if engine.mount_disks(grid.servers(), options)? { PADDING_BYTES } else { 0 };
     grid.start_all()?;
     let begun = Instant::now();
-    let (recorder, events) = Recorder::open()?;
+    let (recorder, events) = Recorder::open_with(|step| step)?;
     let refusals = Arc::default();
-    let clients = Clients::start_with(&grid, options, &events, padding_bytes, &refusals)?;
-    drop(events);
+    let record = move |step| events.send(step).is_ok();
+    let clients =
+        Clients::start_with(&grid, options, Arc::new(record), &grid.ports(), padding_bytes, &refusals)?;
     let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
     let ending = AtomicBool::new(false);
     let faults = std::thread::scope(|scope| {

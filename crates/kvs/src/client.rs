@@ -202,6 +202,11 @@ impl Client {
                 }
                 Ok(operation) => {
                     let message = match self.session {
+                        // A read needs no session, so it does not depend on the first shard.
+                        None if operation.only_reads() => {
+                            let session = ClientSession { index: 0, nonce: self.rng.number() };
+                            KvsMessage::Ask(Ask { session, number: 1, operation: operation.clone() })
+                        }
                         None => KvsMessage::Open { nonce: self.rng.number() },
                         Some(session) => {
                             self.number += 1;
@@ -302,7 +307,7 @@ impl Client {
     /// stores have rejected the request.
     fn accept_or_try_next(&mut self, now: Time, answer: Answer, out: &mut Outbox<ClientMessage>) {
         let Some(attempt) = &mut self.attempt else { return };
-        if !matches!(answer, Answer::Refused(_) | Answer::Unknown(_)) || super::quota::is_refusal(&answer) {
+        if !matches!(answer, Answer::Refused(_) | Answer::Unknown(_)) || answer.is_final_refusal() {
             self.finish(&answer, out);
             return;
         }

@@ -3,13 +3,14 @@
 
 use ovid_agent::hash::scramble;
 use ovid_agent::rng::Rng;
-use ovid_agent::{ErasedAgent, Outcome, Port, Routed, Wire, WireError};
-use ovid_log::shard::Divisible;
+use ovid_agent::{ErasedAgent, Outcome, Peer, Port, Routed, Wire, WireError};
+use ovid_log::shard::{Divisible, Progress};
 
 use super::Kvs;
 use super::client::ClientPool;
 use super::message::{Answer, Ask, ClientSession, KvsMessage};
-use super::quota::{is_refusal, is_substitute, routing_key};
+use super::protocol::{HttpMessage, Message};
+use super::quota::{is_substitute, routing_key};
 
 impl Divisible for Kvs {
     fn route(message: &KvsMessage) -> Routed<&str> {
@@ -17,7 +18,7 @@ impl Divisible for Kvs {
     }
 
     fn route_bytes(bytes: &[u8]) -> Option<Routed<&str>> {
-        route_from_prefix(bytes)
+        route_from_prefix(bytes).or_else(|| HttpMessage::route_bytes(bytes))
     }
 
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
@@ -45,8 +46,23 @@ impl Divisible for Kvs {
         KvsMessage::decode(Port::ANSWERS, record).is_ok_and(|message| is_substitute(&message))
     }
 
+    fn waiting_read(&self, token: u64) -> Option<(Peer, Routed<&str>)> {
+        self.reads.unconfirmed(token).map(|(from, read)| (from, route_any(read)))
+    }
+
+    fn set_progress(&mut self, progress: Progress) {
+        self.progress = progress;
+    }
+
     fn first_shards(&self) -> u32 {
         self.state.divided().unwrap_or(1)
+    }
+}
+
+pub(super) fn route_any(message: &Message) -> Routed<&str> {
+    match message {
+        Message::Text(message) => route(message),
+        Message::Http(message) => message.route(),
     }
 }
 
@@ -62,7 +78,7 @@ fn route(message: &KvsMessage) -> Routed<&str> {
         }
         KvsMessage::Answer { session, number, answer } => {
             let outcome = match answer {
-                answer if is_refusal(answer) => Outcome::Final,
+                answer if answer.is_final_refusal() => Outcome::Final,
                 Answer::Refused(_) => Outcome::Refused,
                 Answer::Unknown(_) => Outcome::Unknown,
                 Answer::Done | Answer::Value(_) | Answer::Nothing | Answer::Forgotten => Outcome::Final,

@@ -13,15 +13,15 @@
 //! **Messages.** A client first opens a session. This appends a log record, whose index becomes the session's
 //! unique id. The client then sends one numbered request at a time and retries it until it gets a response
 //! (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3). The store responds once the
-//! request's record is committed.
+//! request's record is committed. A read needs neither a session nor a record ([`reads`]). HTTP clients talk
+//! to a [`gateway`], which has its own [`protocol`].
 //!
 //! **Invariants.**
-//! - A request's result is sent only after its record is committed.
+//! - A write's result is sent only after its record is committed.
 //! - A write is applied at most once. A duplicate is recognised by its sequence number and gets the original
 //!   response. The store keeps a bounded number of sessions. A client whose session was evicted cannot write
 //!   until it opens a new session.
-//! - Reads also go through the log, because a deposed leader could otherwise serve stale data. A local log
-//!   would not need this, but the store does not know which kind of log it has.
+//! - A read is answered only after a read barrier, because a deposed leader could otherwise serve stale data.
 //! - Log corruption loses only the corrupt records: the store applies the rest and counts the missing
 //!   records. If the record that opened a session is lost, the session's later requests are still applied.
 //! - The rows (the key-value pairs of the incremental snapshot) hold the entire state, so a replicated log
@@ -49,37 +49,56 @@ mod deprecated;
 mod division;
 #[cfg(test)]
 mod front_tests;
+mod gateway;
+mod http_client;
+mod http_requests;
 mod message;
+mod protocol;
 mod quota;
+mod reads;
 mod refusals;
 mod reload;
 #[cfg(test)]
 mod shard_tests;
 pub mod sim;
 mod state;
+mod store;
+#[cfg(test)]
+mod tests;
+mod workload;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 
 use ovid_agent::grid::Port;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Configure, Division, Index, Input, Mistake, Outbox, Peer, Refusal, Registry, Row, Setup, Wire,
-    unknown_data,
+    Agent, Configure, Division, Index, Input, LogKeeper, Mistake, Outbox, Peer, Refusal, Registry, Row,
+    Setup, Wire, unknown_data,
 };
-use ovid_log::shard;
+use ovid_log::shard::{self, Progress};
 
 pub use self::client::{Client, ClientMessage, RetryPolicy};
+use self::http_requests::{ANNOUNCEMENT_KEY, Upgrade};
 pub use self::message::{Answer, Ask, ClientSession, KEY_BYTES_MAX, KvsMessage, Operation, VALUE_BYTES_MAX};
+use self::protocol::{HttpMessage, LEVEL, Message};
 use self::quota::Quota;
+use self::reads::Reads;
 use self::state::{Lookup, State};
+pub use self::store::Store;
 
-/// The `kvs` agent: the store. It accepts requests on any port.
+/// The store, without its client port. It accepts requests on any port.
 #[derive(Debug)]
 pub struct Kvs {
     state: State,
     /// The clients that are waiting for their request to be committed.
     waiting: BTreeMap<RequestId, Peer>,
+    reads: Reads,
+    has_log: bool,
+    upgrade: Upgrade,
+    /// How far this shard has got in handing keys over.
+    progress: Progress,
     quota: Quota,
     counts: Counts,
     halted: Option<String>,
@@ -110,7 +129,7 @@ impl Configure for Kvs {
         if quota.bytes_max == Some(0) {
             return Err(Mistake::in_attr("quota_bytes", "the quota must be at least 1"));
         }
-        let store = Self { quota, ..Self::new(clients_max) };
+        let store = Self { quota, has_log: setup.log() != LogKeeper::Nothing, ..Self::new(clients_max) };
         Ok(if setup.shard() == 0 { store } else { store.of_later_shard() })
     }
 
@@ -126,6 +145,10 @@ impl Kvs {
         Self {
             state: State::new(clients_max),
             waiting: BTreeMap::new(),
+            reads: Reads::default(),
+            has_log: true,
+            upgrade: Upgrade::at_level(LEVEL, false),
+            progress: Progress { from: 1, to: 1, finished: true },
             quota: Quota::new(None),
             counts: Counts::default(),
             halted: None,
@@ -140,13 +163,35 @@ impl Kvs {
         self
     }
 
-    fn on_request(&mut self, from: Peer, message: &KvsMessage, out: &mut Outbox<KvsMessage>) {
-        let Some(id) = RequestId::of(message) else {
+    fn step(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
+        match input {
+            Input::Message { from, message: Message::Text(message), .. } => {
+                self.on_request(now, from, message, out);
+            }
+            Input::Message { from, message: Message::Http(HttpMessage::Request(request)), .. } => {
+                self.on_http_request(now, from, request, out);
+            }
+            Input::Message { .. } => self.counts.not_understood += 1,
+            Input::Committed { index, record } => self.committed(index, record, out),
+            Input::NotCommitted { record, why } => self.not_committed(record, why, out),
+            Input::Barrier { token } => self.on_barrier(now, token, out),
+            Input::Timeout => self.expire_watches(now, out),
+            Input::Restore { rows, first, last } => self.restore(rows, first, last),
+            _ => {}
+        }
+    }
+
+    fn on_request(&mut self, now: Time, from: Peer, message: KvsMessage, out: &mut Outbox<Message>) {
+        let Some(id) = RequestId::of(&message) else {
             self.counts.not_understood += 1;
             return;
         };
-        if let KvsMessage::Ask(ask) = message {
+        if let KvsMessage::Ask(ask) = &message {
             let known = match ask.operation.check() {
+                // Without a log no barrier completes, whereas a proposal gets a helpful error.
+                Ok(()) if ask.operation.only_reads() && self.has_log => {
+                    return self.reads.await_barrier(now, from, Message::Text(message), out);
+                }
                 Ok(()) => self.state.known(ask),
                 Err(why) => {
                     self.counts.refused += 1;
@@ -157,29 +202,35 @@ impl Kvs {
                 Lookup::New | Lookup::UnknownSession => {}
                 Lookup::Answered(answer) => {
                     self.counts.repeated += 1;
-                    out.send(from, id.answer(Quota::response(message, answer, None)));
+                    out.send(from, id.answer(Quota::response(&message, answer, None)));
                     return;
                 }
                 Lookup::Superseded => return,
             }
         }
+        if self.await_commit(id, from) {
+            let mut record = Vec::new();
+            self.quota.admit(id, &message, &self.state).unwrap_or(message).encode(&mut record);
+            out.propose(record);
+        }
+    }
+
+    /// Notes who waits for a request, and returns whether the request has to be proposed.
+    fn await_commit(&mut self, id: RequestId, from: Peer) -> bool {
         if self.waiting.len() >= WAITING_MAX && !self.waiting.contains_key(&id) {
             // Drop the request. The client will retry.
             self.counts.refused += 1;
-            return;
+            return false;
         }
-        if self.waiting.insert(id, from).is_some() {
-            self.counts.repeated += 1;
-            return;
-        }
-        let mut record = Vec::new();
-        self.quota.admit(id, message, &self.state).as_ref().unwrap_or(message).encode(&mut record);
-        out.propose(record);
+        let is_new = self.waiting.insert(id, from).is_none();
+        self.counts.repeated += u64::from(!is_new);
+        is_new
     }
 
-    fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<KvsMessage>) {
-        let message = match KvsMessage::decode(Port::ANSWERS, record) {
-            Ok(message) => message,
+    fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<Message>) {
+        let message = match Message::decode(Port::ANSWERS, record) {
+            Ok(Message::Text(message)) => message,
+            Ok(Message::Http(record)) => return self.on_http_record(index, &record, out),
             // The sharding layer replaces its own control records with empty records before it passes them to
             // the store, so an empty record is not an error.
             Err(_) if record.is_empty() => return self.state.advance(index),
@@ -195,6 +246,13 @@ impl Kvs {
             }
             _ => format!("record {index}: {}", message.kind()),
         });
+        if let KvsMessage::Ask(Ask { operation, .. }) = &message {
+            if operation.only_reads() {
+                self.upgrade.is_wanted |= operation.key() == ANNOUNCEMENT_KEY;
+            } else {
+                self.wake_watches(operation.key(), false, out);
+            }
+        }
         let Some(id) = RequestId::of(&message) else { return };
         let Some(peer) = self.waiting.remove(&id) else { return };
         let why = self.quota.settle(id);
@@ -202,7 +260,7 @@ impl Kvs {
             Some(KvsMessage::Answer { answer, .. }) => {
                 out.send(peer, id.answer(Quota::response(&message, answer, why.as_deref())));
             }
-            Some(opened) => out.send(peer, opened),
+            Some(opened) => out.send(peer, Message::Text(opened)),
             None => {}
         }
     }
@@ -228,9 +286,15 @@ impl Kvs {
         }
     }
 
-    fn not_committed(&mut self, record: &[u8], why: &Refusal, out: &mut Outbox<KvsMessage>) {
+    fn not_committed(&mut self, record: &[u8], why: &Refusal, out: &mut Outbox<Message>) {
         self.counts.not_committed += 1;
-        let Ok(message) = KvsMessage::decode(Port::ANSWERS, record) else { return };
+        let message = match Message::decode(Port::ANSWERS, record) {
+            Ok(Message::Text(message)) => message,
+            Ok(Message::Http(HttpMessage::Request(request))) => {
+                return self.on_http_refusal(&request, why, out);
+            }
+            _ => return,
+        };
         let Some(id) = RequestId::of(&message) else { return };
         let Some(peer) = self.waiting.remove(&id) else { return };
         self.quota.settle(id);
@@ -250,14 +314,32 @@ impl Kvs {
 impl Agent for Kvs {
     type Msg = KvsMessage;
 
-    fn handle(&mut self, _: Time, input: Input<'_, KvsMessage>, out: &mut Outbox<KvsMessage>) {
-        match input {
-            Input::Message { from, message, .. } => self.on_request(from, &message, out),
-            Input::Committed { index, record } => self.committed(index, record, out),
-            Input::NotCommitted { record, why } => self.not_committed(record, why, out),
-            Input::Restore { rows, first, last } => self.restore(rows, first, last),
-            _ => {}
+    fn handle(&mut self, now: Time, input: Input<'_, KvsMessage>, out: &mut Outbox<KvsMessage>) {
+        let Ok(input) = input.try_map(|_, message| Ok::<_, Infallible>(Message::Text(message)));
+        let mut own = Outbox::new(out.tracing());
+        self.step(now, input, &mut own);
+        for output in own.drain() {
+            out.push(output.map(|message| match message {
+                Message::Text(message) => message,
+                Message::Http(_) => unreachable!("only the requests of gateways get such a reply"),
+            }));
         }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.reads.deadline()
+    }
+
+    fn feature_level(&self) -> u8 {
+        LEVEL
+    }
+
+    fn wanted_feature_level(&self) -> u8 {
+        if self.upgrade.is_wanted || self.state.has_indexes() { LEVEL } else { 1 }
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.upgrade = Upgrade::at_level(level, self.upgrade.is_wanted);
     }
 
     fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
@@ -286,6 +368,8 @@ impl Agent for Kvs {
             ("refused_full", self.quota.refused),
             ("clients", self.state.clients() as u64),
             ("waiting", self.waiting.len() as u64),
+            ("reads", self.reads.answered),
+            ("watches", self.reads.watches() as u64),
             ("repeated", self.counts.repeated),
             ("refused", self.counts.refused),
             ("not_committed", self.counts.not_committed),
@@ -314,8 +398,8 @@ impl RequestId {
         }
     }
 
-    fn answer(self, answer: Answer) -> KvsMessage {
-        KvsMessage::Answer { session: self.session, number: self.number, answer }
+    fn answer(self, answer: Answer) -> Message {
+        Message::Text(KvsMessage::Answer { session: self.session, number: self.number, answer })
     }
 }
 
@@ -326,208 +410,5 @@ const WAITING_MAX: usize = 4096;
 
 /// The agent types of this crate.
 fn registry() -> Registry {
-    Registry::empty().with::<Client>("client").with::<Kvs>("kvs")
-}
-
-#[cfg(test)]
-mod tests {
-    use ovid_agent::{Attrs, Dest, Output};
-
-    use super::*;
-
-    const ANN: Peer = Peer(1);
-
-    /// A store with an in-memory log. Proposals stay pending until the test commits them.
-    struct Store {
-        kvs: Kvs,
-        log: Vec<Vec<u8>>,
-        committed: usize,
-        sent: Vec<(Dest, KvsMessage)>,
-    }
-
-    impl Store {
-        fn new() -> Self {
-            Self { kvs: Kvs::new(10), log: Vec::new(), committed: 0, sent: Vec::new() }
-        }
-
-        fn input(&mut self, input: Input<'_, KvsMessage>) {
-            let mut out = Outbox::default();
-            self.kvs.handle(Time::ZERO, input, &mut out);
-            for output in out.drain() {
-                match output {
-                    Output::Propose { record } => self.log.push(record),
-                    Output::Send { to, message } => self.sent.push((to, message)),
-                    other => panic!("not expected of a store: {other:?}"),
-                }
-            }
-        }
-
-        fn receive(&mut self, from: Peer, message: KvsMessage) {
-            self.input(Input::Message { from, port: Port(1), message });
-        }
-
-        fn commit_all(&mut self) {
-            while let Some(record) = self.log.get(self.committed).cloned() {
-                self.committed += 1;
-                self.input(Input::Committed { index: Index(self.committed as u64), record: &record });
-            }
-        }
-
-        fn open(&mut self) -> ClientSession {
-            self.receive(ANN, KvsMessage::Open { nonce: 7 });
-            self.commit_all();
-            match self.sent.pop() {
-                Some((_, KvsMessage::Opened { session })) => session,
-                other => panic!("not opened: {other:?}"),
-            }
-        }
-
-        fn restart(&mut self) {
-            (self.kvs, self.committed) = (Kvs::new(10), 0);
-            self.commit_all();
-            assert_eq!(self.sent, [], "nobody waits after a restart");
-            self.input(Input::Start);
-        }
-
-        fn answers(&mut self) -> Vec<(Dest, Answer)> {
-            let answers = self.sent.drain(..).map(|(to, message)| match message {
-                KvsMessage::Answer { answer, .. } => (to, answer),
-                other => panic!("no answer: {other:?}"),
-            });
-            answers.collect()
-        }
-    }
-
-    fn put(session: ClientSession, number: u64) -> KvsMessage {
-        let operation = Operation::Put { key: "k".into(), value: format!("v{number}") };
-        KvsMessage::Ask(Ask { session, number, operation })
-    }
-
-    fn get(session: ClientSession, number: u64) -> KvsMessage {
-        KvsMessage::Ask(Ask { session, number, operation: Operation::Get { key: "k".into() } })
-    }
-
-    #[test]
-    fn nothing_changes_and_nothing_is_answered_before_the_record_is_committed() {
-        let mut store = Store::new();
-        let session = store.open();
-        store.receive(ANN, put(session, 1));
-        store.receive(ANN, get(session, 2));
-        assert_eq!((store.kvs.state.keys(), store.answers()), (0, vec![]));
-        store.commit_all();
-        assert_eq!(store.answers(), [(ANN.into(), Answer::Done), (ANN.into(), Answer::Value("v1".into()))]);
-    }
-
-    #[test]
-    fn a_repeated_pending_request_is_proposed_once_and_its_last_sender_gets_the_answer() {
-        let mut store = Store::new();
-        let session = store.open();
-        store.receive(ANN, put(session, 1));
-        store.receive(Peer(2), put(session, 1));
-        assert_eq!(store.log.len(), 2);
-        store.commit_all();
-        assert_eq!(store.answers(), [(Peer(2).into(), Answer::Done)]);
-        store.receive(ANN, put(session, 1));
-        assert_eq!((store.log.len(), store.answers()), (2, vec![(ANN.into(), Answer::Done)]));
-    }
-
-    #[test]
-    fn a_restarted_store_recovers_from_its_log() {
-        let mut store = Store::new();
-        let session = store.open();
-        store.receive(ANN, put(session, 1));
-        store.commit_all();
-        store.sent.clear();
-        let before = store.kvs.state.clone();
-        store.restart();
-        assert_eq!(store.kvs.state, before);
-        store.receive(ANN, put(session, 1));
-        assert_eq!((store.log.len(), store.answers()), (2, vec![(ANN.into(), Answer::Done)]));
-    }
-
-    #[test]
-    fn requests_pending_while_the_state_is_replaced_are_repeated_and_answered() {
-        let mut store = Store::new();
-        let session = store.open();
-        store.receive(ANN, put(session, 1));
-        store.receive(ANN, get(session, 2));
-        // Build a snapshot on another server, which has applied the `put` but not the `get`.
-        let mut other = Store::new();
-        other.log = store.log[..2].to_vec();
-        other.commit_all();
-        let rows = other.kvs.take_rows();
-        let (some, rest) = rows.split_at(1);
-        store.input(Input::Restore { rows: some, first: true, last: None });
-        store.input(Input::Restore { rows: rest, first: false, last: Some(Index(2)) });
-        assert_eq!((store.answers(), store.kvs.state.applied()), (vec![], Index(2)));
-        store.receive(ANN, put(session, 1));
-        assert_eq!((store.log.len(), store.answers()), (3, vec![(ANN.into(), Answer::Done)]));
-        store.receive(ANN, get(session, 2));
-        assert_eq!(store.log.len(), 4, "proposed again");
-        store.committed = 2;
-        store.commit_all();
-        assert_eq!(
-            store.answers(),
-            [(ANN.into(), Answer::Value("v1".into()))],
-            "one response for both proposals"
-        );
-    }
-
-    #[test]
-    fn the_answer_to_a_refused_proposal_says_whether_it_may_have_been_applied() {
-        let mut store = Store::new();
-        let session = store.open();
-        let mut answer_to = |message: KvsMessage, why: Refusal| {
-            store.receive(ANN, message);
-            let record = store.log.pop().expect("a proposal");
-            store.input(Input::NotCommitted { record: &record, why: &why });
-            store.answers().pop().map(|(_, answer)| answer)
-        };
-        assert_eq!(answer_to(put(session, 1), Refusal::Busy), None);
-        assert!(
-            matches!(answer_to(put(session, 1), Refusal::NoLog), Some(Answer::Refused(why)) if why.contains("local"))
-        );
-        let failed = Refusal::Failed("disk".into());
-        assert!(matches!(answer_to(put(session, 1), failed.clone()), Some(Answer::Unknown(_))));
-        assert!(matches!(answer_to(get(session, 2), failed.clone()), Some(Answer::Refused(_))));
-        assert!(matches!(answer_to(KvsMessage::Open { nonce: 1 }, failed), Some(Answer::Refused(_))));
-    }
-
-    #[test]
-    fn invalid_messages_change_nothing() {
-        let mut store = Store::new();
-        let session = store.open();
-        let operation = Operation::Put { key: "two words".into(), value: "v".into() };
-        store.receive(ANN, KvsMessage::Ask(Ask { session, number: 1, operation }));
-        assert_eq!(store.answers(), [(ANN.into(), Answer::Refused("a key is one word".into()))]);
-        store.receive(ANN, KvsMessage::Opened { session });
-        assert_eq!((store.log.len(), store.answers()), (1, vec![]));
-        assert!(store.kvs.counters().contains(&("not_understood", 1)));
-    }
-
-    #[test]
-    fn an_unknown_record_field_or_row_halts_the_store() {
-        let put = |more: &str| {
-            let operation = format!(r#"{{"put":{{"key":"k","value":"v"{more}}}}}"#);
-            format!(r#"{{"ask":{{"session":{{"index":1,"nonce":7}},"number":1,"operation":{operation}}}}}"#)
-        };
-        for (record, keys) in [(put(""), 1), (put(r#","ttl":5"#), 0), (r#"{"drop":"all"}"#.to_owned(), 0)] {
-            let mut store = Store::new();
-            store.open();
-            store.input(Input::Committed { index: Index(2), record: record.as_bytes() });
-            let has_halted = store.kvs.halted().is_some_and(|why| why.contains("record 2"));
-            assert_eq!((store.kvs.state.keys(), has_halted), (keys, keys == 0), "{record}");
-        }
-        let mut store = Store::new();
-        let rows = [Row { key: "leases".into(), value: Some("[]".into()) }];
-        store.input(Input::Restore { rows: &rows, first: true, last: Some(Index(2)) });
-        assert!(store.kvs.halted().is_some_and(|why| why.contains("leases")));
-    }
-
-    #[test]
-    fn a_session_limit_of_zero_is_rejected() {
-        let attrs: Attrs = serde_json::from_str(r#"{"clients": 0}"#).expect("an object");
-        let error = Kvs::configure(&mut Setup::new("k", &attrs, &[], 1)).expect_err("zero clients");
-        assert_eq!(error.to_string(), "attrs.clients: the session limit must be at least 1");
-    }
+    Registry::empty().with::<Client>("client").with::<Store>("kvs")
 }

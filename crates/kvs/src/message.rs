@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 pub const KEY_BYTES_MAX: usize = 256;
 /// The maximum value length, in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
+/// The reason for refusing to `get` some of the values that were written through the client port.
+pub(crate) const NOT_TEXT: &str =
+    "the value is binary, too long or has several lines; read it through the client port";
 
-/// A protocol message. The store proposes requests to its log unchanged.
+/// A protocol message. The store proposes writes to its log unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum KvsMessage {
@@ -119,6 +122,13 @@ pub enum Answer {
     /// The client's session was evicted, so the store cannot tell whether the request is a duplicate. The
     /// store did not apply the request this time, but may have applied it earlier.
     Forgotten,
+}
+
+impl Answer {
+    /// Whether this is a refusal that every replica would give, so that there is no point in asking another.
+    pub(crate) fn is_final_refusal(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.starts_with(crate::quota::FULL) || why == NOT_TEXT)
+    }
 }
 
 impl KvsMessage {

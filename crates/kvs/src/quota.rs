@@ -20,7 +20,7 @@ use super::message::{Answer, Ask, KvsMessage, Operation};
 use super::state::State;
 
 /// The start of the reason in every refusal.
-const FULL: &str = "the store is full: ";
+pub(super) const FULL: &str = "the store is full: ";
 
 #[derive(Debug)]
 pub(super) struct Quota {
@@ -45,15 +45,20 @@ impl Quota {
         let KvsMessage::Ask(Ask { operation: Operation::Put { key, value }, .. }) = request else {
             return None;
         };
-        let decision = self.decide(state.growth(key, value), state);
-        let substitute = decision.is_err().then(|| {
+        (!self.reserve(id, state.growth(key, value.as_bytes()), state)).then(|| {
             let operation = Operation::Delete { key: substitute_key(key) };
             KvsMessage::Ask(Ask { session: id.session, number: id.number, operation })
-        });
-        self.refused += u64::from(decision.is_err());
+        })
+    }
+
+    /// Decides on a put that adds `growth` bytes, and returns whether there is room for it.
+    pub(super) fn reserve(&mut self, id: RequestId, growth: u64, state: &State) -> bool {
+        let decision = self.decide(growth, state);
+        let has_room = decision.is_ok();
+        self.refused += u64::from(!has_room);
         self.pending_bytes += decision.as_ref().unwrap_or(&0);
         self.pending.insert(id, decision);
-        substitute
+        has_room
     }
 
     fn decide(&self, growth: u64, state: &State) -> Result<u64, String> {
@@ -112,12 +117,6 @@ pub(super) fn is_substitute(request: &KvsMessage) -> bool {
 /// committed, the put is not refused but redirected, and the key's new shard decides again.
 pub(super) fn routing_key(key: &str) -> &str {
     key.split_once(' ').map_or(key, |(key, _)| key)
-}
-
-/// Whether a response refuses a put for lack of space. Every replica gives the same response, so there is no
-/// point in asking another.
-pub(super) fn is_refusal(answer: &Answer) -> bool {
-    matches!(answer, Answer::Refused(why) if why.starts_with(FULL))
 }
 
 /// Whether a client's reply line refuses a put for lack of space.

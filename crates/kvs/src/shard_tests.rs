@@ -21,6 +21,7 @@ struct Member {
     now: Time,
     applied: u64,
     proposals: VecDeque<Vec<u8>>,
+    barriers: Vec<u64>,
     sent: Vec<Message>,
     rows: BTreeMap<Bytes, Option<Bytes>>,
 }
@@ -29,8 +30,9 @@ impl Member {
     fn new(number: u32, clients: u32) -> Self {
         let kvs = if number == 0 { Kvs::new(clients) } else { Kvs::new(clients).of_later_shard() };
         let shard = Shard::new(kvs, number, LogKeeper::Disk);
-        let (proposals, sent, rows) = Default::default();
-        let mut member = Self { shard, clients, now: Time::ZERO, applied: 0, proposals, sent, rows };
+        let (proposals, barriers, sent, rows) = Default::default();
+        let mut member =
+            Self { shard, clients, now: Time::ZERO, applied: 0, proposals, barriers, sent, rows };
         member.input(Input::Start);
         member.control(Control::Probe);
         member
@@ -42,6 +44,7 @@ impl Member {
         for output in out.drain() {
             match output {
                 Output::Propose { record } => self.proposals.push_back(record),
+                Output::Barrier { token } => self.barriers.push(token),
                 Output::Send { message, .. } => self.sent.push(message),
                 other => panic!("not expected of a shard: {other:?}"),
             }
@@ -58,6 +61,9 @@ impl Member {
             assert!(record.len() <= RECORD_BYTES_MAX);
             self.applied += 1;
             self.input(Input::Committed { index: Index(self.applied), record: &record });
+        }
+        for token in std::mem::take(&mut self.barriers) {
+            self.input(Input::Barrier { token });
         }
         std::mem::take(&mut self.sent)
     }
@@ -200,6 +206,19 @@ fn a_request_for_a_migrating_key_waits_and_is_then_redirected() {
     assert_eq!(members[0].shard.service.keys_from("").count(), 0);
     let receipt = carry(&mut members, parcel).remove(0);
     assert!(matches!(carry(&mut members, receipt)[0], Message::Control(Control::Moved { shard: 1, .. })));
+}
+
+#[test]
+fn a_read_whose_key_moves_before_its_barrier_completes_is_redirected() {
+    let mut members = [Member::new(0, 9), Member::new(1, 9)];
+    members[0].arrive(Message::Service(KvsMessage::Ask(get(&key_in(1, 2)))));
+    let barriers = std::mem::take(&mut members[0].barriers);
+    let mut mail = members[0].control(Control::Begin { from: 1, to: 2 });
+    while let Some(message) = mail.pop() {
+        mail.extend(carry(&mut members, message));
+    }
+    members[0].barriers = barriers;
+    assert!(matches!(members[0].commit()[..], [Message::Control(Control::Moved { shard: 1, .. })]));
 }
 
 #[test]

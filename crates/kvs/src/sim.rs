@@ -1,6 +1,7 @@
-//! The `kvs` and `kvs-replicated` scenarios, in which clients put, get and delete keys. `kvs` has one store
-//! with its log on a simulated disk. `kvs-replicated` has three stores with a replicated log. Both use the
-//! same store agent. A third scenario, `kvs-sharded`, reuses their checkers.
+//! The `kvs` and `kvs-replicated` scenarios, in which clients put, get and delete keys. Every second client
+//! uses the client port, where it also compares and swaps. `kvs` has one store with its log on a simulated
+//! disk. `kvs-replicated` has three stores with a replicated log. Both use the same store agent. A third
+//! scenario, `kvs-sharded`, reuses their checkers.
 //!
 //! Checked properties: the history that clients observe is linearizable, and a crash loses no committed
 //! record. After all faults have ended, every command of a running client gets a response, and every client
@@ -8,6 +9,7 @@
 
 pub mod boxes;
 mod checkers;
+mod http_client;
 mod node;
 mod sharded;
 
@@ -28,6 +30,7 @@ use ovid_sim::{
 use ovid_trace::Event;
 
 use self::checkers::{Answered, Durable, Linearizable};
+use self::http_client::HttpClient;
 use self::node::{Node, ServiceMessage, Store};
 pub use self::sharded::ShardedKvsScenario;
 use crate::{Client, Kvs, KvsMessage, RetryPolicy};
@@ -47,7 +50,7 @@ impl Scenario for KvsScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        run_service(&mut Cluster::new(plan, |clients| Box::new(Kvs::new(clients))), plan, trace)
+        run_service(&mut Cluster::new(plan, |clients| Box::new(store(clients))), plan, trace)
     }
 }
 
@@ -75,8 +78,17 @@ impl Scenario for ReplicatedKvsScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        run_service(&mut Cluster::replicated(plan), plan, trace)
+        run_service(&mut Cluster::replicated_of(plan, store), plan, trace)
     }
+}
+
+fn store(clients: u32) -> crate::Store {
+    Kvs::new(clients).into()
+}
+
+/// A low session limit, so that client restarts cause evictions. Users of the client port have no sessions.
+fn sessions_max<M: ServiceMessage>(clients: u32) -> u32 {
+    if M::HAS_PORT { clients.div_ceil(2) + 1 } else { clients + 2 }
 }
 
 /// Creates a store, given its session limit, the address at which it first started, and a seed.
@@ -121,6 +133,11 @@ impl Users {
             }
             self.waiting.insert(client);
             let key = rng.below(KEYS);
+            if let Some(Node::Http(http)) = world.agent(client) {
+                let line = http.user.command(&format!("k{key}"), &format!("v{step}-{client}"), rng);
+                world.command(client, USER, &line);
+                continue;
+            }
             let line = match rng.below(20) {
                 0..9 => format!("put k{key} v{step}-{client}"),
                 9..17 => format!("get k{key}"),
@@ -144,9 +161,9 @@ const USER: Session = Session(1);
 /// The maximum clock drift of a store, in parts per million.
 const DRIFT_PPM_MAX: i32 = 24_000;
 
-impl Cluster {
+impl<M: ServiceMessage + 'static> Cluster<M> {
     /// One store with a local log.
-    fn new(plan: &Plan, make_store: fn(u32) -> Store) -> Self {
+    fn new(plan: &Plan, make_store: fn(u32) -> Store<M>) -> Self {
         Self::with(plan, 1, Box::new(move |clients, _, _| make_store(clients)))
     }
 }
@@ -156,9 +173,11 @@ impl Cluster<ReplicatedMessage<Message, KvsMessage>> {
     pub fn replicated(plan: &Plan) -> Self {
         Self::replicated_of(plan, Kvs::new)
     }
+}
 
-    /// Like [`Self::replicated`], with stores created by `make_kvs`.
-    pub fn replicated_of<A: Agent<Msg = KvsMessage> + 'static>(plan: &Plan, make_kvs: fn(u32) -> A) -> Self {
+impl<M: ServiceMessage + 'static> Cluster<ReplicatedMessage<Message, M>> {
+    /// Three stores with a replicated log, with stores created by `make_kvs`.
+    pub fn replicated_of<A: Agent<Msg = M> + 'static>(plan: &Plan, make_kvs: fn(u32) -> A) -> Self {
         let options = options(plan.seed);
         let greets = (plan.carrier == Carrier::Datagram).then_some((Duration::from_millis(100), 2));
         let make_store = move |clients: u32, peer: Peer, seed: u64| {
@@ -260,12 +279,14 @@ impl<M: ServiceMessage> Service for Cluster<M> {
 
     fn make(&mut self, peer: Peer, seed: u64) -> Node<M> {
         if peer.0 < self.stores {
-            // Keep the session limit low, so that client restarts cause evictions.
             return Node::Store((self.make_store)(
-                self.clients + 2,
+                sessions_max::<M>(self.clients),
                 self.moves.addresses.server_at(peer),
                 seed,
             ));
+        }
+        if M::HAS_PORT && peer.0.is_multiple_of(2) {
+            return Node::Http(Box::new(HttpClient::new(seed)));
         }
         // Use a short timeout, so that clients give up occasionally and the checkers also see calls without a
         // response.

@@ -1,22 +1,30 @@
 //! The store's state machine. Its state depends only on the committed records.
 
 mod entries;
+mod indexes;
 mod migration;
 mod rows;
+mod writers;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::Index;
 use serde::{Deserialize, Serialize};
 
 use self::entries::Entries;
+use self::indexes::Indexes;
 use self::rows::Changed;
-use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
+use self::writers::Writers;
+use super::message::{Answer, Ask, ClientSession, KvsMessage, NOT_TEXT, Operation, VALUE_BYTES_MAX};
 
 /// The values by key, and the client sessions with their cached responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct State {
     entries: Entries,
+    /// `None` until a client port is used.
+    indexes: Option<Indexes>,
+    writers: Writers,
     /// The client sessions, keyed by the index of the record that opened them.
     clients: BTreeMap<u64, SessionState>,
     /// The sessions in least-recently-used order. Each pair holds the index of the session's latest record
@@ -68,6 +76,8 @@ impl State {
     pub(super) fn new(clients_max: usize) -> Self {
         Self {
             entries: Entries::default(),
+            indexes: None,
+            writers: Writers::default(),
             clients: BTreeMap::new(),
             by_use: BTreeSet::new(),
             clients_max,
@@ -89,8 +99,19 @@ impl State {
     }
 
     /// The keys with their values.
-    pub(super) fn entries(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.entries.iter()
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
+        self.entries.starting_at("").map(|(key, entry)| (key, String::from_utf8_lossy(&entry.value)))
+    }
+
+    /// The response to the text command `get`.
+    pub(super) fn get(&self, key: &str) -> Answer {
+        let Some(entry) = self.entries.get(key) else { return Answer::Nothing };
+        match str::from_utf8(&entry.value) {
+            Ok(text) if text.len() <= VALUE_BYTES_MAX && !text.contains('\n') => {
+                Answer::Value(text.to_owned())
+            }
+            _ => Answer::Refused(NOT_TEXT.to_owned()),
+        }
     }
 
     pub(super) fn keys(&self) -> usize {
@@ -190,22 +211,16 @@ impl State {
     }
 
     fn perform(&mut self, operation: &Operation) -> Answer {
-        if !operation.only_reads() {
-            self.key_changed(operation.key());
-        }
         match operation {
             Operation::Put { key, value } => {
-                self.entries.insert(key.clone(), value.clone());
+                self.put(key, value.as_bytes(), 0);
                 Answer::Done
             }
-            Operation::Get { key } => match self.entries.get(key) {
-                Some(value) => Answer::Value(value.clone()),
-                None => Answer::Nothing,
-            },
-            Operation::Delete { key } => match self.entries.remove(key) {
-                Some(_) => Answer::Done,
-                None => Answer::Nothing,
-            },
+            Operation::Get { key } => self.get(key),
+            // A key with a space marks the substitute for a refused put (`quota`), but the client port can
+            // create such a key.
+            Operation::Delete { key } if !key.contains(' ') && self.remove(key) => Answer::Done,
+            Operation::Delete { .. } => Answer::Nothing,
         }
     }
 
@@ -330,13 +345,13 @@ mod tests {
         assert_eq!(done(&mut state, 1, 20, 5, "first"), Some(Answer::Done));
         assert_eq!(done(&mut state, 2, 30, 1, "second"), Some(Answer::Done));
         assert_eq!(done(&mut state, 3, 20, 5, "first"), Some(Answer::Done), "a duplicate");
-        assert_eq!(state.entries["k"], "second");
+        assert_eq!(state.get("k"), Answer::Value("second".into()));
         // A third session evicts the session with the oldest write.
         assert_eq!(done(&mut state, 4, 40, 1, "third"), Some(Answer::Done));
         for evicted in [20, 15] {
             assert_eq!(done(&mut state, 5, evicted, 5, "first"), Some(Answer::Forgotten));
         }
-        assert_eq!(state.entries["k"], "third");
+        assert_eq!(state.get("k"), Answer::Value("third".into()));
         assert_eq!(done(&mut state, 6, 21, 1, "fourth"), Some(Answer::Done));
     }
 

@@ -148,7 +148,7 @@ impl HttpRequest {
     /// Returns the request's token. Clients of Consul's API send it in a header of their own, and older ones
     /// in a parameter.
     fn token(&self) -> Option<String> {
-        let is_consul = self.path.starts_with("/v1/kv");
+        let is_consul = self.path.starts_with("/v1/");
         let header =
             self.credentials("bearer").or_else(|| self.header("x-consul-token").filter(|_| is_consul));
         header.map(str::to_owned).or_else(|| is_consul.then(|| self.param("token"))?)

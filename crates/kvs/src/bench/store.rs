@@ -51,7 +51,8 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn start(shape: Shape, options: &Options, ports: Ports) -> anyhow::Result<Self> {
         let folder = Folder::create_in(&options.data, "ovid-bench-shards")?;
-        let (boxes, controls) = (addresses(ports.link_base)?, addresses(ports.master_base)?);
+        let (boxes, controls) =
+            (addresses(ports.link_base, CLIENTS + 1)?, addresses(ports.master_base, CLIENTS + 1)?);
         let mut file = entries(shape, &boxes, options.clients);
         boxes
             .iter()
@@ -153,9 +154,9 @@ fn entries(shape: Shape, boxes: &[SocketAddr], clients: usize) -> BoxesFile {
     file
 }
 
-/// One address per box, on consecutive ports from `base`. Fails if a port is in use, because the benchmark
+/// `count` addresses on consecutive ports from `base`. Fails if a port is in use, because the benchmark
 /// would otherwise reconfigure whatever box is running there.
-fn addresses(base: u16) -> anyhow::Result<Vec<SocketAddr>> {
+pub(super) fn addresses(base: u16, count: usize) -> anyhow::Result<Vec<SocketAddr>> {
     let address = |number| {
         let at = SocketAddr::from((
             Ipv4Addr::LOCALHOST,
@@ -165,7 +166,7 @@ fn addresses(base: u16) -> anyhow::Result<Vec<SocketAddr>> {
             .with_context(|| format!("cannot use {at}; --link-base and --master-base choose other ports"))?;
         Ok(at)
     };
-    (0..).take(CLIENTS + 1).map(address).collect()
+    (0..).take(count).map(address).collect()
 }
 
 /// A control connection that is attached to an agent.

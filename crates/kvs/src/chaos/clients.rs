@@ -1,5 +1,6 @@
 //! The workload. Each client is a thread that sends one command at a time to its own client agent, which
-//! forwards the command to the store. All client agents run in one box (server process).
+//! forwards the command to the store. All client agents run in one box (server process). Every second client
+//! uses the client ports instead, where it also compares and swaps.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,17 +8,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use crossbeam_channel::Sender;
 use ovid_agent::rng::Rng;
-use ovid_sim::linear::{RegisterInput, RegisterOutput};
+use ovid_sim::linear::RegisterOutput;
 use ovid_testbed::bench::master::Master;
 use ovid_testbed::chaos::Options;
 use ovid_testbed::chaos::workers::Workers;
 
 use super::grid::Grid;
-use super::recorder::Event;
+use super::recorder::{Event, Step};
+use crate::http_client::Connection;
 use crate::refusals::Refusals;
+use crate::workload::{Call, HttpUser};
+
+/// Records a step, and returns whether the recorder still runs.
+type Record = Arc<dyn Fn(Step) -> bool + Send + Sync>;
 
 /// The threads of all clients.
 #[derive(Debug)]
@@ -28,14 +34,22 @@ pub struct Clients {
 impl Clients {
     /// Connects and starts all clients. They report their operations to `events`.
     pub fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
-        Self::start_with(grid, options, events, 0, &Arc::default())
+        let events = events.clone();
+        let record = move |step| match step {
+            Step::Event(event) => events.send(event).is_ok(),
+            Step::Called { .. } => unreachable!("without ports, there are only text commands"),
+        };
+        Self::start_with(grid, options, Arc::new(record), &[], 0, &Arc::default())
     }
 
-    /// Like [`Clients::start`]. Each value gets `padding_bytes` more, and `refusals` sees every reply.
+    /// Like [`Clients::start`]. `ports` are the client ports. Each value of a text command gets
+    /// `padding_bytes` more, and `refusals` sees every reply.
+    #[expect(clippy::needless_pass_by_value, reason = "the recorder ends when the last clone is dropped")]
     pub(super) fn start_with(
         grid: &Grid,
         options: &Options,
-        events: &Sender<Event>,
+        record: Record,
+        ports: &[SocketAddr],
         padding_bytes: usize,
         refusals: &Arc<Mutex<Refusals>>,
     ) -> anyhow::Result<Self> {
@@ -53,7 +67,12 @@ impl Clients {
                 begun: Instant::now(),
                 written: 0,
                 padding: ".".repeat(padding_bytes),
-                events: events.clone(),
+                http: (number % 2 == 1 && !ports.is_empty()).then(|| Http {
+                    ports: ports.to_vec(),
+                    connection: None,
+                    user: HttpUser::default(),
+                }),
+                record: Arc::clone(&record),
                 refusals: Arc::clone(refusals),
             };
             workers.spawn(&format!("client {number}"), |ending| client.work(ending))?;
@@ -75,20 +94,28 @@ struct Client {
     /// The minimum time between two commands.
     interval: Duration,
     begun: Instant,
-    /// The number of values written, which makes each value unique.
+    /// The number of commands, which makes each value unique.
     written: u64,
     /// Appended to each value in the store, but left out of the history.
     padding: String,
-    events: Sender<Event>,
+    /// If set, the client uses this instead of `session`.
+    http: Option<Http>,
+    record: Record,
     refusals: Arc<Mutex<Refusals>>,
+}
+
+struct Http {
+    ports: Vec<SocketAddr>,
+    connection: Option<Connection>,
+    user: HttpUser,
 }
 
 impl Client {
     fn work(mut self, ending: &AtomicBool) -> anyhow::Result<()> {
         while !ending.load(Ordering::Relaxed) {
             let next = Instant::now() + self.interval;
-            let (key, input) = self.next_command();
-            self.ask(key, input)?;
+            let command = self.next_command();
+            self.ask(&command)?;
             thread::sleep(next.saturating_duration_since(Instant::now()));
         }
         // Finally, read every key once, with the keys divided among the clients. All servers are healthy now,
@@ -105,19 +132,18 @@ impl Client {
 
     /// Picks a random command. Each key is used heavily for a short time and rarely afterwards, so that its
     /// history stays short enough to check.
-    fn next_command(&mut self) -> (String, RegisterInput) {
+    fn next_command(&mut self) -> String {
         let now = self.generation();
         let generation = if self.rng.below(10) == 0 { self.rng.below(now + 1) } else { now };
         let key = key_of(generation, self.rng.below(KEYS));
-        let input = match self.rng.below(20) {
-            0..9 => {
-                self.written += 1;
-                RegisterInput::Put(format!("{}-{}", self.number, self.written))
-            }
-            9..18 => RegisterInput::Get,
-            _ => RegisterInput::Delete,
-        };
-        (key, input)
+        self.written += 1;
+        let value = format!("{}-{}", self.number, self.written);
+        match (&self.http, self.rng.below(20)) {
+            (Some(http), _) => http.user.command(&key, &value, &mut self.rng),
+            (None, 0..9) => format!("put {key} {value}"),
+            (None, 9..18) => format!("get {key}"),
+            (None, _) => format!("delete {key}"),
+        }
     }
 
     fn generation(&self) -> u64 {
@@ -126,7 +152,7 @@ impl Client {
 
     fn final_read(&mut self, key: &str) -> anyhow::Result<()> {
         let limit = Instant::now() + READ_TIMEOUT;
-        while self.ask(key.to_owned(), RegisterInput::Get)?.is_none() {
+        while self.ask(&format!("get {key}"))?.is_none() {
             ensure!(
                 Instant::now() < limit,
                 "all servers are running and connected, but {key} could not be read within {} s",
@@ -137,28 +163,61 @@ impl Client {
     }
 
     /// Sends a command and waits for the response. Returns `None` if the outcome is unknown.
-    fn ask(&mut self, key: String, input: RegisterInput) -> anyhow::Result<Option<RegisterOutput>> {
-        let command = match &input {
-            RegisterInput::Put(value) => format!("put {key} {value}"),
-            RegisterInput::Get => format!("get {key}"),
-            RegisterInput::Delete => format!("delete {key}"),
+    fn ask(&mut self, command: &str) -> anyhow::Result<Option<RegisterOutput>> {
+        let (key, call) = Call::of_command(command).context("an invalid command")?;
+        if let Some(http) = &mut self.http
+            && !http.connect(&mut self.rng)
+        {
+            return Ok(None);
+        }
+        self.record(Step::called(self.number, key, call, Instant::now()))?;
+        let answer = if let Some(http) = &mut self.http {
+            http.ask(command)
+        } else {
+            let padding = if command.starts_with("put ") { self.padding.as_str() } else { "" };
+            let answer = self.session.ask(&format!("{command}{padding}"))?;
+            let answer = String::from_utf8_lossy(&answer);
+            answer.strip_suffix(&self.padding).unwrap_or(&answer).to_owned()
         };
-        let padding = if matches!(input, RegisterInput::Put(_)) { self.padding.as_str() } else { "" };
-        let padded = format!("{command}{padding}");
-        self.record(Event::Called { client: self.number, key, input, at: Instant::now() })?;
-        let answer = self.session.ask(&padded)?;
-        let answer = String::from_utf8_lossy(&answer);
-        let answer = answer.strip_suffix(&self.padding).unwrap_or(&answer);
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).observe(&command, answer);
-        let output = RegisterOutput::of_answer(answer);
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).observe(command, &answer);
+        let output = RegisterOutput::of_answer(&answer);
         let known = output.is_some() || answer.starts_with("unknown ") || answer.starts_with("error ");
         ensure!(known, "unexpected response {answer:?} to {command:?}");
-        self.record(Event::Returned { client: self.number, output: output.clone(), at: Instant::now() })?;
+        self.record(Step::Event(Event::Returned {
+            client: self.number,
+            output: output.clone(),
+            at: Instant::now(),
+        }))?;
         Ok(output)
     }
 
-    fn record(&self, event: Event) -> anyhow::Result<()> {
-        self.events.send(event).map_err(|_| anyhow!("the recorder's thread exited unexpectedly"))
+    fn record(&self, step: Step) -> anyhow::Result<()> {
+        ensure!((self.record)(step), "the recorder's thread exited unexpectedly");
+        Ok(())
+    }
+}
+
+impl Http {
+    /// Connects to a random server, unless there is a connection. Returns whether there is one now.
+    fn connect(&mut self, rng: &mut Rng) -> bool {
+        if self.connection.is_none() {
+            self.connection = Connection::open(self.ports[rng.index(self.ports.len())], HTTP_TIMEOUT).ok();
+        }
+        if self.connection.is_none() {
+            thread::sleep(POLL_INTERVAL);
+        }
+        self.connection.is_some()
+    }
+
+    fn ask(&mut self, command: &str) -> String {
+        let (method, target, body) = HttpUser::request(command);
+        let response =
+            self.connection.as_mut().map(|connection| connection.ask(method, &target, body.as_bytes()));
+        if let Some(Ok((status, body))) = response {
+            return self.user.reply(command, status, &body);
+        }
+        self.connection = None;
+        "unknown the connection has failed".to_owned()
     }
 }
 
@@ -192,6 +251,8 @@ const GENERATION_SECONDS: u64 = 2;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for reading a key once all servers are healthy.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than most faults, so that a frozen server can still give a stale response.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Mixed into the seed so that the clients and the faults use different random streams.
 const CLIENTS_SEED: u64 = 0x00c1_1e17;

@@ -73,6 +73,7 @@ impl Grid {
             self.with_clients(file, clients, &json!({"kvs": {"store": 1}})),
             self.configuration_path(),
             boxes,
+            port_attrs(&json!(self.ports())),
             shards,
         )
     }
@@ -108,6 +109,13 @@ impl Grid {
     /// The control port of the clients' box.
     pub fn clients_control(&self) -> SocketAddr {
         control_of(self.clients_address())
+    }
+
+    /// The client ports of the servers. On loopback, they follow the port of the clients' box.
+    pub(super) fn ports(&self) -> Vec<SocketAddr> {
+        let above = u16::try_from(self.count + 1).expect("there are few boxes");
+        let boxes = (0..self.count).map(|server| self.address(server));
+        boxes.map(|on| SocketAddr::new(on.ip(), on.port().saturating_add(above))).collect()
     }
 
     /// The id of a client's agent.
@@ -155,7 +163,9 @@ impl Grid {
         let log = if names.len() == 1 { json!("local") } else { json!({"members": names}) };
         for (server, name) in names.iter().enumerate() {
             let on = self.address(server);
-            file.agent(name, "kvs", on, &json!({"log": log}), &json!({}));
+            let mut attrs = port_attrs(&json!(self.ports()[server]));
+            attrs["log"] = log.clone();
+            file.agent(name, "kvs", on, &attrs, &json!({}));
             file.settings(on, control_of(on), None);
         }
         let routes: Map<String, Value> =
@@ -172,6 +182,11 @@ impl Grid {
         file.settings(on, control_of(on), None);
         file
     }
+}
+
+/// The attributes of a store with client ports at `http`. Only this machine can reach the run's addresses.
+fn port_attrs(http: &Value) -> Value {
+    json!({"http": http, "tokens": [], "timeout_ms": 5000})
 }
 
 fn server_name(server: usize) -> String {

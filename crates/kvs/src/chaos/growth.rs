@@ -14,7 +14,7 @@ use ovid_server::config::Configuration;
 use ovid_testbed::bench::boxes::BoxesFile;
 use ovid_testbed::chaos::Options;
 use ovid_testbed::sim::layout::Layout;
-use serde_json::json;
+use serde_json::Value;
 
 use crate::reload;
 
@@ -24,6 +24,7 @@ pub(crate) struct Growth {
     file: BoxesFile,
     path: PathBuf,
     layout: Layout,
+    attrs: Value,
     /// The final number of shards.
     shards: u32,
 }
@@ -34,10 +35,11 @@ impl Growth {
         file: BoxesFile,
         path: PathBuf,
         boxes: Vec<SocketAddr>,
+        attrs: Value,
         shards: u32,
     ) -> anyhow::Result<Self> {
         let layout = Layout { replicas: boxes.len().min(REPLICAS), boxes, drain: Vec::new(), shards: 1 };
-        let mut growth = Self { file, path, layout, shards };
+        let mut growth = Self { file, path, layout, attrs, shards };
         growth.write()?;
         Ok(growth)
     }
@@ -66,7 +68,7 @@ impl Growth {
     }
 
     fn write(&mut self) -> anyhow::Result<Configuration> {
-        self.file.set("store", self.layout.entry(&json!({})));
+        self.file.set("store", self.layout.entry(&self.attrs));
         // Write atomically, because a box may start and read the file at any moment.
         let next = self.path.with_extension("next");
         self.file.clone().write(&next)?;

@@ -5,9 +5,11 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use crossbeam_channel::{Receiver, Sender, bounded};
-use ovid_sim::linear::{CallId, History, Register, RegisterInput, RegisterOutput, Verdict};
+use crossbeam_channel::{Sender, bounded};
+use ovid_sim::linear::{CallId, History, RegisterInput, RegisterOutput, Verdict};
 use ovid_testbed::chaos::members::spread;
+
+use crate::workload::{Call, CasRegister};
 
 /// The invocation or completion of an operation. A client reports the invocation before it sends the command,
 /// and reports the completion after it has received the response. The order of events in the channel is
@@ -23,6 +25,21 @@ pub enum Event {
         output: Option<RegisterOutput>,
         at: Instant,
     },
+}
+
+/// An [`Event`], or the invocation of a call that only the client port has.
+pub(super) enum Step {
+    Event(Event),
+    Called { client: usize, key: String, call: Call, at: Instant },
+}
+
+impl Step {
+    pub(super) fn called(client: usize, key: String, call: Call, at: Instant) -> Self {
+        match call {
+            Call::Register(input) => Self::Event(Event::Called { client, key, input, at }),
+            call => Self::Called { client, key, call, at },
+        }
+    }
 }
 
 /// The statistics and violations of a run.
@@ -58,7 +75,7 @@ pub struct Recorder {
 
 #[derive(Default)]
 struct Operations {
-    keys: BTreeMap<String, History<Register>>,
+    keys: BTreeMap<String, History<CasRegister>>,
     open: BTreeMap<usize, (String, CallId, Instant)>,
     unknown: u64,
     latencies: Vec<f64>,
@@ -69,10 +86,14 @@ struct Operations {
 impl Recorder {
     /// Starts a recorder. Also returns the channel on which clients report their events.
     pub fn open() -> anyhow::Result<(Self, Sender<Event>)> {
+        Self::open_with(Step::Event)
+    }
+
+    pub(super) fn open_with<E: Send + 'static>(step_of: fn(E) -> Step) -> anyhow::Result<(Self, Sender<E>)> {
         let (sender, events) = bounded(EVENTS_MAX);
         let thread = thread::Builder::new()
             .name("recorder".into())
-            .spawn(move || Operations::record_all(&events))
+            .spawn(move || Operations::record_all(events.iter().map(step_of)))
             .context("cannot start the recorder's thread")?;
         Ok((Self { thread }, sender))
     }
@@ -87,22 +108,23 @@ impl Recorder {
 }
 
 impl Operations {
-    fn record_all(events: &Receiver<Event>) -> Self {
+    fn record_all(steps: impl Iterator<Item = Step>) -> Self {
         let mut operations = Self::default();
-        for event in events {
-            operations.record(event);
-        }
+        steps.for_each(|step| operations.record(step));
         operations
     }
 
-    fn record(&mut self, event: Event) {
-        match event {
-            Event::Called { client, key, input, at } => {
-                let call = self.keys.entry(key.clone()).or_default().ask(input);
+    fn record(&mut self, step: Step) {
+        match step {
+            Step::Event(Event::Called { client, key, input, at }) => {
+                self.record(Step::Called { client, key, call: Call::Register(input), at });
+            }
+            Step::Called { client, key, call, at } => {
+                let call = self.keys.entry(key.clone()).or_default().ask(call);
                 self.open.insert(client, (key, call, at));
                 self.last_answer.get_or_insert(at);
             }
-            Event::Returned { client, output, at } => {
+            Step::Event(Event::Returned { client, output, at }) => {
                 let Some((key, call, asked)) = self.open.remove(&client) else { return };
                 let Some(output) = output else {
                     self.unknown += 1;
@@ -156,10 +178,10 @@ mod tests {
         let mut operations = Operations::default();
         let at = Instant::now();
         for &(client, asked, answer) in script {
-            let (key, input) = RegisterInput::of_command(asked).expect("a command");
-            operations.record(Event::Called { client, key, input, at });
+            let (key, call) = Call::of_command(asked).expect("a command");
+            operations.record(Step::called(client, key, call, at));
             let output = answer.and_then(RegisterOutput::of_answer);
-            operations.record(Event::Returned { client, output, at });
+            operations.record(Step::Event(Event::Returned { client, output, at }));
         }
         operations.into_findings()
     }
@@ -175,6 +197,22 @@ mod tests {
         ]);
         assert_eq!((findings.violations.len(), findings.undecided.len()), (0, 0));
         assert_eq!((findings.operations, findings.unknown, findings.keys), (5, 1, 2));
+    }
+
+    #[test]
+    fn a_stale_read_and_a_wrong_swap_are_detected() {
+        for (asked, answer, violations) in [
+            ("get a", "value 2", 0),
+            ("get a", "value 1", 1),
+            ("swap a 3 1 7", "nothing", 0),
+            ("swap a 3 1 7", "ok", 1),
+            ("swap a 3 2 8", "nothing", 1),
+            ("swap a 3 - 0", "ok", 1),
+        ] {
+            let script =
+                [(0, "put a 1", Some("ok")), (0, "swap a 2 1 7", Some("ok")), (1, asked, Some(answer))];
+            assert_eq!(findings_of(&script).violations.len(), violations, "{asked}: {answer}");
+        }
     }
 
     #[test]

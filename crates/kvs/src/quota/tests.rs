@@ -25,6 +25,7 @@ impl Replicas {
         for output in out.drain() {
             match output {
                 Output::Propose { record } => self.log.push(record),
+                Output::Barrier { token } => self.input(store, Input::Barrier { token }),
                 Output::Send { message: KvsMessage::Answer { answer, .. }, .. } => {
                     self.answers.push(answer.to_string());
                 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ovid_agent::{Index, Peer, Request};
-use ovid_sim::histories::{Asked, Histories};
+use ovid_sim::histories::{Asked, HistoriesOf};
 use ovid_sim::linear::RegisterOutput;
 use ovid_sim::{Checker, World};
 use ovid_store::scan;
@@ -13,10 +13,11 @@ use ovid_store::scan;
 use super::node::{Node, ServiceMessage};
 use super::{STORE, Users};
 use crate::refusals::Refusals;
+use crate::workload::{Call, CasRegister};
 
 /// Checks that clients get the responses that a single store executing one operation at a time would give.
 pub(super) struct Linearizable {
-    histories: Histories,
+    histories: HistoriesOf<CasRegister>,
     refusals: Refusals,
     /// The pending calls, each with its command.
     open: BTreeMap<(Peer, Request), (Asked, String)>,
@@ -28,7 +29,7 @@ pub(super) struct Linearizable {
 impl Linearizable {
     pub(super) fn new(users: Rc<RefCell<Users>>) -> Self {
         Self {
-            histories: Histories::default(),
+            histories: HistoriesOf::default(),
             refusals: Refusals::default(),
             open: BTreeMap::new(),
             users,
@@ -40,8 +41,9 @@ impl Linearizable {
         let happened = world.happened();
         for command in &happened.told {
             if let Some(request) = command.request
-                && let Some(asked) = self.histories.ask(&command.line)
+                && let Some((key, call)) = Call::of_command(&command.line)
             {
+                let asked = self.histories.invoke(key, call);
                 self.open.insert((command.to, request), (asked, command.line.clone()));
             }
         }

@@ -9,6 +9,8 @@ use ovid_log::front::Front;
 use ovid_log::replicated::ReplicatedMessage;
 use ovid_log::shard::ShardMessage;
 
+use super::http_client::HttpClient;
+use crate::protocol::Message;
 use crate::{Client, ClientMessage, KvsMessage};
 
 /// A store, or a test double.
@@ -16,6 +18,9 @@ pub(crate) type Store<M = KvsMessage> = Box<dyn Agent<Msg = M>>;
 
 /// A world's message type, which must be able to carry a [`KvsMessage`].
 pub trait ServiceMessage: Wire {
+    /// Whether it also carries the messages of the client port.
+    const HAS_PORT: bool;
+
     fn of(message: KvsMessage) -> Self;
 
     /// The contained [`KvsMessage`], or `None` for any other kind of message.
@@ -23,6 +28,8 @@ pub trait ServiceMessage: Wire {
 }
 
 impl ServiceMessage for KvsMessage {
+    const HAS_PORT: bool = false;
+
     fn of(message: KvsMessage) -> Self {
         message
     }
@@ -32,20 +39,39 @@ impl ServiceMessage for KvsMessage {
     }
 }
 
-impl ServiceMessage for ShardMessage<KvsMessage> {
+impl ServiceMessage for Message {
+    const HAS_PORT: bool = true;
+
     fn of(message: KvsMessage) -> Self {
-        Self::Service(message)
+        Self::Text(message)
     }
 
     fn kvs(self) -> Option<KvsMessage> {
         match self {
-            Self::Service(message) => Some(message),
+            Self::Text(message) => Some(message),
+            Self::Http(_) => None,
+        }
+    }
+}
+
+impl<S: ServiceMessage> ServiceMessage for ShardMessage<S> {
+    const HAS_PORT: bool = S::HAS_PORT;
+
+    fn of(message: KvsMessage) -> Self {
+        Self::Service(S::of(message))
+    }
+
+    fn kvs(self) -> Option<KvsMessage> {
+        match self {
+            Self::Service(message) => message.kvs(),
             Self::Control(_) => None,
         }
     }
 }
 
 impl<L: Wire, S: ServiceMessage> ServiceMessage for ReplicatedMessage<L, S> {
+    const HAS_PORT: bool = S::HAS_PORT;
+
     fn of(message: KvsMessage) -> Self {
         Self::Service(S::of(message))
     }
@@ -61,6 +87,7 @@ impl<L: Wire, S: ServiceMessage> ServiceMessage for ReplicatedMessage<L, S> {
 pub enum Node<M = KvsMessage> {
     Store(Store<M>),
     Client(Box<Client>),
+    Http(Box<HttpClient>),
     Front(Box<Front>),
 }
 
@@ -77,6 +104,15 @@ impl<M: ServiceMessage> Agent for Node<M> {
                 for output in outbox.drain() {
                     of_client(output, out);
                 }
+            }
+            Self::Http(client) => {
+                let decode = |port, message: M| Message::decode(port, &bytes_of(&message).bytes);
+                let Ok(input) = input.try_map(decode) else { return };
+                let mut outbox = Outbox::new(out.tracing());
+                client.handle(now, input, &mut outbox);
+                outbox
+                    .drain()
+                    .for_each(|output| out.push(output.map(|message| of_bytes(&bytes_of(&message)))));
             }
             Self::Front(front) => {
                 let Ok(input) = input.try_map(|_, message| Ok::<_, Infallible>(bytes_of(&message)));
@@ -97,6 +133,7 @@ impl<M: ServiceMessage> Agent for Node<M> {
         match self {
             Self::Store(store) => store.about(),
             Self::Client(client) => client.about(),
+            Self::Http(client) => client.about(),
             Self::Front(front) => front.about(),
         }
     }
@@ -105,6 +142,7 @@ impl<M: ServiceMessage> Agent for Node<M> {
         match self {
             Self::Store(store) => store.deadline(),
             Self::Client(client) => client.deadline(),
+            Self::Http(client) => client.deadline(),
             Self::Front(front) => front.deadline(),
         }
     }
@@ -113,6 +151,7 @@ impl<M: ServiceMessage> Agent for Node<M> {
         match self {
             Self::Store(store) => store.visible_state(),
             Self::Client(client) => client.visible_state(),
+            Self::Http(client) => client.visible_state(),
             Self::Front(front) => front.visible_state(),
         }
     }

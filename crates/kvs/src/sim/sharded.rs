@@ -23,9 +23,10 @@ use ovid_sim::{
 use ovid_trace::Event;
 
 use super::checkers::{Answered, Linearizable};
-use super::node::{Node, Store};
-use super::{KEYS, KvsScenario, REQUESTS, USER, Users, options};
-use crate::{Client, Kvs, KvsMessage, RetryPolicy};
+use super::http_client::HttpClient;
+use super::node::{Node, ServiceMessage, Store};
+use super::{KEYS, KvsScenario, REQUESTS, USER, Users, options, sessions_max};
+use crate::{Client, Kvs, RetryPolicy};
 
 /// The scenario `kvs-sharded`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,11 +52,11 @@ impl Scenario for ShardedKvsScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        run_service(&mut Sharded::new(plan, |kvs| kvs), plan, trace)
+        run_service(&mut Sharded::new(plan, crate::Store::from), plan, trace)
     }
 }
 
-type Msg = ReplicatedMessage<Message, ShardMessage<KvsMessage>>;
+type Msg<A> = ReplicatedMessage<Message, ShardMessage<<A as Agent>::Msg>>;
 
 const SHARDS: u32 = 4;
 const REPLICAS: u32 = 3;
@@ -77,7 +78,7 @@ pub(super) struct Sharded<A> {
     users: Rc<RefCell<Users>>,
 }
 
-impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
+impl<A: Divisible<Msg: ServiceMessage> + 'static> Sharded<A> {
     pub(super) fn new(plan: &Plan, wrap: fn(Kvs) -> A) -> Self {
         Self {
             clients: plan.servers.saturating_sub(FIRST_CLIENT).max(1),
@@ -94,12 +95,11 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
         (FIRST_CLIENT..FIRST_CLIENT + self.clients).map(Peer)
     }
 
-    fn store(&self, peer: Peer, seed: u64) -> Store<Msg> {
+    fn store(&self, peer: Peer, seed: u64) -> Store<Msg<A>> {
         let name = name_of(peer);
         let names: Vec<String> = shard_of(peer).map(name_of).collect();
         let raft = Raft::new(options(self.seed), &name, &names, seed).with_identity();
-        // Keep the session limit low, so that client restarts cause evictions.
-        let kvs = Kvs::new(self.clients + 2);
+        let kvs = Kvs::new(sessions_max::<A::Msg>(self.clients));
         let kvs = if peer.0 < REPLICAS { kvs } else { kvs.of_later_shard() };
         let shard = Shard::new((self.wrap)(kvs), peer.0 / REPLICAS, LogKeeper::Members);
         let shard = shard
@@ -111,7 +111,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
     }
 
     /// Gives a front routes to `more` additional shards, up to `SHARDS` in total.
-    fn grow(&mut self, world: &mut World<Node<Msg>>, front: Peer, more: u32) {
+    fn grow(&mut self, world: &mut World<Node<Msg<A>>>, front: Peer, more: u32) {
         let shards = self.shards.entry(front).or_default();
         let known = (*shards * REPLICAS) as usize;
         *shards = (*shards + more).min(SHARDS);
@@ -124,7 +124,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
         let routes: Vec<String> =
             routes(self.shards.get(&peer).copied().unwrap_or(1)).map(|(name, _)| name).collect();
         let (name, attrs) = (name_of(peer), Attrs::default());
-        Front::configure(&mut Setup::new(&name, &attrs, &routes, seed), division::<Kvs>())
+        Front::configure(&mut Setup::new(&name, &attrs, &routes, seed), division::<crate::Store>())
             .expect("all routes")
     }
 }
@@ -149,13 +149,14 @@ fn name_of(peer: Peer) -> String {
     }
 }
 
-impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
-    type Agent = Node<Msg>;
+impl<A: Divisible<Msg: ServiceMessage> + 'static> Service for Sharded<A> {
+    type Agent = Node<Msg<A>>;
 
-    fn make(&mut self, peer: Peer, seed: u64) -> Node<Msg> {
+    fn make(&mut self, peer: Peer, seed: u64) -> Node<Msg<A>> {
         match peer.0 {
             0..FIRST_FRONT => Node::Store(self.store(peer, seed)),
             FIRST_FRONT..FIRST_CLIENT => Node::Front(Box::new(self.front(peer, seed))),
+            client if A::Msg::HAS_PORT && client % 4 < 2 => Node::Http(Box::new(HttpClient::new(seed))),
             _ => {
                 let retry_policy = RetryPolicy {
                     first: Duration::from_millis(40),
@@ -169,7 +170,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         }
     }
 
-    fn build(&mut self, world: &mut World<Node<Msg>>, _: &Plan) {
+    fn build(&mut self, world: &mut World<Node<Msg<A>>>, _: &Plan) {
         for peer in (0..FIRST_CLIENT + self.clients).map(Peer) {
             let agent = self.make(peer, world.seed_for(peer));
             assert_eq!(world.add(agent), peer, "agents are numbered in the order added");
@@ -196,7 +197,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         }
     }
 
-    fn act(&mut self, world: &mut World<Node<Msg>>, step: u64, rng: &mut Rng) {
+    fn act(&mut self, world: &mut World<Node<Msg<A>>>, step: u64, rng: &mut Rng) {
         self.users.borrow_mut().act(world, self.clients(), step, rng);
         let most = self.shards.values().copied().max().unwrap_or_default();
         for (front, shards) in self.shards.clone() {
@@ -209,7 +210,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         }
     }
 
-    fn last_act(&mut self, world: &mut World<Node<Msg>>) {
+    fn last_act(&mut self, world: &mut World<Node<Msg<A>>>) {
         self.users.borrow_mut().closing = true;
         let most = self.shards.values().copied().max().unwrap_or_default();
         for (front, shards) in self.shards.clone() {
@@ -222,7 +223,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         }
     }
 
-    fn checkers(&mut self) -> Vec<Box<dyn Checker<Node<Msg>>>> {
+    fn checkers(&mut self) -> Vec<Box<dyn Checker<Node<Msg<A>>>>> {
         vec![
             Box::new(Linearizable::new(Rc::clone(&self.users))),
             Box::new(Answered::new(Rc::clone(&self.users))),
@@ -242,7 +243,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
 
     /// Exempts a store from disk damage while another replica of its shard is unhealthy, so that each shard
     /// has at most one damaged disk at a time.
-    fn spares(&self, world: &World<Node<Msg>>, peer: Peer) -> bool {
+    fn spares(&self, world: &World<Node<Msg<A>>>, peer: Peer) -> bool {
         peer.0 < FIRST_FRONT
             && !shard_of(peer).filter(|store| *store != peer).all(|store| world.is_sound_member(store))
     }
@@ -263,16 +264,16 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
 /// routes to.
 struct Moved;
 
-impl Checker<Node<Msg>> for Moved {
+impl<M: ServiceMessage> Checker<Node<M>> for Moved {
     fn name(&self) -> &'static str {
         "moved"
     }
 
-    fn check(&mut self, _: &World<Node<Msg>>) -> Result<(), String> {
+    fn check(&mut self, _: &World<Node<M>>) -> Result<(), String> {
         Ok(())
     }
 
-    fn settled(&mut self, world: &World<Node<Msg>>) -> Result<(), String> {
+    fn settled(&mut self, world: &World<Node<M>>) -> Result<(), String> {
         let difference = (FIRST_FRONT..FIRST_CLIENT).find_map(|front| world.agent(Peer(front))?.about());
         difference.map_or(Ok(()), Err)
     }

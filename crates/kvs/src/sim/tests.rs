@@ -1,6 +1,7 @@
 //! Runs the scenario with the correct store, and with deliberately broken stores to prove that each checker
 //! can fail.
 
+mod http;
 mod replicated;
 mod sharded;
 
@@ -259,7 +260,7 @@ fn the_same_plan_gives_the_same_run_on_every_machine() {
 /// Golden digests. If they change, the simulation has changed and users' recorded seeds no longer reproduce
 /// their runs.
 const GOLDEN: [(Carrier, &str); 2] =
-    [(Carrier::Stream, "40d036ea6cf77017"), (Carrier::Datagram, "b0c5d46e9a6e9325")];
+    [(Carrier::Stream, "4c7a6daae4ca8f8e"), (Carrier::Datagram, "ac19d12786efc172")];
 
 #[test]
 fn a_plan_with_one_server_still_has_a_client() {

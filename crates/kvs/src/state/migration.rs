@@ -6,12 +6,15 @@
 //! receiving shard has evicted a session, the receiver must treat the session as evicted after the migration.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use ovid_agent::WireError;
-use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
+use ovid_agent::codec::{Encoded, Fixed, Reader, ToEnd, encoded};
 
+use super::entries::Entry;
+use super::indexes::ITEM_OVERHEAD_BYTES;
+use super::writers::Writers;
 use super::{Answer, SessionState, State};
+use crate::protocol::Item;
 
 /// A batch of keys and sessions that one shard sends to another. It is stored in the receiver's log.
 struct Exported {
@@ -20,6 +23,15 @@ struct Exported {
     /// A session is identified by the log index at which it was opened. Sessions up to this index count as
     /// evicted, unless they are in `clients`.
     evicted: u64,
+    /// Replaces `entries` if the sender keeps indexes. The receiver then keeps them too.
+    indexed: Option<Indexed>,
+}
+
+struct Indexed {
+    items: Vec<Item>,
+    /// No key of the sender has had a higher index.
+    index: u64,
+    writers: Writers,
 }
 
 struct Client {
@@ -28,17 +40,17 @@ struct Client {
     last: Option<(u64, bool)>,
 }
 
-encoded! { struct Exported { entries, clients, evicted } }
+encoded! { struct Exported { entries, clients, evicted, indexed as ToEnd } }
+encoded! { struct Indexed { items, index, writers } }
 encoded! { struct Client { nonce as Fixed, last } }
 
 impl State {
     pub(crate) fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
-        let entries = self.entries.range::<str, _>((Bound::Included(first), Bound::Unbounded));
-        entries.map(|(key, value)| (key.as_str(), value.len()))
+        let overhead = if self.has_indexes() { ITEM_OVERHEAD_BYTES } else { 0 };
+        self.entries.starting_at(first).map(move |(key, entry)| (key, entry.value.len() + overhead))
     }
 
     pub(crate) fn export(&self, keys: &[&str]) -> Vec<u8> {
-        let entry = |key: &&str| Some(((*key).to_owned(), self.entries.get(*key)?.clone()));
         let client = |index| {
             let SessionState { nonce, last, .. } = &self.clients[&index];
             let last = last.as_ref().map(|(number, answer)| (*number, *answer == Answer::Done));
@@ -50,15 +62,31 @@ impl State {
         // opened at the first shard, so if it lacks a session with an applied index, it has evicted the
         // session.
         let evicted = newest.fold(self.evicted_max.unwrap_or(self.applied.0), u64::max);
-        Exported { entries: keys.iter().filter_map(entry).collect(), clients, evicted }.encoded()
+        let items = keys.iter().filter_map(|key| Some(self.entries.get(*key)?.to_item(key, true)));
+        let (entries, indexed) = if self.has_indexes() {
+            let (index, writers) = (self.current_index(), self.writers.clone());
+            (Vec::new(), Some(Indexed { items: items.collect(), index, writers }))
+        } else {
+            (items.map(|item| (item.key, String::from_utf8_lossy(&item.value).into_owned())).collect(), None)
+        };
+        Exported { entries, clients, evicted, indexed }.encoded()
     }
 
     pub(crate) fn import(&mut self, bytes: &[u8]) -> Result<(), WireError> {
-        let Exported { entries, clients, evicted } = Reader::copying(bytes).read_all()?;
+        let Exported { entries, clients, evicted, indexed } = Reader::copying(bytes).read_all()?;
         for (key, value) in entries {
             self.key_changed(&key);
-            self.entries.insert(key, value);
+            self.entries.insert(&key, Entry::unindexed(&value));
         }
+        if let Some(Indexed { items, index, writers }) = indexed {
+            for item in &items {
+                self.key_changed(&item.key);
+                self.entries.insert(&item.key, Entry::of_item(item));
+            }
+            self.start_indexes(index);
+            self.merge_writers(writers);
+        }
+        self.raise_floor();
         let own = self.clients.range(..=evicted).map(|(index, _)| *index);
         let lost: Vec<u64> = own.filter(|index| !clients.contains_key(index)).collect();
         for (index, client) in &clients {
@@ -71,11 +99,6 @@ impl State {
         self.shards_changed();
         self.evict_clients();
         Ok(())
-    }
-
-    pub(crate) fn remove(&mut self, key: &str) {
-        self.key_changed(key);
-        self.entries.remove(key);
     }
 
     fn merge(&mut self, index: u64, theirs: &Client) {

@@ -1,22 +1,26 @@
 //! Stores the state as rows, the key-value pairs of an incremental snapshot. This module tracks which rows
 //! have changed, and restores the state from rows.
 //!
-//! A key's row holds its raw value, and a client's row holds its session as JSON. One more row lists the
-//! missing records, which were lost to log corruption, and another holds the shard metadata. The rest of the
-//! state is derived from these rows.
+//! A key's row holds its entry, a client's row holds its session as JSON, and a gateway's row holds its last
+//! writes. One more row lists the missing records, which were lost to log corruption, one holds the shard
+//! metadata, and one exists if the store keeps indexes. The rest of the state is derived from these rows.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use ovid_agent::codec::{Encoded, Reader};
 use ovid_agent::{Index, Row};
 
 use super::State;
+use super::entries::Entry;
 
 /// The changes since the last call of [`State::take_rows`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Changed {
-    keys: BTreeSet<String>,
+    keys: BTreeSet<Box<str>>,
     clients: BTreeSet<u64>,
+    writers: BTreeSet<u64>,
+    indexes: bool,
     missing: bool,
     shards: bool,
 }
@@ -28,6 +32,8 @@ impl State {
         let changed = self.changed.replace(Changed::default()).unwrap_or_else(|| Changed {
             keys: self.entries.keys().cloned().collect(),
             clients: self.clients.keys().copied().collect(),
+            writers: self.writers.0.keys().copied().collect(),
+            indexes: self.has_indexes(),
             missing: !self.missing.is_empty(),
             shards: self.divided.is_some() || self.evicted_max.is_some_and(|evicted| evicted > 0),
         });
@@ -36,7 +42,14 @@ impl State {
         let missing = changed.missing.then(|| Row { key: MISSING.into(), value: Some(json(&self.missing)) });
         let shards = (self.divided, self.evicted_max.unwrap_or_default());
         let shards = changed.shards.then(|| Row { key: SHARDS.into(), value: Some(json(&shards)) });
-        keys.chain(clients).chain(missing).chain(shards).collect()
+        let writers = changed.writers.iter().map(|gateway| Row {
+            key: [&[WRITER][..], &gateway.to_be_bytes()].concat().into(),
+            value: self.writers.0.get(gateway).map(|writer| writer.encoded().into()),
+        });
+        let indexes = self.indexes.filter(|_| changed.indexes);
+        let indexes =
+            indexes.map(|indexes| Row { key: INDEXES.into(), value: Some(indexes.encoded().into()) });
+        keys.chain(clients).chain(writers).chain(indexes).chain(missing).chain(shards).collect()
     }
 
     /// Clears the state before it is restored from rows.
@@ -51,6 +64,10 @@ impl State {
         let taken = match *sort {
             KEY => self.restore_key(name, value),
             CLIENT => self.restore_client(name, value),
+            WRITER => self.restore_writer(name, value),
+            _ if row.key == INDEXES => {
+                Reader::new(value).read_all().ok().map(|indexes| self.indexes = Some(indexes))
+            }
             _ if row.key == MISSING => {
                 serde_json::from_slice(value).ok().map(|missing| self.missing = missing)
             }
@@ -71,7 +88,7 @@ impl State {
     /// Marks a key's row as changed.
     pub(super) fn key_changed(&mut self, key: &str) {
         if let Some(changed) = self.changed.as_mut().filter(|changed| !changed.keys.contains(key)) {
-            changed.keys.insert(key.to_owned());
+            changed.keys.insert(key.into());
         }
     }
 
@@ -79,6 +96,18 @@ impl State {
     pub(super) fn client_changed(&mut self, index: u64) {
         if let Some(changed) = &mut self.changed {
             changed.clients.insert(index);
+        }
+    }
+
+    pub(super) fn writer_changed(&mut self, gateway: u64) {
+        if let Some(changed) = &mut self.changed {
+            changed.writers.insert(gateway);
+        }
+    }
+
+    pub(super) fn indexes_changed(&mut self) {
+        if let Some(changed) = &mut self.changed {
+            changed.indexes = true;
         }
     }
 
@@ -97,7 +126,7 @@ impl State {
     }
 
     fn row_of_key(&self, key: &str) -> Row {
-        let value = self.entries.get(key).map(|value| Bytes::copy_from_slice(value.as_bytes()));
+        let value = self.entries.get(key).map(Entry::to_row);
         Row { key: [&[KEY], key.as_bytes()].concat().into(), value }
     }
 
@@ -107,8 +136,14 @@ impl State {
     }
 
     fn restore_key(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
-        let (name, value) = (std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?);
-        self.entries.insert(name.to_owned(), value.to_owned());
+        self.entries.insert(str::from_utf8(name).ok()?, Entry::of_row(value)?);
+        Some(())
+    }
+
+    fn restore_writer(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        self.writers
+            .0
+            .insert(u64::from_be_bytes(name.try_into().ok()?), Reader::copying(value).read_all().ok()?);
         Some(())
     }
 
@@ -129,6 +164,9 @@ fn json(value: &impl serde::Serialize) -> Bytes {
 const KEY: u8 = b'k';
 /// The prefix of a client's row. The session index follows it.
 const CLIENT: u8 = b'c';
+/// The prefix of a gateway's row. Its ID follows.
+const WRITER: u8 = b'w';
+const INDEXES: &[u8] = b"indexes";
 /// The row that lists the missing records.
 const MISSING: &[u8] = b"missing";
 /// The row with the initial shard count and the highest evicted session index.
@@ -143,12 +181,14 @@ mod tests {
 
     use super::super::super::message::{Ask, ClientSession, KvsMessage, Operation};
     use super::*;
+    use crate::protocol::{Action, Change, Request};
 
     /// One step of the property test: a record, a gap in the log, or a call of `take_rows`.
     #[derive(Clone, Debug)]
     enum Step {
         Open,
         Ask { client: usize, number: u64, operation: Operation },
+        Write { gateway: u64, slot: u32, key: String, change: Change },
         Divide,
         Miss,
         TakeRows,
@@ -161,7 +201,17 @@ mod tests {
             key().prop_map(|key| Operation::Get { key }),
             key().prop_map(|key| Operation::Delete { key }),
         ];
+        let change = prop_oneof![
+            (vec(any::<u8>(), 0..3), any::<u64>()).prop_map(|(value, flags)| Change::Put {
+                value: value.into(),
+                flags,
+                cas: None
+            }),
+            Just(Change::Delete { cas: None }),
+        ];
         prop_oneof![
+            2 => (0..3_u64, 0..3_u32, key(), change)
+                .prop_map(|(gateway, slot, key, change)| Step::Write { gateway, slot, key, change }),
             2 => Just(Step::Open),
             8 => (0..6_usize, 1..6_u64, operation)
                 .prop_map(|(client, number, operation)| Step::Ask { client, number, operation }),
@@ -229,6 +279,12 @@ mod tests {
                         let ask = Ask { session, number: *number, operation: operation.clone() };
                         state.apply(Index(index), &KvsMessage::Ask(ask));
                     }
+                    Step::Write { gateway, slot, key, change } => {
+                        let action = Action::Write { number: index, slot: *slot, change: change.clone() };
+                        let (call, key) = (gateway + index, key.clone());
+                        let request = Request { call, is_prefix: false, key, action };
+                        state.write(Index(index), &request, false);
+                    }
                     Step::Divide => drop(state.apply(Index(index), &KvsMessage::Divide { shards: 3 })),
                     Step::Miss => {}
                     Step::TakeRows => kept.take(state.take_rows()),
@@ -236,7 +292,7 @@ mod tests {
             }
             kept.take(state.take_rows());
             let mut other = new();
-            other.entries.insert("x".to_owned(), "y".to_owned());
+            other.put("x", b"y", 0);
             prop_assert_eq!(kept.restored(other, state.applied()), state);
         }
     }
@@ -250,6 +306,24 @@ mod tests {
         assert_eq!(state.take_rows(), []);
         state.apply(Index(2), &KvsMessage::Open { nonce: 2 });
         assert_eq!(state.take_rows().len(), 1);
+    }
+
+    #[test]
+    fn rows_keep_their_format_until_the_store_has_indexes() {
+        let (mut state, row) = (State::new(3), |key: &'static str, value: &'static [u8]| Row {
+            key: key.into(),
+            value: Some(value.into()),
+        });
+        state.begin_restoring();
+        assert!(state.restore(&row("kold", b"text")));
+        state.end_restoring(Index(7));
+        state.put("a", b"v", 0);
+        assert_eq!(state.take_rows(), [row("ka", b"v")]);
+        let change = Change::Put { value: "w".into(), flags: 5, cas: Some(1) };
+        let action = Action::Write { number: 2, slot: 0, change };
+        state.write(Index(8), &Request { call: 2, is_prefix: false, key: "old".into(), action }, false);
+        let writer = row("w\0\0\0\0\0\0\0\0", &[8, 1, 2, 1]);
+        assert_eq!(state.take_rows(), [row("kold", &[0xfe, 5, 1, 9, b'w']), writer, row("indexes", &[1, 1])]);
     }
 
     #[test]

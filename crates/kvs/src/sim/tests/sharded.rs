@@ -6,10 +6,11 @@ use ovid_log::shard::Divisible;
 use ovid_sim::{Carrier, FailureModel, Plan, Scenario, Violation, run_service};
 
 use super::SEEDS;
+use crate::sim::node::ServiceMessage;
 use crate::sim::sharded::{Sharded, ShardedKvsScenario};
 use crate::{Kvs, KvsMessage};
 
-fn violations<A: Divisible<Msg = KvsMessage> + 'static>(
+fn violations<A: Divisible<Msg: ServiceMessage> + 'static>(
     wrap: fn(Kvs) -> A,
 ) -> impl Iterator<Item = Violation> {
     (1..=SEEDS).filter_map(move |seed| {
@@ -23,7 +24,7 @@ fn violations<A: Divisible<Msg = KvsMessage> + 'static>(
 
 #[test]
 fn a_growing_store_keeps_its_guarantees_for_each_key() {
-    assert_eq!(violations(|kvs| kvs).next(), None);
+    assert_eq!(violations(crate::Store::from).next(), None);
 }
 
 #[test]

@@ -1,0 +1,197 @@
+//! Reads, which bypass the log. A read waits for a read barrier (Ongaro's thesis, section 6.4), unless its
+//! client accepts stale data. A watch then waits for a change, but only briefly: its gateway repeats it, so a
+//! replica that is cut off cannot hide a change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Outbox, Peer};
+
+use crate::Kvs;
+use crate::message::KvsMessage;
+use crate::protocol::{Action, HttpMessage, Message, Reply, Request};
+
+/// The longest time for which a replica holds a watch.
+pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    last_token: u64,
+    /// The reads that wait for a barrier, by token, each with its time of arrival.
+    unconfirmed: BTreeMap<u64, (Time, Peer, Message)>,
+    /// The senders and call IDs of the watches.
+    watches: BTreeMap<WatchId, (Peer, u64, Time)>,
+    expiries: BTreeSet<(Time, WatchId)>,
+    /// The end of the current period, and the size of the large replies in it.
+    large_replies: (Time, usize),
+    pub(crate) answered: u64,
+}
+
+/// A watch's prefix and a unique number. For a single key, the prefix is the key followed by [`KEY_END`].
+type WatchId = (Vec<u8>, u64);
+
+impl Reads {
+    pub(crate) fn await_barrier(&mut self, now: Time, from: Peer, read: Message, out: &mut Outbox<Message>) {
+        // A barrier may never complete. Clients resend their reads, so the oldest can be dropped.
+        while let Some((_, (since, ..))) = self.unconfirmed.first_key_value()
+            && (now.since(*since) > BARRIER_TIMEOUT || self.unconfirmed.len() >= PENDING_MAX)
+        {
+            self.unconfirmed.pop_first();
+        }
+        self.last_token += 1;
+        self.unconfirmed.insert(self.last_token, (now, from, read));
+        out.barrier(self.last_token);
+    }
+
+    pub(crate) fn unconfirmed(&self, token: u64) -> Option<(Peer, &Message)> {
+        self.unconfirmed.get(&token).map(|(_, from, read)| (*from, read))
+    }
+
+    pub(crate) fn watches(&self) -> usize {
+        self.watches.len()
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.expiries.first().map(|(until, _)| *until)
+    }
+
+    fn hold(&mut self, until: Time, from: Peer, request: Request) {
+        if self.watches.len() >= PENDING_MAX {
+            return;
+        }
+        let mut prefix = request.key.into_bytes();
+        prefix.extend((!request.is_prefix).then_some(KEY_END));
+        self.last_token += 1;
+        self.expiries.insert((until, (prefix.clone(), self.last_token)));
+        self.watches.insert((prefix, self.last_token), (from, request.call, until));
+    }
+
+    /// The watches of `key` and of its prefixes.
+    fn watches_of(&self, key: &str) -> Vec<WatchId> {
+        let (mut found, mut bound) = (Vec::new(), ([key.as_bytes(), &[KEY_END]].concat(), u64::MAX));
+        // Every prefix of the key sorts before it. A watch in between shows how long the next one can be.
+        while let Some((id, _)) = self.watches.range(..&bound).next_back() {
+            if bound.0.starts_with(&id.0) {
+                found.push(id.clone());
+                bound = id.clone();
+            } else {
+                let common = id.0.iter().zip(&bound.0).take_while(|(one, other)| one == other).count();
+                bound.0.truncate(common);
+                bound.1 = u64::MAX;
+            }
+        }
+        found
+    }
+
+    /// Whether a reply may be sent now. A link whose queue overflows is closed, so large replies are paced.
+    fn admits(&mut self, now: Time, reply: &Reply) -> bool {
+        let Reply::Found { items, .. } = reply else { return true };
+        let bytes: usize = items.iter().map(|item| item.key.len() + item.value.len()).sum();
+        if bytes < LARGE_BYTES {
+            return true;
+        }
+        if now >= self.large_replies.0 {
+            self.large_replies = (now + PERIOD, 0);
+        }
+        self.large_replies.1 += bytes;
+        self.large_replies.1 <= PERIOD_BYTES_MAX
+    }
+}
+
+impl Kvs {
+    pub(crate) fn on_barrier(&mut self, now: Time, token: u64, out: &mut Outbox<Message>) {
+        match self.reads.unconfirmed.remove(&token) {
+            Some((_, from, Message::Text(KvsMessage::Ask(ask)))) => {
+                self.reads.answered += 1;
+                let answer = self.state.get(ask.operation.key());
+                let answer = KvsMessage::Answer { session: ask.session, number: ask.number, answer };
+                out.send(from, Message::Text(answer));
+            }
+            Some((_, from, Message::Http(HttpMessage::Request(read)))) => self.read(now, from, read, out),
+            _ => {}
+        }
+    }
+
+    /// Answers a read from the current state, or holds a watch.
+    pub(crate) fn read(&mut self, now: Time, from: Peer, request: Request, out: &mut Outbox<Message>) {
+        let reply = match &request.action {
+            Action::Read { with_values, from, .. } => {
+                let found = self.state.read(&request, *with_values, from.as_deref());
+                if self.reads.admits(now, &found) {
+                    self.reads.answered += 1;
+                    found
+                } else {
+                    Reply::NotReady("too many large values are being read".to_owned())
+                }
+            }
+            Action::Watch { index, hold_ms, .. } if *index == self.state.index_of(&request) => {
+                return self.reads.hold(now + Duration::from_millis(*hold_ms).min(HOLD_MAX), from, request);
+            }
+            Action::Watch { .. } => Reply::Watched { has_changed: true },
+            Action::Write { .. } => return,
+        };
+        self.reply(from, request.call, reply, out);
+    }
+
+    /// Answers the watches that a write to a key, or to all keys with a prefix, may concern.
+    pub(crate) fn wake_watches(&mut self, key: &str, is_prefix: bool, out: &mut Outbox<Message>) {
+        if self.reads.watches.is_empty() {
+            return;
+        }
+        let mut woken = self.reads.watches_of(key);
+        if is_prefix {
+            let later = self.reads.watches.range((key.into(), 0)..).map(|(id, _)| id);
+            woken.extend(later.take_while(|id| id.0.starts_with(key.as_bytes())).cloned());
+        }
+        for id in woken {
+            self.end_watch(id, true, out);
+        }
+    }
+
+    pub(crate) fn expire_watches(&mut self, now: Time, out: &mut Outbox<Message>) {
+        while let Some((_, id)) = self.reads.expiries.first().filter(|(until, _)| *until <= now) {
+            self.end_watch(id.clone(), false, out);
+        }
+    }
+
+    fn end_watch(&mut self, id: WatchId, has_changed: bool, out: &mut Outbox<Message>) {
+        let Some((from, call, until)) = self.reads.watches.remove(&id) else { return };
+        self.reads.expiries.remove(&(until, id));
+        self.reply(from, call, Reply::Watched { has_changed }, out);
+    }
+}
+
+/// A byte that no key contains, because it is invalid in UTF-8.
+const KEY_END: u8 = 0xff;
+/// The limit on unconfirmed reads, and on watches.
+const PENDING_MAX: usize = 32_768;
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+const LARGE_BYTES: usize = 4096;
+const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_change_wakes_exactly_the_watches_of_its_key_and_prefixes(
+            watches in vec(("[ab]{0,4}", any::<bool>()), 0..20),
+            changed in "[ab]{0,4}",
+        ) {
+            let (mut reads, mut expected) = (Reads::default(), BTreeSet::new());
+            for (call, (key, is_prefix)) in (0..).zip(watches) {
+                expected.extend((key == changed || is_prefix && changed.starts_with(&key)).then_some(call));
+                let action = Action::Watch { is_stale: false, index: 1, hold_ms: 1 };
+                reads.hold(Time::ZERO, Peer(1), Request { call, is_prefix, key, action });
+            }
+            let woken = reads.watches_of(&changed).into_iter().map(|id| reads.watches[&id].1);
+            prop_assert_eq!(woken.collect::<BTreeSet<u64>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The agents that add the client port to the store. A service with fronts serves the port in each front's
+//! [`Console`]. A store that is configured as a single agent serves it itself.
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_agent::{
+    Agent, Configure, Dest, DiskSpace, Division, ErasedAgent, Input, LogKeeper, Mistake, Outbox, Output,
+    Peer, Routed, Row, Setup, WireError,
+};
+use ovid_log::shard::{self, Divisible, Progress};
+
+use crate::client::ClientPool;
+use crate::gateway::{self, Gateway};
+use crate::protocol::{HttpMessage, Message};
+use crate::{ClientMessage, Kvs, division};
+
+/// The `kvs` agent: a [`Kvs`] that also accepts the requests of gateways.
+#[derive(Debug)]
+pub struct Store {
+    kvs: Kvs,
+    gateway: Option<Gateway>,
+}
+
+/// The sender of the requests of a store's own gateway.
+const OWN_GATEWAY: Peer = Peer(u32::MAX);
+
+impl From<Kvs> for Store {
+    fn from(kvs: Kvs) -> Self {
+        Self { kvs, gateway: None }
+    }
+}
+
+impl Configure for Store {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        let gateway = Gateway::configure(setup)?;
+        if gateway.is_some() && setup.log() == LogKeeper::Nothing {
+            return Err(Mistake::in_attr("http", "the client port needs a log, such as \"log\": \"local\""));
+        }
+        Ok(Self { kvs: Kvs::configure(setup)?, gateway })
+    }
+
+    fn division() -> Option<Division> {
+        Some(shard::division::<Self>())
+    }
+
+    fn gateway() -> Option<ovid_agent::Gateway> {
+        Some(ovid_agent::Gateway::of::<Console>(&["http"]).only_with(gateway::ATTRS))
+    }
+}
+
+impl Agent for Store {
+    type Msg = Message;
+
+    fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
+        let Some(gateway) = &mut self.gateway else { return self.kvs.step(now, input, out) };
+        let mut own = Outbox::new(out.tracing());
+        gateway.observe(now, &input, &mut own);
+        self.kvs.step(now, input, &mut own);
+        while !own.is_empty() {
+            for output in std::mem::replace(&mut own, Outbox::new(out.tracing())).drain() {
+                match output {
+                    Output::Send { to: Dest::Peer(OWN_GATEWAY, _), message: Message::Http(reply) } => {
+                        gateway.on_reply(now, reply, &mut own);
+                    }
+                    Output::Send { message: Message::Http(HttpMessage::Request(request)), .. } => {
+                        self.kvs.on_http_request(now, OWN_GATEWAY, request, &mut own);
+                    }
+                    output => out.push(output),
+                }
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.gateway.iter().filter_map(Gateway::deadline).chain(self.kvs.deadline()).min()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.kvs.counters().into_iter().chain(self.gateway.iter().flat_map(Gateway::counters)).collect()
+    }
+
+    fn set_disk_space(&mut self, space: DiskSpace) {
+        self.kvs.set_disk_space(space);
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.kvs.halted()
+    }
+
+    fn keeps_rows(&self) -> bool {
+        true
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.kvs.take_rows()
+    }
+
+    fn visible_state(&self) -> Vec<(&'static str, String)> {
+        self.kvs.visible_state()
+    }
+
+    fn feature_level(&self) -> u8 {
+        self.kvs.feature_level()
+    }
+
+    fn wanted_feature_level(&self) -> u8 {
+        self.kvs.wanted_feature_level()
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.kvs.set_feature_level(level);
+    }
+}
+
+impl Divisible for Store {
+    fn route(message: &Message) -> Routed<&str> {
+        division::route_any(message)
+    }
+
+    fn route_bytes(bytes: &[u8]) -> Option<Routed<&str>> {
+        Kvs::route_bytes(bytes)
+    }
+
+    fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
+        self.kvs.keys_from(first)
+    }
+
+    fn export(&self, keys: &[&str]) -> Vec<u8> {
+        self.kvs.export(keys)
+    }
+
+    fn import(&mut self, exported: &[u8]) -> Result<(), WireError> {
+        self.kvs.import(exported)
+    }
+
+    fn remove(&mut self, key: &str) {
+        self.kvs.remove(key);
+    }
+
+    fn console(rng: Rng) -> Option<Box<dyn ErasedAgent>> {
+        Kvs::console(rng)
+    }
+
+    fn is_applied_anywhere(record: &[u8]) -> bool {
+        Kvs::is_applied_anywhere(record)
+    }
+
+    fn waiting_read(&self, token: u64) -> Option<(Peer, Routed<&str>)> {
+        self.kvs.waiting_read(token)
+    }
+
+    fn set_progress(&mut self, progress: Progress) {
+        self.kvs.set_progress(progress);
+    }
+
+    fn first_shards(&self) -> u32 {
+        self.kvs.first_shards()
+    }
+}
+
+/// The clients inside a front: those for text commands, and the gateway of the client port.
+struct Console {
+    pool: ClientPool,
+    gateway: Option<Gateway>,
+}
+
+impl Configure for Console {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        Ok(Self { pool: ClientPool::new(setup.rng()), gateway: Gateway::configure(setup)? })
+    }
+}
+
+impl Agent for Console {
+    type Msg = Message;
+
+    fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
+        if let Some(gateway) = &mut self.gateway {
+            gateway.observe(now, &input, out);
+        }
+        let input = input.try_map(|_, message| match message {
+            Message::Text(message) => Ok(ClientMessage::Kvs(message)),
+            Message::Http(reply) => Err(reply),
+        });
+        let mut own = Outbox::new(out.tracing());
+        match (input, &mut self.gateway) {
+            (Ok(input), _) => self.pool.handle(now, input, &mut own),
+            (Err(reply), Some(gateway)) => gateway.on_reply(now, reply, out),
+            (Err(_), None) => {}
+        }
+        for output in own.drain() {
+            out.push(output.map(|message| match message {
+                ClientMessage::Kvs(message) => Message::Text(message),
+                ClientMessage::Text(_) => unreachable!("the clients of a front have no terminals"),
+            }));
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.gateway.iter().filter_map(Gateway::deadline).chain(self.pool.deadline()).min()
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.gateway.iter().flat_map(Gateway::counters).collect()
+    }
+}

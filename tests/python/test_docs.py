@@ -33,6 +33,7 @@ PAGES = [
     "docs/run/grids.md",
     "docs/run/gossip.md",
     "docs/run/consul.md",
+    "docs/run/keys.md",
     "docs/run/chat.md",
     "docs/run/herd.md",
 ]

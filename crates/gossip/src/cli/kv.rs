@@ -32,7 +32,7 @@ pub enum KvCommand {
     /// Set the keys in a file from `export` or `consul kv export`, and keep all others
     Import(FileArgs),
     /// Save all keys and external nodes, as of one moment, to a file
-    Backup(FileArgs),
+    Backup(BackupArgs),
     /// Replace all keys and external nodes by a backup in one step, and end all sessions
     Restore(FileArgs),
 }
@@ -104,7 +104,15 @@ pub struct ExportArgs {
 pub struct FileArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// The file; `-` is standard input or output
+    /// The file; `-` is standard input
+    file: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    #[command(flatten)]
+    read: ReadArgs,
+    /// The file; `-` is standard output
     file: PathBuf,
 }
 
@@ -200,8 +208,11 @@ fn list(ListArgs { keys, json }: &ListArgs) -> anyhow::Result<()> {
 impl ReadArgs {
     /// Reads a key or prefix with the parameter `shape`. `None` if nothing matches.
     fn fetch(&self, key: &str, shape: &str) -> anyhow::Result<Option<Bytes>> {
-        let target = target(key).with(shape, "");
-        self.daemon.find(if self.stale { target.with("stale", "") } else { target })
+        self.daemon.find(self.with_consistency(target(key).with(shape, "")))
+    }
+
+    fn with_consistency(&self, target: Target) -> Target {
+        if self.stale { target.with("stale", "") } else { target }
     }
 }
 

@@ -224,6 +224,7 @@ impl Quorum {
             Packet::Changed { call, error } => {
                 self.changes.entry(call).and_modify(|(.., result)| *result = Some(error));
             }
+            Packet::Raft(_) if self.group.is_misleading(link) => {}
             Packet::Raft(_) | Packet::Request(_) | Packet::Change { .. } => {
                 self.tell_voter(Local::Packet { link, packet });
             }

@@ -186,3 +186,24 @@ impl Reads {
 const PENDING_MAX: usize = 65_536;
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_DELAY: Duration = Duration::from_millis(2);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_wakes_the_polls_of_the_parts_that_contain_it_or_lie_inside_it() {
+        let key: Arc<str> = "k".into();
+        let woken = |names: &[&str]| {
+            let mut reads = Reads::default();
+            let parts = ["", "a", "a/é", "a/é/1", "a/f", "b"].map(|part| (part.to_owned(), BTreeSet::new()));
+            reads.watchers.insert(Arc::clone(&key), parts.into());
+            reads.on_change(Time::ZERO, &key, names.iter().map(|name| (*name).to_owned()));
+            reads.changed[&key].iter().cloned().collect::<Vec<_>>()
+        };
+        assert_eq!(woken(&[]), [""]);
+        assert_eq!(woken(&["a/é"]), ["", "a", "a/é", "a/é/1"]);
+        assert_eq!(woken(&["b1", "c"]), ["", "b"]);
+        assert_eq!(woken(&[""]).len(), 6);
+    }
+}

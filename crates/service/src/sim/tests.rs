@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::*;
+use crate::state::Execution;
 use crate::{Context, Table};
 
 const THREE: &str =
@@ -215,6 +216,42 @@ fn the_checker_catches_stale_reads_and_repeated_commands() {
         let Violation { checker, what, .. } = first_violation(&simulation);
         assert!(checker == "linearizable" && what.contains(text), "{checker}: {what}");
     }
+}
+
+#[test]
+fn the_checkers_catch_a_refused_request_and_a_misplaced_scheduled_command() {
+    let mut simulation = bank::<false, CORRECT>(THREE);
+    simulation.workload.tamper = |request| HttpRequest { path: "/nowhere".to_owned(), ..request };
+    assert_eq!(first_violation(&simulation).checker, "answered");
+    let command = r#"{"bank": "b", "from": 0, "to": 1, "amount": 1, "undo_after_ms": null}"#.to_owned();
+    let unscheduled =
+        Execution { key: "b".into(), command, is_scheduled: true, now_ms: 1, version: 1, results: ().into() };
+    let failure = model::Model::default().apply(&simulation.workload, "a replica", &unscheduled);
+    assert_eq!(failure.unwrap_err().0, "scheduled");
+}
+
+#[test]
+fn the_checker_catches_a_key_that_is_too_large_to_move() {
+    #[derive(Default, PartialEq, Serialize, Deserialize)]
+    struct Padding(String);
+    impl StateMachine for Padding {
+        type Command = String;
+        type Query = ();
+        type Reply = ();
+        const KEY: Option<fn(&String) -> &str> = Some(|key| key);
+
+        fn apply(&mut self, _: String, _: &mut Context<String>) {
+            self.0 = "x".repeat(513 * 1024);
+        }
+
+        fn query(&self, (): ()) {}
+    }
+    let moving =
+        (0..).map(|number| format!("{number}")).find(|key| ovid_agent::Key::of(key).shard(2) == 1).unwrap();
+    let simulation = Simulation::<Padding>::new("test", THREE, move |_| moving.clone());
+    let plans = (1..).map(|seed| Plan { seed, steps: 3, ..simulation.default_plan() });
+    let mut growing = plans.filter(|plan| Layout::new(&simulation, plan).unwrap().shards == (1, 2)).take(5);
+    assert_eq!(growing.find_map(|plan| simulation.run(&plan, None).violation).unwrap().checker, "resharded");
 }
 
 #[test]

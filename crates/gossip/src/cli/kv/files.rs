@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{ExportArgs, FileArgs};
+use super::{BackupArgs, ExportArgs, FileArgs};
 use crate::cli::client::Target;
 use crate::daemon::quorum::store::{Backup, Exported, Node};
 
@@ -64,8 +64,8 @@ pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()>
     Ok(())
 }
 
-pub(super) fn backup(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
-    let Backup { keys, nodes } = daemon.get(Target::new(&["api", "backup"]))?;
+pub(super) fn backup(BackupArgs { read, file }: &BackupArgs) -> anyhow::Result<()> {
+    let Backup { keys, nodes } = read.daemon.get(read.with_consistency(Target::new(&["api", "backup"])))?;
     let summary = format!("saved keys: {}, external nodes: {}", keys.len(), nodes.len());
     let contents = BackupFile { ovid_gossip_backup: FORMAT, keys, nodes };
     if file == Path::new("-") {

@@ -115,7 +115,7 @@ impl Group {
             return None;
         }
         let lists_own = |(.., status): &(u32, _, &Status)| {
-            status.log.is_some() && status.seats.iter().any(|seat| seat.name == self.own)
+            status.leads && status.seats.iter().any(|seat| seat.name == self.own)
         };
         if let Some((.., status)) = self.statuses().find(lists_own) {
             // A joiner must not be among its own initial voters, or it could found another log with them.
@@ -173,6 +173,14 @@ impl Group {
                 voters.len()
             ),
         }
+    }
+
+    /// Whether the own voter must not hear the peer on `link`. An empty voter adopts the ID of any log that
+    /// greets it, so it must not meet a former voter that still has an abandoned log.
+    pub(super) fn is_misleading(&self, link: u32) -> bool {
+        let log = self.peers.get(&link).and_then(|(_, status)| status.as_ref()?.log);
+        let is_empty = self.own_status().is_none_or(|own| !own.has_state && !own.leads);
+        is_empty && log.is_some() && self.leader().is_some_and(|(.., leader)| leader.log != log)
     }
 
     pub(super) fn status_of(&self, name: &str) -> Option<&Status> {

@@ -1,1 +1,125 @@
+//! The decisions of one daemon. `ovid sim keys` tests whole clusters.
 
+use super::group::{Candidate, Step};
+use super::packet::Seat;
+use super::reaper::Reaper;
+use super::store::{Command, Lease, Leases};
+use super::*;
+use crate::daemon::directory::{Directory, sample};
+use crate::daemon::model;
+
+fn fresh() -> Status {
+    Status { is_fresh: true, ..Status::default() }
+}
+
+fn voter(log: u64, term: u64, leads: bool) -> Status {
+    let seats =
+        ["a", "b", "c"].map(|name| Seat { name: name.to_owned(), votes: true, is_current: leads }).into();
+    Status { log: Some(log), term, leads, has_state: true, is_ready: true, seats, ..Status::default() }
+}
+
+/// The view of the first of these candidates. One without a status is down.
+fn group(size: usize, all: &[(&str, Option<Status>)]) -> Group {
+    let mut group = Quorum::new(all[0].0, Some(size), Key::new([0; 32])).group;
+    for (link, (name, status)) in (LOCAL..).zip(all) {
+        let advert =
+            Advert { voters: size, has_log: status.as_ref().is_none_or(|status| status.log.is_some()) };
+        let candidate = Candidate { advert, address: ([10, 0, 0, 1], 1).into(), is_alive: status.is_some() };
+        group.candidates.insert((*name).to_owned(), candidate);
+        group.peers.insert(link, ((*name).to_owned(), status.clone()));
+    }
+    group
+}
+
+#[test]
+fn only_the_first_of_enough_fresh_candidates_founds_a_log() {
+    let step = |names: &[&'static str]| {
+        group(3, &names.iter().map(|name| (*name, Some(fresh()))).collect::<Vec<_>>()).next_step()
+    };
+    assert_eq!(
+        [step(&["a", "b"]), step(&["b", "a", "c"]), step(&["a", "b", "c"])],
+        [None, None, Some(Step::Found)]
+    );
+    let mut disagreeing = group(3, &[("a", Some(fresh())), ("b", Some(fresh())), ("c", Some(fresh()))]);
+    disagreeing.candidates.get_mut("c").unwrap().advert.voters = 5;
+    assert!(disagreeing.next_step().is_none() && disagreeing.trouble().contains("c has --voters 5"));
+}
+
+#[test]
+fn empty_disks_never_found_a_second_log_while_a_voter_with_data_is_known() {
+    for old in [None, Some(Status { is_ready: false, seats: Vec::new(), ..voter(1, 1, false) })] {
+        let all = [("a", Some(fresh())), ("b", Some(fresh())), ("d", Some(fresh())), ("c", old)];
+        assert_eq!(group(3, &all).next_step(), None);
+    }
+    let wiped = group(3, &[("a", Some(fresh())), ("b", Some(voter(1, 1, true)))]);
+    assert_eq!(wiped.next_step(), Some(Step::Join(vec!["b".into(), "c".into()])));
+    assert_eq!(group(3, &[("d", Some(fresh())), ("b", Some(voter(1, 1, true)))]).next_step(), None);
+}
+
+#[test]
+fn an_empty_voter_ignores_the_log_that_a_recovery_has_abandoned() {
+    let (abandoned, alone) =
+        (Status { is_ready: false, ..voter(1, 1, false) }, Status { seats: Vec::new(), ..voter(2, 2, true) });
+    let view = group(3, &[("a", Some(fresh())), ("b", Some(abandoned)), ("c", Some(alone))]);
+    assert_eq!((view.next_step(), view.is_misleading(1), view.is_misleading(2)), (None, true, false));
+}
+
+#[test]
+fn requests_avoid_a_deposed_leader_a_lagging_voter_and_a_split_group() {
+    let link = |own: Status, other: Status| {
+        group(3, &[("a", Some(own)), ("b", Some(other))]).target().map(|target| target.link)
+    };
+    assert_eq!(link(voter(1, 2, false), voter(1, 2, true)), Some(LOCAL));
+    assert_eq!(link(voter(1, 2, true), voter(1, 3, false)), Some(1));
+    assert_eq!(link(voter(1, 2, false), Status { leads: true, ..voter(1, 2, false) }), Some(1));
+    assert_eq!(link(voter(1, 2, true), voter(7, 2, true)), None);
+}
+
+/// What a reaper proposes at `seconds` for one session with a TTL of 10 s and the check `c`.
+fn sweep(reaper: &mut Reaper, seconds: u64, renewals: u64, check: model::Status) -> Vec<Command> {
+    let mut directory = Directory::new("n", "dc");
+    directory.set_member(sample::member("n"));
+    directory.set_check("n", "c", Some(sample::check("", check)));
+    let lease = Lease { node: "n".to_owned(), checks: vec!["c".to_owned()], ttl_ms: 10_000, renewals };
+    let leases = Leases { sessions: [("s".to_owned(), lease)].into(), ..Leases::default() };
+    reaper.sweep(Time::ZERO + Duration::from_secs(seconds), leases, &directory)
+}
+
+#[test]
+fn a_session_expires_at_twice_its_ttl_after_the_leader_last_saw_a_renewal() {
+    let mut reaper = Reaper::default();
+    for (seconds, renewals) in [(100, 4), (119, 4), (130, 5), (149, 5)] {
+        assert!(sweep(&mut reaper, seconds, renewals, model::Status::Warning).is_empty(), "{seconds}");
+    }
+    assert!(matches!(
+        sweep(&mut reaper, 150, 5, model::Status::Passing)[..],
+        [Command::Expire { renewals: 5, .. }]
+    ));
+}
+
+#[test]
+fn a_critical_check_ends_a_session_unless_gossip_may_still_be_behind() {
+    use model::Status::{Critical, Passing};
+    for (steps, ends_at) in [
+        ([(0, Critical), (9, Critical), (10, Critical)], 10),
+        ([(0, Critical), (1, Passing), (2, Critical)], 2),
+    ] {
+        let mut reaper = Reaper::default();
+        for (seconds, check) in steps {
+            assert_eq!(
+                matches!(sweep(&mut reaper, seconds, 0, check)[..], [Command::Destroy(_)]),
+                seconds == ends_at
+            );
+        }
+    }
+}
+
+#[test]
+fn a_long_response_is_joined_around_short_ones_and_dropped_if_a_part_is_lost() {
+    let mut quorum = Quorum::new("a", None, Key::new([0; 32]));
+    let parts = [(0, 6, "ab"), (0, 1, "x"), (2, 6, "cd"), (4, 6, "ef"), (0, 6, "gh"), (4, 6, "kl")];
+    let joined = parts
+        .into_iter()
+        .filter_map(|(offset, total, text)| quorum.join_parts(1, offset, total, text.into()));
+    assert_eq!(joined.collect::<Vec<_>>(), ["x", "abcdef"]);
+}

@@ -25,6 +25,10 @@ pub(super) struct Upkeep {
     pub(super) voter_silent_ticks: u32,
     /// For how many ticks this daemon could have founded a log.
     founding_ticks: u32,
+    /// The incarnation of the voter that has been told to found or join a log.
+    begun: Option<u64>,
+    /// The current problem, and for how many ticks it has lasted.
+    problem: (Option<String>, u64),
     /// The log and the index of the external nodes in the directory.
     nodes_seen: (Option<u64>, u64),
     is_polling_nodes: bool,
@@ -40,6 +44,7 @@ const DEAD_DIAL_TICKS: u64 = 4;
 /// not reached any waits longer.
 const FOUNDING_TICKS: u32 = 2;
 const FOUNDING_TICKS_ALONE: u32 = 20;
+const PROBLEM_TICKS: u64 = 4;
 
 impl Upkeep {
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -78,7 +83,13 @@ impl Quorum {
         let own = self.group.own_status().and_then(|status| status.trouble.as_ref());
         let text = trouble.map(|why| format!("keys and sessions are unavailable: {why}"));
         let text = text.or(own.map(|why| format!("this daemon cannot vote: {why}")));
-        overlay.quorum_problem = text.map(|text| Problem { kind: ProblemKind::Quorum, text });
+        // The cause changes several times while a group forms, which is not worth a warning each time.
+        let (last, ticks) = &mut self.upkeep.problem;
+        *ticks = if *last == text { *ticks + 1 } else { 0 };
+        if text.is_none() || *ticks >= PROBLEM_TICKS {
+            overlay.quorum_problem = text.clone().map(|text| Problem { kind: ProblemKind::Quorum, text });
+        }
+        *last = text;
     }
 
     pub(super) fn has_voters(&self) -> bool {
@@ -116,19 +127,23 @@ impl Quorum {
         };
         match step {
             Some(Step::Found) if self.upkeep.founding_ticks >= wait => {
-                info!("gossip: founding the Raft group");
-                self.tell_voter(Local::Begin { voters: vec![self.group.own.clone()] });
+                self.begin(vec![self.group.own.clone()])
             }
-            Some(Step::Join(voters)) => {
-                info!("gossip: joining the Raft group of {}", voters.join(", "));
-                self.tell_voter(Local::Begin { voters });
-            }
+            Some(Step::Join(voters)) => self.begin(voters),
             Some(Step::Add(add)) => {
                 let json = json_of(&Change::Voters { add, remove: Vec::new() }).into();
                 self.send(LOCAL, Packet::Change { call: 0, json });
             }
             Some(Step::Found) | None => {}
         }
+    }
+
+    fn begin(&mut self, voters: Vec<String>) {
+        let life = self.group.own_status().map(|status| status.life);
+        if std::mem::replace(&mut self.upkeep.begun, life) != life {
+            info!("gossip: entering the Raft group voters={}", voters.join(","));
+        }
+        self.tell_voter(Local::Begin { voters });
     }
 
     /// Dials the candidates without a link. Of two candidates, the one whose name sorts first dials.

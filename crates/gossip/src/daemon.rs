@@ -271,7 +271,9 @@ impl Gossip {
                 keys: self.storage.get(&settings.keys_key()).cloned(),
                 contacts,
             };
+            let has_had_log = self.storage.get(&settings.voters_key()).is_some();
             let mut overlay = Overlay::new(now, settings, Ports::of(index), context);
+            overlay.has_had_log = has_had_log;
             let Settings { host, remote_scripts, .. } = &self.settings;
             let registered = Registered::of(&self.storage, overlay.name(), host, *remote_scripts);
             registered.warnings().for_each(|warning| warn!("gossip: {warning}"));

@@ -137,7 +137,10 @@ pub fn check_key(key: &str, is_prefix: bool) -> Result<(), HttpResponse> {
 
 pub fn check_value(value: &[u8]) -> Result<(), HttpResponse> {
     if value.len() > VALUE_BYTES_MAX {
-        let why = format!("the value has {} bytes, and the limit is {VALUE_BYTES_MAX}", value.len());
+        let why = format!(
+            "the value is too large: it has {} bytes, and the limit is {VALUE_BYTES_MAX}",
+            value.len()
+        );
         return Err(error(413, why));
     }
     Ok(())

@@ -167,6 +167,10 @@ impl<S: StateMachine> Replica<S> {
         input: Input<'_, Message>,
         out: &mut Outbox<Message>,
     ) -> Result<(), String> {
+        // A move between shards also changes the state only together with a record.
+        if matches!(input, Input::Committed { .. } | Input::Restore { .. }) {
+            self.reads.shared = None;
+        }
         match input {
             Input::Message { .. } if self.has_failed => {}
             Input::Message { from, message: Message::Batch(batch), .. } => {

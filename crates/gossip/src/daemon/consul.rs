@@ -292,7 +292,7 @@ fn unsupported(path: &[&str]) -> Option<&'static str> {
         ["kv" | "session" | "txn", ..] | ["catalog", "register" | "deregister"] => NO_VOTERS,
         ["snapshot", ..] => "Consul's snapshots are not supported; use `ovid gossip kv backup` and `restore`",
         ["operator", ..] => {
-            "of the operator endpoints, only those under raft are supported; see `ovid gossip voters`"
+            "of the operator endpoints, only those under raft are supported; see `ovid gossip voters list`"
         }
         ["acl", ..] | ["agent", "token", ..] => {
             "ACLs are not supported; the daemon's --token protects the whole port"

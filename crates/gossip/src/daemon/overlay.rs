@@ -84,6 +84,7 @@ pub(super) struct Overlay {
     pub(super) name_taken: Option<SocketAddr>,
     /// The members that run with `--voters`.
     pub(super) adverts: BTreeMap<String, Advert>,
+    pub(super) has_had_log: bool,
     pub(super) quorum_problem: Option<Problem>,
     /// Whether this member expects other members.
     pub(super) has_contacts: bool,
@@ -202,6 +203,7 @@ impl Overlay {
             executed: Vec::new(),
             name_taken: None,
             adverts: BTreeMap::new(),
+            has_had_log: false,
             quorum_problem: None,
             has_contacts,
             cluster,
@@ -244,8 +246,13 @@ impl Overlay {
         self.cluster.alive() > 1 && !std::mem::replace(&mut self.has_had_peer, true)
     }
 
-    /// Tells all members that this one runs with `--voters`.
-    pub(super) fn advertise(&mut self, now: Time, advert: Advert) {
+    /// Tells all members that this one runs with `--voters`. Once the cluster has a log, even a candidate
+    /// that only stands by remembers that, so that it never helps to found another.
+    pub(super) fn advertise(&mut self, now: Time, voters: usize, has_log: bool) {
+        if has_log && !std::mem::replace(&mut self.has_had_log, true) {
+            self.to_persist.push((self.settings.voters_key(), Some(Bytes::from_static(b"true"))));
+        }
+        let advert = Advert { voters, has_log: self.has_had_log };
         if self.adverts.insert(self.directory.own().to_owned(), advert) != Some(advert) {
             report(self.publish_item(now, VOTER, serde_json::to_vec(&advert).ok()));
         }

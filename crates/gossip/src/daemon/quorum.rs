@@ -25,7 +25,7 @@ mod tests;
 mod upkeep;
 pub(crate) mod voter;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,8 +36,8 @@ use ovid_agent::{Exchange, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
 use ovid_service::client::{Client, Event, Timing};
 use ovid_service::message::{self, Message, Response};
 
-use self::api::Then;
 pub(super) use self::api::is_route;
+use self::api::{PendingChange, Then};
 pub(super) use self::group::Advert;
 use self::group::{Group, LOCAL, Target};
 use self::links::{LinkEvent, Links};
@@ -56,8 +56,8 @@ pub(super) struct Quorum {
     leaderless_since: Option<Time>,
     /// What to do with the response to each client's request.
     pending: BTreeMap<Exchange, Then>,
-    /// The operators' changes in progress by call, each with its link, and its error once it has ended.
-    changes: BTreeMap<u64, (u32, Exchange, Option<String>)>,
+    /// The operators' changes in progress, by call.
+    changes: BTreeMap<u64, PendingChange>,
     last_call: u64,
     /// The parts of a long response so far, by link.
     partial: BTreeMap<u32, Vec<u8>>,
@@ -108,6 +108,7 @@ impl Quorum {
                 candidates: BTreeMap::new(),
                 peers,
                 forming_error: String::new(),
+                rivals: BTreeSet::new(),
             },
             links: Links::new(name, size.is_some(), secret.derived(b"links")),
             client: Client::new(&mut Rng::new(seed), TIMING),
@@ -165,7 +166,7 @@ impl Quorum {
                 self.on_link_event(now, event);
             }
             self.keep_up(now, overlay);
-            self.finish_changes(out);
+            self.finish_changes(now, out);
             let events = self.client.take_events();
             if events.is_empty() && self.links.events.is_empty() {
                 break;
@@ -222,7 +223,7 @@ impl Quorum {
             }
             Packet::Changed { call: 0, error } => self.group.forming_error = error,
             Packet::Changed { call, error } => {
-                self.changes.entry(call).and_modify(|(.., result)| *result = Some(error));
+                self.changes.entry(call).and_modify(|change| change.error = Some(error));
             }
             Packet::Raft(_) if self.group.is_misleading(link) => {}
             Packet::Raft(_) | Packet::Request(_) | Packet::Change { .. } => {
@@ -279,6 +280,7 @@ impl Quorum {
     }
 
     fn retarget(&mut self, now: Time) {
+        self.group.note_rivals();
         let target = self.group.target();
         if target != self.target {
             self.target = target;

@@ -215,6 +215,11 @@ impl OverlaySettings {
         format!("keys/{}/{configured}", self.name)
     }
 
+    /// The storage key that is set once the cluster is known to have a Raft log.
+    pub(super) fn voters_key(&self) -> String {
+        format!("voters/{}", self.name)
+    }
+
     fn check(&self) -> Result<(), String> {
         check_overlay_name(&self.name)?;
         if self.wire == Protocol::Gossiperl {

@@ -72,6 +72,7 @@ impl Storage {
 pub(super) fn is_readable(key: &str, value: &Bytes) -> bool {
     match key.split_once('/').map(|(kind, _)| kind) {
         _ if key == GOSSIPERL_KEY => from_slice::<Saved>(value).is_ok(),
+        Some("voters") => value == "true",
         Some("service") => from_slice::<ServiceSpec>(value).is_ok(),
         Some("check") => from_slice::<CheckSpec>(value).is_ok(),
         Some("tag") => from_slice::<StoredTag>(value).is_ok(),

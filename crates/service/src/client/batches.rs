@@ -102,10 +102,16 @@ impl<C> Batches<C> {
     /// Resends or gives up the batches that have had no response.
     pub(super) fn sweep(&mut self, now: Time, out: &mut Vec<Event<C>>) {
         let (mut expired, mut due) = (Vec::new(), Vec::new());
-        for (number, Pending { retry, .. }) in &mut self.pending {
+        // Replicas drop the batches that follow a lost one, so those are resent together with it.
+        let mut lost = BTreeMap::new();
+        for (number, Pending { key, retry, .. }) in &mut self.pending {
             if retry.give_up_at <= now {
                 expired.push(*number);
+            } else if let Some(&first) = lost.get(key) {
+                *retry = Retry { give_up_at: retry.give_up_at, ..first };
+                due.push(*number);
             } else if retry.take_due(now, Duration::ZERO) {
+                lost.insert(Arc::clone(key), *retry);
                 due.push(*number);
             }
         }

@@ -97,6 +97,19 @@ fn invalid_requests_are_refused_with_a_reason_and_reach_no_shard() {
 }
 
 #[test]
+fn the_batches_behind_a_lost_one_are_resent_with_it() {
+    let mut harness = Harness::new();
+    harness.request(&command("a"));
+    harness.run_for(300);
+    harness.request(&command("a"));
+    harness.request(&command("b"));
+    harness.run_for(10);
+    let first: Vec<_> = harness.sent.drain(..).collect();
+    harness.run_for(150);
+    assert_eq!(harness.sent, first[..2]);
+}
+
+#[test]
 fn commands_are_batched_by_key_and_resent_until_the_outcome_is_unknown() {
     let mut harness = Harness::new();
     for name in ["a", "b", "a"] {

@@ -25,6 +25,8 @@ pub(super) struct Reads {
     /// The watched parts that have changed, by key. They are checked together at `check_at`, so that a busy
     /// key does not run every poll's query for every command.
     changed: BTreeMap<Arc<str>, BTreeSet<String>>,
+    /// The last long answer, with its query. Many clients often want the same one at the same moment.
+    pub(super) shared: Option<(Query, Response)>,
     pub(super) answer_bytes_max: Option<usize>,
     check_at: Option<Time>,
     answered: u64,
@@ -101,14 +103,16 @@ impl Reads {
         let expired = self.poll_deadlines.iter().take_while(|(until, _)| *until <= now);
         let mut due: BTreeSet<_> = expired.map(|(_, token)| *token).collect();
         if self.check_at.take_if(|at| *at <= now).is_some() {
+            self.shared = None;
             for (key, parts) in std::mem::take(&mut self.changed) {
                 due.extend(parts.iter().filter_map(|part| self.watchers.get(&key)?.get(part)).flatten());
             }
         }
         for token in due {
-            let (read, _) = &self.polls[&token];
-            let response = self.evaluate(&read.query, state);
-            if (read.until <= now || read.query.etag != Some(response.etag()))
+            let (Read { query, until, .. }, _) = &self.polls[&token];
+            let (query, until) = (query.clone(), *until);
+            let response = self.evaluate_once(now, &query, state);
+            if (until <= now || query.etag != Some(response.etag()))
                 && let Some(read) = self.remove_poll(token)
             {
                 self.answer(read, response, out);
@@ -149,7 +153,7 @@ impl Reads {
         state: &State<S>,
         out: &mut Outbox<Message>,
     ) {
-        let response = self.evaluate(&read.query, state);
+        let response = self.evaluate_once(now, &read.query, state);
         if read.query.wait_ms == 0 || read.query.etag != Some(response.etag()) {
             return self.answer(read, response, out);
         }
@@ -171,6 +175,20 @@ impl Reads {
         out.send(read.front, Message::Answer { call: read.query.call, key: read.query.key, response });
     }
 
+    fn evaluate_once<S: StateMachine>(&mut self, now: Time, query: &Query, state: &State<S>) -> Response {
+        if let Some((_, response)) =
+            self.shared.as_ref().filter(|(known, _)| (&known.key, &known.json) == (&query.key, &query.json))
+        {
+            return response.clone();
+        }
+        let response = self.evaluate(query, state);
+        if response.body.len() >= SHARED_BYTES_MIN {
+            self.shared = Some((query.clone(), response.clone()));
+            self.check_at.get_or_insert(now + CHECK_DELAY);
+        }
+        response
+    }
+
     fn evaluate<S: StateMachine>(&self, query: &Query, state: &State<S>) -> Response {
         match serde_json::from_str(&query.json).map(|parsed| catch(|| state.get(&query.key).query(parsed))) {
             Ok(Ok(reply)) => Response::of(&reply, self.answer_bytes_max.unwrap_or(REPLY_BYTES_MAX)),
@@ -185,6 +203,7 @@ impl Reads {
 /// Further queries are dropped, and their gateways retry them.
 const PENDING_MAX: usize = 65_536;
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
+const SHARED_BYTES_MIN: usize = 64 * 1024;
 const CHECK_DELAY: Duration = Duration::from_millis(2);
 
 #[cfg(test)]

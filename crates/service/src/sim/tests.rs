@@ -246,8 +246,10 @@ fn the_checker_catches_a_key_that_is_too_large_to_move() {
 
         fn query(&self, (): ()) {}
     }
-    let moving =
-        (0..).map(|number| format!("{number}")).find(|key| ovid_agent::Key::of(key).shard(2) == 1).unwrap();
+    let moving = (0..100)
+        .map(|number| format!("{number}"))
+        .find(|key| ovid_agent::Key::of(key).shard(2) == 1)
+        .unwrap();
     let simulation = Simulation::<Padding>::new("test", THREE, move |_| moving.clone());
     let plans = (1..).map(|seed| Plan { seed, steps: 3, ..simulation.default_plan() });
     let mut growing = plans.filter(|plan| Layout::new(&simulation, plan).unwrap().shards == (1, 2)).take(5);

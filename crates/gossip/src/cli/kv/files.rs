@@ -23,6 +23,7 @@ use crate::daemon::quorum::store::{Backup, Exported, Node};
 struct BackupFile {
     /// The version of the format.
     ovid_gossip_backup: u32,
+    index: u64,
     keys: Vec<Exported>,
     nodes: BTreeMap<String, Node>,
 }
@@ -65,9 +66,10 @@ pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()>
 }
 
 pub(super) fn backup(BackupArgs { read, file }: &BackupArgs) -> anyhow::Result<()> {
-    let Backup { keys, nodes } = read.daemon.get(read.with_consistency(Target::new(&["api", "backup"])))?;
+    let Backup { index, keys, nodes } =
+        read.daemon.get(read.with_consistency(Target::new(&["api", "backup"])))?;
     let summary = format!("saved keys: {}, external nodes: {}", keys.len(), nodes.len());
-    let contents = BackupFile { ovid_gossip_backup: FORMAT, keys, nodes };
+    let contents = BackupFile { ovid_gossip_backup: FORMAT, index, keys, nodes };
     if file == Path::new("-") {
         write_json(stdout(), &contents)?;
     } else {
@@ -78,7 +80,8 @@ pub(super) fn backup(BackupArgs { read, file }: &BackupArgs) -> anyhow::Result<(
 }
 
 pub(super) fn restore(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
-    let BackupFile { ovid_gossip_backup, keys, nodes } = read(file, "a file from `ovid gossip kv backup`")?;
+    let BackupFile { ovid_gossip_backup, index, keys, nodes } =
+        read(file, "a file from `ovid gossip kv backup`")?;
     ensure!(
         ovid_gossip_backup == FORMAT,
         "{} has format {ovid_gossip_backup}: use a later version of ovid",
@@ -109,7 +112,7 @@ pub(super) fn restore(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()
             .context("nothing was restored")?;
         bar.inc(1);
     }
-    daemon.send("POST", target("parts", all.len()), Vec::new().into())?;
+    daemon.send("POST", target("parts", all.len()).with("index", &index.to_string()), Vec::new().into())?;
     bar.finish_and_clear();
     print_note(&summary);
     Ok(())

@@ -261,6 +261,20 @@ mod tests {
     }
 
     #[test]
+    fn a_server_with_an_expected_size_is_a_voter_and_half_of_that_gets_a_warning() {
+        for (hcl, voters, is_warned) in [
+            ("server = true bootstrap_expect = 3", Some(3), false),
+            ("server = true bootstrap = true", Some(1), false),
+            ("server = false", None, false),
+            ("server = true", None, true),
+            ("bootstrap_expect = 3", None, true),
+        ] {
+            let (read, warnings) = options("", hcl);
+            assert_eq!((read.voters, warnings.contains("ignored")), (voters, is_warned), "{hcl}");
+        }
+    }
+
+    #[test]
     fn certificates_are_used_only_for_https() {
         let files = r#"tls { defaults { cert_file = "a" key_file = "k" } https { cert_file = "b" } }"#;
         let (read, warnings) = options("", files);

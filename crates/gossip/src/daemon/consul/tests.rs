@@ -371,7 +371,7 @@ fn endpoints_that_need_a_quorum_return_501() {
     {
         let (status, why) = daemon.refusal(method, target, "x");
         assert_eq!(status, 501, "{target}");
-        assert!(why.contains("replicated key-value store"), "{why}");
+        assert!(why.contains("--voters"), "{why}");
     }
     for target in [
         "/v1/acl/login",

@@ -112,7 +112,7 @@ fn hcl_and_json_give_the_same_definitions() {
 #[test]
 fn whatever_has_no_effect_is_named_in_a_warning() {
     for (hcl, expected) in [
-        ("\nserver = true", "a.hcl:2:1: server: ignored, because no member is a server"),
+        ("\nui = true", "a.hcl:2:1: ui: ignored, because the web page is always on"),
         ("ports { http = 1, grpc = 2 }", "1:19: ports.grpc: ignored"),
         ("acl { enabled = true }", "acl: ignored, because ACLs"),
         ("watches = [{ type = \"nodes\" }]", "watches: ignored"),

@@ -16,6 +16,7 @@ use ovid_service::consul_kv::{self, ReadOptions, error, with_index};
 use ovid_service::message::Response;
 use serde_json::Value;
 
+pub(super) use self::voters::PendingChange;
 use super::packet::{Change, json_of};
 use super::store::{Command, Query, Read};
 use super::{Caller, Quorum, Reply};
@@ -118,7 +119,7 @@ impl Quorum {
         let (caller, respond) = (Caller::Http(exchange), Then::Respond { is_raw: false, is_pretty });
         let then = match call {
             Call::Respond(response) => return Err(response),
-            Call::Change(change) => return self.start_change(exchange, &change),
+            Call::Change(change) => return self.start_change(now, exchange, &change),
             Call::Command(command) => {
                 self.admit(now, false, "; nothing was changed")?;
                 let json = json_of(&command);

@@ -23,13 +23,16 @@ pub(super) struct Group {
     pub(super) peers: BTreeMap<u32, (String, Option<Status>)>,
     /// Why this daemon's last attempt to add the other candidates has failed.
     pub(super) forming_error: String,
+    /// The logs that have last been seen with leaders at the same time.
+    pub(super) rivals: BTreeSet<Option<u64>>,
 }
 
 /// The item that a candidate publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::daemon) struct Advert {
-    pub(super) voters: usize,
-    pub(super) has_log: bool,
+    pub(in crate::daemon) voters: usize,
+    /// Whether it has a log, or has ever seen one in use.
+    pub(in crate::daemon) has_log: bool,
 }
 
 pub(super) struct Candidate {
@@ -72,8 +75,10 @@ impl Group {
 
     /// The connected leader with the highest term.
     pub(super) fn leader(&self) -> Option<(u32, &String, &Status)> {
-        let leader =
-            self.statuses().filter(|(.., status)| status.leads).max_by_key(|(.., status)| status.term)?;
+        let leader = self
+            .statuses()
+            .filter(|(.., status)| status.leads)
+            .max_by_key(|(.., status)| (status.is_ready, status.term))?;
         let is_later =
             |status: &Status| status.is_ready && status.log == leader.2.log && status.term > leader.2.term;
         (!self.statuses().any(|(.., status)| is_later(status))).then_some(leader)
@@ -106,7 +111,7 @@ impl Group {
 
     pub(super) fn next_step(&self) -> Option<Step> {
         let (own, size) = (self.own_status()?, self.size?);
-        if own.leads && !own.has_state && own.seats.len() == 1 {
+        if own.needs_voters {
             let others: Vec<String> =
                 self.joinable(own.log).filter(|name| **name != self.own).take(size - 1).cloned().collect();
             return (size > 1 && others.len() == size - 1).then_some(Step::Add(others));
@@ -137,10 +142,18 @@ impl Group {
             names.map(String::as_str).collect::<Vec<_>>().join(", ")
         };
         if self.is_split() {
-            let leaders =
-                list(&mut self.statuses().filter(|(.., status)| status.leads).map(|(_, name, _)| name));
+            let of_log = |log: &Option<u64>| {
+                list(
+                    &mut self
+                        .statuses()
+                        .filter(|(.., status)| status.has_state && status.log == *log)
+                        .map(|(_, name, _)| name),
+                )
+            };
+            let groups = self.rivals.iter().map(of_log).collect::<Vec<_>>().join(" and ");
             return format!(
-                "the voters have formed separate groups (leaders: {leaders}); stop the voters of all but one group, and move their data folders away"
+                "the voters have formed separate groups ({groups}); stop the voters of all but one group, \
+                 and move their data folders away"
             );
         }
         if let Some(disagreement) = self.disagreement().filter(|_| !self.has_log()) {
@@ -163,10 +176,26 @@ impl Group {
                 )
             }
             _ if !self.forming_error.is_empty() && self.own_status().is_some_and(|own| own.leads) => {
-                format!("the group cannot form: {}", self.forming_error)
+                format!("the group has not formed yet: {}", self.forming_error)
+            }
+            down if down.is_empty()
+                && self.has_log()
+                && self.statuses().all(|(.., status)| status.is_fresh) =>
+            {
+                let knowing = list(
+                    &mut self
+                        .candidates
+                        .iter()
+                        .filter(|(_, known)| known.advert.has_log)
+                        .map(|(name, _)| name),
+                );
+                format!(
+                    "the cluster has had voters, but none is running; if they are lost for good, empty the data folders of {knowing}"
+                )
             }
             down if down.is_empty() => {
-                "the voters are connected, but have not elected a leader; see `ovid gossip voters`".to_owned()
+                "the voters are connected, but have not elected a leader; see `ovid gossip voters list`"
+                    .to_owned()
             }
             down => format!(
                 "most of the {} voters are needed, and these are down or unreachable: {down}",
@@ -175,12 +204,11 @@ impl Group {
         }
     }
 
-    /// Whether the own voter must not hear the peer on `link`. An empty voter adopts the ID of any log that
-    /// greets it, so it must not meet a former voter that still has an abandoned log.
+    /// Whether the own voter must not hear the peer on `link`, because that has another log. An empty voter
+    /// would adopt the ID of any log that greets it, even one that a recovery has abandoned.
     pub(super) fn is_misleading(&self, link: u32) -> bool {
-        let log = self.peers.get(&link).and_then(|(_, status)| status.as_ref()?.log);
-        let is_empty = self.own_status().is_none_or(|own| !own.has_state && !own.leads);
-        is_empty && log.is_some() && self.leader().is_some_and(|(.., leader)| leader.log != log)
+        let log_of = |link| self.peers.get(&link).and_then(|(_, status)| status.as_ref()?.log);
+        log_of(link).is_some() && log_of(link) != log_of(LOCAL).or_else(|| self.leader()?.2.log)
     }
 
     pub(super) fn status_of(&self, name: &str) -> Option<&Status> {
@@ -200,11 +228,21 @@ impl Group {
             || self.statuses().any(|(.., status)| status.log.is_some())
     }
 
-    /// Whether two different logs have leaders, as when two clusters were joined. Using either would let two
-    /// clients hold the same lock.
+    /// Notes whether different logs have leaders, as when two clusters were joined.
+    pub(super) fn note_rivals(&mut self) {
+        let ready = self.statuses().filter(|(.., status)| status.is_ready);
+        let logs: BTreeSet<_> = ready.map(|(.., status)| status.log).collect();
+        if logs.len() > 1 {
+            self.rivals = logs;
+        }
+    }
+
+    /// Whether rival logs still have voters, with or without a leader. Using either would let two clients
+    /// hold the same lock.
     fn is_split(&self) -> bool {
-        let mut logs = self.statuses().filter(|(.., status)| status.is_ready).map(|(.., status)| status.log);
-        logs.next().is_some_and(|first| logs.any(|log| log != first))
+        let remains =
+            |log: &&Option<u64>| self.statuses().any(|(.., status)| status.has_state && status.log == **log);
+        self.rivals.iter().filter(remains).count() > 1
     }
 
     fn disagreement(&self) -> Option<String> {

@@ -93,6 +93,8 @@ pub(super) struct Status {
     pub(super) log: Option<u64>,
     pub(super) term: u64,
     pub(super) leads: bool,
+    /// Whether it leads a log that it has founded, and has yet to add the other voters.
+    pub(super) needs_voters: bool,
     /// Whether it is a member of a formed group and has a state, which may be stale.
     pub(super) has_state: bool,
     /// Whether it also follows a leader or is the leader.

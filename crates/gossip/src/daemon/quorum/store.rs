@@ -38,6 +38,7 @@ use self::sessions::{LockDelay, SessionInfo};
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Store {
+    log: Option<u64>,
     index: u64,
     keys: Table<String, Stored>,
     /// The size of `keys`, as the quota counts it.
@@ -45,7 +46,7 @@ pub(super) struct Store {
     tombstones: Table<String, u64>,
     /// The lowest index of any prefix or missing key.
     floor: u64,
-    /// The index of the last restore, which is also the index of the keys that it brought.
+    /// The index of the last restore or recovery, which is also the lowest index of any key.
     restored: u64,
     sessions: Table<String, Session>,
     sessions_index: u64,
@@ -61,8 +62,9 @@ pub(super) struct Store {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Command {
-    /// Changes nothing. As the first record of a log, it marks the group as formed.
-    Begin,
+    /// Names the log. As its first record, it marks the group as formed. Another name later means that the
+    /// group was recovered, and may have lost writes.
+    Begin(u64),
     /// A write to `/v1/kv`. The reply says whether its condition held.
     Write(Op),
     Txn(Vec<Op>),
@@ -89,10 +91,11 @@ pub(super) enum Command {
         part: u64,
         contents: Backup,
     },
-    /// Replaces all keys and nodes by the staged ones, and destroys all sessions.
+    /// Replaces all keys and nodes by the staged ones, and destroys all sessions. `index` is the backup's.
     Restore {
         id: u64,
         parts: u64,
+        index: u64,
     },
     Abandon {
         id: u64,
@@ -166,7 +169,7 @@ impl StateMachine for Store {
         // Clients take the index 1 to mean that nothing has happened yet.
         self.index = self.index.max(1);
         let result = match command {
-            Command::Begin => Ok(Body::Done(true)),
+            Command::Begin(log) => Ok(self.begin(log, cx)),
             Command::Write(op) => self.write(op, cx),
             Command::Txn(ops) => self.transact(ops, cx),
             Command::CreateSession(id, session) => self.create_session(id, session, cx),
@@ -177,7 +180,7 @@ impl StateMachine for Store {
             Command::Register(registration) => self.register(*registration, cx),
             Command::Deregister { node, service, check } => self.deregister(&node, &service, &check, cx),
             Command::Stage { id, part, contents } => self.stage(id, part, contents, cx),
-            Command::Restore { id, parts } => self.restore(id, parts, cx),
+            Command::Restore { id, parts, index } => self.restore(id, parts, index, cx),
             Command::Abandon { id } => {
                 Ok(Body::Done(self.staged.take_if(|staged| staged.id == id).is_some()))
             }

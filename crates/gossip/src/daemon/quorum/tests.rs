@@ -72,7 +72,16 @@ fn requests_avoid_a_deposed_leader_a_lagging_voter_and_a_split_group() {
     assert_eq!(link(voter(1, 2, false), voter(1, 2, true)), Some(LOCAL));
     assert_eq!(link(voter(1, 2, true), voter(1, 3, false)), Some(1));
     assert_eq!(link(voter(1, 2, false), Status { leads: true, ..voter(1, 2, false) }), Some(1));
-    assert_eq!(link(voter(1, 2, true), voter(7, 2, true)), None);
+    let mut split = group(3, &[("a", Some(voter(1, 2, true))), ("b", Some(voter(7, 2, true)))]);
+    for (other, is_usable) in [
+        (Some(voter(7, 2, true)), false),
+        (Some(Status { is_ready: false, ..voter(7, 3, false) }), false),
+        (None, true),
+    ] {
+        split.peers.insert(1, ("b".to_owned(), other));
+        split.note_rivals();
+        assert_eq!(split.target().is_some(), is_usable);
+    }
 }
 
 /// What a reaper proposes at `seconds` for one session with a TTL of 10 s and the check `c`.

@@ -11,7 +11,7 @@ use super::group::{Advert, Candidate, LOCAL, Step};
 use super::links::SILENT_TICKS_MAX;
 use super::packet::{Change, Local, Packet, json_of};
 use super::reaper::Reaper;
-use super::store::{Command, Query, Read};
+use super::store::{Command, Leases, Query, Read};
 use super::{Caller, Quorum, Reply};
 use crate::daemon::model::{Problem, ProblemKind};
 use crate::daemon::overlay::Overlay;
@@ -31,7 +31,8 @@ pub(super) struct Upkeep {
     problem: (Option<String>, u64),
     /// The log and the index of the external nodes in the directory.
     nodes_seen: (Option<u64>, u64),
-    is_polling_nodes: bool,
+    /// The log in which the external nodes are being polled.
+    nodes_poll: Option<u64>,
     /// The reaper, with the term in which this daemon leads.
     reaper: Option<(u64, Reaper)>,
     is_polling_leases: bool,
@@ -105,9 +106,11 @@ impl Quorum {
     fn form(&mut self, now: Time, overlay: &mut Overlay, ticks: u32) {
         if let Some(voters) = self.group.size {
             // Until its disk has been read, a candidate may have a log, but nobody founds one without its status.
-            let has_log = self.group.own_status().map(|status| status.log.is_some());
-            let known = overlay.adverts.get(&self.group.own).is_some_and(|advert| advert.has_log);
-            overlay.advertise(now, Advert { voters, has_log: has_log.unwrap_or(known) });
+            let has_log = self
+                .group
+                .statuses()
+                .any(|(link, _, status)| status.is_ready || link == LOCAL && status.log.is_some());
+            overlay.advertise(now, voters, has_log);
         }
         let candidate = |(name, advert): (&String, &Advert)| {
             let member = overlay.directory.member(name)?;
@@ -127,7 +130,7 @@ impl Quorum {
         };
         match step {
             Some(Step::Found) if self.upkeep.founding_ticks >= wait => {
-                self.begin(vec![self.group.own.clone()])
+                self.begin(vec![self.group.own.clone()]);
             }
             Some(Step::Join(voters)) => self.begin(voters),
             Some(Step::Add(add)) => {
@@ -158,10 +161,11 @@ impl Quorum {
     }
 
     fn poll(&mut self, now: Time, is_tick: bool) {
-        if let Some(target) = self.target.filter(|_| !self.upkeep.is_polling_nodes) {
+        if let Some(target) = self.target.filter(|target| target.log != self.upkeep.nodes_poll) {
             let (log, index) = self.upkeep.nodes_seen;
             let query = Query::Read { read: Read::Nodes, after: if log == target.log { index } else { 0 } };
-            self.upkeep.is_polling_nodes = true;
+            self.client.cancel(Caller::Nodes);
+            self.upkeep.nodes_poll = target.log;
             self.query(now, Caller::Nodes, &query, true, WAIT_MAX);
         }
         let term = self.leading_term();
@@ -180,7 +184,7 @@ impl Quorum {
     }
 
     pub(super) fn on_nodes(&mut self, now: Time, reply: Option<Reply>, overlay: &mut Overlay) {
-        self.upkeep.is_polling_nodes = false;
+        self.upkeep.nodes_poll = None;
         // After an error, the next tick polls again.
         if reply.is_some_and(|reply| reply.is_unchanged() || self.show_nodes(&reply, overlay)) {
             self.poll(now, false);
@@ -207,10 +211,14 @@ impl Quorum {
         let Some((_, reaper)) = self.upkeep.reaper.as_mut().filter(|(known, _)| Some(*known) == term) else {
             return;
         };
-        let Some(Reply { index, body, .. }) = reply else { return };
-        let commands =
-            serde_json::from_slice(&body).map(|leases| reaper.sweep(now, leases, &overlay.directory));
-        for command in commands.into_iter().flatten().chain((index == 0).then_some(Command::Begin)) {
+        let Some(Ok(leases)) = reply.map(|reply| serde_json::from_slice::<Leases>(&reply.body)) else {
+            return;
+        };
+        let log =
+            self.group.own_status().and_then(|status| status.log).filter(|log| leases.log != Some(*log));
+        for command in
+            log.map(Command::Begin).into_iter().chain(reaper.sweep(now, leases, &overlay.directory))
+        {
             self.command(now, Caller::Nobody, json_of(&command));
         }
     }

@@ -4,12 +4,12 @@
 //! A voter with an empty disk does nothing until the daemon tells it to found or join a log. It cannot start
 //! earlier, because Raft needs the initial voters first.
 
+mod responses;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use log::warn;
-use ovid_agent::codec::Encoded as _;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Attrs, Configure, Dest, DiskSpace, Epoch, Gateway, Index, Input, LogStatus, Mistake, Outbox,
@@ -22,6 +22,8 @@ use ovid_log::replicated::{
 use ovid_service::Replica;
 use ovid_service::message::Message;
 
+pub(super) use self::responses::ANSWER_BYTES_MAX;
+use self::responses::Responses;
 use super::packet::{Change, Local, Packet, Seat, Status, json_of};
 use super::store::Store;
 
@@ -40,8 +42,7 @@ pub(crate) struct Voter {
     trouble: Option<String>,
     /// The links to other candidates.
     links: BTreeSet<u32>,
-    /// The long responses, each with its link and the number of bytes that have been sent.
-    long_responses: VecDeque<(u32, Bytes, usize)>,
+    responses: Responses,
     /// The commit index at each of the last checks. A member is current if it has the oldest.
     commits: VecDeque<Index>,
     reported: (Status, Time),
@@ -57,10 +58,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const CHECKS_KEPT: usize = 40;
 /// The daemon takes a voter that stops reporting for halted.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// One part of a long response is sent per turn of the event loop, so that Raft's messages get through.
-const PART_BYTES: usize = 1 << 20;
-/// Enough for all keys that the quota allows.
-pub(super) const ANSWER_BYTES_MAX: usize = 1 << 30;
 
 impl Configure for Voter {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
@@ -78,7 +75,7 @@ impl Configure for Voter {
             member_out: Outbox::default(),
             trouble: None,
             links: BTreeSet::new(),
-            long_responses: VecDeque::new(),
+            responses: Responses::default(),
             commits: VecDeque::new(),
             reported: (Status::default(), Time::ZERO),
             check_at: None,
@@ -112,7 +109,9 @@ impl Agent for Voter {
             }
             Input::Timeout => {
                 self.pass(now, Input::Timeout);
-                self.send_part(out);
+                for (link, packet) in self.responses.next_turn() {
+                    out.send(DAEMON, Local::Packet { link, packet });
+                }
             }
             Input::Message { message, .. } => self.on_local(now, message, out),
             Input::StoreFailed { why } => {
@@ -131,7 +130,7 @@ impl Agent for Voter {
 
     fn deadline(&self) -> Option<Time> {
         let member = self.member.as_ref().and_then(|member| member.deadline());
-        let part = (!self.long_responses.is_empty()).then_some(Time::ZERO);
+        let part = self.responses.is_waiting().then_some(Time::ZERO);
         [member, part, self.check_at].into_iter().flatten().min()
     }
 
@@ -157,6 +156,8 @@ impl Voter {
             election: ELECTION_TIMEOUT,
             heartbeat: HEARTBEAT_INTERVAL,
             cache_bytes_max: 4 << 20,
+            // More than one daemon may have in flight.
+            pending_bytes_max: 48 << 20,
             compact_bytes: 64 << 20,
             ..Options::default()
         };
@@ -183,7 +184,7 @@ impl Voter {
             }
             Local::Up { link } if self.links.insert(link) => self.pass(now, up(link)),
             Local::Down { link } => {
-                self.long_responses.retain(|(to, ..)| *to != link);
+                self.responses.forget(link);
                 if self.links.remove(&link) {
                     self.pass(now, Input::LinkDown { peer: Peer(link), epoch: Epoch(1), why: Why::Broken });
                 }
@@ -258,12 +259,7 @@ impl Voter {
                     to: Dest::Peer(Peer(link), _),
                     message: ReplicatedMessage::Service(message),
                 } => {
-                    let bytes = Bytes::from(message.encoded());
-                    if bytes.len() > PART_BYTES {
-                        self.long_responses.push_back((link, bytes, 0));
-                    } else {
-                        send(link, Packet::Response { offset: 0, total: bytes.len(), bytes });
-                    }
+                    self.responses.push(link, &message).into_iter().for_each(|packet| send(link, packet));
                 }
                 Output::Send { to: Dest::Peer(Peer(link), _), message } => {
                     send(link, Packet::Raft(message.encode_shared()));
@@ -284,16 +280,6 @@ impl Voter {
                 Output::Note { text } => out.note(|| text),
                 _ => {}
             }
-        }
-    }
-
-    fn send_part(&mut self, out: &mut Outbox<Local>) {
-        let Some((link, bytes, offset)) = self.long_responses.pop_front() else { return };
-        let end = bytes.len().min(offset + PART_BYTES);
-        let packet = Packet::Response { offset, total: bytes.len(), bytes: bytes.slice(offset..end) };
-        out.send(DAEMON, Local::Packet { link, packet });
-        if end < bytes.len() {
-            self.long_responses.push_front((link, bytes, end));
         }
     }
 
@@ -328,6 +314,7 @@ impl Voter {
         let is_intact = !matches!(log.role, MemberRole::Repairing | MemberRole::Failed | MemberRole::Waiting);
         let has_state =
             is_formed && is_intact && member.is_running() && log.voters.iter().any(|(id, _)| *id == own);
+        let leads = log.role == MemberRole::Leader;
         let has_leader =
             log.leader.is_some() && matches!(log.role, MemberRole::Leader | MemberRole::Follower);
         Status {
@@ -335,7 +322,9 @@ impl Voter {
             is_fresh: false,
             log: member.log().number(),
             term: log.term.0,
-            leads: log.role == MemberRole::Leader,
+            leads,
+            // After a restart, the records count only once they have been applied again.
+            needs_voters: leads && !is_formed && log.voters.len() == 1 && log.applied == log.last,
             has_state,
             is_ready: has_state && has_leader,
             seats: seats.collect(),

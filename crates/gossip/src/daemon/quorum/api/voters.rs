@@ -1,7 +1,9 @@
 //! The endpoints that show and change the voters: `/api/voters`, `/v1/operator/raft` and `/v1/status`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
 use ovid_service::consul_kv::error;
 use serde_json::{Value, json};
@@ -13,6 +15,15 @@ use crate::daemon::quorum::Quorum;
 use crate::daemon::quorum::group::LOCAL;
 use crate::daemon::quorum::packet::{Change, Packet, Status, json_of};
 
+pub(in crate::daemon::quorum) struct PendingChange {
+    link: u32,
+    exchange: Exchange,
+    until: Option<Time>,
+    /// Set once the change has ended, and empty if it has succeeded.
+    pub(in crate::daemon::quorum) error: Option<String>,
+}
+
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit for operators' changes in progress.
 const CHANGES_MAX: usize = 16;
 
@@ -103,7 +114,12 @@ impl Quorum {
         }
     }
 
-    pub(super) fn start_change(&mut self, exchange: Exchange, change: &Change) -> Result<(), HttpResponse> {
+    pub(super) fn start_change(
+        &mut self,
+        now: Time,
+        exchange: Exchange,
+        change: &Change,
+    ) -> Result<(), HttpResponse> {
         if self.changes.len() >= CHANGES_MAX {
             return Err(error(429, "other changes of the voters are in progress"));
         }
@@ -132,21 +148,24 @@ impl Quorum {
             (Change::Transfer(_), Some((link, ..))) => link,
         };
         self.last_call += 1;
-        self.changes.insert(self.last_call, (link, exchange, None));
+        // Raft limits the other changes itself, by the progress of a new voter.
+        let until = matches!(change, Change::Transfer(_)).then(|| now + TRANSFER_TIMEOUT);
+        self.changes.insert(self.last_call, PendingChange { link, exchange, until, error: None });
         self.send(link, Packet::Change { call: self.last_call, json: json_of(change).into() });
         Ok(())
     }
 
     /// Responds to the changes that have a result, or whose voter has gone.
-    pub(in crate::daemon::quorum) fn finish_changes(&mut self, out: &mut Outbox<NoMessage>) {
-        self.changes.retain(|_, (link, exchange, result)| {
+    pub(in crate::daemon::quorum) fn finish_changes(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.changes.retain(|_, PendingChange { link, exchange, until, error: result }| {
             let response = match result.take() {
                 Some(why) if why.is_empty() => HttpResponse::empty(200),
                 Some(why) => error(409, why),
+                None if until.is_some_and(|until| until <= now) => error(409, "the voter has not taken over"),
                 None if self.group.statuses().any(|(known, ..)| known == *link) => return true,
                 None => error(
                     500,
-                    "the leader is gone, so the change may or may not be complete: see `ovid gossip voters`",
+                    "the leader is gone, so the change may or may not be complete: see `ovid gossip voters list`",
                 ),
             };
             out.respond(*exchange, response);

@@ -14,6 +14,8 @@ use super::{Body, Command, Node, Refusal, Store};
 /// All keys and external nodes, or a part of them. Sessions belong to running programs, and are left out.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Backup {
+    #[serde(default)]
+    pub(crate) index: u64,
     pub(crate) keys: Vec<Exported>,
     pub(crate) nodes: BTreeMap<String, Node>,
 }
@@ -41,6 +43,10 @@ pub(super) struct Staged {
 /// How long the parts of an unfinished restore are kept.
 const STAGING_TIME: Duration = Duration::from_secs(3600);
 
+const LEAP: u64 = 1_000_000_000;
+/// Clients in JavaScript cannot count much further.
+const INDEX_MAX: u64 = 1 << 52;
+
 impl Exported {
     pub(crate) fn check(&self) -> Result<(), HttpResponse> {
         check_entry(&self.key, false, &self.value)
@@ -54,7 +60,11 @@ impl Store {
             flags: stored.flags,
             value: stored.value.to_string(),
         };
-        Backup { keys: self.keys.iter().map(exported).collect(), nodes: BTreeMap::clone(&self.nodes) }
+        Backup {
+            index: self.index,
+            keys: self.keys.iter().map(exported).collect(),
+            nodes: BTreeMap::clone(&self.nodes),
+        }
     }
 
     pub(super) fn stage(
@@ -90,19 +100,33 @@ impl Store {
         &mut self,
         id: u64,
         parts: u64,
+        index: u64,
         cx: &mut Context<Command>,
     ) -> Result<Body, Refusal> {
         let Staged { keys, key_bytes, nodes, node_bytes, .. } = self.take_staged(id, parts)?;
+        self.index = self.index.max(index.min(INDEX_MAX));
+        self.start_over(cx);
+        (self.keys, self.key_bytes, self.nodes, self.node_bytes) = (keys, key_bytes, nodes, node_bytes);
+        Ok(Body::Done(true))
+    }
+
+    pub(super) fn begin(&mut self, log: u64, cx: &mut Context<Command>) -> Body {
+        if self.log.replace(log).is_some_and(|former| former != log) {
+            self.start_over(cx);
+        }
+        Body::Done(true)
+    }
+
+    /// Invalidates what clients have learned from writes that are now lost. All sessions end, and all indexes
+    /// leap beyond those writes, so blocking queries return and earlier check-and-set indexes are stale.
+    fn start_over(&mut self, cx: &mut Context<Command>) {
         for id in self.sessions.keys().cloned().collect::<Vec<_>>() {
             self.destroy(&id, None, cx);
         }
-        // Indexes keep rising, so blocking queries return and earlier check-and-set indexes are stale.
-        let index = self.next_index();
-        (self.floor, self.restored, self.nodes_index) = (index, index, index);
-        (self.keys, self.key_bytes, self.tombstones) = (keys, key_bytes, Table::default());
-        (self.nodes, self.node_bytes) = (nodes, node_bytes);
+        self.index += LEAP;
+        (self.floor, self.restored, self.tombstones) = (self.index, self.index, Table::default());
+        (self.nodes_index, self.sessions_index) = (self.index, self.index);
         cx.changed("");
-        Ok(Body::Done(true))
     }
 
     fn take_staged(&mut self, id: u64, parts: u64) -> Result<Staged, Refusal> {

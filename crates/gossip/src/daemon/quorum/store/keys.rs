@@ -105,6 +105,8 @@ struct Draft<'s> {
 /// The limit for all keys together. Every voter keeps them in memory.
 pub(super) const QUOTA_BYTES: usize = 256 << 20;
 const KEY_OVERHEAD_BYTES: usize = 64;
+/// The limit for what a transaction with writes may read. Every voter keeps the reply for a while.
+const WRITE_RESULT_BYTES_MAX: usize = 1 << 20;
 const TOMBSTONES_MAX: usize = 4096;
 
 impl Verb {
@@ -145,13 +147,13 @@ impl Store {
 
     pub(super) fn transact(&mut self, ops: Vec<Op>, cx: &mut Context<Command>) -> Result<Body, Refusal> {
         let mut draft = Draft { store: self, now_ms: cx.now_ms(), writes: Writes::new() };
-        let body = draft.execute_all(ops)?;
+        let body = draft.execute_all(ops, WRITE_RESULT_BYTES_MAX)?;
         let writes = draft.writes;
         self.commit_within_quota(writes, cx).map(|()| body)
     }
 
     pub(super) fn transact_reads(&self, ops: Vec<Op>) -> Result<Body, Refusal> {
-        Draft { store: self, now_ms: 0, writes: Writes::new() }.execute_all(ops)
+        Draft { store: self, now_ms: 0, writes: Writes::new() }.execute_all(ops, QUOTA_BYTES)
     }
 
     pub(super) fn entry(&self, key: &str, stored: &Stored) -> Entry {
@@ -227,9 +229,17 @@ impl Store {
 }
 
 impl Draft<'_> {
-    fn execute_all(&mut self, ops: Vec<Op>) -> Result<Body, Refusal> {
-        let (mut entries, mut errors) = (Vec::new(), Vec::new());
+    fn execute_all(&mut self, ops: Vec<Op>, bytes_max: usize) -> Result<Body, Refusal> {
+        let (mut entries, mut errors, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (op_index, op) in ops.into_iter().enumerate() {
+            bytes += self.result_bytes(&op);
+            if bytes > bytes_max {
+                let why = format!(
+                    "the result is too large: the limit is {} MiB; nothing was changed",
+                    bytes_max >> 20
+                );
+                return Err(Refusal::new(413, why));
+            }
             if let Err(Failure::Conflict(what) | Failure::UnknownSession(what)) =
                 self.execute(op, Some(&mut entries))
             {
@@ -241,6 +251,14 @@ impl Draft<'_> {
         }
         let results = entries.into_iter().map(|entry| OpResult { entry }).collect();
         Ok(Body::Txn(Outcome { results: Some(results), errors: None }))
+    }
+
+    fn result_bytes(&self, Op { verb, key, .. }: &Op) -> usize {
+        match verb {
+            Verb::GetTree => self.tree(key).into_iter().map(|(key, stored)| stored.bytes(key)).sum(),
+            Verb::Get | Verb::GetOrEmpty => self.get(key).map_or(0, |stored| stored.bytes(key)),
+            _ => 0,
+        }
     }
 
     fn execute(&mut self, op: Op, results: Option<&mut Vec<Entry>>) -> Result<(), Failure> {
@@ -283,7 +301,7 @@ impl Draft<'_> {
         let stored = self.get(key);
         let modified = stored.map_or(0, |stored| self.store.modify_index(stored));
         let holder = stored.and_then(|stored| stored.session.as_deref());
-        let is_delayed = || self.store.delays.get(key).is_some_and(|delay| self.now_ms < delay.until_ms);
+        let is_delayed = || self.store.delays.get(key).is_some_and(|delay| delay.holds_at(self.now_ms));
         let why = match verb {
             Verb::Get | Verb::CheckIndex | Verb::CheckSession if stored.is_none() => {
                 "does not exist".to_owned()

@@ -35,6 +35,8 @@ pub(crate) struct Lease {
 /// Everything that the leader has to time.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Leases {
+    /// The log that the state has last been told it belongs to.
+    pub(crate) log: Option<u64>,
     pub(crate) sessions: BTreeMap<String, Lease>,
     /// The length of each lock delay in milliseconds, by the index at which it began.
     pub(crate) delays: BTreeMap<u64, u64>,
@@ -45,9 +47,16 @@ pub(crate) struct Leases {
 pub(super) struct LockDelay {
     since: u64,
     ms: u64,
-    /// The end by the agreed time. That time stands still after a voter's clock has run ahead, so the leader
-    /// also ends the delay by its own timer.
-    pub(super) until_ms: u64,
+    /// The end by the agreed time.
+    until_ms: u64,
+}
+
+impl LockDelay {
+    /// The leader ends a delay by its own timer, because the voters' clocks may be wrong. That timer is too
+    /// coarse for a short delay, which therefore also ends by the agreed time.
+    pub(super) fn holds_at(self, now_ms: u64) -> bool {
+        self.ms >= 1000 || now_ms < self.until_ms
+    }
 }
 
 /// A session in a response.
@@ -127,6 +136,7 @@ impl Store {
 
     pub(super) fn leases(&self) -> Leases {
         Leases {
+            log: self.log,
             sessions: self.sessions.iter().map(|(id, session)| (id.clone(), session.lease.clone())).collect(),
             delays: self.delays.values().map(|delay| (delay.since, delay.ms)).collect(),
         }

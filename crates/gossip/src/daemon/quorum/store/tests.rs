@@ -104,7 +104,7 @@ fn an_index_rises_with_every_change_of_its_result_even_when_tombstones_are_dropp
 fn a_lock_passes_on_only_after_its_release_or_its_lock_delay() {
     let mut tester = Tester::default();
     for id in ["s", "t", "u"] {
-        tester.apply(session(id, 1000, false));
+        tester.apply(session(id, if id == "s" { 1 } else { 15_000 }, false));
     }
     let lock = |tester: &mut Tester, verb, id| tester.write(verb, "k", json!({"session": id}));
     assert_eq!(
@@ -118,10 +118,11 @@ fn a_lock_passes_on_only_after_its_release_or_its_lock_delay() {
     tester.apply(json!({"destroy": "s"}));
     assert!(lock(&mut tester, "lock", "s").as_str().unwrap().starts_with("invalid session"));
     assert_eq!(lock(&mut tester, "lock", "t"), false);
-    tester.now_ms = 1000;
+    tester.now_ms = 1;
     assert_eq!(lock(&mut tester, "lock", "t"), true);
-    // The agreed time stands still, so only the leader can end this delay.
+    // Only the leader ends a long delay, even if a clock jumps ahead.
     let since = tester.apply(json!({"destroy": "t"}))[1].take();
+    tester.now_ms += 3_600_000;
     assert_eq!(lock(&mut tester, "lock", "u"), false);
     tester.apply(json!({ "end_delay": since }));
     assert_eq!((lock(&mut tester, "lock", "u"), &tester.entry("k")["LockIndex"]), (json!(true), &json!(3)));
@@ -154,17 +155,43 @@ fn a_restore_takes_effect_whole_and_makes_earlier_indexes_stale() {
     tester.apply(session("s", 0, false));
     tester.write("lock", "a", json!({"session": "s"}));
     let before = tester.entry("a");
-    let statuses =
-        [stage(1, 0, "a"), stage(2, 0, "a"), stage(1, 1, "b"), json!({"restore": {"id": 2, "parts": 2}})];
+    let statuses = [
+        stage(1, 0, "a"),
+        stage(2, 0, "a"),
+        stage(1, 1, "b"),
+        json!({"restore": {"id": 2, "parts": 2, "index": 50}}),
+    ];
     assert_eq!(statuses.map(|command| tester.apply(command)[0].take()), [200, 200, 409, 409]);
     assert_eq!(tester.entry("a"), before);
-    assert_eq!(tester.apply(json!({"restore": {"id": 2, "parts": 1}}))[0], 200);
+    assert_eq!(tester.apply(json!({"restore": {"id": 2, "parts": 1, "index": 50}}))[0], 200);
     assert_eq!(
         (&tester.entry("a")["Value"], &tester.read(json!({"sessions": null}))[2]),
         (&json!("eA=="), &json!([]))
     );
     assert_eq!(tester.write("cas", "a", json!({"index": before["ModifyIndex"]})), false);
     assert_eq!(tester.write("cas", "a", json!({"index": tester.index(json!({"key": "a"}))})), true);
+}
+
+#[test]
+fn a_recovery_ends_all_sessions_and_moves_indexes_beyond_the_lost_writes() {
+    let mut tester = Tester::default();
+    tester.apply(session("s", 0, false));
+    tester.write("lock", "a", json!({"session": "s"}));
+    for (log, holder) in [(1, json!("s")), (1, json!("s")), (2, Value::Null)] {
+        tester.apply(json!({ "begin": log }));
+        assert_eq!(
+            (tester.index(json!({"key": "a"})) > 1_000_000, &tester.entry("a")["Session"]),
+            (log == 2, &holder)
+        );
+    }
+}
+
+#[test]
+fn a_transaction_that_would_return_too_much_changes_nothing() {
+    let mut tester = Tester::default();
+    tester.write("set", "long", json!({"value": "eHh4".repeat(150_000)}));
+    let ops = [op("set", "a", json!({})), op("get", "long", json!({})), op("get-tree", "", json!({}))];
+    assert_eq!((tester.apply(json!({ "txn": ops }))[0].take(), tester.entry("a")), (json!(413), Value::Null));
 }
 
 #[test]
@@ -180,7 +207,7 @@ fn a_full_store_refuses_growth_but_can_shrink() {
 #[test]
 fn the_state_of_the_first_format_stays_readable() {
     let store: Store = serde_json::from_value(json!({
-        "index": 9, "key_bytes": 69, "floor": 1, "restored": 0, "sessions_index": 2, "node_bytes": 70, "nodes_index": 5,
+        "log": 1, "index": 9, "key_bytes": 69, "floor": 1, "restored": 0, "sessions_index": 2, "node_bytes": 70, "nodes_index": 5,
         "keys": {"k": {"value": "eA==", "flags": 7, "created": 3, "modified": 4, "locks": 1, "session": "s"}},
         "tombstones": {"gone": 8}, "locks": {"s/k": null}, "delays": {"d": {"since": 6, "ms": 5, "until_ms": 7}},
         "sessions": {"s": session("s", 0, false)["create_session"][1]},
@@ -202,7 +229,7 @@ fn the_store_is_deterministic_and_its_derived_fields_survive_snapshots() {
             0 => session(&id, rng.below(2) * 50, rng.below(2) == 0),
             1 => json!({ "destroy": id }),
             2 => stage(1, rng.below(2), &key),
-            3 => json!({"restore": {"id": 1, "parts": 1}}),
+            3 => json!({"restore": {"id": 1, "parts": 1, "index": 50}}),
             4 => json!({"register": {"name": id, "node": node, "keeps_node": false}}),
             _ => json!({"write": op(verb, &key, json!({"session": id, "flags": rng.below(9)}))}),
         })

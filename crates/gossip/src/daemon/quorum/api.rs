@@ -124,10 +124,11 @@ impl Quorum {
                 self.admit(now, false, "; nothing was changed")?;
                 let json = json_of(&command);
                 if json.len() > COMMAND_BYTES_MAX {
-                    return Err(error(
-                        413,
-                        format!("a request is limited to {COMMAND_BYTES_MAX} bytes, with values in base64"),
-                    ));
+                    // Terraform splits its state, and Vault explains the error, only after these words.
+                    let why = format!(
+                        "the request is too large: the limit is {COMMAND_BYTES_MAX} bytes, with values in base64"
+                    );
+                    return Err(error(413, why));
                 }
                 self.command(now, caller, json);
                 if matches!(command, Command::Register(_) | Command::Deregister { .. }) {

@@ -58,6 +58,9 @@ pub(super) fn existing(request: &HttpRequest, path: &[&str]) -> Result<Call, Htt
         (_, ["create" | "renew" | "destroy", ..]) => {
             return Err(error(405, "this endpoint needs PUT").with_header("allow", "PUT"));
         }
+        (_, ["info" | "node", ..] | ["list"]) => {
+            return Err(error(405, "this endpoint needs GET").with_header("allow", "GET"));
+        }
         _ => return Err(unknown(request)),
     };
     Ok(Call::Read { read, options: consul_kv::read_options(request)?, is_raw: false })

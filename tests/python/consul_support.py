@@ -26,6 +26,31 @@ ENVIRONMENT = {
 
 needs_consul = unittest.skipUnless(CONSUL, "consul is not installed: run .ci/tools")
 
+# Fields that ovid lacks, or whose values are each implementation's own.
+IGNORED = {"Output", "Definition", "Proxy", "Connect", "ServiceProxy", "ServiceConnect", "ContentHash"}
+
+
+def comparable(value: Any) -> Any:
+    """Removes empty values, order, and what exists only because Consul is a server."""
+    if isinstance(value, list):
+        kept = [item for item in value if not (isinstance(item, dict) and item.get("ID") == "consul")]
+        return sorted(map(comparable, kept), key=lambda item: json.dumps(item, sort_keys=True))
+    if not isinstance(value, dict):
+        return value
+    fields = {name: item for name, item in value.items() if name not in IGNORED and name != "consul"}
+    if "Node" in fields and "ID" in fields:
+        fields["ID"] = len(fields["ID"])
+    if "Weights" in fields:
+        fields.pop("Datacenter", None)
+    if "CheckID" in fields and not fields["CheckID"].startswith("_"):
+        # Consul 1.7 omits the type of checks from files.
+        del fields["Type"]
+    for name in ("CreateIndex", "ModifyIndex"):
+        fields.pop(name, None)
+    # An empty list of tags still shows that a service exists.
+    is_kept = lambda name, item: item or (name.islower() and item == [])  # noqa: E731
+    return {name: comparable(item) for name, item in fields.items() if is_kept(name, item)}
+
 
 def run(*command: str | Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
@@ -88,16 +113,28 @@ class Agent:
 
         self.case.assertTrue(wait_for(is_ready, LIMIT_SECONDS), self.output())
 
-    def request(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
-        """Returns the status, and the JSON of a successful response."""
+    def exchange(self, method: str, path: str, body: Any = None) -> tuple[int, bytes, int | None]:
+        """Returns the status, the body and `X-Consul-Index`. A body other than bytes is sent as JSON."""
         connection = http.client.HTTPConnection(self.http, timeout=LIMIT_SECONDS)
         try:
-            connection.request(method, f"/v1/{path}", None if body is None else json.dumps(body))
+            sent = body if body is None or isinstance(body, bytes) else json.dumps(body)
+            connection.request(method, f"/v1/{path}", sent)
             response = connection.getresponse()
-            text = response.read()
-            return response.status, json.loads(text) if response.status == 200 and text else None
+            index = response.getheader("X-Consul-Index")
+            return response.status, response.read(), int(index) if index else None
         finally:
             connection.close()
+
+    def request(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
+        """Returns the status, and the JSON of a successful response."""
+        status, text, _ = self.exchange(method, path, body)
+        return status, json.loads(text) if status == 200 and text else None
+
+    def dig(self, question: str) -> list[str]:
+        if not shutil.which("dig"):
+            self.case.skipTest("dig is not installed")
+        result = run("dig", f"@{self.ip}", "-p", str(self.dns_port), "+short", *question.split())
+        return sorted(self.case.ok(result).splitlines())
 
     def services(self) -> list[str]:
         return sorted(self.request("GET", "agent/services")[1])

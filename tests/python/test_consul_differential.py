@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
-import shutil
 from typing import Any
 from urllib.parse import quote
 
-from consul_support import CONSUL, LIMIT_SECONDS, OVID, Agent, AgentCase, needs_consul, run
+from consul_support import CONSUL, LIMIT_SECONDS, OVID, Agent, AgentCase, comparable, needs_consul, run
 from grading_support import wait_for
 
 FILES = {
@@ -114,31 +112,6 @@ QUESTIONS = [
     "-x 127.9.9.9",
 ]
 
-# Fields that ovid lacks, or whose values are each implementation's own.
-IGNORED = {"Output", "Definition", "Proxy", "Connect", "ServiceProxy", "ServiceConnect", "ContentHash"}
-
-
-def comparable(value: Any) -> Any:
-    """Removes empty values, order, and what exists only because Consul is a server."""
-    if isinstance(value, list):
-        kept = [item for item in value if not (isinstance(item, dict) and item.get("ID") == "consul")]
-        return sorted(map(comparable, kept), key=lambda item: json.dumps(item, sort_keys=True))
-    if not isinstance(value, dict):
-        return value
-    fields = {name: item for name, item in value.items() if name not in IGNORED and name != "consul"}
-    if "Node" in fields and "ID" in fields:
-        fields["ID"] = len(fields["ID"])
-    if "Weights" in fields:
-        fields.pop("Datacenter", None)
-    if "CheckID" in fields and not fields["CheckID"].startswith("_"):
-        # Consul 1.7 omits the type of checks from files.
-        del fields["Type"]
-    for name in ("CreateIndex", "ModifyIndex"):
-        fields.pop(name, None)
-    # An empty list of tags still shows that a service exists.
-    is_kept = lambda name, item: item or (name.islower() and item == [])  # noqa: E731
-    return {name: comparable(item) for name, item in fields.items() if is_kept(name, item)}
-
 
 def answer(agent: Agent, path: str) -> tuple[int, Any]:
     status, body = agent.request("GET", path)
@@ -183,16 +156,7 @@ class DifferentialTest(AgentCase):
                 self.assertEqual(tuple(agent.request("GET", path)[0] for agent in both), statuses)
         for question in [*QUESTIONS, f"-x {ovid.ip}"]:
             with self.subTest(question):
-                self.assertEqual(self.dig(consul, question), self.dig(ovid, question))
-
-    def dig(self, agent: Agent, question: str) -> list[str]:
-        if not shutil.which("dig"):
-            self.skipTest("dig is not installed")
-        return sorted(
-            self.ok(
-                run("dig", f"@{agent.ip}", "-p", str(agent.dns_port), "+short", *question.split())
-            ).splitlines()
-        )
+                self.assertEqual(consul.dig(question), ovid.dig(question))
 
     def test_the_same_files_are_valid(self) -> None:
         agent = self.agent(1, "anna")

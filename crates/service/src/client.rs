@@ -1,5 +1,6 @@
 //! The client side of a service's protocol. It batches commands, resends each request until a response
-//! arrives or time runs out, and repeats long polls. Its owner carries the messages to a replica.
+//! arrives or time runs out, and repeats long polls. It does no I/O: its owner delivers the messages to a
+//! replica.
 
 mod batches;
 mod queries;
@@ -53,7 +54,7 @@ struct Retry {
 }
 
 impl<C: Copy + Ord> Client<C> {
-    /// `rng` must differ between incarnations.
+    /// `rng` must be seeded differently on every start, because the client's session id comes from it.
     pub fn new(rng: &mut Rng, timing: Timing) -> Self {
         let (batches, queries) = (Batches::new(rng.number(), timing), Queries::new(rng.number(), timing));
         Self { batches, queries, sweep_at: None, events: Vec::new() }
@@ -72,13 +73,13 @@ impl<C: Copy + Ord> Client<C> {
         self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
     }
 
-    /// Starts a query. Its answer is held back for up to `wait`, as long as it has the query's entity tag.
+    /// Starts a query. The query blocks for up to `wait` while the answer's ETag equals the query's.
     pub fn query(&mut self, now: Time, caller: C, query: Query, wait: Duration) {
         self.queries.add(now, caller, query, wait, &mut self.events);
         self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
     }
 
-    /// Forgets the query of a caller that has gone.
+    /// Cancels a caller's query, for example after the caller has disconnected.
     pub fn cancel(&mut self, caller: C) {
         self.queries.cancel(caller);
     }
@@ -102,7 +103,7 @@ impl<C: Copy + Ord> Client<C> {
         }
     }
 
-    /// Resends every request, because messages now take another way.
+    /// Resends every request. Call this when the route to the replicas has changed.
     pub fn resend(&mut self, now: Time) {
         self.batches.resend(&mut self.events);
         self.queries.resend(now, &mut self.events);
@@ -154,7 +155,8 @@ impl Retry {
     }
 }
 
-/// The limits for batches and queries in flight. They are below a front's, which would drop requests.
+/// The limits for batches and queries in flight. They are lower than the limits of the log's front, which
+/// drops requests when it is full.
 pub(crate) const PENDING_MAX: usize = 8192;
 const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);

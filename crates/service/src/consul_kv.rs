@@ -38,7 +38,8 @@ pub enum Operation {
     DeleteTree,
 }
 
-/// What a `GET` returns. If nothing matches, the status is 404, except that all names are an empty list.
+/// What a `GET` returns. If nothing matches, the status is 404, except that `Names` with an empty prefix
+/// returns an empty list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// A list with one [`Entry`].
@@ -64,7 +65,7 @@ pub enum Condition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadOptions {
     pub is_stale: bool,
-    /// Unless this is 0, the request blocks for up to `wait`, until the index of its result is higher.
+    /// If this is not 0, the request blocks until the result's index exceeds it or `wait` has elapsed.
     pub index: u64,
     pub wait: Duration,
 }
@@ -110,7 +111,7 @@ pub fn parse(request: &HttpRequest) -> Result<KvRequest, HttpResponse> {
             Operation::Put { value: request.body.clone(), flags, condition: condition(request)? }
         }
         "DELETE" if has("recurse") && has("cas") => {
-            return Err(error(400, "recurse and cas exclude each other"));
+            return Err(error(400, "recurse and cas are mutually exclusive"));
         }
         "DELETE" if has("recurse") => Operation::DeleteTree,
         "DELETE" => Operation::Delete { cas: number(request, "cas")? },
@@ -149,7 +150,7 @@ pub fn check_value(value: &[u8]) -> Result<(), HttpResponse> {
 pub fn read_options(request: &HttpRequest) -> Result<ReadOptions, HttpResponse> {
     let is_stale = request.param("stale").is_some();
     if is_stale && request.param("consistent").is_some() {
-        return Err(error(400, "stale and consistent exclude each other"));
+        return Err(error(400, "stale and consistent are mutually exclusive"));
     }
     let wait = request.param("wait").filter(|wait| !wait.is_empty());
     let wait = wait.map_or(Ok(Duration::ZERO), |wait| {
@@ -169,14 +170,15 @@ pub fn with_index(response: HttpResponse, index: u64, has_leader: bool) -> HttpR
         .with_header("x-consul-lastcontact", "0")
 }
 
-/// The response for [`Shape::Raw`]. A browser must not run a value as a page.
+/// The response for [`Shape::Raw`]. Its headers keep browsers from rendering the value as HTML.
 pub fn raw(value: impl Into<Bytes>) -> HttpResponse {
     HttpResponse::new("text/plain", value)
         .with_header("x-content-type-options", "nosniff")
         .with_header("content-security-policy", "sandbox")
 }
 
-/// Cuts sorted `keys`, which all start with `prefix`, after the first separator behind the prefix.
+/// Truncates each key after the first `separator` that follows `prefix`, and removes duplicates. `keys` must
+/// be sorted and must all start with `prefix`.
 pub fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separator: &str) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for key in keys {
@@ -214,7 +216,7 @@ fn condition(request: &HttpRequest) -> Result<Option<Condition>, HttpResponse> {
     ];
     let mut given = given.into_iter().flatten();
     match (given.next(), given.next()) {
-        (_, Some(_)) => Err(error(400, "cas, acquire and release exclude each other")),
+        (_, Some(_)) => Err(error(400, "cas, acquire and release are mutually exclusive")),
         (condition, None) => Ok(condition),
     }
 }

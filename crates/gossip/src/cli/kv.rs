@@ -29,11 +29,11 @@ pub enum KvCommand {
     List(ListArgs),
     /// Print keys in the format of `consul kv export`
     Export(ExportArgs),
-    /// Set the keys in a file from `export` or `consul kv export`, and keep all others
+    /// Import a file written by `export` or `consul kv export`; other keys are kept
     Import(FileArgs),
-    /// Save all keys and external nodes, as of one moment, to a file
+    /// Save a point-in-time snapshot of all keys and external nodes to a file
     Backup(BackupArgs),
-    /// Replace all keys and external nodes by a backup in one step, and end all sessions
+    /// Atomically replace all keys and external nodes with a backup, and end all sessions
     Restore(FileArgs),
 }
 
@@ -63,7 +63,7 @@ pub struct PutArgs {
     /// The value; `-` reads it from standard input
     #[arg(allow_negative_numbers = true)]
     value: OsString,
-    /// Write only if the key has this index, which `list` shows; 0 only creates the key
+    /// Write only if the key has this index, which `list` shows; 0 means that the key must not exist
     #[arg(long, value_name = "INDEX")]
     cas: Option<u64>,
 }
@@ -133,7 +133,7 @@ pub(super) fn run(command: &KvCommand) -> anyhow::Result<ExitCode> {
     }))
 }
 
-/// This and the next two functions return the reason if the exit status is 1.
+/// Like `put` and `delete`, returns `Some(reason)` if the command must exit with status 1.
 fn get(GetArgs { read, key }: &GetArgs) -> anyhow::Result<Option<String>> {
     let Some(value) = read.fetch(key, "raw")? else { return Ok(Some(format!("there is no key {key:?}"))) };
     if std::io::stdout().is_terminal() {
@@ -157,7 +157,7 @@ fn put(PutArgs { daemon, key, value, cas }: &PutArgs) -> anyhow::Result<Option<S
 }
 
 fn delete(DeleteArgs { daemon, key, recurse, cas }: &DeleteArgs) -> anyhow::Result<Option<String>> {
-    // The API reports success for a missing key, which would hide a typing error.
+    // The API reports success for a missing key, which would hide a typo.
     let found = daemon.find(if *recurse {
         target(key).with("keys", "").with("separator", "/")
     } else {
@@ -184,7 +184,7 @@ fn write(
 ) -> anyhow::Result<Option<String>> {
     let target = cas.into_iter().fold(target(key), |target, index| target.with("cas", &index.to_string()));
     let is_done = daemon.send(method, target, value)? == "true";
-    Ok((!is_done).then(|| format!("nothing was changed, because {key:?} does not have the index in --cas")))
+    Ok((!is_done).then(|| format!("nothing was changed, because the index of {key:?} does not match --cas")))
 }
 
 fn list(ListArgs { keys, json }: &ListArgs) -> anyhow::Result<()> {
@@ -206,7 +206,7 @@ fn list(ListArgs { keys, json }: &ListArgs) -> anyhow::Result<()> {
 }
 
 impl ReadArgs {
-    /// Reads a key or prefix with the parameter `shape`. `None` if nothing matches.
+    /// Reads a key or prefix. `shape` is the query parameter `raw` or `recurse`. `None` if nothing matches.
     fn fetch(&self, key: &str, shape: &str) -> anyhow::Result<Option<Bytes>> {
         self.daemon.find(self.with_consistency(target(key).with(shape, "")))
     }

@@ -16,15 +16,15 @@ use crate::daemon::quorum::packet::Change;
 pub enum VotersCommand {
     /// List the voters and their leader; the exit status is 1 if there is no leader
     List(ListArgs),
-    /// Make a daemon that runs with --voters a voter; it first copies all keys
+    /// Promote a daemon that runs with --voters to a voter, once it has caught up
     Add(NameArgs),
-    /// Remove a voter, which may be down
+    /// Remove a voter, even one that is down
     Remove(NameArgs),
     /// Add one voter and remove another in a single step
     Replace(ReplaceArgs),
     /// Make a voter the leader
     Transfer(NameArgs),
-    /// Continue with this daemon as the only voter, after most voters are lost for good
+    /// Make this daemon the only voter, after the quorum has been lost permanently
     Recover(RecoverArgs),
 }
 
@@ -59,7 +59,7 @@ pub struct ReplaceArgs {
 pub struct RecoverArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// Confirm that writes which only the other voters have may be lost
+    /// Accept the loss of writes that were not replicated to this voter
     #[arg(long)]
     accept_data_loss: bool,
 }

@@ -5,13 +5,13 @@
 //!                              └──────────────────────────────────► own voter
 //! ```
 //!
-//! Every daemon has a [`Quorum`] for its first cluster. It learns the candidates from gossip, keeps a link to
-//! each, and sends its clients' requests to the best [`voter`] ([`group`]). Requests are resent when that
-//! voter changes, and replicas apply each only once.
+//! Every daemon has a [`Quorum`] for its first cluster. It discovers the candidates (daemons started with
+//! `--voters`) through gossip, keeps a link to each, and forwards its clients' requests to the [`voter`] that
+//! [`group`] selects. Requests are resent when that voter changes, and the replicas deduplicate them.
 //!
 //! **Invariants.**
 //! - Nothing else in the daemon waits for this module, so discovery works without a quorum.
-//! - A write that fails says whether it may still take effect.
+//! - If the outcome of a failed write is unknown, its error says so.
 
 mod api;
 mod group;
@@ -52,14 +52,14 @@ pub(super) struct Quorum {
     links: Links,
     client: Client<Caller>,
     target: Option<Target>,
-    /// Since when there has been no leader to send requests to.
+    /// When the current period without a usable leader began.
     leaderless_since: Option<Time>,
     /// What to do with the response to each client's request.
     pending: BTreeMap<Exchange, Then>,
-    /// The operators' changes in progress, by call.
+    /// The membership changes and leadership transfers in progress, by call id.
     changes: BTreeMap<u64, PendingChange>,
     last_call: u64,
-    /// The parts of a long response so far, by link.
+    /// The partly reassembled response on each link.
     partial: BTreeMap<u32, Vec<u8>>,
     upkeep: Upkeep,
     /// The source of session ids.
@@ -86,14 +86,14 @@ struct Reply {
     body: Bytes,
 }
 
-/// Links report lost messages, so the resends by timer are only a backstop.
+/// Requests are resent as soon as the target or its link changes, so timed retries are only a fallback.
 const TIMING: Timing = Timing {
     timeout: Duration::from_secs(30),
     backoff: Duration::from_secs(5),
     hold: Duration::from_secs(5),
     idempotency: Duration::ZERO,
 };
-/// How long requests wait for a leader. An election takes less.
+/// How long requests wait for a leader. An election normally finishes well within this time.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Quorum {
@@ -124,7 +124,7 @@ impl Quorum {
         }
     }
 
-    /// Handles a network event. Returns `false` if it concerns no link.
+    /// Handles a network event. Returns `false` if the event does not belong to a link.
     pub(super) fn network(&mut self, event: &NetworkEvent<'_>, overlay: &mut Overlay) -> bool {
         if self.links.network(event) {
             return true;
@@ -192,7 +192,7 @@ impl Quorum {
                 if !is_candidate {
                     return;
                 }
-                // The peer has given up its earlier link, even if this end has not noticed.
+                // A new link means that the peer has closed its old one, even if this end has not noticed.
                 let earlier =
                     self.group.peers.iter().find(|(other, (known, _))| **other != LOCAL && *known == name);
                 if let Some((&earlier, _)) = earlier {
@@ -253,7 +253,7 @@ impl Quorum {
         self.retarget(now);
     }
 
-    /// Tells all peers the status of the own voter. A daemon without one just shows that it is alive.
+    /// Broadcasts the local voter's status. A daemon without a voter sends a keepalive instead.
     fn announce(&mut self) {
         let packet = match self.group.size {
             Some(_) => Packet::Status(json_of(&self.group.own_status()).into()),
@@ -293,7 +293,7 @@ impl Quorum {
         self.target.is_some_and(|target| target.has_leader)
     }
 
-    /// Whether the wait for a leader has been given up.
+    /// Whether there has been no leader for at least [`LEADER_TIMEOUT`].
     fn is_unavailable(&self, now: Time) -> bool {
         self.leaderless_since.is_some_and(|since| now.since(since) >= LEADER_TIMEOUT)
     }

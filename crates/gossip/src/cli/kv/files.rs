@@ -1,4 +1,5 @@
-//! Export, import, backup and restore. A file is validated in full before anything is sent.
+//! Export, import, backup and restore. A file is parsed and all its keys are validated before anything is
+//! sent.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -29,7 +30,7 @@ struct BackupFile {
 }
 
 const FORMAT: u32 = 1;
-/// The size of a request, unless a single key is larger.
+/// The target size of a request. A large key or node can exceed it.
 const PART_BYTES: usize = 256 << 10;
 const TXN_OPS_MAX: usize = 128;
 /// More than the largest export of a full store.
@@ -55,7 +56,7 @@ pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()>
         let body = part.iter().map(op).collect::<Value>().to_string();
         let sent = daemon.send("PUT", Target::new(&["v1", "txn"]), body.into());
         sent.with_context(|| {
-            format!("the import stopped after {done} of {total} keys, and can be repeated")
+            format!("the import stopped after {done} of {total} keys; it is safe to run it again")
         })?;
         done += part.len();
         bar.set_position(done as u64);
@@ -156,7 +157,8 @@ fn parts(keys: Vec<Exported>, keys_max: usize) -> Vec<Vec<Exported>> {
     parts
 }
 
-/// Writes a file that only its owner can read. An earlier backup stays until the new one is on the disk.
+/// Writes a file that only its owner can read. An existing backup is replaced atomically, after the new one
+/// has been synced.
 fn replace(file: &Path, contents: &BackupFile) -> io::Result<()> {
     if fs::metadata(file).is_ok_and(|found| !found.is_file()) {
         return write_json(OpenOptions::new().write(true).open(file)?, contents);

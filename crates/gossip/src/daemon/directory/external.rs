@@ -27,7 +27,7 @@ impl Directory {
         }
     }
 
-    /// Makes room for a member.
+    /// Removes the external node `name`, if there is one, so that a member can use the name.
     pub(in crate::daemon) fn forget_external_node(&mut self, name: &str) {
         if self.entries.get(name).is_some_and(|entry| entry.external.is_some()) {
             self.forget(name);
@@ -48,7 +48,7 @@ impl Directory {
         let ip = address.parse().unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let member = Member {
             name: name.to_owned(),
-            // A new id counts as a change, also if only the host name differs.
+            // Hash the address into the id, so that a new host name is detected as a change.
             id: fnv(&address),
             address: SocketAddr::new(ip, 0),
             state: MemberState::Alive,

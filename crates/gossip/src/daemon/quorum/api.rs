@@ -38,14 +38,14 @@ pub(super) enum Then {
         is_raw: bool,
         is_pretty: bool,
     },
-    /// The same, but if a blocking query has timed out, first reads its result.
+    /// Like `Respond`, but if the blocking query times out, reads the current result and returns that.
     RespondOrRead {
         read: Read,
         is_stale: bool,
         is_raw: bool,
         is_pretty: bool,
     },
-    /// Fetches the external nodes, so that the client finds its own change in the catalog.
+    /// Fetches the external nodes, so that the client can read its own write from the catalog.
     FetchNodes,
     ShowNodes,
 }
@@ -53,7 +53,7 @@ pub(super) enum Then {
 /// A command has to fit into one record of the log.
 const COMMAND_BYTES_MAX: usize = 1_000_000;
 
-/// Whether a request is for this module. All of these need the token, even to read.
+/// Whether a request is for this module. Except on loopback, these routes need the token even for reads.
 pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
     matches!(
         path,
@@ -108,7 +108,8 @@ impl Quorum {
         }
     }
 
-    /// Starts a call. The error is the response if there is nothing to wait for.
+    /// Starts a call. Returns `Err` with the response, which may be a success, if the call completes
+    /// immediately.
     fn start(
         &mut self,
         now: Time,
@@ -181,7 +182,7 @@ impl Quorum {
         let Some(then) = self.pending.remove(&exchange) else { return };
         let (read, is_stale, then) = match (then, reply) {
             (Then::ShowNodes, reply) => {
-                // The change is committed even if this fails, and the long poll will bring it.
+                // The change is committed even if this fails, and the long poll will deliver it later.
                 reply.map(|reply| self.show_nodes(&reply, overlay)).ok();
                 return out.respond(exchange, HttpResponse::json(&true));
             }

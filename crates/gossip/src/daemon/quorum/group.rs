@@ -1,10 +1,9 @@
-//! What a daemon knows about the Raft group, and what follows from it: where requests go, and how the group
-//! forms.
+//! A daemon's view of the Raft group. It decides where requests are routed and how the group is bootstrapped.
 //!
-//! **Forming.** A *candidate* is a daemon that was started with `--voters N`. Once N candidates are connected
-//! and no member has ever had a log, the one whose name sorts first founds a log with itself as the only
-//! voter. It then adds the others by joint consensus, so all agree on the membership at every step. Further
-//! candidates stand by until an operator adds them.
+//! **Bootstrap.** A *candidate* is a daemon that was started with `--voters N`. Once N candidates are
+//! connected and no known candidate has ever had or seen a log, the one whose name sorts first bootstraps
+//! (*founds*) a log with itself as the only voter. It then adds the others by joint consensus, so all agree
+//! on the membership at every step. Additional candidates are standbys until an operator adds them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,15 +22,15 @@ pub(super) struct Group {
     pub(super) peers: BTreeMap<u32, (String, Option<Status>)>,
     /// Why this daemon's last attempt to add the other candidates has failed.
     pub(super) forming_error: String,
-    /// The logs that have last been seen with leaders at the same time.
+    /// The ids of the logs in the last observed split brain, when each of them had its own leader.
     pub(super) rivals: BTreeSet<Option<u64>>,
 }
 
-/// The item that a candidate publishes.
+/// The item that a candidate publishes through gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::daemon) struct Advert {
     pub(in crate::daemon) voters: usize,
-    /// Whether it has a log, or has ever seen one in use.
+    /// Whether the candidate has a log, or has ever seen a formed group with a leader.
     pub(in crate::daemon) has_log: bool,
 }
 
@@ -45,7 +44,7 @@ pub(super) struct Candidate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) link: u32,
-    /// Without a leader, it answers only stale reads.
+    /// Whether the voter has a leader. Without one, it serves only stale reads.
     pub(super) has_leader: bool,
     /// The voter's incarnation and term. When either changes, requests may have been lost.
     epoch: (u64, u64),
@@ -58,7 +57,7 @@ pub(super) enum Step {
     Found,
     /// Joins the log of these voters.
     Join(Vec<String>),
-    /// Adds these candidates to the log that this daemon has founded.
+    /// Adds these candidates to the log that this daemon has bootstrapped.
     Add(Vec<String>),
 }
 
@@ -84,7 +83,7 @@ impl Group {
         (!self.statuses().any(|(.., status)| is_later(status))).then_some(leader)
     }
 
-    /// The members of the Raft group, according to the best informed voter.
+    /// The members of the Raft group, according to the most up-to-date voter.
     pub(super) fn seats(&self) -> &[Seat] {
         let best = self
             .statuses()
@@ -97,7 +96,7 @@ impl Group {
             return None;
         }
         let leader = self.leader();
-        // The own voter saves a hop and spares the leader, unless it is still catching up.
+        // Prefer the local voter unless it is catching up: this saves a hop and offloads the leader.
         let is_current = leader.is_none_or(|(.., status)| {
             status.seats.iter().any(|seat| seat.name == self.own && seat.is_current)
         });
@@ -123,7 +122,8 @@ impl Group {
             status.leads && status.seats.iter().any(|seat| seat.name == self.own)
         };
         if let Some((.., status)) = self.statuses().find(lists_own) {
-            // A joiner must not be among its own initial voters, or it could found another log with them.
+            // A joiner must not be among its own initial voters, or it could bootstrap a second log with
+            // them.
             let others = status.seats.iter().filter(|seat| seat.votes && seat.name != self.own);
             return Some(Step::Join(others.map(|seat| seat.name.clone()).collect()));
         }
@@ -171,7 +171,7 @@ impl Group {
         match list(&mut voters.iter().copied().filter(is_down)) {
             _ if !self.has_log() && voters.len() < size => {
                 format!(
-                    "the group forms when {size} daemons with --voters {size} have joined, and {} have",
+                    "the group needs {size} daemons with --voters {size}, but only {} joined so far",
                     voters.len()
                 )
             }
@@ -190,7 +190,7 @@ impl Group {
                         .map(|(name, _)| name),
                 );
                 format!(
-                    "the cluster has had voters, but none is running; if they are lost for good, empty the data folders of {knowing}"
+                    "no running voter has the cluster's data; if it is lost permanently, empty the data folders of {knowing}"
                 )
             }
             down if down.is_empty() => {
@@ -198,14 +198,15 @@ impl Group {
                     .to_owned()
             }
             down => format!(
-                "most of the {} voters are needed, and these are down or unreachable: {down}",
+                "a majority of the {} voters is needed, but these are down or unreachable: {down}",
                 voters.len()
             ),
         }
     }
 
-    /// Whether the own voter must not hear the peer on `link`, because that has another log. An empty voter
-    /// would adopt the ID of any log that greets it, even one that a recovery has abandoned.
+    /// Whether to drop Raft messages from the peer on `link`, because the peer belongs to a different log. An
+    /// empty voter would adopt the log id of the first peer that contacts it, even if a recovery has
+    /// abandoned that log.
     pub(super) fn is_misleading(&self, link: u32) -> bool {
         let log_of = |link| self.peers.get(&link).and_then(|(_, status)| status.as_ref()?.log);
         log_of(link).is_some() && log_of(link) != log_of(LOCAL).or_else(|| self.leader()?.2.log)
@@ -215,7 +216,7 @@ impl Group {
         self.statuses().find(|(_, known, _)| *known == name).map(|(.., status)| status)
     }
 
-    /// The connected candidates that have no log other than `log`, sorted.
+    /// The connected candidates with a working disk that have either no log or `log`, sorted by name.
     pub(super) fn joinable(&self, log: Option<u64>) -> impl Iterator<Item = &String> {
         let fits = |status: &Status| status.trouble.is_none() && (status.log.is_none() || status.log == log);
         let names = self.statuses().filter(|(.., status)| fits(status)).map(|(_, name, _)| name);
@@ -228,7 +229,7 @@ impl Group {
             || self.statuses().any(|(.., status)| status.log.is_some())
     }
 
-    /// Notes whether different logs have leaders, as when two clusters were joined.
+    /// Detects a split brain: several logs that each have a leader, as after two clusters are joined.
     pub(super) fn note_rivals(&mut self) {
         let ready = self.statuses().filter(|(.., status)| status.is_ready);
         let logs: BTreeSet<_> = ready.map(|(.., status)| status.log).collect();

@@ -6,7 +6,7 @@ use ovid_agent::{Agent, Configure, Input, Mistake, NoMessage, Outbox, Row, Setup
 use super::packet::Local;
 use crate::daemon::Gossip;
 
-/// [`Gossip`] cannot have messages itself, because released programs rely on its message type.
+/// Wraps [`Gossip`], whose message type must stay `NoMessage` for compatibility with released programs.
 pub(crate) struct VotingDaemon {
     pub(crate) daemon: Gossip,
     daemon_out: Outbox<NoMessage>,

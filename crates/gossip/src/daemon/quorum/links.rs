@@ -3,7 +3,8 @@
 //! **Invariants.**
 //! - A link is up only after its peer has proved that it has a cluster key, and only while that key is valid.
 //! - Packets arrive once and in order until the link goes down. A link's number is never reused.
-//! - Silence is counted in ticks instead of time, so that a stall of this daemon does not close its links.
+//! - The idle timeout is counted in ticks instead of elapsed time, so that a stall of this daemon does not
+//!   close its links.
 
 mod cipher;
 
@@ -41,7 +42,7 @@ pub(super) enum LinkEvent {
 struct Link {
     conn: Option<Conn>,
     key: Key,
-    /// The name of the dialled member, or the name that the peer has given.
+    /// The name of the dialled member, or the name in the peer's `Hello`.
     name: Option<String>,
     /// The ciphers for sending and for receiving.
     ciphers: Option<[Cipher; 2]>,
@@ -54,7 +55,7 @@ struct Link {
     sent_bytes: usize,
 }
 
-/// A link's token is this plus its number. The clusters' tokens are lower.
+/// A link's dial token is this offset plus the link's number. Gossip connections use lower tokens.
 const FIRST_TOKEN: u64 = 1 << 60;
 const LINKS_MAX: usize = 8192;
 pub(super) const SILENT_TICKS_MAX: u32 = 6;
@@ -91,7 +92,7 @@ impl Links {
         frames.clone().next().is_some_and(cipher::is_greeting).then_some(*conn)
     }
 
-    /// Takes over the connection of a greeting.
+    /// Takes over a connection whose first frame is a link greeting.
     pub(super) fn accept(&mut self, event: &NetworkEvent<'_>, keys: &[Key]) {
         let NetworkEvent::Frames { conn, ref frames } = *event else { return };
         let greeting = frames.clone().next().and_then(|frame| cipher::read_greeting(frame, keys));
@@ -105,7 +106,7 @@ impl Links {
         self.encrypt(number, [sending, receiving]);
     }
 
-    /// Handles a network event. Returns `false` if it concerns no link.
+    /// Handles a network event. Returns `false` if the event does not belong to a link.
     pub(super) fn network(&mut self, event: &NetworkEvent<'_>) -> bool {
         let dialled = |token: u64| u32::try_from(token.checked_sub(FIRST_TOKEN)?).ok();
         match *event {
@@ -164,7 +165,7 @@ impl Links {
         }
     }
 
-    /// Closes the links that are silent, or whose key is no longer among `keys`.
+    /// Closes the links that have timed out, or whose key is no longer among `keys`.
     pub(super) fn tick(&mut self, keys: &[Key]) {
         self.links.values_mut().for_each(|link| link.silent_ticks += 1);
         let is_dead = |link: &Link| link.silent_ticks > SILENT_TICKS_MAX || !keys.contains(&link.key);

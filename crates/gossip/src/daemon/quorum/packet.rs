@@ -19,8 +19,8 @@ pub(crate) enum Packet {
     Raft(Bytes),
     /// A message from a service's client to its replica.
     Request(Bytes),
-    /// A part of a replica's message, which has `total` bytes. A message that fits into one part may overtake
-    /// a longer one.
+    /// A part of a replica's message. `total` is the length of the whole message. A single-part message may
+    /// overtake a multi-part one.
     Response {
         offset: usize,
         total: usize,
@@ -31,14 +31,14 @@ pub(crate) enum Packet {
         call: u64,
         json: Bytes,
     },
-    /// The error is empty if the change has succeeded.
+    /// The result of a `Change`. `error` is empty on success.
     Changed {
         call: u64,
         error: String,
     },
 }
 
-/// A message between the daemon, which has the links, and the voter in the same process.
+/// A message between the daemon, which owns the links, and the voter in the same process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Local {
     /// A packet from or for a link. Link 0 is the daemon itself.
@@ -53,7 +53,7 @@ pub(crate) enum Local {
     Down {
         link: u32,
     },
-    /// Makes a fresh voter found a log, or join the log of `voters`.
+    /// Tells a fresh voter to bootstrap a new log if `voters` is only itself, or else to join their log.
     Begin {
         voters: Vec<String>,
     },
@@ -86,18 +86,18 @@ encoded! {
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts in a report")]
 pub(super) struct Status {
-    /// Differs on every start of the voter.
+    /// The voter's incarnation, which differs on every start.
     pub(super) life: u64,
-    /// Whether the disk is empty, and the candidate has neither founded nor joined a log.
+    /// Whether the disk is empty, and the candidate has neither bootstrapped nor joined a log.
     pub(super) is_fresh: bool,
     pub(super) log: Option<u64>,
     pub(super) term: u64,
     pub(super) leads: bool,
-    /// Whether it leads a log that it has founded, and has yet to add the other voters.
+    /// Whether it has bootstrapped a log and leads it, but has not added the other voters yet.
     pub(super) needs_voters: bool,
-    /// Whether it is a member of a formed group and has a state, which may be stale.
+    /// Whether it is a voter of a formed group and has a copy of the store, which may be stale.
     pub(super) has_state: bool,
-    /// Whether it also follows a leader or is the leader.
+    /// Whether `has_state` holds and it is the leader or follows one.
     pub(super) is_ready: bool,
     pub(super) seats: Vec<Seat>,
     /// Why its disk has failed.
@@ -110,7 +110,7 @@ pub(super) struct Status {
 pub(super) struct Seat {
     pub(super) name: String,
     pub(super) votes: bool,
-    /// Whether it is connected and has all but the latest entries. Only the leader knows.
+    /// Whether the member is reachable and at most about 2 s behind. Only the leader can tell.
     pub(super) is_current: bool,
 }
 
@@ -118,13 +118,13 @@ pub(super) struct Seat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Change {
-    /// Adds and removes voters in one step.
+    /// Adds and removes voters in one membership change.
     Voters {
         add: Vec<String>,
         remove: Vec<String>,
     },
     Transfer(String),
-    /// Continues with the asked voter alone, after the others have lost their disks.
+    /// Makes the receiving voter the only voter, after the quorum has been lost permanently.
     Recover,
 }
 

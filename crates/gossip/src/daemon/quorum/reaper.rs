@@ -1,7 +1,8 @@
 //! Ends sessions and lock delays. Only the leader's daemon does this, by proposing commands.
 //!
-//! It times them with its own monotonic clock, from when it first saw them. So a session never ends early,
-//! whatever the voters' clocks say, and a new leader gives every session its full time again.
+//! The reaper measures TTLs and delays on its own monotonic clock, starting when it first sees a session, a
+//! renewal or a delay. Clock skew therefore never expires a session early, and a new leader restarts every
+//! timer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,9 +29,10 @@ struct Seen {
     was_healthy: bool,
 }
 
-/// As in Consul, a session outlives its TTL by this factor, so that a late renewal still arrives.
+/// As in Consul, a session outlives its TTL by this factor, so that a late renewal still counts.
 const TTL_FACTOR: u32 = 2;
-/// How long gossip may take to tell the leader that a new session's checks pass.
+/// The grace period for a session that this leader has never seen healthy, because gossip may not have
+/// delivered the status of its checks yet.
 const GOSSIP_GRACE: Duration = Duration::from_secs(10);
 
 impl Reaper {

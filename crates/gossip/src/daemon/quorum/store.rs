@@ -2,14 +2,16 @@
 //!
 //! **Indexes.** Each command that changes something visible gets the next index. The index of a read is the
 //! highest index among the data that it covers, so it rises whenever the result changes. A deleted key leaves
-//! a tombstone for that purpose. When there are too many, they are all replaced by `floor`.
+//! a tombstone for that purpose. When there are too many tombstones, all are dropped and `floor` is raised to
+//! the current index.
 //!
 //! **Invariants.**
 //! - A key is locked by at most one session, and only by one that exists.
-//! - A command takes effect completely or not at all.
-//! - No clock decides that a session ends. The leader's [`reaper`](super::reaper) proposes that.
+//! - Commands are atomic.
+//! - The state machine never expires a session by itself. The leader's [`reaper`](super::reaper) proposes
+//!   each expiry as a command.
 //!
-//! Commands and the state are stored as JSON, so their names are part of the data format.
+//! Commands and the state are stored as JSON, so field and variant names are part of the on-disk format.
 
 mod backup;
 mod keys;
@@ -44,9 +46,9 @@ pub(super) struct Store {
     /// The size of `keys`, as the quota counts it.
     key_bytes: usize,
     tombstones: Table<String, u64>,
-    /// The lowest index of any prefix or missing key.
+    /// A lower bound for the index reported for a prefix or a missing key.
     floor: u64,
-    /// The index of the last restore or recovery, which is also the lowest index of any key.
+    /// The index of the last restore or recovery, which is a lower bound for every key's indexes.
     restored: u64,
     sessions: Table<String, Session>,
     sessions_index: u64,
@@ -62,8 +64,8 @@ pub(super) struct Store {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Command {
-    /// Names the log. As its first record, it marks the group as formed. Another name later means that the
-    /// group was recovered, and may have lost writes.
+    /// Records the log's id, and ensures that the log has a record, which marks the group as formed. A
+    /// different id later means that the group was recovered and may have lost writes.
     Begin(u64),
     /// A write to `/v1/kv`. The reply says whether its condition held.
     Write(Op),
@@ -91,7 +93,8 @@ pub(super) enum Command {
         part: u64,
         contents: Backup,
     },
-    /// Replaces all keys and nodes by the staged ones, and destroys all sessions. `index` is the backup's.
+    /// Replaces all keys and nodes by the staged ones, and destroys all sessions. `index` is the store's
+    /// index at the time of the backup.
     Restore {
         id: u64,
         parts: u64,
@@ -155,7 +158,7 @@ enum Body {
 }
 
 pub(super) const UNCHANGED: Reply = Reply(304, 0, Body::Nothing);
-/// The names of the parts that long polls watch. A key follows `KEYS`.
+/// The names that long polls watch. A key is watched as `KEYS` followed by the key.
 const KEYS: &str = "key/";
 const SESSIONS: &str = "sessions";
 const NODES: &str = "nodes";
@@ -210,7 +213,7 @@ impl StateMachine for Store {
     }
 }
 
-/// The status and the body of a response that is no success.
+/// The status and the body of an error response.
 struct Refusal(u16, Body);
 
 impl Refusal {
@@ -276,7 +279,7 @@ fn under<'a, V>(map: &'a BTreeMap<String, V>, prefix: &'a str) -> impl Iterator<
     from.take_while(move |(key, _)| key.starts_with(prefix))
 }
 
-/// Clients use Consul's API instead of these types, so no page describes them.
+/// Clients use Consul's API instead of these types, so they need no JSON schema.
 macro_rules! without_schema {
     ($($type:ident),*) => {$(
         impl JsonSchema for $type {

@@ -1,5 +1,5 @@
-//! The quorum's periodic work: dialling candidates, forming the group, following the external nodes, and
-//! ending sessions. A cluster without candidates has none, and sets no timer for it.
+//! The quorum's periodic work: dialling candidates, forming the group, watching the external nodes, and
+//! ending sessions. In a cluster without candidates, no timer is set.
 
 use std::time::Duration;
 
@@ -23,15 +23,15 @@ pub(super) struct Upkeep {
     /// Whether a voter's status has changed since the last step in forming the group.
     pub(super) has_news: bool,
     pub(super) voter_silent_ticks: u32,
-    /// For how many ticks this daemon could have founded a log.
+    /// The number of consecutive ticks in which this daemon has been eligible to bootstrap a log.
     founding_ticks: u32,
-    /// The incarnation of the voter that has been told to found or join a log.
+    /// The incarnation of the voter that has been told to bootstrap or join a log.
     begun: Option<u64>,
     /// The current problem, and for how many ticks it has lasted.
     problem: (Option<String>, u64),
-    /// The log and the index of the external nodes in the directory.
+    /// The log id and the store index at which the directory's external nodes were read.
     nodes_seen: (Option<u64>, u64),
-    /// The log in which the external nodes are being polled.
+    /// The id of the log that the current long poll for external nodes was sent to.
     nodes_poll: Option<u64>,
     /// The reaper, with the term in which this daemon leads.
     reaper: Option<(u64, Reaper)>,
@@ -39,10 +39,10 @@ pub(super) struct Upkeep {
 }
 
 const TICK: Duration = Duration::from_millis(500);
-/// How often a candidate that gossip takes for dead is dialled.
+/// The number of ticks between attempts to dial a candidate that gossip considers dead.
 const DEAD_DIAL_TICKS: u64 = 4;
-/// How long a founder waits for gossip to bring news of an existing log. A daemon that has contacts but has
-/// not reached any waits longer.
+/// How long to wait before bootstrapping, in case gossip reveals an existing log. A daemon waits longer if it
+/// has addresses to join but has not reached any of them.
 const FOUNDING_TICKS: u32 = 2;
 const FOUNDING_TICKS_ALONE: u32 = 20;
 const PROBLEM_TICKS: u64 = 4;
@@ -97,7 +97,7 @@ impl Quorum {
         self.group.size.is_some() || !self.group.candidates.is_empty()
     }
 
-    /// The error while there is no leader. Consul's clients know its first words.
+    /// The error while there is no leader. Consul's clients match on "No cluster leader".
     pub(super) fn no_leader(&self) -> String {
         format!("No cluster leader: {}", self.group.trouble())
     }
@@ -105,7 +105,8 @@ impl Quorum {
     /// Takes the next step in forming the group. `ticks` have passed since the last call.
     fn form(&mut self, now: Time, overlay: &mut Overlay, ticks: u32) {
         if let Some(voters) = self.group.size {
-            // Until its disk has been read, a candidate may have a log, but nobody founds one without its status.
+            // `has_log` may be wrongly false until the voter has read its disk. This is safe, because
+            // bootstrapping waits for the status of every live candidate.
             let has_log = self
                 .group
                 .statuses()
@@ -172,6 +173,10 @@ impl Quorum {
         let is_new = term != self.upkeep.reaper.as_ref().map(|(term, _)| *term);
         if is_new {
             self.upkeep.reaper = term.map(|term| (term, Reaper::default()));
+            // This precedes the clients' requests of the new term, so they see the effects of a recovery.
+            if let Some(log) = term.and(self.group.own_status()).and_then(|status| status.log) {
+                self.command(now, Caller::Nobody, json_of(&Command::Begin(log)));
+            }
         }
         if term.is_some() && (is_tick || is_new) && !self.upkeep.is_polling_leases {
             self.upkeep.is_polling_leases = true;
@@ -191,7 +196,8 @@ impl Quorum {
         }
     }
 
-    /// Puts the external nodes into the directory, unless it has later ones. Returns whether the reply is valid.
+    /// Puts the external nodes into the directory, unless it already has a newer version. Returns whether the
+    /// reply is valid.
     pub(super) fn show_nodes(&mut self, reply: &Reply, overlay: &mut Overlay) -> bool {
         let (log, (known, index)) = (self.target.and_then(|target| target.log), self.upkeep.nodes_seen);
         if log == known && reply.index <= index {
@@ -214,11 +220,7 @@ impl Quorum {
         let Some(Ok(leases)) = reply.map(|reply| serde_json::from_slice::<Leases>(&reply.body)) else {
             return;
         };
-        let log =
-            self.group.own_status().and_then(|status| status.log).filter(|log| leases.log != Some(*log));
-        for command in
-            log.map(Command::Begin).into_iter().chain(reaper.sweep(now, leases, &overlay.directory))
-        {
+        for command in reaper.sweep(now, leases, &overlay.directory) {
             self.command(now, Caller::Nobody, json_of(&command));
         }
     }

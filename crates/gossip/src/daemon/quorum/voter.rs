@@ -1,8 +1,8 @@
-//! The agent that keeps one replica of the [`Store`] on a Raft log. It runs beside the daemon, because each
-//! needs a log of its own, and it reaches other voters through the daemon's links.
+//! The agent that keeps one replica of the [`Store`] on a Raft log. It is a separate agent from the daemon,
+//! because each of the two needs its own log. It reaches other voters through the daemon's links.
 //!
-//! A voter with an empty disk does nothing until the daemon tells it to found or join a log. It cannot start
-//! earlier, because Raft needs the initial voters first.
+//! A voter with an empty disk does nothing until the daemon tells it to bootstrap or join a log. It cannot
+//! start earlier, because Raft needs the initial membership.
 
 mod responses;
 
@@ -35,7 +35,7 @@ pub(crate) struct Voter {
     /// The number of voters at which the group is formed.
     size: usize,
     life: u64,
-    /// What a fresh voter needs to become a member.
+    /// The replica and the recovered disk state, held until `member` is created.
     fresh: Option<(Replica<Store>, Recovered)>,
     member: Option<Box<Member>>,
     member_out: Outbox<MemberMessage>,
@@ -43,7 +43,7 @@ pub(crate) struct Voter {
     /// The links to other candidates.
     links: BTreeSet<u32>,
     responses: Responses,
-    /// The commit index at each of the last checks. A member is current if it has the oldest.
+    /// Recent samples of the commit index. A member is caught up if its log reaches the oldest sample.
     commits: VecDeque<Index>,
     reported: (Status, Time),
     check_at: Option<Time>,
@@ -51,12 +51,12 @@ pub(crate) struct Voter {
 
 /// The route to the daemon.
 pub(crate) const DAEMON: &str = "daemon";
-/// Twice the log's default, because a listing of many keys occupies the event loop for a while.
+/// Twice the log's default, because listing many keys blocks the event loop for a while.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const CHECKS_KEPT: usize = 40;
-/// The daemon takes a voter that stops reporting for halted.
+/// The status also serves as a heartbeat: if it stops, the daemon assumes that the voter has halted.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Configure for Voter {
@@ -99,7 +99,8 @@ impl Agent for Voter {
                     || recovered.suspect
                     || recovered.last.max(recovered.applied.index) > Index(0)
                 {
-                    // The disk has the members. If it has lost them, Raft asks the leader.
+                    // The name is a placeholder: Raft reads the membership from disk, or gets it from the
+                    // leader if it was lost.
                     self.become_member(now, &["(unknown)".to_owned()]);
                 }
             }
@@ -156,7 +157,7 @@ impl Voter {
             election: ELECTION_TIMEOUT,
             heartbeat: HEARTBEAT_INTERVAL,
             cache_bytes_max: 4 << 20,
-            // More than one daemon may have in flight.
+            // Above the 32 MiB of requests that one daemon can have in flight.
             pending_bytes_max: 48 << 20,
             compact_bytes: 64 << 20,
             ..Options::default()
@@ -209,7 +210,7 @@ impl Voter {
     fn deliver(&mut self, now: Time, link: u32, port: Port, bytes: &[u8]) {
         match MemberMessage::decode(port, bytes) {
             Ok(message) => self.pass(now, Input::Message { from: Peer(link), port, message }),
-            Err(error) => warn!("gossip: a voter's message is not understood why=\"{error}\""),
+            Err(error) => warn!("gossip: cannot decode a message for the voter why=\"{error}\""),
         }
     }
 
@@ -236,15 +237,15 @@ impl Voter {
         seats.retain(|seat| seat.votes && !remove.contains(&seat.name));
         for name in add {
             if seats.iter().any(|seat| seat.name == name) {
-                return Err(format!("{name:?} is a voter already"));
+                return Err(format!("{name:?} is already a voter"));
             }
-            // Raft waits until a new voter has caught up.
+            // Count a new voter as caught up, because Raft promotes it only once it is.
             seats.push(Seat { name, votes: true, is_current: true });
         }
         let current = seats.iter().filter(|seat| seat.is_current).count();
         if current * 2 <= seats.len() {
             return Err(format!(
-                "only {current} of the {} remaining voters would be up, which is no quorum",
+                "only {current} of the {} remaining voters would be up to date, which is not a quorum",
                 seats.len()
             ));
         }
@@ -309,7 +310,8 @@ impl Voter {
             votes: member.votes,
             name: member.name,
         });
-        // Clients wait for the whole group, so that a log that was founded by mistake never gets data.
+        // Serve clients only once all initial voters have joined, so that a log bootstrapped by mistake never
+        // receives data.
         let is_formed = log.records > Index(0) || log.voters.len() >= self.size && !log.changing;
         let is_intact = !matches!(log.role, MemberRole::Repairing | MemberRole::Failed | MemberRole::Waiting);
         let has_state =
@@ -323,7 +325,7 @@ impl Voter {
             log: member.log().number(),
             term: log.term.0,
             leads,
-            // After a restart, the records count only once they have been applied again.
+            // After a restart, `log.records` is accurate only once the log has been replayed.
             needs_voters: leads && !is_formed && log.voters.len() == 1 && log.applied == log.last,
             has_state,
             is_ready: has_state && has_leader,

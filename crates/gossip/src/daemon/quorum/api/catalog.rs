@@ -32,7 +32,8 @@ fn registration_of(value: &Value, directory: &Directory) -> Result<Registration,
     let mut node =
         Node { address: fields.text("Address")?, meta: fields.map("NodeMeta")?, ..Node::default() };
     if let Some(value) = fields.value("Service") {
-        // Here a service's name is called `Service`, and its checks are listed beside it.
+        // Here a service's name is called `Service`, and its checks are in the top-level `Check` and
+        // `Checks`.
         let name = Fields::of("Service", value)?.text("Service")?;
         let kept = value.as_object().into_iter().flatten().filter(|(field, _)| normalise(field) != "name");
         let definition = kept
@@ -65,7 +66,7 @@ fn node_of(fields: &Fields<'_>, directory: &Directory) -> Result<String, FieldEr
     }
     if directory.member(&name).is_some() {
         let why =
-            format!("{name} is a member, which manages its own entry: use /v1/agent there, or force-leave");
+            format!("{name} is a member, not an external node: use /v1/agent on it, or force-leave --prune");
         return Err(fields.error("Node", why));
     }
     Ok(name)
@@ -75,7 +76,7 @@ fn check_of(fields: &Fields<'_>) -> Result<Check, FieldError> {
     let name = fields.text("Name")?;
     let id = Some(fields.text("CheckID")?).filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone());
     if id.is_empty() || id == LIVENESS {
-        return Err(fields.error("CheckID", format!("a check needs an id or a name other than {LIVENESS}")));
+        return Err(fields.error("CheckID", format!("CheckID or Name is required; {LIVENESS} is reserved")));
     }
     Ok(Check {
         id,

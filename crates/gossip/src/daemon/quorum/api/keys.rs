@@ -65,7 +65,7 @@ pub(super) fn query(request: &HttpRequest, query: Query) -> Result<Call, HttpRes
     Ok(Call::Query { query, is_stale: consul_kv::read_options(request)?.is_stale })
 }
 
-/// `POST /api/restore?id=ID&part=N` stages a part, and `?id=ID&parts=COUNT&index=INDEX` is the last step.
+/// `POST /api/restore?id=ID&part=N` stages a part, and `?id=ID&parts=COUNT&index=INDEX` commits the restore.
 pub(super) fn restore(request: &HttpRequest) -> Result<Call, HttpResponse> {
     let number = |name| request.param(name).and_then(|text| text.parse().ok());
     match (number("id"), number("part"), number("parts")) {
@@ -77,7 +77,7 @@ pub(super) fn restore(request: &HttpRequest) -> Result<Call, HttpResponse> {
         (Some(id), None, Some(parts)) => {
             Ok(Call::Command(Command::Restore { id, parts, index: number("index").unwrap_or_default() }))
         }
-        _ => Err(error(400, "expected the numbers id, and part or parts")),
+        _ => Err(error(400, "expected the numeric parameter id, and either part or parts")),
     }
 }
 

@@ -28,11 +28,11 @@ pub(super) fn create(
     directory: &Directory,
 ) -> Result<Call, HttpResponse> {
     if request.body.len() > BODY_BYTES_MAX {
-        return Err(error(413, format!("the description of a session is limited to {BODY_BYTES_MAX} bytes")));
+        return Err(error(413, format!("a session definition is limited to {BODY_BYTES_MAX} bytes")));
     }
     let given = if request.body.trim_ascii().is_empty() { Value::Null } else { body(request)? };
     let session = session_of(&if given.is_null() { json!({}) } else { given }, directory).map_err(invalid)?;
-    // Clients recognise these errors by their status, and the first by its first words.
+    // Clients depend on status 500 for both errors below, and on the prefix "Invalid Session TTL".
     if session.lease.ttl_ms > 0 && !TTLS.contains(&Duration::from_millis(session.lease.ttl_ms)) {
         return Err(error(500, format!("Invalid Session TTL {:?}: expected 10s to 24h", session.ttl)));
     }
@@ -47,7 +47,7 @@ pub(super) fn existing(request: &HttpRequest, path: &[&str]) -> Result<Call, Htt
     let name = || {
         Some(path_end(&path[1..]))
             .filter(|name| !name.is_empty())
-            .ok_or_else(|| error(400, "the path must end with a session or a node"))
+            .ok_or_else(|| error(400, "the path must end with a session id or a node name"))
     };
     let read = match (&*request.method, path) {
         ("PUT", ["renew", ..]) => return Ok(Call::Command(Command::Renew(name()?))),

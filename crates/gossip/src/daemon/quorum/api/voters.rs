@@ -24,7 +24,7 @@ pub(in crate::daemon::quorum) struct PendingChange {
 }
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limit for operators' changes in progress.
+/// The limit for concurrent membership changes and leadership transfers.
 const CHANGES_MAX: usize = 16;
 
 impl Quorum {
@@ -121,7 +121,7 @@ impl Quorum {
         change: &Change,
     ) -> Result<(), HttpResponse> {
         if self.changes.len() >= CHANGES_MAX {
-            return Err(error(429, "other changes of the voters are in progress"));
+            return Err(error(429, "too many membership changes are in progress: try again later"));
         }
         let link = match (change, self.group.leader().filter(|_| self.has_leader())) {
             (Change::Recover, Some((_, leader, _))) => {
@@ -131,7 +131,7 @@ impl Quorum {
                 LOCAL
             }
             (Change::Recover, None) => {
-                return Err(error(409, "this daemon has no copy of the keys: ask a voter that has"));
+                return Err(error(409, "this daemon has no copy of the keys: use a voter that has one"));
             }
             (_, None) => return Err(error(500, self.no_leader())),
             (Change::Voters { add, .. }, Some((link, _, status))) => {
@@ -148,24 +148,25 @@ impl Quorum {
             (Change::Transfer(_), Some((link, ..))) => link,
         };
         self.last_call += 1;
-        // Raft limits the other changes itself, by the progress of a new voter.
+        // Only a transfer needs a timeout here. Raft aborts a membership change if a new voter stops making
+        // progress.
         let until = matches!(change, Change::Transfer(_)).then(|| now + TRANSFER_TIMEOUT);
         self.changes.insert(self.last_call, PendingChange { link, exchange, until, error: None });
         self.send(link, Packet::Change { call: self.last_call, json: json_of(change).into() });
         Ok(())
     }
 
-    /// Responds to the changes that have a result, or whose voter has gone.
+    /// Responds to the changes that have a result or have timed out, or whose voter has disconnected.
     pub(in crate::daemon::quorum) fn finish_changes(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.changes.retain(|_, PendingChange { link, exchange, until, error: result }| {
             let response = match result.take() {
                 Some(why) if why.is_empty() => HttpResponse::empty(200),
                 Some(why) => error(409, why),
-                None if until.is_some_and(|until| until <= now) => error(409, "the voter has not taken over"),
+                None if until.is_some_and(|until| until <= now) => error(409, "the transfer has timed out"),
                 None if self.group.statuses().any(|(known, ..)| known == *link) => return true,
                 None => error(
                     500,
-                    "the leader is gone, so the change may or may not be complete: see `ovid gossip voters list`",
+                    "the leader is unreachable, so the outcome of the change is unknown: see `ovid gossip voters list`",
                 ),
             };
             out.respond(*exchange, response);

@@ -1,13 +1,14 @@
 //! The encryption of a link, with AES-256-GCM.
 //!
 //! Each side first sends a random nonce in the clear. The key for each direction is derived from the cluster
-//! key and both nonces, and frames are numbered, so a frame opens only in its own place on its own connection.
+//! key and both nonces, and frames are numbered, so a frame that is replayed, reordered or moved to another
+//! connection fails to decrypt.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use crate::daemon::Key;
 
-/// The start of a link's first frame, which tells it from a gossip packet on the same port.
+/// The start of a link's first frame, which distinguishes it from a gossip packet on the same port.
 const MAGIC: &[u8] = b"ovid voter link 1";
 
 /// One direction of a link.
@@ -32,7 +33,7 @@ pub(super) fn read_greeting(frame: &[u8], keys: &[Key]) -> Option<(Key, [u8; 32]
 }
 
 impl Cipher {
-    /// The ciphers for the frames of the dialler and of the acceptor.
+    /// The ciphers for the frames that the dialler sends and that the acceptor sends, in that order.
     pub(super) fn pair(key: Key, of_dialler: &[u8; 32], of_acceptor: &[u8; 32]) -> [Self; 2] {
         [0, 1].map(|direction| {
             let derived = key.derived(&[MAGIC, &[direction], of_dialler, of_acceptor].concat());

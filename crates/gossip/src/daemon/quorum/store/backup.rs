@@ -1,4 +1,5 @@
-//! Backups. A restore is larger than a record, so its parts are staged and then take effect together.
+//! Backups. A backup can be larger than a log record, so a restore stages it in parts and then applies them
+//! atomically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use ovid_service::{Context, Table};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{QUOTA_BYTES, Stored, check_entry, over_quota};
-use super::nodes::NODES_BYTES_MAX;
+use super::nodes::check_size;
 use super::{Body, Command, Node, Refusal, Store};
 
 /// All keys and external nodes, or a part of them. Sessions belong to running programs, and are left out.
@@ -44,7 +45,7 @@ pub(super) struct Staged {
 const STAGING_TIME: Duration = Duration::from_secs(3600);
 
 const LEAP: u64 = 1_000_000_000;
-/// Clients in JavaScript cannot count much further.
+/// Keeps indexes below 2^53, above which JavaScript clients lose integer precision.
 const INDEX_MAX: u64 = 1 << 52;
 
 impl Exported {
@@ -85,10 +86,12 @@ impl Store {
             staged.key_bytes -= staged.keys.insert(key.clone(), stored).map_or(0, |old| old.bytes(&key));
         }
         for (name, node) in contents.nodes {
-            staged.node_bytes += node.bytes(&name);
+            let bytes = node.bytes(&name);
+            staged.node_bytes += bytes;
             staged.node_bytes -= staged.nodes.insert(name.clone(), node).map_or(0, |old| old.bytes(&name));
+            check_size(bytes, staged.node_bytes)?;
         }
-        if staged.key_bytes > QUOTA_BYTES || staged.node_bytes > NODES_BYTES_MAX {
+        if staged.key_bytes > QUOTA_BYTES {
             return Err(over_quota());
         }
         staged.parts += 1;
@@ -118,7 +121,7 @@ impl Store {
     }
 
     /// Invalidates what clients have learned from writes that are now lost. All sessions end, and all indexes
-    /// leap beyond those writes, so blocking queries return and earlier check-and-set indexes are stale.
+    /// jump past those writes, so blocking queries return and earlier check-and-set indexes are stale.
     fn start_over(&mut self, cx: &mut Context<Command>) {
         for id in self.sessions.keys().cloned().collect::<Vec<_>>() {
             self.destroy(&id, None, cx);

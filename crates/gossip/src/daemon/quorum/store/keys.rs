@@ -15,13 +15,13 @@ use super::{Body, Command, KEYS, Refusal, Store, under};
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
-    /// Base64, in which values arrive, are stored and leave again.
+    /// Base64, as in commands and responses, so that the store never has to convert it.
     pub(super) value: Box<str>,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) flags: u64,
     pub(super) created: u64,
     pub(super) modified: u64,
-    /// How often the key has been locked.
+    /// The number of times the key has been locked: Consul's `LockIndex`.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) locks: u64,
     #[serde(skip_serializing_if = "is_default")]
@@ -140,7 +140,7 @@ impl Store {
                 self.commit_within_quota(writes, cx).map(|()| Body::Done(true))
             }
             Err(Failure::Conflict(_)) => Ok(Body::Done(false)),
-            // Clients recognise this error by its status and its first words.
+            // Clients depend on status 500 and on the prefix "invalid session".
             Err(Failure::UnknownSession(what)) => Err(Refusal::new(500, what)),
         }
     }
@@ -365,7 +365,7 @@ pub(crate) fn check_entry(key: &str, is_prefix: bool, base64: &str) -> Result<()
 }
 
 pub(super) fn over_quota() -> Refusal {
-    Refusal::new(507, format!("the keys would exceed the limit of {} MiB: delete some", QUOTA_BYTES >> 20))
+    Refusal::new(507, format!("the keys would exceed the limit of {} MiB: delete keys", QUOTA_BYTES >> 20))
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -1,4 +1,4 @@
-//! External nodes: hosts without a daemon, such as a rented database, which clients add to the catalog.
+//! External nodes: hosts without a daemon, such as a managed database, which clients add to the catalog.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(crate) struct Registration {
 }
 
 /// The limit for all nodes together. Every daemon fetches them all after each change.
-pub(super) const NODES_BYTES_MAX: usize = 4 << 20;
+const NODES_BYTES_MAX: usize = 4 << 20;
 /// A node must fit into one part of a restore.
 const NODE_BYTES_MAX: usize = 256 << 10;
 
@@ -92,13 +92,7 @@ impl Store {
         }
         let bytes = new.as_ref().map_or(0, |new| new.bytes(name));
         let total = self.node_bytes + bytes - old.map_or(0, |old| old.bytes(name));
-        if bytes > NODE_BYTES_MAX || total > NODES_BYTES_MAX {
-            let (one, all) = (NODE_BYTES_MAX >> 10, NODES_BYTES_MAX >> 20);
-            return Err(Refusal::new(
-                507,
-                format!("external nodes are limited to {one} KiB each and {all} MiB in all"),
-            ));
-        }
+        check_size(bytes, total)?;
         match new {
             Some(new) => self.nodes.insert(name.to_owned(), new),
             None => self.nodes.remove(name),
@@ -107,4 +101,16 @@ impl Store {
         cx.changed(NODES);
         Ok(Body::Done(true))
     }
+}
+
+/// Checks the size of one node, and of all nodes including it.
+pub(super) fn check_size(bytes: usize, total: usize) -> Result<(), Refusal> {
+    if bytes > NODE_BYTES_MAX || total > NODES_BYTES_MAX {
+        let (one, all) = (NODE_BYTES_MAX >> 10, NODES_BYTES_MAX >> 20);
+        return Err(Refusal::new(
+            507,
+            format!("external nodes are limited to {one} KiB each and {all} MiB in total"),
+        ));
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Sessions, which hold the locks of keys.
+//! Sessions, which hold locks on keys.
 
 use std::collections::BTreeMap;
 
@@ -32,28 +32,27 @@ pub(crate) struct Lease {
     pub(crate) renewals: u64,
 }
 
-/// Everything that the leader has to time.
+/// The sessions and lock delays that the leader's reaper keeps timers for.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Leases {
-    /// The log that the state has last been told it belongs to.
-    pub(crate) log: Option<u64>,
     pub(crate) sessions: BTreeMap<String, Lease>,
     /// The length of each lock delay in milliseconds, by the index at which it began.
     pub(crate) delays: BTreeMap<u64, u64>,
 }
 
-/// The time after a session's end in which its keys cannot be locked, so that their holder can notice.
+/// The time after a session's end in which its keys cannot be locked, so that the former holder can notice
+/// that it has lost them.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct LockDelay {
     since: u64,
     ms: u64,
-    /// The end by the agreed time.
+    /// When the delay ends, in the replicated wall-clock time of [`Context::now_ms`].
     until_ms: u64,
 }
 
 impl LockDelay {
     /// The leader ends a delay by its own timer, because the voters' clocks may be wrong. That timer is too
-    /// coarse for a short delay, which therefore also ends by the agreed time.
+    /// coarse for a short delay, which therefore also ends at `until_ms`.
     pub(super) fn holds_at(self, now_ms: u64) -> bool {
         self.ms >= 1000 || now_ms < self.until_ms
     }
@@ -104,7 +103,7 @@ impl Store {
         Ok(Body::Sessions(self.session_info(id).into_iter().collect()))
     }
 
-    /// Ends a session. With `renewals`, it does so only if the session has been renewed just that often.
+    /// Ends a session. With `renewals`, it does so only if the session's renewal count still equals it.
     pub(super) fn destroy(&mut self, id: &str, renewals: Option<u64>, cx: &mut Context<Command>) -> Body {
         let is_due = |session: &&Session| renewals.is_none_or(|renewals| renewals == session.lease.renewals);
         let Some(&Session { lock_delay_ns, deletes, .. }) = self.sessions.get(id).filter(is_due) else {
@@ -136,7 +135,6 @@ impl Store {
 
     pub(super) fn leases(&self) -> Leases {
         Leases {
-            log: self.log,
             sessions: self.sessions.iter().map(|(id, session)| (id.clone(), session.lease.clone())).collect(),
             delays: self.delays.values().map(|delay| (delay.since, delay.ms)).collect(),
         }

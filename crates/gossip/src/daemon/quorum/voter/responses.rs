@@ -1,5 +1,5 @@
 //! Paces a voter's responses. They share the box's bounded inbox with Raft's messages, so only a few
-//! megabytes leave in each turn of the event loop, and a long response leaves in parts.
+//! megabytes are sent in each turn of the event loop, and a large response is sent in parts.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::daemon::quorum::packet::Packet;
 pub(super) struct Responses {
     queue: VecDeque<Queued>,
     queued_bytes: usize,
-    /// The number of bytes that have left in this turn without waiting.
+    /// The number of bytes sent in this turn without being queued.
     turn_bytes: usize,
 }
 
@@ -26,11 +26,11 @@ struct Queued {
 
 const PART_BYTES: usize = 1 << 20;
 const TURN_BYTES_MAX: usize = 8 << 20;
-/// The limit for all waiting answers together. It is enough for all keys that the quota allows.
+/// The limit for one answer, and for the total size of queued answers. A listing of a full store fits.
 pub(in crate::daemon::quorum) const ANSWER_BYTES_MAX: usize = 1 << 30;
 
 impl Responses {
-    /// Returns the packet to send now, unless the message has to wait.
+    /// Returns the packet to send now, or `None` if the message is queued.
     pub(super) fn push(&mut self, link: u32, message: &Message) -> Option<Packet> {
         let whole = |bytes: Vec<u8>| Packet::Response { offset: 0, total: bytes.len(), bytes: bytes.into() };
         // The replies to commands are limited to what fits into a frame.
@@ -42,10 +42,10 @@ impl Responses {
         }
         if self.queued_bytes + len > ANSWER_BYTES_MAX {
             let response =
-                Response { status: 429, body: "too many long answers are in flight: try again later".into() };
+                Response { status: 429, body: "too many large responses are queued: try again later".into() };
             return Some(whole(Message::Answer { call: *call, key: key.clone(), response }.encoded()));
         }
-        // A client resends its query if the answer takes long.
+        // A client resends its query if the answer is slow, so skip answers that are already queued.
         if !self.queue.iter().any(|queued| (queued.link, queued.call) == (link, *call)) {
             let bytes = Bytes::from(message.encoded());
             self.queued_bytes += bytes.len();
@@ -54,7 +54,7 @@ impl Responses {
         None
     }
 
-    /// Starts a new turn, and returns the waiting packets that leave in it, each with its link.
+    /// Starts a new turn, and returns the queued packets to send in it, each with its link.
     pub(super) fn next_turn(&mut self) -> Vec<(u32, Packet)> {
         let (mut packets, mut bytes_sent) = (Vec::new(), 0);
         self.turn_bytes = 0;

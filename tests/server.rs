@@ -12,6 +12,7 @@ mod disks;
 mod exit_status;
 mod gen_hypar;
 mod gossip;
+mod gossip_keys_page;
 #[cfg(target_os = "linux")]
 mod gossip_lan;
 mod gossip_page;

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use crate::support::{Console, Process, Run, loopback_network, ovid, temp_dir, wait_until};
 
-struct Daemon {
+pub(super) struct Daemon {
     process: Process,
-    ip: String,
+    pub(super) ip: String,
 }
 
 impl Daemon {
     /// Starts a daemon with the default ports on an address of its own, and waits for its first line.
-    fn start([a, b, c]: [u8; 3], host: u8, folder: &Path, words: &[&str]) -> (Self, String) {
+    pub(super) fn start([a, b, c]: [u8; 3], host: u8, folder: &Path, words: &[&str]) -> (Self, String) {
         let (ip, name) = (format!("{a}.{b}.{c}.{host}"), format!("host{host}"));
         let mut command = ovid(&["gossip", "serve", "--bind", &ip, "--http", &format!("{ip}:8080")]);
         if !words.contains(&"--name") {

@@ -426,5 +426,6 @@ const PAGE_SCRIPTS: &[&str] = &[
     include_str!("page/choice.js"),
     include_str!("page/log.js"),
     include_str!("page/detail.js"),
+    include_str!("page/keys.js"),
     include_str!("page/gossip.js"),
 ];

@@ -296,6 +296,7 @@ function onFocus({ target }) {
 function onKey(event) {
   usedAt = performance.now();
   if (event.ctrlKey || event.metaKey || event.altKey) return;
+  if (keysVisit) return moveFocus(event);
   const search = byId("search");
   if (event.key === "Escape") {
     if (opened && event.target !== search) closeDetail();
@@ -344,6 +345,7 @@ function start() {
   byId("member-rows").tHead.entryKey = HEAD.key;
   offerThemes();
   offerChoice();
+  offerKeys();
   byId("json").href = addressOf("ui/state");
   const use = () => (usedAt = performance.now());
   for (const type of ["pointermove", "pointerdown", "wheel"]) document.addEventListener(type, use, { passive: true });

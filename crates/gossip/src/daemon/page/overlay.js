@@ -12,6 +12,7 @@ const DAEMON_PROBLEMS = {
   join: "cannot join",
   incomplete_table: "incomplete table",
   connect: "cannot connect",
+  quorum: "voters",
 };
 
 /** The colour and label for each member state and check status. */

@@ -1,0 +1,168 @@
+//! Tests the Keys section of the gossip daemon's page in a real browser, against real daemons.
+
+use serde_json::{Value, json};
+
+use super::gossip::Daemon;
+use crate::support::browser::{Browser, browser};
+use crate::support::{loopback_network, temp_dir, wait_until};
+
+/// A name that is also HTML, and that breaks a URL unless it is encoded.
+const NAME: &str = "<img src=x> 100%?#é";
+
+#[test]
+fn keys_are_browsed_edited_and_deleted() {
+    let Some(mut browser) = browser() else { return };
+    let folder = temp_dir();
+    let (daemon, _) = Daemon::start(loopback_network(), 1, folder.path(), &["--voters", "1"]);
+    let page = &mut browser;
+    page.open_address(&format!("http://{}:8080/", daemon.ip));
+    click(page, "#sections a:last-child");
+    expect(page, "#key-list", "There are no keys yet.");
+    expect(page, "#voter-rows", "host1\nleader");
+
+    create_and_edit(page);
+    edit_binary_values(page);
+    page.resize(360, 740);
+    delete_a_lock(page);
+    // The browser also logs each response with status 404 or 409.
+    let mut problems = page.problems();
+    problems.retain(|problem| problem["params"]["entry"]["source"] != "network");
+    assert_eq!(problems, Vec::<Value>::new());
+}
+
+fn create_and_edit(page: &mut Browser) {
+    let path = "kv/app/%3Cimg%20src=x%3E%20100%25%3F%23%C3%A9";
+    let create = |page: &mut Browser, value| {
+        click(page, "#key-new");
+        wait_until("the name can be typed", || page.evaluate("document.activeElement.id") == "key-name");
+        type_into(page, "#key-name", &format!("app/{NAME}"));
+        type_into(page, "#key-value", value);
+        click(page, "#key-save");
+    };
+    create(page, "<img src=x>\n€");
+    expect(page, "#key-outcome", "Saved.");
+    expect(page, "#key-rows", NAME);
+    assert_eq!(call(page, "GET", &format!("{path}?raw"), "null"), "<img src=x>\n€");
+    assert_eq!(page.evaluate("document.querySelector('img')"), Value::Null);
+    create(page, "again");
+    expect(page, "#key-outcome", "already exists");
+
+    click(page, "#key-up");
+    click(page, "#key-rows .folder");
+    click(page, "#key-rows a:not(.folder)");
+    expect_value(page, "<img src=x>\n€");
+    call(page, "PUT", path, "'theirs'");
+    expect_value(page, "theirs");
+    // These are shortcuts in the cluster's section.
+    type_into(page, "#key-value", "mine");
+    page.press("/");
+    page.press("1");
+    call(page, "PUT", path, "'theirs again'");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "another client has changed this key");
+    expect_value(page, "mine/1");
+    click(page, "#key-reload");
+    expect_value(page, "theirs again");
+}
+
+fn edit_binary_values(page: &mut Browser) {
+    // Invalid UTF-8, a carriage return, and a byte order mark.
+    for (key, bytes, shown, stored) in [
+        ("a", "255, 97", "/2E=", "/2E="),
+        ("b", "13, 10", "DQo=", "DQo="),
+        ("c", "239, 187, 191", "\u{feff}", "77u/"),
+    ] {
+        call(page, "PUT", &format!("kv/{key}?flags={}", u64::MAX), &format!("new Uint8Array([{bytes}])"));
+        page.evaluate(&format!("location.hash = '#key/{key}'"));
+        expect_value(page, shown);
+        click(page, "#key-save");
+        expect(page, "#key-outcome", "Saved.");
+        let entry = &call(page, "GET", &format!("kv/{key}"), "null");
+        let entry: Value = serde_json::from_str(entry).expect("JSON");
+        assert_eq!((&entry[0]["Value"], &entry[0]["Flags"]), (&json!(stored), &json!(u64::MAX)));
+    }
+    page.evaluate("location.hash = '#key/a'");
+    expect_value(page, "/2E=");
+    type_into(page, "#key-value", "no base64!");
+    click(page, "#key-save");
+    expect(page, "#key-outcome", "is not base64");
+}
+
+fn delete_a_lock(page: &mut Browser) {
+    let session = call(page, "PUT", "session/create", &format!("JSON.stringify({{ Name: {NAME:?} }})"));
+    let session: Value = serde_json::from_str(&session).expect("JSON");
+    let id = session["ID"].as_str().expect("an id");
+    call(page, "PUT", &format!("kv/jobs/lock?acquire={id}"), "null");
+    click(page, "#key-close");
+    type_into(page, "#prefix", "jobs/l");
+    expect(page, "#key-rows", "lock");
+    click(page, "#key-rows a");
+    expect(page, "#key-facts", id);
+    expect(page, "#key-facts", NAME);
+    click(page, "#key-delete");
+    expect(page, "#key-question", "Delete jobs/lock? Its holder will lose the lock.");
+    assert_eq!(page.evaluate("document.documentElement.scrollWidth <= innerWidth"), true);
+    click(page, "#key-keep");
+    assert_ne!(call(page, "GET", "kv/jobs/lock", "null"), "");
+    click(page, "#key-delete");
+    click(page, "#key-really");
+    expect(page, "#key-list", "No key has this prefix.");
+    assert_eq!(call(page, "GET", "kv/jobs/lock", "null"), "");
+}
+
+#[test]
+fn the_page_says_why_keys_are_unavailable() {
+    let Some(mut browser) = browser() else { return };
+    let (network, folder, page) = (loopback_network(), temp_dir(), &mut browser);
+    let (lonely, _) = Daemon::start(network, 1, folder.path(), &["--voters", "3"]);
+    let (plain, _) = Daemon::start(network, 2, folder.path(), &[]);
+    page.open_address(&format!("http://{}:8080/#keys/", lonely.ip));
+    expect(page, "#refusal", "No cluster leader: the group forms when 3 daemons");
+    expect(page, "#problems a", "voters");
+    page.open_address(&format!("http://{}:8080/#keys/", plain.ip));
+    expect(page, "#refusal", "--voters 1");
+    assert_eq!(page.text("#token-form"), "");
+
+    // A daemon wants no token on loopback, so this stands in for one on another host.
+    page.evaluate(
+        "const real = fetch; window.fetch = (url, options) => url.startsWith('ui/') \
+         || options.headers['x-consul-token'] === 'right' ? real(url, options) : new Response('', { status: 403 })",
+    );
+    for (token, text) in [("wrong", "does not accept this token"), ("right", "--voters 1")] {
+        type_into(page, "#token", token);
+        click(page, "#token-form button");
+        expect(page, "#refusal", text);
+    }
+}
+
+/// Sends a request as another client would. `body` is JavaScript.
+fn call(page: &mut Browser, method: &str, path: &str, body: &str) -> String {
+    let fetch =
+        format!("fetch('/v1/{path}', {{ method: '{method}', body: {body} }}).then((it) => it.text())");
+    page.evaluate(&fetch).as_str().expect("text").to_owned()
+}
+
+/// Waits until an element is visible, and clicks it.
+fn click(page: &mut Browser, selector: &str) {
+    let click = format!(
+        "(it => it?.checkVisibility() && (it.focus(), it.click(), true))(document.querySelector({selector:?}))"
+    );
+    wait_until(selector, || page.evaluate(&click) == true);
+}
+
+fn type_into(page: &mut Browser, selector: &str, text: &str) {
+    click(page, selector);
+    page.evaluate("document.activeElement.select()");
+    page.write(text);
+}
+
+#[track_caller]
+fn expect(page: &mut Browser, selector: &str, text: &str) {
+    wait_until(&format!("{selector} shows {text:?}"), || page.text(selector).contains(text));
+}
+
+#[track_caller]
+fn expect_value(page: &mut Browser, value: &str) {
+    let shown = "(it => it.checkVisibility() && it.value)(document.querySelector('#key-value'))";
+    wait_until(&format!("the editor shows {value:?}"), || page.evaluate(shown) == value);
+}

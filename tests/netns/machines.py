@@ -47,8 +47,8 @@ STALL_SECONDS = 0.7
 class Machines:
     """Runs `ovid` in the namespaces of a network. Processes end with the namespaces."""
 
-    def __init__(self, program: Path) -> None:
-        self.program, self.network = program, Network(3)
+    def __init__(self, program: Path, count: int) -> None:
+        self.program, self.network = program, Network(count)
         ip("address", "add", f"{NETWORK}1/24", "dev", "whole")
         # Deliver single segments, as a real network does.
         ip("-n", "server0", "link", "set", "eth0", "gso_max_segs", "1")
@@ -202,7 +202,10 @@ def read_backlog(machines: Machines) -> None:
 
 
 def run_in_namespaces(
-    parser: argparse.ArgumentParser, test: Callable[[Machines, argparse.Namespace], None], lacking: str = ""
+    parser: argparse.ArgumentParser,
+    test: Callable[[Machines, argparse.Namespace], None],
+    lacking: str = "",
+    count: int = 3,
 ) -> int:
     """Starts this script again in new namespaces, and runs `test` there in an empty folder. `lacking` says why
     the test cannot run here, if so. Returns the exit status."""
@@ -220,7 +223,7 @@ def run_in_namespaces(
     threading.Thread(target=end_with_parent, daemon=True).start()
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True)
     try:
-        machines = Machines(options.server.resolve())
+        machines = Machines(options.server.resolve(), count)
         os.chdir(options.inside)
         test(machines, options)
     except (Failed, OSError) as error:

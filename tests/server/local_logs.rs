@@ -6,7 +6,7 @@ use ovid::agent::Index;
 use ovid::store::encode;
 
 use crate::server::boxes::{Boxes, KVS};
-use crate::support::Finished;
+use crate::support::{Finished, wait_for, wait_until};
 
 /// A ledger with a local log. `more` is added to its attributes.
 fn ledger(more: &str) -> String {
@@ -92,8 +92,17 @@ fn records_covered_by_rows_are_deleted_and_can_still_be_read() {
         assert_eq!(session.ask(&format!("append {number} {line}")), format!("ok {number}"));
     }
     let counted = session.ask("count");
+    // Rows are committed in the background, and a graceful shutdown waits for them.
+    let inspect = || boxes.log("inspect", 0, "l.local").stdout;
+    wait_until("the first entries are deleted", || {
+        let shown = inspect();
+        shown.starts_with("entries ") && !shown.starts_with("entries 1 to")
+    });
+    assert_eq!(boxes.control_session(0).ask("stop"), "stopping");
+    let shown = wait_for("the log is closed", || {
+        Some(inspect()).filter(|shown| shown.contains(" bytes, up to entry "))
+    });
     boxes.kill(0);
-    let shown = boxes.log("inspect", 0, "l.local").stdout;
     assert!(
         shown
             .lines()

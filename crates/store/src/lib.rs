@@ -13,8 +13,8 @@
 //! [`LogStore::open_importing_old_log`] imports such a file. The simulator keeps its logs in memory in that
 //! format, and injects torn writes and corruption there.
 //!
-//! This crate deals only with bytes and files. It knows nothing about agents, protocols or threads. A server
-//! calls it from its disk thread.
+//! This crate deals only with bytes and files. It knows nothing about agents or protocols. A server calls it
+//! from a disk thread, and its only threads of its own commit rows in the background.
 //!
 //! **Invariants.**
 //! - An appended record can be read back unchanged as long as its own bytes are intact.

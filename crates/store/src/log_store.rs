@@ -7,6 +7,10 @@
 //! those two steps and completes the reset. The hard state is made durable in the log before it is copied to
 //! the *slots*, which are two backup copies in a separate file.
 //!
+//! **Background commits.** [`LogStore::submit`] lets the rows lag behind the log, which serves as their
+//! write-ahead log. Entries are deleted only once durable rows cover them, and rows are read only once they
+//! are durable.
+//!
 //! **Data loss** is summarized in the last element of `Opened::faults`, together with the remedy: recovery
 //! from other servers or from a backup. If the rows are unreadable, no data is lost as long as the log still
 //! has all the entries that produced them.
@@ -14,6 +18,7 @@
 mod backup;
 mod space;
 
+use std::ops::DerefMut;
 use std::path::{Path, PathBuf};
 
 use ovid_agent::{Applied, Found, Index, Lsn, Read, Recovered, Write};
@@ -23,7 +28,7 @@ use super::error::StoreError;
 use super::files::{Files, Folder};
 use super::item::STATE_BYTES_MAX;
 use super::record::RECORD_BYTES_MAX;
-use super::rows::{self, Rows};
+use super::rows::{self, RowWriter, Rows};
 use super::segments::{FileError, NO_STATE, Segments, Sizes};
 use super::slots::{Pair, Slots};
 
@@ -34,7 +39,7 @@ pub struct LogStore<F: Files = Folder> {
     files: F,
     log: Segments<F>,
     slots: Option<Slots<F>>,
-    rows: Rows<F>,
+    rows: RowWriter<F>,
     /// The LSN of the last write.
     last: Lsn,
     /// Whether the hard state in the log is newer than the copy in the slots.
@@ -92,7 +97,7 @@ impl<F: Files> LogStore<F> {
             files,
             log,
             slots,
-            rows,
+            rows: RowWriter::new(rows),
             last,
             slots_due,
             failed,
@@ -102,7 +107,7 @@ impl<F: Files> LogStore<F> {
         let state_lost = store.recover_state(report.new, report.torn_bytes > 0, &mut faults)?;
         store.reopen_damaged_rows(&mut faults)?;
         store.align_log_with_rows(!report.faults.is_empty(), &mut faults)?;
-        let recovered = store.recovered(state_lost);
+        let recovered = store.recovered(state_lost)?;
         faults.extend(store.describe_losses(&recovered, !report.faults.is_empty()));
         Ok(Opened { store, recovered, torn_bytes: report.torn_bytes, faults })
     }
@@ -158,15 +163,16 @@ impl<F: Files> LogStore<F> {
     fn reopen_damaged_rows(&mut self, faults: &mut Vec<String>) -> Result<(), FileError> {
         let (map, installs) = (self.log.map(), self.log.installs());
         let (first, next) = (map.first(), map.next());
-        if !self.rows.are_missing() || first == Index(1) && map.damaged().is_empty() {
+        let mut rows = self.rows.flush()?;
+        if !rows.are_missing() || first == Index(1) && map.damaged().is_empty() {
             return Ok(());
         }
         let fits = |progress: &rows::Progress| {
             let after = Index(progress.applied.index.0 + 1);
             progress.installs == installs && first <= after && after <= next
         };
-        if self.rows.reopen_damaged(fits)? {
-            let reached = self.rows.progress().applied.index;
+        if rows.reopen_damaged(fits)? {
+            let reached = rows.progress().applied.index;
             faults.push(format!(
                 "the rows in {} can be read after all: they extend to entry {reached} and were renamed back to {}",
                 rows::DAMAGED,
@@ -178,7 +184,7 @@ impl<F: Files> LogStore<F> {
 
     /// Ensures that the log continues where the rows end.
     fn align_log_with_rows(&mut self, log_damaged: bool, faults: &mut Vec<String>) -> Result<(), FileError> {
-        let progress = self.rows.progress().clone();
+        let progress = self.rows.flush()?.progress().clone();
         let rows_end = progress.applied.index;
         if progress.installs > self.log.installs() {
             // The process crashed between installing a snapshot and restarting the log, or the log has lost
@@ -203,19 +209,19 @@ impl<F: Files> LogStore<F> {
         Ok(())
     }
 
-    fn recovered(&self, state_lost: bool) -> Recovered {
+    fn recovered(&mut self, state_lost: bool) -> Result<Recovered, FileError> {
         let map = self.log.map();
         let (version, state) = self.log.state();
-        Recovered {
+        Ok(Recovered {
             state: (version > NO_STATE && !state_lost).then(|| state.to_vec().into()),
             state_lost,
-            applied: self.rows.progress().applied.clone(),
+            applied: self.rows.flush()?.progress().applied.clone(),
             first: map.first(),
             last: Index(map.next().0 - 1),
             terms: map.terms(),
             damaged: map.damaged().to_vec(),
             suspect: self.log.is_suspect(),
-        }
+        })
     }
 
     /// Describes the lost data and how to recover it. Returns `None` if nothing is lost.
@@ -255,21 +261,33 @@ impl<F: Files> LogStore<F> {
     /// Executes a write. It is durable by the time the next [`LogStore::sync`] returns. After an error, the
     /// store accepts no more writes.
     pub fn write(&mut self, write: &Write) -> Result<(), StoreError> {
-        self.check_not_failed()?;
-        let done = match self.why_invalid(write) {
-            Some(what) => Err(StoreError::InvalidWrite { path: self.path.clone(), what }),
-            None => self.perform(write).map_err(|error| error.at(&self.path)),
+        self.admit(write)?;
+        let done = self.perform(write);
+        self.conclude(done)
+    }
+
+    /// Like [`LogStore::write`], but commits the rows of a [`Write::Apply`] on another thread, and
+    /// [`LogStore::sync`] does not wait for them. After a crash, the store may therefore hold earlier rows,
+    /// together with all entries after them. The caller must be able to rebuild its rows from those entries.
+    ///
+    /// A later call to `sync` or [`LogStore::check_space`] reports an error of that thread.
+    #[doc(hidden)]
+    pub fn submit(&mut self, write: Write) -> Result<(), StoreError> {
+        self.admit(&write)?;
+        let done = match write {
+            Write::Apply { applied, rows } if self.space.is_roomy => {
+                self.log.sync().and_then(|()| self.rows.push(applied, rows))
+            }
+            write => self.perform(&write),
         };
-        self.last = self.last.next();
-        self.space.count(write);
-        self.remember_failure(done)
+        self.conclude(done)
     }
 
     /// Makes all writes durable, and returns the LSN of the last one.
     pub fn sync(&mut self) -> Result<Lsn, StoreError> {
         self.check_not_failed()?;
-        let done = self.sync_all().map_err(|error| error.at(&self.path));
-        self.remember_failure(done)?;
+        let done = self.sync_all().and_then(|()| self.poll_rows());
+        self.conclude(done)?;
         Ok(self.last)
     }
 
@@ -277,8 +295,8 @@ impl<F: Files> LogStore<F> {
     /// response, and for a request that asks for a snapshot chunk out of order.
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
         self.check_not_failed()?;
-        let found = read_from(&mut self.log, &mut self.rows, read).map_err(|error| error.at(&self.path));
-        self.remember_failure(found)
+        let found = read_from(&mut self.log, || self.rows.flush(), read);
+        self.conclude(found)
     }
 
     /// Returns the store's folder.
@@ -293,11 +311,33 @@ impl<F: Files> LogStore<F> {
         }
     }
 
-    fn remember_failure<T>(&mut self, done: Result<T, StoreError>) -> Result<T, StoreError> {
-        if let Err(error) = &done {
-            self.failed = Some(error.to_string());
+    /// Validates a write and assigns its LSN.
+    fn admit(&mut self, write: &Write) -> Result<(), StoreError> {
+        self.check_not_failed()?;
+        if let Some(what) = self.why_invalid(write) {
+            return Err(self.fail(StoreError::InvalidWrite { path: self.path.clone(), what }));
         }
-        done
+        self.last = self.last.next();
+        self.space.count(write);
+        Ok(())
+    }
+
+    /// Puts the store into the failed state if an operation has failed.
+    fn conclude<T>(&mut self, done: Result<T, FileError>) -> Result<T, StoreError> {
+        done.map_err(|error| self.fail(error.at(&self.path)))
+    }
+
+    /// Stops all writing, and returns the error to report.
+    fn fail(&mut self, error: StoreError) -> StoreError {
+        // A lack of space allows reopening the log, so it must not hide a failed sync of the rows. And a
+        // write may be invalid only because earlier rows could not be committed.
+        let is_secondary = error.is_disk_full() || matches!(error, StoreError::InvalidWrite { .. });
+        let error = match self.rows.abandon() {
+            Err(of_rows) if is_secondary => of_rows.at(&self.path),
+            _ => error,
+        };
+        self.failed = Some(error.to_string());
+        error
     }
 
     fn perform(&mut self, write: &Write) -> Result<(), FileError> {
@@ -313,13 +353,14 @@ impl<F: Files> LogStore<F> {
             Write::Truncate { from } => self.log.truncate(*from),
             Write::Apply { applied, rows } => {
                 self.log.sync()?;
-                self.rows.apply(applied, rows)
+                self.rows.flush()?.apply(applied, rows)
             }
-            Write::Receive { part, rows } => self.rows.receive(*part, rows),
+            Write::Receive { part, rows } => self.rows.flush()?.receive(*part, rows),
             Write::Install { applied } => {
                 self.sync_all()?;
-                let installs = self.rows.progress().installs.max(self.log.installs()) + 1;
-                self.rows.install(applied, installs)?;
+                let mut rows = self.rows.flush()?;
+                let installs = rows.progress().installs.max(self.log.installs()) + 1;
+                rows.install(applied, installs)?;
                 self.log.restart(Index(applied.index.0 + 1), installs, false)
             }
             Write::Compact { upto } => self.compact(*upto),
@@ -342,7 +383,7 @@ impl<F: Files> LogStore<F> {
     /// Returns the reason why a write is inconsistent with the store's contents, or `None` if it is valid.
     fn why_invalid(&self, write: &Write) -> Option<String> {
         let next = self.log.map().next();
-        let Applied { index: reached, .. } = self.rows.progress().applied;
+        let reached = self.rows.written_index();
         let long = |bytes: usize, bytes_max: usize| {
             (bytes > bytes_max).then(|| format!("{bytes} bytes exceed the limit of {bytes_max}"))
         };
@@ -371,20 +412,20 @@ impl<F: Files> LogStore<F> {
     }
 }
 
-/// Executes a read against a store's log and rows.
-pub(super) fn read_from<F: Files>(
+/// Executes a read against a store's log and rows. Calls `rows`, which may block, only if it needs them.
+pub(super) fn read_from<F: Files, R: DerefMut<Target = Rows<F>>>(
     log: &mut Segments<F>,
-    rows: &mut Rows<F>,
+    rows: impl FnOnce() -> Result<R, FileError>,
     read: &Read,
 ) -> Result<Option<Found>, FileError> {
     match *read {
-        Read::Look(ref scan) => rows.scan(scan).map(|rows| Some(Found::Looked(rows))),
+        Read::Look(ref scan) => rows()?.scan(scan).map(|rows| Some(Found::Looked(rows))),
         Read::Entries { from, upto, bytes_max } => {
             log.read(from, upto, bytes_max).map(|entries| Some(Found::Entries { from, entries }))
         }
-        Read::Rows { token, part, bytes_max } => rows.read(token, part, bytes_max),
+        Read::Rows { token, part, bytes_max } => rows()?.read(token, part, bytes_max),
         Read::EndRows { token } => {
-            rows.close_reader(token);
+            rows()?.close_reader(token);
             Ok(None)
         }
     }

@@ -6,6 +6,7 @@
 //! checksum, because `redb` verifies its own checksums only after a crash.
 
 mod shrinking;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -20,6 +21,8 @@ use redb::{
 };
 
 use self::shrinking::Slack;
+pub(super) use self::shrinking::file_bytes;
+pub(super) use self::writer::RowWriter;
 use super::files::Files;
 use super::segments::FileError;
 

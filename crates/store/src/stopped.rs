@@ -61,7 +61,7 @@ impl StoppedStore {
 
     /// Executes a read, like [`LogStore::read`](super::LogStore::read).
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
-        read_from(&mut self.log, &mut self.rows, read).map_err(|error| error.at(&self.path))
+        read_from(&mut self.log, || Ok(&mut self.rows), read).map_err(|error| error.at(&self.path))
     }
 }
 

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 
@@ -51,6 +53,22 @@ struct Inner {
     has_failed_sync: bool,
     /// The capacity that is reported. It is not enforced.
     capacity: Option<Capacity>,
+    /// The file whose next sync blocks, and the other end of its [`Stall`].
+    stall: Option<(usize, Receiver<io::Result<()>>)>,
+}
+
+/// Controls a sync that blocks until the test ends it.
+#[derive(Debug)]
+pub(super) struct Stall(SyncSender<io::Result<()>>);
+
+impl Stall {
+    pub(super) fn wait_until_reached(&self) {
+        self.0.send(Ok(())).expect("the sync is waiting");
+    }
+
+    pub(super) fn end(self, result: io::Result<()>) {
+        self.0.send(result).expect("the sync is waiting");
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -112,6 +130,12 @@ impl Memory {
     pub(super) fn fail_at(&self, call: u64, power_fails: bool) {
         let mut inner = self.inner();
         (inner.calls, inner.fails_at, inner.power_fails) = (0, Some(call), power_fails);
+    }
+
+    pub(super) fn stall_next_sync(&self, name: &str) -> Stall {
+        let ((sender, receiver), mut inner) = (sync_channel(0), self.inner());
+        inner.stall = Some((inner.names[name], receiver));
+        Stall(sender)
     }
 
     /// Whether the injected failure has occurred.
@@ -259,6 +283,12 @@ impl Files for Memory {
     }
 
     fn sync(&self, file: &usize) -> io::Result<()> {
+        let stall = self.inner().stall.take_if(|(stalled, _)| stalled == file);
+        if let Some((_, messages)) = stall {
+            // The timeout ends a test whose own thread is waiting for this sync.
+            let next = || messages.recv_timeout(Duration::from_secs(60)).map_err(io::Error::other)?;
+            next().and_then(|()| next())?;
+        }
         let mut inner = self.syncing()?;
         let disk = &mut inner.files[*file];
         for change in std::mem::take(&mut disk.pending) {

@@ -52,7 +52,9 @@ pub enum Action {
         former: Option<String>,
     },
     /// Write to a log, after all earlier writes. Call `store_stored` when the write is durable,
-    /// or `log_failed`. Writes are numbered from 1 each time the log is opened.
+    /// or `log_failed`. Writes are numbered from 1 each time the log is opened. A [`Write::Apply`] may be
+    /// confirmed before its rows are durable, provided that the host keeps the entries that produced them,
+    /// and makes the rows durable before it answers a read of them.
     Write { log: LogId, write: Write },
     /// Read from a log, after all earlier writes. Call `store_found` if the request has a result.
     Read { log: LogId, read: Read },

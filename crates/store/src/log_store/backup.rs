@@ -13,9 +13,9 @@ impl<F: Files> LogStore<F> {
         Bytes::copy_from_slice(self.log.state().1)
     }
 
-    /// Returns the index of the last entry that the snapshot covers.
+    /// Returns the index of the last entry that the snapshot durably covers.
     pub fn rows_index(&self) -> Index {
-        self.rows.progress().applied.index
+        self.rows.durable_index()
     }
 
     /// Sets or clears a retention hold. With `Some((from, bytes_max))`, compaction keeps the entries starting
@@ -42,8 +42,13 @@ impl<F: Files> LogStore<F> {
         bytes_max: usize,
     ) -> Result<Option<Found>, StoreError> {
         self.check_not_failed()?;
-        let found = self.rows.read(token, part, bytes_max);
-        found.inspect_err(|_| self.rows.close_reader(token)).map_err(|error| error.at(&self.path))
+        // The error of a commit is left to the next sync or space check, whose caller tells the log's agent.
+        let Some(mut rows) = self.rows.try_flush() else {
+            let reason = "its rows could not be written".to_owned();
+            return Err(StoreError::Failed { path: self.path.clone(), reason });
+        };
+        let found = rows.read(token, part, bytes_max);
+        found.inspect_err(|_| rows.close_reader(token)).map_err(|error| error.at(&self.path))
     }
 
     /// Returns the ID that distinguishes this log from any other log that the same agent had before or will

@@ -3,23 +3,36 @@
 use bytes::Bytes;
 use ovid_agent::{DiskSpace, Index, Row, Write};
 
-use super::{FileError, Files, LogStore, StoreError};
+use super::{FileError, Files, LogStore, StoreError, rows};
 use crate::capacity::MIB;
 
 #[derive(Debug)]
 pub(super) struct Space {
     is_full: bool,
+    /// Whether the last check found so much free space that the rows may lag behind the log. They need space
+    /// that no check has seen yet, and they delay compaction.
+    pub(super) is_roomy: bool,
     /// The space that the disk can spare for segments, as of the last check.
     pub(super) log_bytes_max: u64,
     /// The approximate number of bytes written since the last check.
     unchecked_bytes: usize,
-    /// The last entry that the agent has allowed to be deleted. A backup may still hold it.
+    /// The last entry that the agent has allowed to be deleted. A backup may still hold it, and the
+    /// durable rows may not cover it yet.
     released: Index,
+    /// The last released entry that the durable rows covered at the time of a compaction.
+    compacted: Index,
 }
 
 impl Default for Space {
     fn default() -> Self {
-        Self { is_full: false, log_bytes_max: u64::MAX, unchecked_bytes: CHECK_BYTES, released: Index(0) }
+        Self {
+            is_full: false,
+            is_roomy: false,
+            log_bytes_max: u64::MAX,
+            unchecked_bytes: CHECK_BYTES,
+            released: Index(0),
+            compacted: Index(0),
+        }
     }
 }
 
@@ -47,26 +60,32 @@ impl<F: Files> LogStore<F> {
     /// the disk too.
     pub fn check_space(&mut self) -> Result<Option<DiskSpace>, StoreError> {
         self.check_not_failed()?;
-        let space = self.make_room().map_err(|error| error.at(&self.path));
+        let space = self.make_room();
         self.space.unchecked_bytes = 0;
-        self.remember_failure(space)
+        self.conclude(space)
     }
 
     fn make_room(&mut self) -> Result<Option<DiskSpace>, FileError> {
-        let Some(before) = self.files.capacity() else { return Ok(None) };
+        let before = self.files.capacity();
+        self.space.is_roomy = before.is_none_or(|capacity| capacity.free_bytes >= ROOMY_BYTES);
+        if !self.space.is_roomy {
+            drop(self.rows.flush()?);
+        }
+        self.poll_rows()?;
+        let Some(before) = before else { return Ok(None) };
         self.space.log_bytes_max = before.log_bytes_max(self.log.bytes());
         if self.space.released > Index(0) {
             self.compact(self.space.released)?;
         }
         // Moving rows needs some space itself, and must not be what makes the log fail.
         if before.is_full(self.space.is_full) && self.files.keep_reserve(MIB) {
-            self.rows.shrink()?;
+            self.rows.flush()?.shrink()?;
         }
         // Without rows, nothing can be compacted.
         if self.rows_index() > Index(0) {
             self.log.end_segment_above(self.space.log_bytes_max)?;
         }
-        let rows_bytes = self.rows.file_bytes();
+        let rows_bytes = rows::file_bytes(&self.files);
         let has_reserve = self.files.keep_reserve(before.reserve_bytes(self.log.bytes() + rows_bytes));
         let after = self.files.capacity().unwrap_or(before);
         self.space.is_full = !has_reserve || after.is_full(self.space.is_full);
@@ -76,9 +95,21 @@ impl<F: Files> LogStore<F> {
         Ok(Some(DiskSpace::new(self.space.is_full, after.free_bytes, self.log.excess(bytes_max))))
     }
 
-    /// Deletes the segments that hold only entries up to `upto`, unless a backup still needs them.
+    /// Advances the background commits, and catches up on the compaction that has waited for them.
+    pub(super) fn poll_rows(&mut self) -> Result<(), FileError> {
+        self.rows.poll()?;
+        if self.space.released.min(self.rows.durable_index()) > self.space.compacted {
+            self.compact(self.space.released)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the segments that hold only entries up to `upto`, unless a backup or the recovery of the rows
+    /// still needs them.
     pub(super) fn compact(&mut self, upto: Index) -> Result<(), FileError> {
         self.space.released = self.space.released.max(upto);
+        let upto = upto.min(self.rows.durable_index());
+        self.space.compacted = self.space.compacted.max(upto);
         let before = self.log.bytes();
         self.log.compact(self.compactable(upto))?;
         if self.log.bytes() < before {
@@ -91,6 +122,8 @@ impl<F: Files> LogStore<F> {
 
 /// The space is checked after this many bytes have been written.
 const CHECK_BYTES: usize = 256 * 1024;
+/// With less free space than this, rows are committed synchronously.
+const ROOMY_BYTES: u64 = 512 * MIB;
 const WRITE_OVERHEAD_BYTES: usize = 32;
 /// On a roomy disk, a log may always grow to this size, however small its rows are.
 const USEFUL_BYTES_MIN: u64 = 64 * MIB;

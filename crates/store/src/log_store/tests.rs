@@ -1,5 +1,6 @@
 //! Crash tests that inject a failure at every file system call.
 
+mod background;
 mod damage;
 mod space;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use ovid_agent::rng::Rng;
 use ovid_agent::{Entry, Row, Term};
 
-use super::super::testing::{Loss, Memory, seeds};
+use super::super::testing::{Loss, Memory, Stall, seeds};
 use super::*;
 
 /// Small segments, so that a test produces many of them.

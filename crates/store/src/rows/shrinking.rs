@@ -19,15 +19,15 @@ impl Slack {
     pub(super) const UNKNOWN: Self = Self { freed_bytes: u64::MAX, is_receiving: false };
 }
 
-impl<F: Files> Rows<F> {
-    /// Returns the length of the database file.
-    pub(crate) fn file_bytes(&self) -> u64 {
-        self.files.open(NAME).and_then(|file| self.files.len(&file)).unwrap_or(0)
-    }
+/// Returns the length of the database file.
+pub(crate) fn file_bytes(files: &impl Files) -> u64 {
+    files.open(NAME).and_then(|file| files.len(&file)).unwrap_or(0)
+}
 
+impl<F: Files> Rows<F> {
     /// Shrinks the file, if enough rows were deleted to justify the work.
     pub(crate) fn shrink(&mut self) -> Result<(), FileError> {
-        let is_worthwhile = self.slack.freed_bytes >= FREED_BYTES_MIN.max(self.file_bytes() / 256);
+        let is_worthwhile = self.slack.freed_bytes >= FREED_BYTES_MIN.max(file_bytes(&self.files) / 256);
         // Pages cannot move while a snapshot is being read.
         let database = self.database.as_mut().filter(|_| is_worthwhile && self.readers.is_empty());
         let Some(database) = database else { return Ok(()) };

@@ -2,8 +2,8 @@
 //! groups.
 //!
 //! CPU time comes from `/proc/<pid>/task/*/schedstat`, in nanoseconds, because the ticks in
-//! `/proc/<pid>/stat` are far too coarse for servers that wake for only microseconds at a time. Threads that
-//! have exited are not counted.
+//! `/proc/<pid>/stat` are far too coarse for servers that wake for only microseconds at a time. But only the
+//! ticks include threads that have exited, such as those that commit rows, so the larger figure counts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,12 +43,14 @@ impl Usage {
     }
 
     fn add_process(&mut self, process: &Path) -> std::io::Result<()> {
+        let mut threads_ns = 0;
         for task in fs::read_dir(process.join("task"))?.flatten() {
-            let schedstat = fs::read_to_string(task.path().join("schedstat"))?;
-            self.cpu_ns += schedstat.split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0);
-            let status = fs::read_to_string(task.path().join("status"))?;
-            self.voluntary_switches += field(&status, "voluntary_ctxt_switches");
+            // A thread may exit while it is being read.
+            let read = |name| fs::read_to_string(task.path().join(name)).unwrap_or_default();
+            threads_ns += read("schedstat").split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or(0);
+            self.voluntary_switches += field(&read("status"), "voluntary_ctxt_switches");
         }
+        self.cpu_ns += threads_ns.max(cpu_ticks(&fs::read_to_string(process.join("stat"))?) * TICK_NS);
         let status = fs::read_to_string(process.join("status"))?;
         self.resident_kib += field(&status, "VmRSS");
         self.anonymous_kib += field(&status, "RssAnon");
@@ -115,11 +117,20 @@ fn process_group(stat: &str) -> Option<i32> {
     fields.split_ascii_whitespace().nth(2)?.parse().ok()
 }
 
+/// Parses `utime + stime` from `/proc/<pid>/stat`.
+fn cpu_ticks(stat: &str) -> u64 {
+    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_ascii_whitespace();
+    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum()
+}
+
 /// Parses the number from the line `name: number ...` of a status file.
 fn field(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     line.and_then(|rest| rest.split_ascii_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
+
+/// The unit of times in `/proc/<pid>/stat` (`USER_HZ` is 100).
+const TICK_NS: u64 = 10_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -129,6 +140,23 @@ mod tests {
     fn the_process_group_is_parsed_whatever_the_command_name() {
         assert_eq!(process_group("42 (a) (b 7) S 1 77 77 0 -1"), Some(77));
         assert_eq!(process_group("gone"), None);
+    }
+
+    #[test]
+    fn the_cpu_time_includes_threads_that_have_exited() {
+        let process = tempfile::tempdir().expect("a folder");
+        fs::create_dir_all(process.path().join("task/42")).expect("created");
+        fs::create_dir_all(process.path().join("task/43")).expect("a thread whose files are gone");
+        let cpu_ns = |living: &str| {
+            let stat = "42 (a) (b 7) S 1 77 77 0 -1 4194304 90 0 1 0 3 2 700 800 20 0";
+            for (name, text) in [("stat", stat), ("status", ""), ("task/42/schedstat", living)] {
+                fs::write(process.path().join(name), text).expect("written");
+            }
+            let mut usage = Usage::default();
+            usage.add_process(process.path()).expect("readable");
+            usage.cpu_ns
+        };
+        assert_eq!([cpu_ns("1000 5 5"), cpu_ns("51234567 5 5")], [50_000_000, 51_234_567]);
     }
 
     #[test]

@@ -87,7 +87,7 @@ impl Logs {
         let mut responses = Vec::new();
         for request in batch {
             match request {
-                Request::Write { log, write } => self.write(log, &write, &mut responses),
+                Request::Write { log, write } => self.write(log, write, &mut responses),
                 Request::Read { log, read } => self.read(log, &read, &mut responses),
                 Request::Open { log, path, former } => {
                     responses.push(self.open(log, &path, former.as_deref()));
@@ -133,10 +133,10 @@ impl Logs {
         }
     }
 
-    fn write(&mut self, log: LogId, write: &Write, responses: &mut Vec<Response>) {
+    fn write(&mut self, log: LogId, write: Write, responses: &mut Vec<Response>) {
         // If the log could not be opened, that failure has already been reported.
         let Some(store) = self.open.get_mut(&log) else { return };
-        match store.write(write) {
+        match store.submit(write) {
             Ok(()) => drop(self.unsynced.insert(log)),
             Err(error) => self.fail(log, &error, responses),
         }

@@ -79,16 +79,16 @@ fn a_full_disk_gets_the_space_of_deleted_rows_and_of_an_abandoned_snapshot() {
     store.write(&Write::Receive { part: 0, rows }).expect("written");
     files.set_free(0);
     check(&mut store);
-    assert!(store.rows.file_bytes() > 80 * RECORD_BYTES as u64, "the snapshot may still be installed");
+    assert!(rows::file_bytes(&files) > 80 * RECORD_BYTES as u64, "the snapshot may still be installed");
 
     let files = files.copy();
     files.set_free(0);
     let mut opened = open(&files).expect("opened");
     check(&mut opened.store);
-    assert!(opened.store.rows.file_bytes() < 60 * RECORD_BYTES as u64, "{}", opened.store.rows.file_bytes());
+    assert!(rows::file_bytes(&files) < 60 * RECORD_BYTES as u64, "{}", rows::file_bytes(&files));
     apply(&mut opened.store, 0..35, None);
     check(&mut opened.store);
-    assert!(opened.store.rows.file_bytes() < 20 * RECORD_BYTES as u64, "{}", opened.store.rows.file_bytes());
+    assert!(rows::file_bytes(&files) < 20 * RECORD_BYTES as u64, "{}", rows::file_bytes(&files));
     assert_eq!(read_all(&mut open(&files.restart(Loss::All, 0)).expect("opened")).rows.len(), 5);
 }
 

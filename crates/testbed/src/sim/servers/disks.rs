@@ -2,6 +2,9 @@
 //! background. The writes of a batch are durable once it completes.
 //!
 //! A crash loses the pending requests, except that with torn writes enabled, a prefix of them may survive.
+//! A real server commits rows in the background, so a crash also loses the last rows that were written,
+//! unless they have been read since.
+//!
 //! Disk corruption and disk errors are not simulated here. They are simulated only in the `World` of
 //! `ovid_sim`, which runs agents without their servers.
 
@@ -40,11 +43,13 @@ struct DiskWork {
 }
 
 /// An open log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Store {
     name: String,
     written: Lsn,
     snapshots: BTreeMap<u64, RowSnapshot>,
+    /// The last `Apply` and the compactions that wait for it. They are confirmed, but not durable.
+    lagging: Vec<Write>,
 }
 
 /// A server's request to its disk.
@@ -103,11 +108,11 @@ impl Disks {
                 Request::Open { log, name } => {
                     let contents = self.folders.entry((id, name.clone())).or_default();
                     responses.push((log, Response::Opened(contents.recovered())));
-                    work.open.insert(log, Store { name, written: Lsn(0), snapshots: BTreeMap::new() });
+                    work.open.insert(log, Store { name, ..Store::default() });
                 }
                 Request::Write { log, write } => {
                     let Some(store) = work.open.get_mut(&log) else { continue };
-                    match self.folders.entry((id, store.name.clone())).or_default().write(&write) {
+                    match store.write(self.folders.entry((id, store.name.clone())).or_default(), write) {
                         Ok(()) => {
                             store.written = store.written.next();
                             stored.insert(log, store.written);
@@ -122,14 +127,22 @@ impl Disks {
                 Request::Read { log, read } => {
                     let Some(store) = work.open.get_mut(&log) else { continue };
                     let contents = self.folders.entry((id, store.name.clone())).or_default();
-                    responses.extend(store.read(contents, &read).map(|found| (log, Response::Found(found))));
+                    let response = match store.read(contents, &read) {
+                        Ok(found) => found.map(Response::Found),
+                        Err(why) => work.open.remove(&log).map(|_| Response::Failed(why)),
+                    };
+                    responses.extend(response.map(|response| (log, response)));
                 }
                 Request::Delete(log) => {
                     if let Some(store) = work.open.remove(&log) {
                         self.folders.remove(&(id, store.name));
                     }
                 }
-                Request::Close(log) => drop(work.open.remove(&log)),
+                Request::Close(log) => {
+                    let Some(mut store) = work.open.remove(&log) else { continue };
+                    let flushed = store.flush(self.folders.entry((id, store.name.clone())).or_default());
+                    responses.extend(flushed.err().map(|why| (log, Response::Failed(why))));
+                }
             }
         }
         responses.extend(stored.into_iter().map(|(log, upto)| (log, Response::Stored(upto))));
@@ -138,23 +151,44 @@ impl Disks {
 }
 
 impl Store {
+    fn write(&mut self, contents: &mut Contents, write: Write) -> Result<(), String> {
+        if matches!(write, Write::Apply { .. } | Write::Receive { .. } | Write::Install { .. }) {
+            self.flush(contents)?;
+        }
+        match write {
+            Write::Apply { .. } => self.lagging.push(write),
+            Write::Compact { upto } if upto > contents.applied().index && !self.lagging.is_empty() => {
+                self.lagging.push(write);
+            }
+            _ => contents.write(&write)?,
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self, contents: &mut Contents) -> Result<(), String> {
+        self.lagging.drain(..).try_for_each(|write| contents.write(&write))
+    }
+
     /// Executes a read. Returns `None` if the read has no response: either it is `EndRows`, which releases a
     /// snapshot, or it requests a part of a snapshot without having requested part 0 first.
-    fn read(&mut self, contents: &Contents, read: &Read) -> Option<Found> {
-        match *read {
+    fn read(&mut self, contents: &mut Contents, read: &Read) -> Result<Option<Found>, String> {
+        if !matches!(read, Read::Entries { .. }) {
+            self.flush(contents)?;
+        }
+        Ok(match *read {
             Read::Look(ref scan) => Some(contents.scan(scan)),
             Read::Entries { from, upto, bytes_max } => Some(contents.read(from, upto, bytes_max)),
             Read::Rows { token, part, bytes_max } => {
                 if part == 0 {
                     self.snapshots.insert(token, contents.snapshot());
                 }
-                Some(self.snapshots.get_mut(&token)?.next(token, part, bytes_max))
+                self.snapshots.get_mut(&token).map(|snapshot| snapshot.next(token, part, bytes_max))
             }
             Read::EndRows { token } => {
                 self.snapshots.remove(&token);
                 None
             }
-        }
+        })
     }
 }
 
@@ -208,5 +242,35 @@ impl ServerWorld {
         if self.hosts.contains_key(&id) {
             self.begin_batch(id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::{Applied, Entry, Index, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_crash_loses_the_last_rows_but_not_their_entries_unless_the_rows_were_read() {
+        let (log, mut disks) = (LogId(1), Disks::default());
+        let round = |number: u64| {
+            let (index, term) = (Index(number), Term(1));
+            let writes = [
+                Write::Append { entry: Entry { index, term, record: "record".into() } },
+                Write::Apply { applied: Applied { index, term, ..Applied::default() }, rows: Vec::new() },
+                Write::Compact { upto: index },
+            ];
+            writes.map(|write| Request::Write { log, write })
+        };
+        let mut run_and_crash = |requests: Vec<Request>| {
+            let requests = std::iter::once(Request::Open { log, name: "a".into() }).chain(requests);
+            disks.execute(0, &mut DiskWork::default(), requests.collect());
+            let left = disks.folders[&(0, "a".to_owned())].recovered();
+            (left.applied.index.0, left.first.0, left.last.0)
+        };
+        assert_eq!(run_and_crash(round(1).into_iter().chain(round(2)).collect()), (1, 2, 2));
+        let read = Request::Read { log, read: Read::Rows { token: 1, part: 0, bytes_max: 9 } };
+        assert_eq!(run_and_crash(round(3).into_iter().chain([read]).collect()), (3, 4, 3));
     }
 }

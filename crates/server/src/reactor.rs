@@ -9,8 +9,9 @@
 //! **A turn** is one iteration of the loop:
 //! 1. Poll, and record which connections are ready.
 //! 2. Read from each ready connection, up to a budget. After each read, pass the bytes to the server, execute
-//!    its actions, and flush the connections that it queued data for.
+//!    its actions, and flush the connections that it queued data for, except for the links between boxes.
 //! 3. Let the server handle its timeouts.
+//! 4. Flush the links between boxes and the agents' own connections, each with one write.
 //!
 //! A connection that has used up its budget is read again in the next turn. A master's connection that is
 //! paused by back-pressure is also carried over to the next turn.
@@ -28,6 +29,7 @@ mod disk;
 mod handle;
 #[cfg(feature = "service")]
 mod http;
+mod link_batches;
 mod listener;
 mod names;
 mod network;
@@ -148,6 +150,8 @@ pub struct Reactor {
     ready: VecDeque<ConnId>,
     /// Ready connections that are paused by back-pressure.
     waiting: Vec<ConnId>,
+    /// The links whose new data is sent at the end of the turn.
+    batched_links: Vec<ConnId>,
     buffer: Vec<u8>,
     peer_probe: PeerProbe,
     /// The paced connections whose peer has no room, each with the time of the next attempt.
@@ -203,6 +207,7 @@ impl Reactor {
             trace: None,
             ready: VecDeque::new(),
             waiting: Vec::new(),
+            batched_links: Vec::new(),
             buffer: vec![0; READ_BYTES],
             peer_probe: PeerProbe::default(),
             paced_retries: BTreeMap::new(),
@@ -244,6 +249,7 @@ impl Reactor {
     pub fn run(&mut self, server: &mut Server) -> anyhow::Result<End> {
         let mut events = Events::with_capacity(1024);
         self.settle(server);
+        self.flush_links(server);
         loop {
             if let Some(end) = self.end_requested {
                 return Ok(end);
@@ -287,7 +293,7 @@ impl Reactor {
             self.settle(server);
             self.close_dead_connections(server);
             self.retry_paced(server);
-            self.flush_outside(server);
+            self.flush_batches(server);
             self.ready.extend(self.waiting.drain(..));
             self.park_paused(server);
             self.threads.end_turn(server, unix_ms);
@@ -298,7 +304,15 @@ impl Reactor {
     fn stop(&mut self, server: &mut Server) {
         server.stopped(self.now());
         self.settle(server);
+        self.flush_batches(server);
+    }
+
+    /// Sends the data that has waited for the end of the turn. Links go first, so that replication does not
+    /// wait for the writes to many clients. Those writes can in turn make agents send messages.
+    fn flush_batches(&mut self, server: &mut Server) {
+        self.flush_links(server);
         self.flush_outside(server);
+        self.flush_links(server);
     }
 
     /// Updates the server's wall-clock time, since the system clock may have been adjusted. Returns that
@@ -353,14 +367,14 @@ impl Reactor {
 
 /// Execution of the server's actions.
 impl Reactor {
-    /// Executes the server's actions and flushes the connections with new data, until neither is left.
+    /// Executes the server's actions and flushes or batches its new data, until neither is left.
     fn settle(&mut self, server: &mut Server) {
         // Write the trace before sending anything, so that it contains every message that another server may
         // have received, even if this process is killed right afterwards.
         self.write_trace_events(server);
         loop {
             if let Some(conn) = server.next_touched() {
-                self.flush(conn, server);
+                self.flush_or_batch(conn, server);
             } else if let Some(action) = server.next_action() {
                 self.execute(action, server);
             } else {
@@ -376,7 +390,12 @@ impl Reactor {
                 self.dial(conn, address, encrypted, server);
             }
             Action::Call { conn, address, tls } => self.dial(conn, address, tls, server),
-            Action::Drain(conn) => self.drain(conn, server),
+            Action::Drain(conn) => {
+                if self.batched_links.contains(&conn) {
+                    self.flush(conn, server);
+                }
+                self.drain(conn, server);
+            }
             Action::Close(conn) => {
                 self.sockets.remove(&conn);
             }

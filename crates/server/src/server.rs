@@ -508,6 +508,11 @@ impl Server {
         with_core!(&mut self.core, core => core.outputs.next_touched())
     }
 
+    /// Whether the host may postpone the flush of a touched connection until it is about to sleep.
+    pub(crate) fn may_batch(&self, conn: ConnId) -> bool {
+        matches!(&self.core, AnyCore::Box(core) if core.links.may_batch(conn))
+    }
+
     /// The next agent connection that has new data to send.
     pub fn next_touched_outside(&mut self) -> Option<ConnId> {
         with_core!(&mut self.core, core => {
@@ -566,4 +571,4 @@ impl AnyCore {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

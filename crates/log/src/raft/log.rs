@@ -146,8 +146,8 @@ impl Log {
 
     /// Returns the entries that have not been written yet, and marks them as written.
     pub(super) fn take_unwritten(&mut self) -> impl Iterator<Item = &Entry> {
-        let first = self.written.0 + 1;
-        let skip = self.cache.partition_point(|entry| entry.index.0 < first);
+        let unwritten = usize::try_from(self.last.0.saturating_sub(self.written.0)).unwrap_or(usize::MAX);
+        let skip = self.cache.len().saturating_sub(unwritten);
         self.written = self.last;
         self.cache.range(skip..)
     }

@@ -29,11 +29,12 @@ fn settings(roster: Roster) -> Settings {
 }
 
 /// Creates a box at `127.0.0.1:4000` that hosts the agent `a`. Its configuration puts the agent `b` on
-/// `127.0.0.1:4001`.
-fn a_box(masters_max: usize) -> Server {
+/// `127.0.0.1:4001`, and routes the messages of `a` to it.
+pub(crate) fn a_box(masters_max: usize) -> Server {
     let address = "127.0.0.1:4000".parse().expect("valid");
     let registry = Registry::from(ovid::agent::Registry::builtin());
-    let text = r#"{"a": {"type": "dummy", "box": "127.0.0.1:4000"}, "b": {"type": "dummy", "box": "127.0.0.1:4001"}}"#;
+    let text = r#"{"a": {"type": "tty", "box": "127.0.0.1:4000", "routes": {"app": {"b": 1}}},
+        "b": {"type": "dummy", "box": "127.0.0.1:4001"}}"#;
     let configuration = config::read(text, Format::Json, &registry).expect("valid");
     let experiment = ExperimentSetup::default();
     let (seed, secret, unix_ms_at_start) = (1, None, 0);

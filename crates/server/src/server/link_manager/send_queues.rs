@@ -10,8 +10,11 @@ use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
 
 use super::LinkManager;
+use crate::server::link::Stage;
 use crate::server::outputs::{ConnId, Outputs};
 
+/// A queue of this size is worth a write of its own.
+const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// The high-water mark: above this many queued bytes, a link is congested and masters are paused.
 const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
 /// The low-water mark, at which a link stops being congested.
@@ -69,6 +72,15 @@ impl LinkManager {
         link.congested |= link.queue.footprint_bytes() > CONGESTED_BYTES;
         out.touch(conn);
         true
+    }
+
+    /// Whether `conn` is a working link whose queue is short enough to wait for more messages.
+    pub(crate) fn may_batch(&self, conn: ConnId) -> bool {
+        let bytes_max = BATCH_BYTES_MAX.min(self.settings.queue_bytes_max / 4);
+        self.links.get(&conn).is_some_and(|link| {
+            let is_up = matches!(link.stage, Stage::Up { .. }) && link.closing.is_none();
+            is_up && link.queue.footprint_bytes() < bytes_max
+        })
     }
 
     /// Whether masters must be paused: a live peer's link is congested but still making progress.

@@ -48,12 +48,12 @@ pub struct ChaosArgs {
     seed: u64,
     /// The faults to inject: kill (SIGKILL, sometimes to all servers), freeze (SIGSTOP), cut (network
     /// partition; needs network namespaces), wipe (kill and delete the data; needs at least 3 servers), move
-    /// (change the address; only for gossip) and full (fill disks; only for kvs and chat; needs namespaces)
+    /// (change the address; only for gossip) and full (fill disks; for kvs, chat and keys; needs namespaces)
     /// [default: kill,freeze; for gossip and herd, all that are available]
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     faults: Option<Vec<FaultName>>,
     /// The maximum number of operations per second for each client; for chat, gossip and herd, the average
-    /// number [default: 100, for chat 10, for gossip and herd 1]
+    /// number [default: 100, for chat 10, for keys 20, for gossip and herd 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub rate: Option<u32>,
     #[command(flatten)]
@@ -170,7 +170,10 @@ fn chosen_faults<T: Target>(args: &ChaosArgs) -> anyhow::Result<(Vec<FaultKind>,
         fills_disks || !kinds.is_empty(),
         "--faults is empty: expected kill, freeze, cut, wipe or several of them"
     );
-    ensure!(T::HAS_LOG || !fills_disks, "--faults full: only kvs and chat can be tested with full disks");
+    ensure!(
+        T::HAS_LOG || !fills_disks,
+        "--faults full: only kvs, chat and keys can be tested with full disks"
+    );
     Ok((kinds, fills_disks))
 }
 

@@ -2,6 +2,7 @@
 //! forwards the command to the store. All client agents run in one box (server process). Every second client
 //! uses the client ports instead, where it also compares and swaps.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -68,8 +69,7 @@ impl Clients {
                 written: 0,
                 padding: ".".repeat(padding_bytes),
                 http: (number % 2 == 1 && !ports.is_empty()).then(|| Http {
-                    ports: ports.to_vec(),
-                    connection: None,
+                    ports: ports.iter().map(|at| (*at, None)).collect(),
                     user: HttpUser::default(),
                 }),
                 record: Arc::clone(&record),
@@ -105,8 +105,8 @@ struct Client {
 }
 
 struct Http {
-    ports: Vec<SocketAddr>,
-    connection: Option<Connection>,
+    /// The client ports, each with its connection. Commands go to them in turn.
+    ports: VecDeque<(SocketAddr, Option<Connection>)>,
     user: HttpUser,
 }
 
@@ -115,7 +115,13 @@ impl Client {
         while !ending.load(Ordering::Relaxed) {
             let next = Instant::now() + self.interval;
             let command = self.next_command();
-            self.ask(&command)?;
+            if self.ask(&command)? == Some(RegisterOutput::Done)
+                && self.http.is_some()
+                && let Some(key) = command.split(' ').nth(1)
+            {
+                // A replica is most likely to be stale right after another one has acknowledged a write.
+                self.ask(&format!("get {key}"))?;
+            }
             thread::sleep(next.saturating_duration_since(Instant::now()));
         }
         // Finally, read every key once, with the keys divided among the clients. All servers are healthy now,
@@ -166,7 +172,7 @@ impl Client {
     fn ask(&mut self, command: &str) -> anyhow::Result<Option<RegisterOutput>> {
         let (key, call) = Call::of_command(command).context("an invalid command")?;
         if let Some(http) = &mut self.http
-            && !http.connect(&mut self.rng)
+            && !http.connect_next()
         {
             return Ok(None);
         }
@@ -198,25 +204,25 @@ impl Client {
 }
 
 impl Http {
-    /// Connects to a random server, unless there is a connection. Returns whether there is one now.
-    fn connect(&mut self, rng: &mut Rng) -> bool {
-        if self.connection.is_none() {
-            self.connection = Connection::open(self.ports[rng.index(self.ports.len())], HTTP_TIMEOUT).ok();
-        }
-        if self.connection.is_none() {
+    /// Turns to the next server, and returns whether there is a connection to it.
+    fn connect_next(&mut self) -> bool {
+        self.ports.rotate_left(1);
+        let (at, connection) = &mut self.ports[0];
+        *connection = connection.take().or_else(|| Connection::open(*at, HTTP_TIMEOUT).ok());
+        if connection.is_none() {
             thread::sleep(POLL_INTERVAL);
         }
-        self.connection.is_some()
+        connection.is_some()
     }
 
     fn ask(&mut self, command: &str) -> String {
-        let (method, target, body) = HttpUser::request(command);
-        let response =
-            self.connection.as_mut().map(|connection| connection.ask(method, &target, body.as_bytes()));
-        if let Some(Ok((status, body))) = response {
+        let ((method, target, body), (_, connection)) = (HttpUser::request(command), &mut self.ports[0]);
+        if let Some(Ok((status, body))) =
+            connection.as_mut().map(|it| it.ask(method, &target, body.as_bytes()))
+        {
             return self.user.reply(command, status, &body);
         }
-        self.connection = None;
+        *connection = None;
         "unknown the connection has failed".to_owned()
     }
 }

@@ -39,6 +39,13 @@ fn broadcast_counts_every_delivery_of_both_baselines() {
 }
 
 #[test]
+fn keys_measures_puts_reads_and_memory() {
+    let samples = samples("keys --systems kvs --keys 1000 --seconds 0 --repeats 1");
+    let figures = [&samples[0]["per_second"], &samples[1]["per_second"], &samples[2]["resident_mib"]];
+    assert!(figures.iter().all(|figure| figure[0].as_f64() > Some(0.0)), "{samples:?}");
+}
+
+#[test]
 fn broadcast_with_one_sender_reaches_all() {
     let samples =
         samples("broadcast --systems bare --one-sender --servers 3 --bytes 20 --messages 20000 --repeats 1");

@@ -224,6 +224,10 @@ impl Quorum {
 
 /// The response to a request that the store has not answered. Consul's clients retry after status 500.
 fn failure(response: &Response) -> HttpResponse {
+    // A replica with a full disk rejects a command without knowing whether an earlier copy is in the log.
+    if response.status == 507 {
+        return error(507, format!("the command may or may not be applied: {}", response.text()));
+    }
     error(u16::try_from(response.status).ok().filter(|status| *status != 504).unwrap_or(500), response.text())
 }
 

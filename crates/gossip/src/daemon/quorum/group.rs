@@ -110,7 +110,7 @@ impl Group {
 
     pub(super) fn next_step(&self) -> Option<Step> {
         let (own, size) = (self.own_status()?, self.size?);
-        if own.needs_voters {
+        if own.needs_voters && !self.is_abandoned(own) {
             let others: Vec<String> =
                 self.joinable(own.log).filter(|name| **name != self.own).take(size - 1).cloned().collect();
             return (size > 1 && others.len() == size - 1).then_some(Step::Add(others));
@@ -119,7 +119,9 @@ impl Group {
             return None;
         }
         let lists_own = |(.., status): &(u32, _, &Status)| {
-            status.leads && status.seats.iter().any(|seat| seat.name == self.own)
+            status.leads
+                && !self.is_abandoned(status)
+                && status.seats.iter().any(|seat| seat.name == self.own)
         };
         if let Some((.., status)) = self.statuses().find(lists_own) {
             // A joiner must not be among its own initial voters, or it could bootstrap a second log with
@@ -221,6 +223,16 @@ impl Group {
         let fits = |status: &Status| status.trouble.is_none() && (status.log.is_none() || status.log == log);
         let names = self.statuses().filter(|(.., status)| fits(status)).map(|(_, name, _)| name);
         names.collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// Whether `founder` has not formed its group, and other candidates have formed one. That happens if a
+    /// founder is cut off at once. Its log must not grow, or spare candidates would make it a second group.
+    fn is_abandoned(&self, founder: &Status) -> bool {
+        let knows_other = |(_, name, status): (u32, &String, &Status)| {
+            status.has_state && status.log != founder.log
+                || status.is_fresh && self.candidates.get(name).is_some_and(|known| known.advert.has_log)
+        };
+        !founder.has_state && self.statuses().any(knows_other)
     }
 
     /// Whether any candidate has a log, even one that is down.

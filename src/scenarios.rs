@@ -17,6 +17,7 @@ pub fn scenarios() -> Vec<Box<dyn Scenario>> {
         Box::new(ovid_overlay::gossip_scenario::GossipScenario),
         Box::new(ovid_gossip::sim::GossipDaemon),
         Box::new(ovid_herd::sim::HerdScenario),
+        Box::new(ovid_gossip::sim::keys::KeysScenario),
         Box::new(ovid_kvs::sim::KvsScenario),
         Box::new(ovid_kvs::sim::ReplicatedKvsScenario),
         Box::new(ovid_kvs::sim::ShardedKvsScenario),

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use ovid_chat::cli::chaos::ChatTarget;
-use ovid_gossip::cli::chaos::GossipTarget;
+use ovid_gossip::cli::chaos::{GossipTarget, KeysTarget};
 use ovid_herd::cli::chaos::HerdTarget;
 use ovid_kvs::cli::chaos::KvsTarget;
 use ovid_testbed::cli::chaos;
@@ -18,6 +18,8 @@ enum Service {
     Chat,
     /// A cluster of gossip daemons
     Gossip,
+    /// The keys, sessions and locks of gossip daemons; --servers is the number of voters
+    Keys,
     /// Herd nodes
     Herd,
 }
@@ -37,6 +39,7 @@ pub(super) fn run(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         Service::Kvs => chaos::run::<KvsTarget>(&args.options),
         Service::Chat => chaos::run::<ChatTarget>(&args.options),
         Service::Gossip => chaos::run::<GossipTarget>(&args.options),
+        Service::Keys => chaos::run::<KeysTarget>(&args.options),
         Service::Herd => chaos::run::<HerdTarget>(&args.options),
     }
 }

@@ -18,6 +18,7 @@
 pub mod agreement;
 pub mod daemons;
 pub mod findings;
+pub(crate) mod keys;
 pub mod logs;
 pub mod programs;
 pub mod timeline;

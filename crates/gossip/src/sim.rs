@@ -9,6 +9,7 @@
 //!   acknowledged report of a TTL check until the next report.
 
 pub(crate) mod experiments;
+pub mod keys;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

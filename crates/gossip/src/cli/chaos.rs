@@ -1,16 +1,18 @@
-//! `ovid chaos --service gossip`: option validation and the report.
+//! `ovid chaos --service gossip` and `--service keys`: option validation and the reports.
 
 use anyhow::ensure;
 use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::FaultKind;
 use ovid_testbed::chaos::members::{hosts, name_of};
-use ovid_testbed::chaos::{Options, Progress};
+use ovid_testbed::chaos::{Options, Progress, check_port_range};
 use ovid_testbed::cli::chaos::figures::{faults, first_violations, ms, spread, spread_json};
-use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, possible_faults};
+use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, check_replicas, possible_faults};
 use serde_json::{Value, json};
 
 use crate::chaos::findings::{MISSING_MAX, Missing};
-use crate::chaos::{Report, run};
+use crate::chaos::{Report, keys, run};
+use crate::daemon::files::agent::VOTERS_MAX;
+use crate::sim::keys::clients::Counts;
 
 /// The target of `ovid chaos --service gossip`.
 #[derive(Debug)]
@@ -112,4 +114,55 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
         lines.push(format!("all daemons converged {} ms after the last fault", ms(agreed)));
     }
     lines
+}
+
+/// The target of `ovid chaos --service keys`.
+#[derive(Debug)]
+pub struct KeysTarget;
+
+impl Target for KeysTarget {
+    const HAS_LOG: bool = true;
+    const DEFAULTS: Defaults = Defaults { servers: 3, clients: 8, rate: 20 };
+
+    fn check(voters: usize, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()> {
+        ensure!(voters <= VOTERS_MAX.into(), "--servers {voters}: at most {VOTERS_MAX} voters are allowed");
+        check_replicas(voters, kinds)?;
+        check_port_range(args.base_port, (voters + 1) * keys::PORTS)
+    }
+
+    fn run(
+        engine: &mut Engine,
+        shards: Option<u32>,
+        options: &Options,
+        progress: &Progress<'_>,
+    ) -> anyhow::Result<Outcome> {
+        ensure!(shards.is_none(), "--shards: this service has no shards");
+        ensure!(matches!(engine.start(options), Ok(None)), "--engine jetstream: the voters use only Raft");
+        let report = keys::run(engine, options, progress)?;
+        let Counts { answered, refused, unknown, acquired, expired } = report.counts;
+        let is_clean = report.violations.is_empty() && report.undecided.is_none();
+        ensure!(
+            !is_clean || acquired > 0,
+            "no client has acquired a lock: use more --seconds or a higher --rate"
+        );
+        let Options { servers, clients, seed, .. } = options;
+        let mut lines = vec![
+            format!("{servers} voters, {clients} clients, seed {seed}: {}", faults(&report.faults)),
+            format!(
+                "{answered} requests were answered, {refused} failed, and {unknown} have an unknown outcome"
+            ),
+            format!(
+                "locks were acquired {acquired} times, and {expired} sessions expired or lost their node"
+            ),
+        ];
+        lines.extend(report.undecided.iter().map(|what| format!("undecided: {what}")));
+        lines.extend(first_violations(&report.violations));
+        lines.extend(is_clean.then(|| "linearizable, and no two sessions held one lock".to_owned()));
+        let figures = json!({
+            "service": "keys",
+            "answered": answered, "refused": refused, "unknown": unknown, "acquired": acquired, "expired": expired,
+            "violations": report.violations, "undecided": report.undecided.as_slice(),
+        });
+        Ok(Outcome { is_clean, faults: report.faults, figures, lines })
+    }
 }

@@ -148,6 +148,9 @@ pub struct ServeArgs {
     /// Exit when standard input, a pipe from the parent process, is closed
     #[arg(long, hide = true)]
     die_with_parent: bool,
+    /// Open the control port, on which `ovid chaos` asks for the state of the disk
+    #[arg(long, hide = true)]
+    control: Option<SocketAddr>,
 }
 
 fn overlay_name(text: &str) -> Result<String, String> {
@@ -278,6 +281,9 @@ fn configuration(
         attrs["token"] = token.as_str().into();
     }
     let mut settings = json!({ "control": false, "name": "gossip", "data": options.data, "plain": true });
+    if let Some(control) = args.control {
+        settings["control"] = json!(control);
+    }
     if let Some(TlsFiles { certificate, key, authority }) = &options.tls {
         // A box needs an authority, but the daemon's clients present no certificates to verify with it.
         let authority = authority.as_ref().unwrap_or(certificate);

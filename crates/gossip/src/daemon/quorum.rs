@@ -18,7 +18,7 @@ mod group;
 pub(crate) mod host;
 mod links;
 pub(crate) mod packet;
-mod reaper;
+pub(crate) mod reaper;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;

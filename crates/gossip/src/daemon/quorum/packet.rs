@@ -85,33 +85,33 @@ encoded! {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts in a report")]
-pub(super) struct Status {
+pub(crate) struct Status {
     /// The voter's incarnation, which differs on every start.
-    pub(super) life: u64,
+    pub(crate) life: u64,
     /// Whether the disk is empty, and the candidate has neither bootstrapped nor joined a log.
-    pub(super) is_fresh: bool,
-    pub(super) log: Option<u64>,
-    pub(super) term: u64,
-    pub(super) leads: bool,
+    pub(crate) is_fresh: bool,
+    pub(crate) log: Option<u64>,
+    pub(crate) term: u64,
+    pub(crate) leads: bool,
     /// Whether it has bootstrapped a log and leads it, but has not added the other voters yet.
-    pub(super) needs_voters: bool,
+    pub(crate) needs_voters: bool,
     /// Whether it is a voter of a formed group and has a copy of the store, which may be stale.
-    pub(super) has_state: bool,
+    pub(crate) has_state: bool,
     /// Whether `has_state` holds and it is the leader or follows one.
-    pub(super) is_ready: bool,
-    pub(super) seats: Vec<Seat>,
+    pub(crate) is_ready: bool,
+    pub(crate) seats: Vec<Seat>,
     /// Why its disk has failed.
-    pub(super) trouble: Option<String>,
+    pub(crate) trouble: Option<String>,
 }
 
 /// A member of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Seat {
-    pub(super) name: String,
-    pub(super) votes: bool,
+pub(crate) struct Seat {
+    pub(crate) name: String,
+    pub(crate) votes: bool,
     /// Whether the member is reachable and at most about 2 s behind. Only the leader can tell.
-    pub(super) is_current: bool,
+    pub(crate) is_current: bool,
 }
 
 /// An operator's request.

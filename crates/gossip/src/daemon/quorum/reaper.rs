@@ -33,7 +33,7 @@ struct Seen {
 const TTL_FACTOR: u32 = 2;
 /// The grace period for a session that this leader has never seen healthy, because gossip may not have
 /// delivered the status of its checks yet.
-const GOSSIP_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const GOSSIP_GRACE: Duration = Duration::from_secs(10);
 
 impl Reaper {
     /// Returns the commands that are due, given the current leases.

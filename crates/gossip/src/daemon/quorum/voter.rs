@@ -139,6 +139,10 @@ impl Agent for Voter {
         self.member.as_ref()?.halted()
     }
 
+    fn about(&self) -> Option<String> {
+        self.member.as_ref()?.about()
+    }
+
     fn log_status(&self) -> Option<LogStatus> {
         self.member.as_ref()?.log_status()
     }
@@ -297,7 +301,7 @@ impl Voter {
         }
     }
 
-    fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let trouble = self.trouble.clone();
         let Some(member) = &self.member else {
             return Status { life: self.life, is_fresh: trouble.is_none(), trouble, ..Status::default() };

@@ -1,0 +1,211 @@
+//! Injects faults into real voters while the [clients](Clients) of the `keys` scenario use keys, sessions and
+//! locks. One more daemon does not vote, and is exempt from faults.
+//!
+//! Each client runs on its daemon's host, so a voter that is cut off still gets requests. After the last
+//! fault, every key is read once more.
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+use ovid_grid::http::{HttpError, request};
+use ovid_testbed::chaos::engine::Engine;
+use ovid_testbed::chaos::faults::{FaultKind, FaultSchedule};
+use ovid_testbed::chaos::network::Network;
+use ovid_testbed::chaos::servers::{Disk, Launch, NetworkLinks, Servers};
+use ovid_testbed::chaos::workers::Workers;
+use ovid_testbed::chaos::{Options, Progress, control_of, create_folder};
+
+use crate::daemon::Key;
+use crate::sim::keys::clients::{Action, Clients, Counts, Reply};
+
+pub(crate) struct Report {
+    /// The number of injected faults of each kind.
+    pub(crate) faults: Vec<(FaultKind, u64)>,
+    pub(crate) counts: Counts,
+    pub(crate) violations: Vec<String>,
+    pub(crate) undecided: Option<String>,
+}
+
+/// What the client threads share.
+struct Workload {
+    clients: Mutex<Clients>,
+    begun: Instant,
+}
+
+/// The number of ports per daemon: one each for peers, HTTP and DNS.
+pub(crate) const PORTS: usize = 3;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a daemon may take to serve keys, at the start and after the last fault.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Runs the daemons under fault injection. An error means that the run was inconclusive.
+pub(crate) fn run(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    create_folder(&options.folder)?;
+    let network = has_namespaces(options).then(|| Network::create(options.servers)).transpose()?;
+    let links = network.map(|network| NetworkLinks { network: Arc::new(network), first: 0 });
+    let launches = (0..options.servers).map(|voter| launch(options, voter)).collect();
+    let disks = (0..options.servers).map(|voter| disk(options, voter)).collect();
+    let mut voters = Servers::new(&options.folder, launches, links).with_disks(disks);
+    let mut other = Servers::new(&options.folder, vec![launch(options, options.servers)], None);
+    engine.mount_disks(&voters, options)?;
+    progress(Duration::ZERO, "starting the daemons");
+    voters.start_all()?;
+    other.start_all()?;
+    let workload = Arc::new(Workload::new(options));
+    let read_all = |voters: &Servers| {
+        let result = workload.read_all(port(options, options.servers, 1));
+        voters.check().and(other.check()).and(result)
+    };
+    read_all(&voters).context("the group has not formed")?;
+    let workers = start_clients(options, &workload)?;
+    let mut schedule = FaultSchedule::new(options.seed, options.servers, &options.kinds);
+    let faults = engine.inject_faults_during(options, progress, || {
+        voters.inject_faults(&mut schedule, options.duration, &AtomicBool::new(false), progress)
+    });
+    workers.finish()?;
+    let faults = faults?;
+    progress(options.duration, "all voters run again; reading every key once more");
+    let recovered = read_all(&voters).map_err(|error| format!("after the last fault: {error:#}"));
+    let mut clients = workload.clients();
+    let results =
+        [clients.check_exclusion(), clients.check_ttls(), clients.check_linearizable(true), recovered];
+    let violations = results.into_iter().filter_map(Result::err).collect();
+    Ok(Report { faults, counts: clients.counts, violations, undecided: clients.undecided() })
+}
+
+fn start_clients(options: &Options, workload: &Arc<Workload>) -> anyhow::Result<Workers> {
+    let (mut workers, mut rng) = (Workers::default(), Rng::new(!options.seed));
+    for client in 0..options.clients {
+        let daemon = client % (options.servers + 1);
+        let has_own_namespace = has_namespaces(options) && daemon < options.servers;
+        let (at, interval) = (port(options, daemon, 1), Duration::from_secs(1) / options.rate);
+        let (workload, mut rng) = (Arc::clone(workload), rng.fork());
+        workers.spawn(&format!("client-{}", client + 1), move |ending| {
+            if has_own_namespace {
+                Network::enter_host(daemon)?;
+            }
+            while !ending.load(Ordering::Relaxed) {
+                let sent = Instant::now();
+                workload.call(at, |clients, now| clients.choose(now, &name_of(daemon), &mut rng));
+                thread::sleep(interval.saturating_sub(sent.elapsed()));
+            }
+            Ok(())
+        })?;
+    }
+    Ok(workers)
+}
+
+impl Workload {
+    fn new(options: &Options) -> Self {
+        let mut clients = Clients::new(Duration::from_millis(200));
+        // Any voter can seem to have failed at any time, so only sessions without checks must last.
+        for daemon in 0..=options.servers {
+            clients.excuse(&name_of(daemon), Time::from_nanos(u64::MAX));
+        }
+        Self { clients: Mutex::new(clients), begun: Instant::now() }
+    }
+
+    fn clients(&self) -> MutexGuard<'_, Clients> {
+        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes one request. Returns why the store has not answered it, if it has not.
+    fn call(&self, at: SocketAddr, choose: impl FnOnce(&mut Clients, Time) -> Action) -> Option<String> {
+        let now = || Time::since_start(self.begun.elapsed());
+        let (call, sent) = {
+            let mut clients = self.clients();
+            let action = choose(&mut clients, now());
+            clients.start(now(), action)
+        };
+        let result =
+            request(at, &sent.method, &format!("{}?{}", sent.path, sent.query), sent.body, REQUEST_TIMEOUT);
+        let reply = match &result {
+            Ok(body) => Reply::Response { status: 200, body: String::from_utf8_lossy(body).into() },
+            Err(HttpError::Refused { status, text }) => {
+                Reply::Response { status: *status, body: text.clone() }
+            }
+            Err(HttpError::NoConnection(_)) => Reply::NotSent,
+            Err(HttpError::NoAnswer(_)) => Reply::Lost,
+        };
+        let is_answered = self.clients().finish(now(), &call, &reply);
+        result.err().filter(|_| !is_answered).map(|error| error.to_string())
+    }
+
+    fn read_all(&self, at: SocketAddr) -> anyhow::Result<()> {
+        let reads = self.clients().last_reads();
+        for read in reads {
+            let limit = Instant::now() + RECOVERY_TIMEOUT;
+            while let Some(why) = self.call(at, |_, _| read.clone()) {
+                ensure!(Instant::now() < limit, "keys cannot be read for {RECOVERY_TIMEOUT:?}: {why}");
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_namespaces(options: &Options) -> bool {
+    options.kinds.contains(&FaultKind::Cut)
+}
+
+fn name_of(daemon: usize) -> String {
+    format!("host-{}", daemon + 1)
+}
+
+/// One of a daemon's [`PORTS`], on the loopback address.
+fn port(options: &Options, daemon: usize, offset: usize) -> SocketAddr {
+    let offset = u16::try_from(daemon * PORTS + offset).expect("there are few daemons");
+    (Ipv4Addr::LOCALHOST, options.base_port + offset).into()
+}
+
+/// The address at which other daemons reach a daemon.
+fn address(options: &Options, daemon: usize) -> SocketAddr {
+    let mut address = port(options, daemon, 0);
+    if has_namespaces(options) {
+        address.set_ip(if daemon < options.servers { Network::host(daemon) } else { Network::HUB });
+    }
+    address
+}
+
+fn data(options: &Options, daemon: usize) -> PathBuf {
+    options.folder.join("data").join(name_of(daemon))
+}
+
+/// A daemon cannot start for the first time on a full disk, so with wipes only its voter's log gets faults.
+fn disk(options: &Options, daemon: usize) -> Disk {
+    let mut data = data(options, daemon);
+    if options.kinds.contains(&FaultKind::Wipe) {
+        data.push("gossip/voter.store");
+    }
+    Disk { data, control: control_of(port(options, daemon, 0)) }
+}
+
+fn launch(options: &Options, daemon: usize) -> Launch {
+    let (name, own, control) = (name_of(daemon), address(options, daemon), disk(options, daemon).control);
+    let mut flags = vec![
+        format!("--name={name}"),
+        format!("--key={}", Key::new([7; 32]).to_text()),
+        format!("--bind={}", own.ip()),
+        format!("--port={}", own.port()),
+        format!("--http={}", port(options, daemon, 1)),
+        format!("--dns={}", port(options, daemon, 2)),
+        format!("--control={control}"),
+    ];
+    flags.extend((daemon < options.servers).then(|| format!("--voters={}", options.servers)));
+    let contacts = (0..=options.servers).filter(|contact| *contact != daemon);
+    flags.extend(contacts.map(|contact| format!("--join={}", address(options, contact))));
+    let mut arguments: Vec<OsString> =
+        ["gossip", "serve", "-v", "--die-with-parent", "--data"].map(Into::into).into();
+    arguments.push(data(options, daemon).into());
+    arguments.extend(flags.into_iter().map(Into::into));
+    Launch { name, arguments }
+}

@@ -18,7 +18,11 @@ class KvsPort(AgentCase):
         box = f"{self.host.ip}:{self.host.base}"
         port = {"http": self.host.http, "tokens": ["secret"], "tls": True}
         tls = {"certificate": "certificate.pem", "key": "key.pem", "authority": "authority.pem"}
-        settings = {"tls": tls, "data": "data", "control": f"{self.host.ip}:{self.host.base + 2}"}
+        settings = {
+            "tls": tls,
+            "data": str(self.folder / "data"),
+            "control": f"{self.host.ip}:{self.host.base + 2}",
+        }
         entries = {
             "store": {"type": "kvs", "replicas": 1, "shards": 3, "boxes": [box], "attrs": port},
             "box": {"type": "box", "box": box, "attrs": settings},

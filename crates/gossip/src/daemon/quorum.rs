@@ -61,6 +61,8 @@ pub(super) struct Quorum {
     last_call: u64,
     /// The partly reassembled response on each link.
     partial: BTreeMap<u32, Vec<u8>>,
+    /// The links on which the own voter has missed packets.
+    filtered: BTreeSet<u32>,
     upkeep: Upkeep,
     /// The source of session ids.
     secret: Key,
@@ -118,6 +120,7 @@ impl Quorum {
             changes: BTreeMap::new(),
             last_call: 0,
             partial: BTreeMap::new(),
+            filtered: BTreeSet::new(),
             upkeep: Upkeep::default(),
             secret: secret.derived(b"sessions"),
             to_voter: Vec::new(),
@@ -205,6 +208,7 @@ impl Quorum {
             LinkEvent::Down(link) => {
                 self.group.peers.remove(&link);
                 self.partial.remove(&link);
+                self.filtered.remove(&link);
                 self.tell_voter(Local::Down { link });
                 self.retarget(now);
             }
@@ -225,7 +229,12 @@ impl Quorum {
             Packet::Changed { call, error } => {
                 self.changes.entry(call).and_modify(|change| change.error = Some(error));
             }
-            Packet::Raft(_) if self.group.is_misleading(link) => {}
+            Packet::Raft(_) if self.group.is_misleading(link) => {
+                let is_fresh = self.group.own_status().is_some_and(|own| own.is_fresh);
+                self.filtered.extend((!is_fresh).then_some(link));
+            }
+            // Raft sends its log's ID only on a new link, and a voter with a damaged disk has to learn it.
+            Packet::Raft(_) if self.filtered.contains(&link) => self.links.close(link),
             Packet::Raft(_) | Packet::Request(_) | Packet::Change { .. } => {
                 self.tell_voter(Local::Packet { link, packet });
             }

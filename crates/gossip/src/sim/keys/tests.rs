@@ -72,12 +72,36 @@ fn a_founder_that_was_cut_off_forms_no_second_group_with_spare_candidates() {
     run_until(&mut world, 0, |status| !status.is_fresh);
     let cuts = world.partition(&[Peer(0)], &[1, 2, 3, 4, 5].map(Peer));
     run_until(&mut world, 1, |status| status.is_ready);
+    world.run_until(world.now() + Duration::from_secs(2));
+    world.partition(&[0, 4, 5].map(Peer), &[1, 2, 3].map(Peer));
     for cut in cuts {
         world.heal(cut);
     }
-    world.run_until(world.now() + Duration::from_secs(20));
+    world.run_until(world.now() + Duration::from_secs(40));
     let has_state = |peer| world.agent(peer).and_then(Host::status).is_some_and(|status| status.has_state);
     assert_eq!(world.peers().filter(|peer| has_state(*peer)).collect::<Vec<_>>(), [1, 2, 3].map(Peer));
+}
+
+#[test]
+fn a_voter_that_has_lost_its_log_id_learns_it_after_an_election() {
+    let plan = plan(3, 0, &[]);
+    let (mut world, mut cluster) = (World::new(Settings::of(&plan)), Cluster::new(&plan, |request| request));
+    cluster.build(&mut world, &plan);
+    world.run_until(world.now() + Duration::from_secs(5));
+    let log = leader(&world).unwrap().log;
+    world.peers().for_each(|peer| world.crash(peer));
+    assert!(world.damage(Peer(0), Damage::State));
+    let cuts = world.partition(&[Peer(1)], &[Peer(2)]);
+    for peer in world.peers() {
+        world.restart(peer, cluster.make(peer, world.seed_for(peer)));
+    }
+    world.run_until(world.now() + Duration::from_secs(5));
+    for cut in cuts {
+        world.heal(cut);
+    }
+    world.run_until(world.now() + Duration::from_secs(15));
+    let status = world.agent(Peer(0)).and_then(Host::status).unwrap();
+    assert_eq!((status.log, status.is_ready), (log, true));
 }
 
 #[test]

@@ -62,8 +62,7 @@ pub(crate) fn run(engine: &mut Engine, options: &Options, progress: &Progress<'_
     other.start_all()?;
     let workload = Arc::new(Workload::new(options));
     let read_all = |voters: &Servers| {
-        let result = workload.read_all(port(options, options.servers, 1));
-        voters.check().and(other.check()).and(result)
+        workload.read_all(port(options, options.servers, 1), || voters.check().and(other.check()))
     };
     read_all(&voters).context("the group has not formed")?;
     let workers = start_clients(options, &workload)?;
@@ -140,16 +139,21 @@ impl Workload {
         result.err().filter(|_| !is_answered).map(|error| error.to_string())
     }
 
-    fn read_all(&self, at: SocketAddr) -> anyhow::Result<()> {
+    fn read_all(
+        &self,
+        at: SocketAddr,
+        check_processes: impl Fn() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let reads = self.clients().last_reads();
         for read in reads {
             let limit = Instant::now() + RECOVERY_TIMEOUT;
             while let Some(why) = self.call(at, |_, _| read.clone()) {
+                check_processes()?;
                 ensure!(Instant::now() < limit, "keys cannot be read for {RECOVERY_TIMEOUT:?}: {why}");
                 thread::sleep(POLL_INTERVAL);
             }
         }
-        Ok(())
+        check_processes()
     }
 }
 
@@ -186,7 +190,7 @@ fn disk(options: &Options, daemon: usize) -> Disk {
     if options.kinds.contains(&FaultKind::Wipe) {
         data.push("gossip/voter.store");
     }
-    Disk { data, control: control_of(port(options, daemon, 0)) }
+    Disk { data, control: control_of(port(options, daemon, 1)) }
 }
 
 fn launch(options: &Options, daemon: usize) -> Launch {

@@ -48,9 +48,10 @@ impl Reaper {
             }
             let health = check_health(&lease, directory);
             seen.was_healthy |= health.is_ok();
-            if let Some(why) =
-                health.err().filter(|_| seen.was_healthy || now.since(seen.first_at) >= GOSSIP_GRACE)
-            {
+            // A restarted leader may never hear of a failed node, whose client still counts on its TTL.
+            let has_only_ttl = ttl_ms > 0 && lease.checks.is_empty();
+            let is_overdue = !has_only_ttl && now.since(seen.first_at) >= GOSSIP_GRACE;
+            if let Some(why) = health.err().filter(|_| seen.was_healthy || is_overdue) {
                 info!("gossip: session ends id={id} why=\"{why}\"");
                 commands.push(Command::Destroy(id.clone()));
             } else if ttl_ms > 0 && now.since(seen.renewed_at) >= Duration::from_millis(ttl_ms) * TTL_FACTOR {

@@ -105,6 +105,24 @@ fn a_voter_that_has_lost_its_log_id_learns_it_after_an_election() {
 }
 
 #[test]
+fn a_session_without_checks_keeps_its_ttl_if_a_new_leader_has_never_seen_its_node() {
+    let plan = plan(2, 0, &[]);
+    let (mut world, mut cluster) = (World::new(Settings::of(&plan)), Cluster::new(&plan, |request| request));
+    cluster.build(&mut world, &plan);
+    world.run_until(world.now() + Duration::from_secs(5));
+    let create = HttpRequest::new("PUT", "/v1/session/create").with_body(r#"{"TTL": "30s", "Checks": []}"#);
+    assert_eq!(world.fetch(Peer(1), HTTP, create).unwrap().status, 200);
+    world.peers().for_each(|peer| world.crash(peer));
+    world.restart(Peer(0), cluster.make(Peer(0), 1));
+    let sessions_after = |seconds| {
+        world.run_until(world.now() + Duration::from_secs(seconds));
+        let list = world.fetch(Peer(0), HTTP, HttpRequest::new("GET", "/v1/session/list")).unwrap();
+        list.read::<Vec<serde_json::Value>>().unwrap().len()
+    };
+    assert_eq!([25, 45].map(sessions_after), [1, 0]);
+}
+
+#[test]
 fn stale_reads_are_not_linearizable() {
     assert_caught("linearizable", &plan(3, 300, &[Fault::Partition]), |mut request| {
         request.query += "&stale";

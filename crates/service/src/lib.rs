@@ -4,9 +4,9 @@
 //! client ── HTTP ──► gateway ──► front ──► replica ──► log ──► `apply` on every replica
 //! ```
 //!
-//! Every box runs a `gateway` inside the service's [front](ovid_log::front). Its [`client`] batches commands and
-//! retries them until a shard responds. Each member of a shard is a [`Replica`], which proposes the batches
-//! and applies the committed ones to its `state`. A [`Simulation`] runs the same agents under fault
+//! Every box runs a `gateway` inside the service's [front](ovid_log::front). Its [`client`] batches commands
+//! and retries them until a shard responds. Each member of a shard is a [`Replica`], which proposes the
+//! batches and applies the committed ones to its `state`. A [`Simulation`] runs the same agents under fault
 //! injection.
 
 pub mod client;

@@ -252,8 +252,8 @@ impl Gossip {
         }
     }
 
-    /// Whether a request may change state or read keys. A request to a loopback address always may; any other needs the
-    /// token.
+    /// Whether a request may change state or read keys. A request to a loopback address always may; any other
+    /// needs the token.
     fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
         let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize).map(|(at, _)| at);
         let Some(token) = self.settings.token.as_deref() else {

@@ -19,11 +19,13 @@ pub(super) struct Reaper {
     sessions: BTreeMap<String, Seen>,
     /// When each lock delay was first seen.
     delays: BTreeMap<u64, Time>,
+    has_swept: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Seen {
-    first_at: Time,
+    /// Until then, failed checks do not end the session, unless it has been seen healthy.
+    grace_until: Time,
     renewals: u64,
     renewed_at: Time,
     was_healthy: bool,
@@ -31,17 +33,25 @@ struct Seen {
 
 /// As in Consul, a session outlives its TTL by this factor, so that a late renewal still counts.
 const TTL_FACTOR: u32 = 2;
-/// The grace period for a session that this leader has never seen healthy, because gossip may not have
-/// delivered the status of its checks yet.
-pub(crate) const GOSSIP_GRACE: Duration = Duration::from_secs(10);
+/// The grace period for another node's new session, whose passing checks gossip may not have delivered yet.
+pub(crate) const GOSSIP_GRACE: Duration = Duration::from_secs(3);
+/// The grace period for the sessions that a new leader finds. After a restart of the whole cluster, members
+/// have yet to rejoin and to run their checks.
+const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
 impl Reaper {
     /// Returns the commands that are due, given the current leases.
     pub(super) fn sweep(&mut self, now: Time, leases: Leases, directory: &Directory) -> Vec<Command> {
-        let (Self { sessions, delays }, mut commands) = (std::mem::take(self), Vec::new());
+        let (Self { sessions, delays, has_swept }, mut commands) = (std::mem::take(self), Vec::new());
+        self.has_swept = true;
         for (id, lease) in leases.sessions {
             let Lease { renewals, ttl_ms, .. } = lease;
-            let new = Seen { first_at: now, renewals, renewed_at: now, was_healthy: false };
+            let grace = match (has_swept, lease.node == directory.own()) {
+                (false, _) => STARTUP_GRACE,
+                (true, false) => GOSSIP_GRACE,
+                (true, true) => Duration::ZERO,
+            };
+            let new = Seen { grace_until: now + grace, renewals, renewed_at: now, was_healthy: false };
             let mut seen = sessions.get(&id).copied().unwrap_or(new);
             if std::mem::replace(&mut seen.renewals, renewals) != renewals {
                 seen.renewed_at = now;
@@ -50,7 +60,7 @@ impl Reaper {
             seen.was_healthy |= health.is_ok();
             // A restarted leader may never hear of a failed node, whose client still counts on its TTL.
             let has_only_ttl = ttl_ms > 0 && lease.checks.is_empty();
-            let is_overdue = !has_only_ttl && now.since(seen.first_at) >= GOSSIP_GRACE;
+            let is_overdue = !has_only_ttl && seen.grace_until <= now;
             if let Some(why) = health.err().filter(|_| seen.was_healthy || is_overdue) {
                 info!("gossip: session ends id={id} why=\"{why}\"");
                 commands.push(Command::Destroy(id.clone()));

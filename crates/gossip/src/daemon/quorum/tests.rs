@@ -124,6 +124,13 @@ fn a_critical_check_ends_a_session_unless_gossip_may_still_be_behind() {
 }
 
 #[test]
+fn a_new_session_on_the_leader_itself_gets_no_grace() {
+    let mut reaper = Reaper::default();
+    reaper.sweep(Time::ZERO, Leases::default(), &Directory::new("n", "dc"));
+    assert!(matches!(sweep(&mut reaper, 1, 0, model::Status::Critical)[..], [Command::Destroy(_)]));
+}
+
+#[test]
 fn a_long_response_is_joined_around_short_ones_and_dropped_if_a_part_is_lost() {
     let mut quorum = Quorum::new("a", None, Key::new([0; 32]));
     let parts = [(0, 6, "ab"), (0, 1, "x"), (2, 6, "cd"), (4, 6, "ef"), (0, 6, "gh"), (4, 6, "kl")];

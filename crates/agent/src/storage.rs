@@ -110,7 +110,9 @@ pub enum Write {
         /// The first entry to remove.
         from: Index,
     },
-    /// Atomically updates rows and records the last entry that they now cover.
+    /// Atomically updates rows and records the last entry that they now cover. A server may confirm this
+    /// write before the rows are durable. After a crash it then recovers earlier rows, with all entries that
+    /// follow them.
     Apply {
         /// The last entry that the rows cover after this write.
         applied: Applied,

@@ -97,7 +97,7 @@ impl HttpSettings {
     #[cfg(feature = "service")]
     #[doc(hidden)]
     pub fn body_too_long(&self) -> HttpResponse {
-        HttpResponse::error(413, format!("the body is longer than {} bytes", self.body_bytes_max))
+        HttpResponse::error(413, format!("the body is too large: the limit is {} bytes", self.body_bytes_max))
     }
 
     /// Returns the response for a request that the agent has not answered in time.

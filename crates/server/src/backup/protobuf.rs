@@ -2,6 +2,7 @@
 //! A library would add a second generation of `syn` to the build of every service, for six small messages.
 
 use bytes::{Buf as _, Bytes};
+use ovid_agent::wire::{put_number, take_number};
 
 /// A struct with numbered fields. [`message`] implements this trait.
 pub(super) trait Message: Default {
@@ -158,24 +159,15 @@ fn put_bytes(tag: u64, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-fn put_varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    out.push(number.to_le_bytes()[0]);
+fn put_varint(number: u64, out: &mut Vec<u8>) {
+    put_number(number, |byte| out.push(byte));
 }
 
 fn take_varint(bytes: &mut Bytes) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = bytes.try_get_u8().ok()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
+    let mut rest = &bytes[..];
+    let number = take_number(&mut rest).ok()?;
+    bytes.advance(bytes.len() - rest.len());
+    Some(number)
 }
 
 fn take(bytes: &mut Bytes, length: u64) -> Option<Bytes> {

@@ -88,7 +88,11 @@ impl Port {
     /// Sends an event to the event loop. Returns `false` if the loop has stopped.
     pub(super) fn report(&self, event: Event) -> bool {
         // The channel has room for the events of all requests.
-        self.events.try_send(event).is_ok() && self.waker.wake().is_ok()
+        if self.events.try_send(event).is_err() {
+            return false;
+        }
+        // If an earlier event is still queued, the loop is awake and will take this one too.
+        self.events.len() > 1 || self.waker.wake().is_ok()
     }
 }
 

@@ -73,7 +73,7 @@ impl<C: Copy + Ord> Client<C> {
         self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
     }
 
-    /// Starts a query. The query blocks for up to `wait` while the answer's ETag equals the query's.
+    /// Starts a query. The query blocks for up to `wait` while the answer's `ETag` equals the query's.
     pub fn query(&mut self, now: Time, caller: C, query: Query, wait: Duration) {
         self.queries.add(now, caller, query, wait, &mut self.events);
         self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);

@@ -39,9 +39,9 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
     /// Answers a query.
     fn query(&self, query: Self::Query) -> Self::Reply;
 
-    /// Names the part of the state that a query reads. A long poll of that query runs again at once only after
-    /// a command has [changed](Context::changed) a part whose name is a prefix of this one, or starts with
-    /// it. With the default, the empty name, it runs again after every command.
+    /// Names the part of the state that a query reads. A long poll of that query runs again at once only
+    /// after a command has [changed](Context::changed) a part whose name is a prefix of this one, or starts
+    /// with it. With the default, the empty name, it runs again after every command.
     fn watches(query: &Self::Query) -> String {
         let _ = query;
         String::new()

@@ -29,7 +29,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ovid_agent::codec::Encoded as _;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Exchange, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
@@ -41,7 +40,7 @@ use self::api::{PendingChange, Then};
 pub(super) use self::group::Advert;
 use self::group::{Group, LOCAL, Target};
 use self::links::{LinkEvent, Links};
-use self::packet::{Local, Packet, Status, json_of};
+use self::packet::{Local, Packet, Status, encode, json_of};
 use self::store::{Query, UNCHANGED};
 use self::upkeep::Upkeep;
 use super::Key;
@@ -311,7 +310,7 @@ impl Quorum {
     fn forward(&mut self, message: &Message) {
         let is_stale = matches!(message, Message::Query(query) if query.is_stale);
         if let Some(target) = self.target.filter(|target| target.has_leader || is_stale) {
-            self.send(target.link, Packet::Request(message.encoded().into()));
+            self.send(target.link, Packet::Request(encode(message, 0)));
         }
     }
 

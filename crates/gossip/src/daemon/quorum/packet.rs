@@ -133,6 +133,16 @@ impl Wire for Local {
         self.put(bytes);
     }
 
+    fn encode_shared(self) -> Bytes {
+        match &self {
+            Self::Packet {
+                packet: Packet::Raft(bytes) | Packet::Request(bytes) | Packet::Response { bytes, .. },
+                ..
+            } => encode(&self, bytes.len()),
+            _ => encode(&self, 0),
+        }
+    }
+
     fn decode(_: Port, bytes: &[u8]) -> Result<Self, WireError> {
         Reader::copying(bytes).read_all()
     }
@@ -144,6 +154,13 @@ impl Wire for Local {
     fn kind(&self) -> &'static str {
         self.kind_name()
     }
+}
+
+/// Encodes a message that has `payload_bytes` besides a few short fields, usually with one allocation.
+pub(super) fn encode(message: &impl Encoded, payload_bytes: usize) -> Bytes {
+    let mut bytes = Vec::with_capacity(payload_bytes + 128);
+    message.put(&mut bytes);
+    bytes.into()
 }
 
 pub(super) fn json_of(value: &impl Serialize) -> String {

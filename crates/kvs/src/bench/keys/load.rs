@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use memchr::memmem;
+use memchr::memchr_iter;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use ovid_agent::hash::scramble;
@@ -132,8 +132,16 @@ impl Client {
 }
 
 fn check(phase: Phase, key: usize, version: u32, status: u16, body: &[u8]) -> anyhow::Result<()> {
-    let has =
-        |field: &str, text: &str| memmem::find(body, format!("\"{field}\":\"{text}\"").as_bytes()).is_some();
+    // Searching for the whole field would build a new search table for every response.
+    let has = |field: &str, text: &str| {
+        let after = |start: usize| {
+            body[start + 1..]
+                .strip_prefix(field.as_bytes())?
+                .strip_prefix(b"\":\"")?
+                .strip_prefix(text.as_bytes())
+        };
+        memchr_iter(b'"', body).any(|start| after(start).is_some_and(|rest| rest.starts_with(b"\"")))
+    };
     let is_right = match phase {
         Phase::Get => has("Key", &name(key)) && has("Value", &STANDARD.encode(value(key, version))),
         Phase::Fill | Phase::Put => body.trim_ascii_end() == b"true",

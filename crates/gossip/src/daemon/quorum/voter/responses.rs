@@ -4,10 +4,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ovid_agent::codec::Encoded as _;
 use ovid_service::message::{Message, Response};
 
-use crate::daemon::quorum::packet::Packet;
+use crate::daemon::quorum::packet::{Packet, encode};
 
 #[derive(Default)]
 pub(super) struct Responses {
@@ -32,22 +31,22 @@ pub(in crate::daemon::quorum) const ANSWER_BYTES_MAX: usize = 1 << 30;
 impl Responses {
     /// Returns the packet to send now, or `None` if the message is queued.
     pub(super) fn push(&mut self, link: u32, message: &Message) -> Option<Packet> {
-        let whole = |bytes: Vec<u8>| Packet::Response { offset: 0, total: bytes.len(), bytes: bytes.into() };
+        let whole = |bytes: Bytes| Packet::Response { offset: 0, total: bytes.len(), bytes };
         // The replies to commands are limited to what fits into a frame.
-        let Message::Answer { call, key, response } = message else { return Some(whole(message.encoded())) };
+        let Message::Answer { call, key, response } = message else { return Some(whole(encode(message, 0))) };
         let len = response.body.len();
         if len <= PART_BYTES && self.turn_bytes + len <= TURN_BYTES_MAX {
             self.turn_bytes += len;
-            return Some(whole(message.encoded()));
+            return Some(whole(encode(message, len)));
         }
         if self.queued_bytes + len > ANSWER_BYTES_MAX {
             let response =
                 Response { status: 429, body: "too many large responses are queued: try again later".into() };
-            return Some(whole(Message::Answer { call: *call, key: key.clone(), response }.encoded()));
+            return Some(whole(encode(&Message::Answer { call: *call, key: key.clone(), response }, 0)));
         }
         // A client resends its query if the answer is slow, so skip answers that are already queued.
         if !self.queue.iter().any(|queued| (queued.link, queued.call) == (link, *call)) {
-            let bytes = Bytes::from(message.encoded());
+            let bytes = encode(message, len);
             self.queued_bytes += bytes.len();
             self.queue.push_back(Queued { link, call: *call, bytes, sent: 0 });
         }

@@ -21,6 +21,7 @@ mod trace;
 #[cfg_attr(not(feature = "full"), path = "cli/whole/absent.rs")]
 mod whole;
 
+use std::io::ErrorKind;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -85,12 +86,26 @@ pub fn run_with_files(registry: Registry, files: &'static [File]) -> ExitCode {
 
 #[expect(clippy::needless_pass_by_value, reason = "`main` has no further use for it")]
 fn start(registry: Registry, extras: whole::Extras) -> ExitCode {
-    let cli = Cli::try_parse().unwrap_or_else(|error| whole::explain(error).exit());
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return print_usage(&whole::explain(error)),
+    };
     exit_code(match cli.command {
         Command::Server(args) => server::run(&args, &LABS, &registry),
         Command::Trace(command) => trace::run(&command),
         Command::Whole(command) => whole::run(command, &registry, extras),
     })
+}
+
+/// Prints the help, the version or a usage error. Unlike [`clap::Error::exit`], it reports a failed write.
+fn print_usage(usage: &clap::Error) -> ExitCode {
+    match usage.print() {
+        _ if usage.use_stderr() => ExitCode::from(EXIT_USAGE),
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            exit_code(Err(anyhow::Error::new(error).context("cannot write to standard output")))
+        }
+        _ => ExitCode::SUCCESS,
+    }
 }
 
 /// Reports the error of a command, if it has failed.

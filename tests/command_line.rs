@@ -134,3 +134,14 @@ fn a_closed_pipe_ends_a_command_quietly() {
     let closed = std::io::pipe().expect("a pipe").1;
     assert_eq!(ovid(&["sim", "nothing"]).stderr(closed).start().finish().code, Some(2));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn help_that_cannot_be_written_is_an_error() {
+    for arguments in [&["--help"][..], &["--version"], &["help", "grid"]] {
+        let full = fs::File::options().write(true).open("/dev/full").expect("the device");
+        let finished = ovid(arguments).stdout(full).stderr(Stdio::piped()).start().finish();
+        assert_eq!(finished.code, Some(2), "{finished:?}");
+        assert!(finished.stderr.contains("cannot write to standard output"), "{finished:?}");
+    }
+}

@@ -35,7 +35,10 @@ pub fn run<S: StateMachine>(simulation: Simulation<S>) -> ExitCode {
     let line = Command::command().name(name).mut_subcommand("sim", |sim| {
         sim.mut_arg("scenario", |scenario| scenario.required(false).default_value(name).hide(true))
     });
-    let command = Command::from_arg_matches(&line.get_matches()).unwrap_or_else(|error| error.exit());
+    let command = match line.try_get_matches().and_then(|matches| Command::from_arg_matches(&matches)) {
+        Ok(command) => command,
+        Err(usage) => return super::print_usage(&usage),
+    };
     super::exit_code(match command {
         Command::Grid(args) => grid::run(args, &registry, None),
         Command::Sim(args) => sim::run(&args, vec![Box::new(simulation)], &[]),

@@ -61,7 +61,7 @@ impl Agent for Counter {
                 let mine = self.counts.0.entry(self.me.clone()).or_default();
                 *mine = mine.saturating_add(serde_json::from_slice(record).unwrap_or(0));
             }
-            Input::NotCommitted { why, .. } => out.say(format!("error not added: {why}")),
+            Input::NotCommitted { why, .. } => out.say(format!("error not confirmed: {why}")),
             _ => {}
         }
     }

@@ -21,7 +21,8 @@ import linux
 
 T = TypeVar("T")
 TRACE_VARIABLE = "OVID_TRACE_DIR"
-TMP = Path("/tmp")
+# The temporary folders, each with the name of the server's own folder that replaces it.
+TEMPORARY = {"/dev/shm": "shm", "/var/tmp": "tmp", "/tmp": "tmp"}
 NEIGHBOURS_MAX = 500
 # Without overlays, larger files are shared with the submission instead of copied: they are programs, not state.
 COPY_BYTES_MAX = 1 << 18
@@ -140,12 +141,12 @@ class SeparateHost(NetworkHost):
         own = {name: os.open(home / name, os.O_PATH) for name in ("folder", "tmp", "shm")}
         linux.make_everything_read_only()
         linux.mount("ovid", str(home.parent), "tmpfs", linux.MS_RDONLY, "size=4k")
-        for name, path in (("shm", "/dev/shm"), ("tmp", "/var/tmp"), ("tmp", "/tmp")):
+        for path, name in TEMPORARY.items():
             if os.path.isdir(path) and not os.path.islink(path):
                 _bind_writable(own[name], path)
         for place, descriptor in carried.items():
             if os.path.isdir(descriptor):  # type: ignore[arg-type,unused-ignore]
-                place.mkdir()
+                place.mkdir(exist_ok=True)
             else:
                 place.touch()
             linux.mount(f"/proc/self/fd/{descriptor}", str(place), "", linux.MS_BIND | linux.MS_REC)
@@ -207,14 +208,14 @@ def _bind_writable(descriptor: int, path: str) -> None:
 
 
 def _needed_in_tmp(submission: Path, home: Path) -> set[Path]:
-    """The entries of /tmp that hold the submission or a program that the environment names. They stay readable."""
+    """The entries of temporary folders that hold the submission, a mount or a path from the environment."""
     private = ("HOME", "TMPDIR", "OVID_RUN_DIR", TRACE_VARIABLE)
     values = [value for name, value in os.environ.items() if name not in private]
     paths = [str(submission), sys.prefix, *(part for value in values for part in value.split(os.pathsep))]
     paths += linux.mount_points()
-    paths += [os.path.realpath(path) for path in paths if path.startswith(f"{TMP}/")]
-    tops = {Path(*Path(path).parts[:3]) for path in paths if path.startswith(f"{TMP}/")}
-    excluded = {TMP, home.parent, Path(os.environ.get("HOME", "/"))}
+    paths += [os.path.realpath(path) for path in paths if path.startswith(tuple(TEMPORARY))]
+    tops = {top for path in map(Path, paths) for top in (path, *path.parents) if str(top.parent) in TEMPORARY}
+    excluded = {home.parent, Path(os.environ.get("HOME", "/"))}
     return {top for top in tops - excluded if top.exists()}
 
 

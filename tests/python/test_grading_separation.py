@@ -39,6 +39,21 @@ class Separation(WithProbes):
             0 show os.path.exists("mark"), os.path.exists("/tmp/mark") -> (True, True)
         """)
 
+    def test_shown_files_in_temporary_folders_are_readable_but_not_shared(self):
+        steps, options = [], []
+        for parent in ("/tmp", "/var/tmp", "/dev/shm"):
+            top = Path(tempfile.mkdtemp(dir=parent))
+            self.addCleanup(shutil.rmtree, top)
+            (top / "sdk").mkdir()
+            (top / "sdk" / "tool").touch()
+            (top / "secret").touch()
+            options += ["--show", top / "sdk"]
+            steps += [
+                f"0 do os.system('touch {top}/mark {top}/sdk/mark')",
+                f"1 show os.listdir('{top}'), os.listdir('{top}/sdk') -> (['sdk'], ['tool'])",
+            ]
+        self.passes("\n".join(steps), *options)
+
     def test_as_an_ordinary_user(self):
         if os.geteuid() != 0:
             return self.passes(WRITABLE)

@@ -83,6 +83,11 @@ class Attempt:
         """What follows the seconds in the test's line."""
         return f" virtual, hash {replay.fingerprint(self.virtual)}" if self.virtual else ""
 
+    def failure(self) -> tuple[int | None, str | None, tuple[str, bool] | None]:
+        """Equal for two runs that failed at the same script line and for the same reason."""
+        promise = (self.violation.promise, self.violation.is_timing) if self.violation else None
+        return self.line, self.cause, promise
+
 
 @dataclass
 class Result:
@@ -313,7 +318,7 @@ class Runner:
         if self.over is not None and (self.over[0] == NOT_RUN or silence.wants_answer(case.expected)):
             return self._left_out(case)
         self.running.add(case.name)
-        first = None
+        first = second = None
         try:
             if self.settings.traces:
                 self.settings.traces.forget(case.name)
@@ -330,22 +335,24 @@ class Runner:
             is_last_word = (
                 self.settings.one_pace or self.settings.repeat > 1 or self.settings.pace == LAB_PACE
             )
+            shown = first
             if first.curable and not is_last_word:
-                self._second_chance(result, first)
+                second = self._trusted_attempt(case, LAB_PACE)
+                shown = self._apply_rerun(result, first, second)
             if result.verdict == WRONG:
                 if case.is_hidden:
                     if self.settings.traces or not case.path:
                         result.explanation += (
                             "\nno trace or script of a hidden test is saved without --show-hidden"
                         )
-                elif self.settings.traces and first.traces:
+                elif self.settings.traces and shown.traces:
                     result.explanation += "\n" + self.settings.traces.show(
-                        case.name, first.traces, first.line
+                        case.name, shown.traces, shown.line
                     )
                 if self.settings.failures and not case.path and first.heard and not case.is_hidden:
                     self._wait_for_earlier_seeds(case)
                     kept = self.settings.failures.keep(
-                        case, first.violation, partial(self._rerun, first.seconds)
+                        case, shown.violation or first.violation, partial(self._rerun, first.seconds)
                     )
                     result.explanation = "\n".join([result.explanation, *kept])
                 result.explanation += f"\n{self._how_to_repeat(case)}"
@@ -355,6 +362,7 @@ class Runner:
         finally:
             self.running.discard(case.name)
             self._drop_traces(first)
+            self._drop_traces(second)
 
     def _wait_for_earlier_seeds(self, case: Case) -> None:
         """Only the first failure of each promise is shrunk. In virtual time, that must be the same one in every run."""
@@ -394,10 +402,8 @@ class Runner:
             attempt.seconds,
         )
 
-    def _second_chance(self, result: Result, first: Attempt) -> None:
-        """The contract's times are the lab's, so what is right at its pace is right, and is marked."""
-        second = self._trusted_attempt(result.case, LAB_PACE)
-        self._drop_traces(second)
+    def _apply_rerun(self, result: Result, first: Attempt, second: Attempt) -> Attempt:
+        """Lets the rerun at the lab's pace decide the result. Returns the run to trace and shrink."""
         if second.interrupted or not second.did_run:
             # The rerun decides, so without it the test has no verdict.
             is_late = self.over is not None and self.over[0] == NOT_RUN
@@ -407,7 +413,7 @@ class Runner:
                 f"the rerun at the lab's pace did not finish: {self.over[1] if is_late else reason}\n"
                 f"the first run, at the ready pace, failed:\n{result.explanation}"
             )
-            return
+            return first
         self._listen(result.case, second)
         if second.correct:
             result.verdict = CORRECT
@@ -420,8 +426,12 @@ class Runner:
             result.explanation = "\n".join(lines if result.case.seed is not None else lines[-2:])
         else:
             result.remark += f"; also wrong at the lab's pace, {second.seconds:.1f} s"
-            if second.lines[:1] != first.lines[:1] and second.violation and not second.violation.is_timing:
-                result.explanation += "\nat the lab's pace:\n" + "\n".join(second.lines[:12])
+            if second.failure() != first.failure():
+                # The first run may have failed only because it gave less time than the assignment does.
+                lines = [*second.lines, "the first run, at the ready pace, failed:", *first.lines]
+                result.explanation, result.came = "\n".join(lines), second.came
+                return second
+        return first
 
     def grade_all(
         self, cases: list[Case], on_result: Callable[[int, int, Result | None], None]

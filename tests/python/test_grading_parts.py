@@ -278,6 +278,27 @@ class Running(unittest.TestCase):
         self.assertEqual((result.verdict, result.score), ("wrong", 0))
         self.assertIn("also wrong at the lab's pace", result.line())
 
+    def test_a_rerun_that_fails_differently_is_explained_and_traced(self) -> None:
+        def grade(*failures: tuple[int, str]) -> list[str]:
+            traces = mock.Mock(show=lambda _name, folder, line: f"trace of {folder} at {line}")
+            runner = run.Runner(mock.Mock(), run.Settings(Limits(), traces=traces))
+            attempts = [
+                run.Attempt(False, 1.0, [pace], curable=True, traces=pace, line=line)
+                for pace, (line, _) in zip(("ready", "lab"), failures)
+            ]
+            for attempt, (_, promise) in zip(attempts, failures):
+                attempt.violation = run.Violation(promise, "", is_timing=True)
+            with mock.patch.object(runner, "attempt", side_effect=attempts):
+                with mock.patch("run.remove_tree") as remove:
+                    result = runner.grade(cases.Case("name", "", SCRIPT, "alive 0\n"))
+                self.assertCountEqual(remove.call_args_list, [mock.call("ready"), mock.call("lab")])
+            return result.explanation.splitlines()[:-1]
+
+        both = ["lab", "the first run, at the ready pace, failed:", "ready"]
+        self.assertEqual(grade((4, "Votes"), (4, "Votes")), ["ready", "trace of ready at 4"])
+        self.assertEqual(grade((4, "Votes"), (9, "Votes")), [*both, "trace of lab at 9"])
+        self.assertEqual(grade((4, "Votes"), (4, "Restart")), [*both, "trace of lab at 4"])
+
     def test_no_second_chance_after_a_limit_or_a_killed_master(self) -> None:
         for outcome in ({"limit": "memory"}, {"status": -9}):
             result = self.grade([self.finished("alive 0\n", **outcome)])

@@ -90,6 +90,11 @@ def _predict(run: Run, request: Request) -> Transaction:
     points = _crash_points(request, possible, previous)
     if refuser is not None:
         transaction.expect("abort", VOTES, f"server {refuser.id} had to vote no")
+        # A coordinator may stop asking at the first no or death, so only a sole refuser is certainly asked.
+        others = [life for life in possible if life is not refuser]
+        is_asked = outage is None and all(votes[life] and life.end_at > ends_at for life in others)
+        if is_asked and points and list(points) == [refuser] and points[refuser].words[0] == AFTER_VOTE:
+            transaction.doomed = points
     elif points is not None and all(votes.values()):
         # A death without a crash point may have come at any step.
         has_surprise = any(life.end_at <= ends_at and life not in points for life in possible)

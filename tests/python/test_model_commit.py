@@ -88,6 +88,14 @@ class Acknowledgements(ModelTest):
         self.rejects(THREE + "1 crashAfterVote; 0 add a u; 1 dies; 0> ack abort", "All or none", "vote yes")
         self.accepts(THREE + "1 crashAfterVote; 0 add a u; 1 dies; 0> ack commit")
 
+    def test_a_sole_refuser_dies_after_its_vote(self) -> None:
+        armed = "2 start; 1 start; 0 start; 0 crashAfterVote; "
+        self.rejects(armed + "2 add a 123456; 2> ack abort; +4", "Crash points", "still alive")
+        self.accepts(armed + "2 add a 123456; 0 dies; 2> ack abort; +4")
+        # The coordinator may ask server 1 first, and stop at its no or its death.
+        self.accepts(armed + "2 add a 1234567; 2> ack abort; +4")
+        self.accepts(armed + "1 crashBeforeVote; 2 add a 123456; 1 dies; 2> ack abort; +4")
+
     def test_a_commit_takes_two_round_trips(self) -> None:
         slow = THREE + "delay * * 100; 0 add a u; "
         self.rejects(slow + "+0.21; 0> ack commit", "No waiting for the dead", "need 400 ms")

@@ -25,6 +25,7 @@ NAMES = (
     "retires-unacknowledged",
     "sends-once",
     "slow-anti-entropy",
+    "sorts-stamps-as-text",
     "tentative-by-arrival",
     "tentative-first",
 )

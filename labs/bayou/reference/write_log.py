@@ -66,6 +66,8 @@ class Log:
     def tentative(self) -> list[Write]:
         committed = {write.stamp for write in self.committed}
         writes = [write for stamp, write in self.known.items() if stamp not in committed]
+        if mistake("sorts-stamps-as-text"):
+            return sorted(writes, key=lambda write: str(write.stamp))
         return writes if mistake("tentative-by-arrival") else sorted(writes, key=lambda write: write.stamp)
 
     def writes_to(self, song: str) -> list[Write]:

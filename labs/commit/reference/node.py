@@ -139,7 +139,8 @@ class Node:
         if kind == "vote-request":
             self._crash_at("crashBeforeVote")
             link.send({"kind": "reply", "is_yes": self.vote(message["change"])})
-            self._crash_at("crashAfterVote")
+            if self.state.change or not mistake("survives-a-no-vote"):
+                self._crash_at("crashAfterVote")
         elif kind == "pre-commit":
             self.precommit()
             link.send({"kind": "reply"})

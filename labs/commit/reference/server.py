@@ -85,7 +85,8 @@ class Server:
         elif verb == "crash":
             os._exit(0)
         elif verb.startswith("crash"):
-            node.crash_points[verb] = [int(each) for each in arguments]
+            ids = arguments[:1] if mistake("reads-one-crash-id") else arguments
+            node.crash_points[verb] = [int(each) for each in ids]
 
 
 async def main() -> None:

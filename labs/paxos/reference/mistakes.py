@@ -20,6 +20,7 @@ class Mistake(enum.Enum):
     FORGETS_VOTES = "forgets-votes"
     HALF_IS_A_MAJORITY = "half-is-a-majority"
     IGNORES_CRASH_VERBS = "ignores-crash-verbs"
+    KEEPS_FIRST_VOTE = "keeps-first-vote"
     LEAVES_GAPS = "leaves-gaps"
     LOWEST_BALLOT_WINS = "lowest-ballot-wins"
     NO_CATCH_UP = "no-catch-up"

@@ -50,7 +50,7 @@ class Acceptor:
     def on_p2a(self, ballot: int, slot: int, value: Value) -> Message:
         self.promise(ballot)
         promised = ballot if MISTAKE is Mistake.BREAKS_PROMISES else self.promised
-        if ballot == promised:
+        if ballot == promised and not (MISTAKE is Mistake.KEEPS_FIRST_VOTE and slot in self.votes):
             self._journal.append("vote", slot, ballot, value)
             self.votes[slot] = (ballot, value)
         return {"kind": "P2b", "ballot": ballot, "promised": promised, "slot": slot}

@@ -24,6 +24,11 @@ class VotesTwice(Raft):
         return True
 
 
+class CountsLateVotes(Raft):
+    def is_current(self, message: Message) -> bool:
+        return message["kind"] == "vote" or super().is_current(message)
+
+
 class NeverSuspectsTheLeader(Raft):
     def become_follower(self, leader: int | None) -> None:
         super().become_follower(leader)
@@ -66,6 +71,13 @@ class CountsRepliesTwice(Raft):
 
     def count_replicas(self, index: int) -> int:
         return 1 + self.replies[index]
+
+
+class KeepsMatchIndex(Raft):
+    def count_vote(self, voter: int) -> None:
+        earlier = self.match_index
+        super().count_vote(voter)
+        self.match_index = earlier or self.match_index
 
 
 class ObeysOldLeaders(Raft):
@@ -193,6 +205,7 @@ MISTAKES: dict[str, type] = {
     "commits-old-terms": CommitsOldTerms,
     "commits-past-new-entries": CommitsPastNewEntries,
     "compares-only-last-terms": ComparesOnlyLastTerms,
+    "counts-late-votes": CountsLateVotes,
     "counts-replies-twice": CountsRepliesTwice,
     "forgets-its-log": ForgetsLog,
     "forgets-its-term": ForgetsTerm,
@@ -201,6 +214,7 @@ MISTAKES: dict[str, type] = {
     "forwards-once": ForwardsOnce,
     "half-is-a-majority": HalfIsAMajority,
     "keeps-conflicting-entries": KeepsConflictingEntries,
+    "keeps-match-index": KeepsMatchIndex,
     "longest-log-wins": LongestLogWins,
     "never-retransmits": NeverRetransmits,
     "never-suspects-the-leader": NeverSuspectsTheLeader,

@@ -85,14 +85,14 @@ fn a_store_reads_and_deletes_from_its_reserve_while_another_program_fills_most_d
     let status = boxes.ovid("grid status grid.json");
     assert!(!status.is_ok() && status.to_string().contains("has a full disk"), "{status}");
     assert_eq!([store.ask("delete second"), store.ask("get second")], ["ok", "nothing"]);
-    // Reads go through the log, so these need several new segments.
-    let gets = vec![format!("get {}", "k".repeat(256)); 100].join("\n");
-    let mut readers: Vec<Master> = (0..25).map(|_| boxes.attach(0, "store@1")).collect();
-    for reader in &mut readers {
-        reader.send(&gets);
+    // Deleting an absent key also appends to the log, so these need several new segments.
+    let deletions = vec![format!("delete {}", "k".repeat(256)); 100].join("\n");
+    let mut clients: Vec<Master> = (0..25).map(|_| boxes.attach(0, "store@1")).collect();
+    for client in &mut clients {
+        client.send(&deletions);
     }
-    for reader in &mut readers {
-        (0..100).for_each(|_| assert_eq!(reader.answer(), "nothing"));
+    for client in &mut clients {
+        (0..100).for_each(|_| assert_eq!(client.answer(), "nothing"));
     }
     assert_eq!(store.ask("get first"), "value value");
     make_room(&boxes, 1);
@@ -109,8 +109,8 @@ fn when_most_logs_have_run_out_of_space_no_put_is_acknowledged_and_none_is_lost(
     let exhaust =
         |id: u16| disks(&boxes).exhaust(&boxes.data_of(id), &format!("store-{}.store/reserve", id + 1));
     MEMBERS.into_iter().for_each(exhaust);
-    // Reads go through the log, so they use up the space that it has left.
-    store.send(&vec![format!("get {}", "k".repeat(256)); 3000].join("\n"));
+    // Deletions are accepted on a full disk, so they use up the space that the log has left.
+    store.send(&vec![format!("delete {}", "k".repeat(256)); 3000].join("\n"));
     let mut members = MEMBERS.map(|id| boxes.attach(id, &format!("store-{}", id + 1)));
     wait_until("most logs have failed", || {
         MEMBERS.into_iter().for_each(exhaust);

@@ -117,7 +117,7 @@ fn the_page_says_why_keys_are_unavailable() {
     let (lonely, _) = Daemon::start(network, 1, folder.path(), &["--voters", "3"]);
     let (plain, _) = Daemon::start(network, 2, folder.path(), &[]);
     page.open_address(&format!("http://{}:8080/#keys/", lonely.ip));
-    expect(page, "#refusal", "No cluster leader: the group forms when 3 daemons");
+    expect(page, "#refusal", "No cluster leader: the group needs 3 daemons");
     expect(page, "#problems a", "voters");
     page.open_address(&format!("http://{}:8080/#keys/", plain.ip));
     expect(page, "#refusal", "--voters 1");

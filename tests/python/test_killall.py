@@ -159,7 +159,8 @@ class Scripts(CheckoutTest):
 
     def test_process_without_a_server_says_what_to_do(self) -> None:
         (self.checkout / "target" / "release" / "ovid").unlink()
-        done = self.call(self.checkout / "master" / "process", "0", "1", "10000")
+        # An installed ovid must not be on the PATH.
+        done = self.call(self.checkout / "master" / "process", "0", "1", "10000", PATH=str(self.directory))
         self.assertEqual(done.returncode, 1)
         self.assertIn("run ./build first", done.stderr)
 

@@ -60,7 +60,7 @@ final class Main implements Peers.Handler {
             case "crashAfterP1b":
             case "crashAfterP2b":
                 // TODO (promise 7): Call `Connection.crash()` when the server reaches this point.
-                // Messages that you have sent by then still arrive.
+                // Messages that you have sent to other servers still arrive.
                 crashPoint = words[0];
                 crashRecipients = ids(words);
                 break;

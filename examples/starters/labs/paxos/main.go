@@ -52,7 +52,7 @@ func (s *Server) onCommand(line string) {
 		Crash()
 	case "crashP1a", "crashP2a", "crashDecision", "crashAfterP1b", "crashAfterP2b":
 		// TODO (promise 7): Call `Crash()` when the server reaches this point. Messages that you have
-		// sent by then still arrive.
+		// sent to other servers still arrive.
 		s.crashPoint, s.crashRecipients = name, Numbers(args)
 	default:
 		// The grader shows standard error when a test fails, so log anything unexpected.

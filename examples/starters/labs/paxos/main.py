@@ -40,7 +40,7 @@ class Server:
             net.crash()
         elif name in ("crashP1a", "crashP2a", "crashDecision", "crashAfterP1b", "crashAfterP2b"):
             # TODO (promise 7): Call `net.crash()` when the server reaches this point. Messages that you
-            # have sent by then still arrive.
+            # have sent to other servers still arrive.
             self.crash_point = name
             self.crash_recipients = [int(arg) for arg in args]
         else:

@@ -86,7 +86,7 @@ impl Server {
             ["crash"] => self.node.crash(),
             [name, ref ids @ ..] if CRASH_POINTS.contains(&name) => {
                 // TODO (promise 7): Call `self.node.crash()` when the server reaches this point. Messages
-                // that you have sent by then still arrive.
+                // that you have sent to other servers still arrive.
                 self.crash_point = Some(name.to_owned());
                 self.crash_recipients = ids.iter().copied().map(number).collect();
             }

@@ -26,8 +26,8 @@ impl Gateway {
         Self { make: |setup| G::configure(setup).map(<dyn ErasedAgent>::of), addresses, attrs: None }
     }
 
-    /// Gives the gateway only `attrs`, and the members of the shards all other attributes. The type then also
-    /// runs without fronts.
+    /// Passes only the attributes in `attrs` to the gateway, and all others to the shards' members. This
+    /// makes the gateway optional: the agent type can also run without fronts.
     #[must_use]
     pub fn only_with(self, attrs: &'static [&'static str]) -> Self {
         Self { attrs: Some(attrs), ..self }

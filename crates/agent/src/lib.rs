@@ -176,7 +176,8 @@ pub trait Agent {
     }
 
     /// Returns the reason why the agent must not continue, if there is one. An agent halts when it gets a
-    /// record or a row that it does not understand, because skipping it would leave the state wrong for good.
+    /// record or a row that it does not understand, because skipping it would leave the state permanently
+    /// wrong.
     ///
     /// The host calls this after each input, so it must be cheap. A halted agent gets no further input, and
     /// its rows are not taken. A box closes the agent's log and ports, and reports the reason. In a
@@ -189,13 +190,14 @@ pub trait Agent {
     /// that adds a kind of record or row.
     ///
     /// A replicated log starts at level 1, and rises to the highest level that all its members support. An
-    /// agent that returns more than 1 must ignore empty records, which take the place of the log's own.
+    /// agent that returns more than 1 must ignore empty records, which it receives in place of the log's
+    /// internal records.
     fn feature_level(&self) -> u8 {
         1
     }
 
     /// Returns the level to which the log may rise while this replica leads. A higher level prevents going
-    /// back to an older version, so an agent can hold it down until a new feature is used.
+    /// back to an older version, so an agent can keep the level low until a new feature is used.
     #[doc(hidden)]
     fn wanted_feature_level(&self) -> u8 {
         u8::MAX

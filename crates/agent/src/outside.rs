@@ -205,8 +205,8 @@ impl NetworkRequest {
     /// - If the peer sends frames or closes while it may lack some of the bytes sent to it, the agent first
     ///   gets a [`NetworkEvent::Frames`] without any frame.
     ///
-    /// Only Linux reports what a peer has received. On other systems, bytes count as received once they have
-    /// left the host's queue. The simulator of agents ignores this request.
+    /// Only Linux reports which bytes a peer has received. On other systems, bytes count as received once
+    /// they have left the host's queue. The simulator of agents ignores this request.
     // Not a variant, because released programs match on the requests and events exhaustively.
     pub fn pace(conn: Conn) -> Self {
         Self::Frames { conn, bytes: Bytes::new() }

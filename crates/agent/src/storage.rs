@@ -257,7 +257,7 @@ pub enum Found {
 pub struct DiskSpace {
     /// Whether only a reserve is left. The log still accepts records, but fails when the reserve is used up.
     /// A service should refuse the requests that add data, and keep serving reads and deletions. For a
-    /// service on a replicated log, this means that no majority of the members has room.
+    /// service on a replicated log, this means that the members with free space do not form a majority.
     pub is_full: bool,
     /// The approximate free space on this server's disk, excluding the reserve.
     pub free_bytes: u64,

@@ -102,7 +102,7 @@ impl LogsArgs {
         let mut names: Vec<String> = logs.keys().map(|(name, ..)| name.clone()).collect();
         names.dedup();
         match &self.log {
-            // The file of a copy does not say under which name the original was backed up.
+            // The configuration of a restored copy does not name the original's backup.
             Some(name)
                 if names.len() == 1
                     && configuration.agents.iter().all(|(id, it)| it.backup(id).is_none()) =>

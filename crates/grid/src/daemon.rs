@@ -84,7 +84,8 @@ fn interfaces() -> impl Iterator<Item = Interface> {
 }
 
 fn default_source_ip(bind: IpAddr) -> Option<IpAddr> {
-    // These addresses are reserved for documentation (RFC 5737, RFC 3849), so only a default route has them.
+    // These addresses are reserved for documentation (RFC 5737, RFC 3849), so only a default route matches
+    // them.
     let target = if bind.is_ipv4() { "192.0.2.1" } else { "2001:db8::1" };
     source_ip(bind, target.parse().expect("an address"))
 }

@@ -53,7 +53,7 @@ pub struct Front {
     probe_at: Option<Time>,
     calls: Calls,
     /// The console: a built-in client that executes the text commands that users send to the front. If the
-    /// service has a [`Gateway`], that is the console, and it may also open ports.
+    /// service has a [`Gateway`], the gateway acts as the console, and may also open ports.
     console: Option<Box<dyn ErasedAgent>>,
     counts: Counts,
 }
@@ -98,7 +98,7 @@ impl Front {
         }
     }
 
-    /// Makes the service's gateway, if it has one, the console.
+    /// Uses the service's gateway as the console, if it has a gateway.
     #[doc(hidden)]
     pub fn with_gateway(self, setup: &mut Setup<'_>, gateway: Option<Gateway>) -> Result<Self, Mistake> {
         let gateway = gateway.map(|gateway| gateway.make(setup)).transpose()?;

@@ -111,12 +111,12 @@ pub trait Divisible: Agent {
         None
     }
 
-    /// Tells the service, before each input, how far the shard has got in its last move.
+    /// Reports the progress of the shard's latest move to the service, before each input.
     #[doc(hidden)]
     fn set_progress(&mut self, _progress: Progress) {}
 
-    /// Returns the size of the largest key that can move. A move waits at a larger key, without freezing
-    /// it.
+    /// Returns the maximum size of a key's data that can be moved. A move pauses when it reaches a key with
+    /// more data, and does not freeze that key.
     #[doc(hidden)]
     fn key_bytes_max() -> usize {
         usize::MAX

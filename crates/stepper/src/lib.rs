@@ -1,8 +1,8 @@
 //! Runs one unmodified program, with its threads and child processes, deterministically in virtual time.
 //!
 //! The interface is one step: *it is now T, and here is some input*. The program runs until all its threads
-//! wait, and the [`Step`] reports its output and its next deadline. Time passes only when the caller says
-//! so, which makes waiting free. Clocks, random numbers, thread scheduling and process ids follow the
+//! wait, and the [`Step`] reports its output and its next deadline. Time passes only when the caller says so,
+//! which makes waiting free. Clocks, random numbers, thread scheduling and process ids are derived from the
 //! [`Program`]'s seed, so the same steps give the same output.
 //!
 //! The program runs under ptrace in its own user, PID and mount namespaces, which needs no privileges. This
@@ -30,7 +30,8 @@ use std::time::Duration;
 pub use self::linux::{Stepper, pin_thread};
 pub use self::remote::serve;
 
-/// What to run. Equal values give equal runs; only `folder`, `stall_limit` and `cancel` may differ.
+/// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
+/// `stall_limit` and `cancel` are equal.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Program {
@@ -77,7 +78,7 @@ impl Program {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Step {
-    /// What the program wrote, in order.
+    /// The program's output, in order.
     pub output: Vec<Output>,
     /// The program's clock at the end of the step. Calls take a little virtual time, so it is usually later
     /// than the start of the step.

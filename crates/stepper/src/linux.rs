@@ -171,14 +171,15 @@ impl Stepper {
         })
     }
 
-    /// Kills the program, as dropping it does, and discards its unsynced writes if it is to lose them.
+    /// Kills the program, as dropping it does, and discards its unsynced writes if the [`Program`] asks for
+    /// that.
     pub fn kill(mut self) -> io::Result<()> {
         let unsynced = self.unsynced.take();
         drop(self);
         unsynced.map_or(Ok(()), Unsynced::discard)
     }
 
-    /// What the program has done so far that virtual time does not cover.
+    /// The program's actions so far that virtual time does not cover.
     pub fn notices(&self) -> &BTreeSet<Notice> {
         &self.notices
     }

@@ -1,7 +1,7 @@
 //! How a log divides the space of its disk. All limits derive from the size of the file system and from its
 //! free space, so they need no configuration and adapt to the other users of the disk.
 //!
-//! From a roomy disk to a full one:
+//! As the disk fills up:
 //! 1. The log entries may use a quarter of the space above the *margin*, so they are compacted ever earlier.
 //! 2. With less than the margin free, the disk counts as full, and services refuse new data. The margin takes
 //!    the writes that were already under way.

@@ -58,7 +58,7 @@ impl StoreError {
     /// Whether the only cause is a lack of space, so that the log may be opened again once there is room.
     ///
     /// This is never true of a failed sync. The page cache may then hold data that is not on the disk, and
-    /// reopening the log would sync again and take that data for durable.
+    /// reopening the log would sync again and wrongly treat that data as durable.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io { doing, source, .. } if is_no_space(source) && !doing.starts_with("sync"))
     }

@@ -14,7 +14,7 @@
 //! format, and injects torn writes and corruption there.
 //!
 //! This crate deals only with bytes and files. It knows nothing about agents or protocols. A server calls it
-//! from a disk thread, and its only threads of its own commit rows in the background.
+//! from a disk thread, and the crate itself starts threads only to commit rows in the background.
 //!
 //! **Invariants.**
 //! - An appended record can be read back unchanged as long as its own bytes are intact.

@@ -329,8 +329,9 @@ impl<F: Files> LogStore<F> {
 
     /// Stops all writing, and returns the error to report.
     fn fail(&mut self, error: StoreError) -> StoreError {
-        // A lack of space allows reopening the log, so it must not hide a failed sync of the rows. And a
-        // write may be invalid only because earlier rows could not be committed.
+        // An error of the background commit takes precedence in two cases. A full disk allows the log to be
+        // reopened, so it must not hide a failed sync of the rows. An invalid write may be just a consequence
+        // of the failed commit.
         let is_secondary = error.is_disk_full() || matches!(error, StoreError::InvalidWrite { .. });
         let error = match self.rows.abandon() {
             Err(of_rows) if is_secondary => of_rows.at(&self.path),

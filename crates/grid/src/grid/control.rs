@@ -87,7 +87,7 @@ pub struct AgentStatus {
 }
 
 impl AgentStatus {
-    /// Why the agent does not do its work, as the end of a sentence about it.
+    /// Why the agent is not working, as a phrase that follows the agent's name.
     pub fn problem(&self) -> Option<String> {
         let log_trouble = self.log.as_ref().and_then(|log| log.trouble.as_ref());
         if let Some(why) = self.trouble.as_ref().or(log_trouble) {

@@ -35,8 +35,8 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
     Ok(ExitCode::FAILURE)
 }
 
-/// What is wrong with the grid. A box that cannot be queried from here is judged by its links to the boxes
-/// that can.
+/// Lists the grid's problems. A box that cannot be queried from here is judged by its links to the boxes that
+/// can.
 fn problems(
     configuration: &Configuration,
     responses: &[(BoxAddress, Result<Status, ControlError>)],

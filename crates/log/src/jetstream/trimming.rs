@@ -10,8 +10,9 @@
 //! the members has applied the messages.
 //!
 //! **Repair.** A crash at that point, or an operator's purge, leaves a stream that no snapshot covers. The
-//! leader then publishes one whatever its size. To notice this case, a member that has missed messages, as
-//! after a restart, reads a purged stream from its beginning until it has seen a complete snapshot.
+//! leader then publishes a snapshot regardless of size. To notice this case, a member that has missed
+//! messages, as after a restart, reads a purged stream from its beginning until it has seen a complete
+//! snapshot.
 
 use std::time::Duration;
 
@@ -310,9 +311,9 @@ impl JetStream {
 
     fn send_purge(&mut self) {
         let Some(Purge { index, wait_until, send_at, .. }) = self.trimming.purge else { return };
-        // A member that is overtaken has to fetch the messages from its peers, which is slower than reading
-        // the stream. But a stream that has stopped growing may be full, and then waiting would block all
-        // writes.
+        // If messages are purged before a member has read them, it has to fetch them from its peers, which is
+        // slower than reading the stream. But a stream that has stopped growing may be full, and then waiting
+        // would block all writes.
         let waits = self.clock < wait_until.min(self.trimming.grew_at + QUIET_PERIOD)
             && self.positions().any(|(_, position)| position < index);
         if waits || self.clock < send_at {

@@ -268,7 +268,7 @@ impl Raft {
         self.identity.own.founders.clone_from(&theirs.founders);
         if !was_there && self.rules.damage_is_repaired {
             let text = "this server's disk is empty, but the log already exists: the server rejoins once it has copied the log from the other members";
-            // A member that is no initial voter is expected to start with an empty disk.
+            // A member that is not an initial voter is expected to start with an empty disk.
             if self.awaited().is_voter(self.id) && !self.should_stand_by() {
                 self.warn(text.to_owned());
             }

@@ -2,8 +2,8 @@
 //!
 //! A follower cannot refuse the leader's entries, so new data must be refused before it is proposed. Every
 //! member therefore tells the others whether its disk is full, and the log lacks space if the members that
-//! have room are no quorum. One full disk among three does not stop the service. That member fails when its
-//! reserve is used up, and the others continue.
+//! have room do not form a quorum. One full disk among three does not stop the service. That member fails
+//! when its reserve is used up, and the others continue.
 //!
 //! The reports only guide admission. A lost or stale report never affects safety.
 
@@ -17,7 +17,7 @@ use super::{Phase, Raft};
 use crate::replicated::MemberId;
 
 /// The session number that marks a [`Message::ForwardReply`] as a report on the sender's disk. No session has
-/// this number, so versions that know no such reports ignore them.
+/// this number, so versions that predate these reports ignore them.
 pub(super) const SPACE_REPORT: u64 = 0;
 
 #[derive(Debug, Default)]

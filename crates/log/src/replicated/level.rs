@@ -84,7 +84,7 @@ impl Level {
         (level > self.applied).then(|| [MARK, &[level]].concat().into())
     }
 
-    /// Applies a committed record, and returns whether it raises the level instead of belonging to the
+    /// Applies a committed record. Returns `true` if it raises the level, and `false` if it belongs to the
     /// service.
     pub(super) fn apply(&mut self, record: &[u8]) -> Result<bool, String> {
         let Some(level) = record.strip_prefix(MARK) else { return Ok(false) };

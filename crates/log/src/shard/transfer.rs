@@ -28,7 +28,8 @@ impl<A: Divisible> Shard<A> {
             let unconfirmed = unsent.by_ref().take(UNCONFIRMED_MAX).collect();
             Transfer { batch, unconfirmed, unsent, retransmit_at: now + RETRANSMIT_TIMEOUT }
         });
-        // An empty batch waits for the retransmission, so that the move does not spin at an oversized key.
+        // At an oversized key the batch is empty. Leave it to the retransmission timer, so that the move does
+        // not spin.
         if self.ownership.oversized().is_none() {
             self.send_unconfirmed(out);
         }

@@ -65,7 +65,7 @@ impl CheckArgs {
             .context("it is not UTF-8 text; save the history as EDN or JSON in UTF-8")
     }
 
-    /// What a valid history satisfies.
+    /// Names the property that a valid history satisfies.
     fn property(&self, checker: Checker) -> String {
         let model = self.consistency_models.to_possible_value().expect("no model is hidden");
         match checker {

@@ -91,7 +91,7 @@ fn grid(operations: &[JepsenOperation], first: usize, evidence: &[usize], faults
     )
 }
 
-/// Puts each operation in the first lane of its node that is free. Also returns each node's number of lanes.
+/// Puts each operation in its node's first free lane. Also returns each node's number of lanes.
 fn lanes(operations: &[JepsenOperation]) -> (Vec<usize>, BTreeMap<u32, usize>) {
     let mut busy_until: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
     let mut lanes = Vec::new();

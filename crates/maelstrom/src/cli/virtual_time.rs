@@ -58,7 +58,7 @@ pub(super) struct VirtualTimeArgs {
     spin_limit: u32,
 }
 
-/// What distinguishes the runs of one command.
+/// The parameters that differ between the runs of one command.
 #[derive(Clone, Debug)]
 struct Case {
     seed: u64,
@@ -66,7 +66,7 @@ struct Case {
     selection: Selection,
 }
 
-/// What the runs of one command share.
+/// The state shared by all runs of one command.
 struct Session<'a> {
     args: &'a TestArgs,
     program: PathBuf,
@@ -123,8 +123,8 @@ impl<'a> Session<'a> {
         Ok(run)
     }
 
-    /// Runs the seeds. Returns the first run that is not valid or else the last one, its repetition, and a
-    /// summary.
+    /// Runs the seeds. Returns the first run that is not valid (or the last run, if all are valid), its
+    /// repetition, and a summary.
     fn search(&self) -> anyhow::Result<(Recording, Option<Recording>, Vec<String>)> {
         let (flags, count) = (&self.args.stepping, self.args.test_count as usize);
         let first = self.args.seeds().next().unwrap_or_default();
@@ -165,7 +165,8 @@ impl<'a> Session<'a> {
         let trace = recording.play(&mut run, &mut store, self.args)?;
         let mut report = Report::of(&run, self.args, super::host::processor_time());
         if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
-            // That few requests succeeded is a result of shrinking, and would distract from the violation.
+            // The low number of successful requests is caused by shrinking, and would distract from the
+            // violation.
             report.findings.retain(|finding| !finding.operations.is_empty());
         }
         store.write(&run, &report)?;

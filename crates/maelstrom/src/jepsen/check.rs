@@ -64,7 +64,7 @@ impl Checker {
 pub(crate) struct Check<'a> {
     history: &'a History,
     aliases: Aliases,
-    /// What the check assumed or noticed.
+    /// The check's assumptions and observations.
     pub(crate) remarks: Vec<String>,
 }
 

@@ -15,8 +15,8 @@ pub(crate) struct DestinationChanged;
 /// Objects that the destination must have if it is still the one that the upload began with.
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
-    /// The objects written since the last check, after one that has passed it. That one reveals a change
-    /// between the check and the writes.
+    /// The objects written since the last check, preceded by one object that passed that check. This older
+    /// object reveals whether the destination changed between the check and the writes.
     names: Vec<String>,
     pub(super) checked: Moment,
 }

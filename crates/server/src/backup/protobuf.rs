@@ -1,5 +1,5 @@
 //! The part of the Protocol Buffers wire format that backup objects use: varints and length-delimited fields.
-//! A library would add a second generation of `syn` to the build of every service, for six small messages.
+//! A library would add a second major version of `syn` to the build of every service, for six small messages.
 
 use bytes::{Buf as _, Bytes};
 use ovid_agent::wire::{put_number, take_number};

@@ -181,7 +181,7 @@ impl Upload {
         position: Position,
     ) -> anyhow::Result<CurrentHistory> {
         let fresh = self.rng.number();
-        // A replicated log has its own identity. For it, the stored one only marks that a backup has run.
+        // A replicated log has its own identity, so its stored identity only marks that a backup has run.
         let stored = source.on_disk(move |disk| Ok(disk.backup_identity(fresh)))?;
         let had_backup = *self.had_backup.get_or_insert(stored.as_ref().is_ok_and(|stored| *stored != fresh));
         let identity = if self.settings.log_type.is_replicated {

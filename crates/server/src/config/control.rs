@@ -55,7 +55,8 @@ pub(super) fn default_of(on: BoxAddress) -> SocketAddr {
 }
 
 /// An address in 127.128.0.0/9 that depends on the box's address, so that boxes on one machine get different
-/// ones. It has the box's own port number, on which no program can be listening on all addresses.
+/// ones. It uses the box's own port number: since the box holds that port, no other program can have bound it
+/// on the wildcard address.
 fn spare_of(on: BoxAddress) -> SocketAddr {
     let [b, c, d, ..] = scramble(fnv(&on.to_string())).to_be_bytes();
     SocketAddr::new(Ipv4Addr::new(127, b | 128, c, d.clamp(1, 254)).into(), on.port())

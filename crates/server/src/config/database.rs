@@ -45,7 +45,7 @@ pub(crate) enum Target {
     Standby,
 }
 
-/// The query of a URL, divided by who interprets the parameters.
+/// The query of a URL, split into the parameters that ovid interprets and those for the driver.
 #[derive(Default)]
 struct Query {
     sslmode: Option<String>,

@@ -1,4 +1,4 @@
-//! Opportunistic TLS (RFC 7435), for peers that have no certificates and of which some predate TLS. It
+//! Opportunistic TLS (RFC 7435), for peers without certificates, some of which run a version without TLS. It
 //! protects against passive eavesdroppers only. It applies to the ports and connections for which agents ask
 //! for TLS, and only suits protocols in which the dialling side speaks first.
 //!
@@ -143,7 +143,7 @@ impl Warnings {
         if self.0.get(peer).is_some_and(|at| now.since(*at) < WARNING_INTERVAL) {
             return false;
         }
-        // Forgetting peers only repeats their warnings early.
+        // Clearing the map is harmless: at worst, a warning is repeated early.
         if self.0.len() >= WARNED_PEERS_MAX {
             self.0.clear();
         }

@@ -16,7 +16,7 @@ use super::queue::OutQueue;
 /// The size limit of the first line, so that unidentified connections use little memory.
 const FIRST_LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Who opened the connection.
+/// Which side opened the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Direction {
     /// This server dialled the given peer.

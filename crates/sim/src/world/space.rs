@@ -58,7 +58,7 @@ impl<A: Agent> World<A> {
 }
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of reports after space has been freed. They end, so that the world can become idle.
+/// The number of reports after space has been freed. The number is limited so that the world can become idle.
 const REPORTS: u32 = 40;
 /// The number of entries for which even a full disk has room.
 const ENTRIES_KEPT: u64 = 3;

@@ -199,7 +199,8 @@ impl Stepper {
         }
     }
 
-    /// Charges for a call that gets something done, however many of them a thread makes in a row.
+    /// Charges for a call that makes progress. The cost is the same however many such calls a thread makes in
+    /// a row.
     fn charge_work(&mut self, call: &Call) {
         self.clock.spend(TICK_NS);
         self.note_progress(call);

@@ -15,7 +15,8 @@ impl Stepper {
         if self.replace_vdso_and_random(tracee).is_none() {
             self.fail("cannot replace its clock; only 64-bit programs are supported");
         }
-        // Not every CPU can trap `cpuid`. There, a program that uses `rdrand` fails the comparison of runs.
+        // Not every CPU can trap `cpuid`. Without the trap, a program can detect and use `rdrand`, and then
+        // its runs differ.
         self.inject(tracee, libc::SYS_arch_prctl, [ARCH_SET_CPUID, 0, 0, 0, 0, 0]);
         tracee.swap_signal_mask(mask);
     }

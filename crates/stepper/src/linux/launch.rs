@@ -17,7 +17,7 @@ use super::tracee::Tracee;
 use super::{environment, filter, sys};
 use crate::{Error, Program, WORKING_DIRECTORY};
 
-/// Dropping this value kills and collects all processes of the program.
+/// Dropping this value kills and reaps all processes of the program.
 pub(super) struct Namespace {
     pub(super) init: Tracee,
     pub(super) pidfd: OwnedFd,
@@ -98,7 +98,7 @@ fn follow_to_exec(init: Tracee) -> Option<Tracee> {
 impl Drop for Namespace {
     fn drop(&mut self) {
         sys::kill(&self.pidfd);
-        // Init exits only after the tracer has collected every other thread of the namespace.
+        // Init exits only after the tracer has reaped every other thread of the namespace.
         while sys::is_child(&self.pidfd) && sys::wait(-1).is_ok() {}
     }
 }
@@ -188,7 +188,7 @@ impl Plan {
                 libc::_exit(1);
             }
             self.set_up_namespaces();
-            // With this, the kernel collects orphans although init never runs again.
+            // With this, the kernel reaps orphans although init never runs again.
             libc::signal(libc::SIGCHLD, libc::SIG_IGN);
             if require(libc::syscall(libc::SYS_fork), "fork") == 0 {
                 self.execute();
@@ -294,7 +294,8 @@ fn give_up(purpose: &str) -> ! {
 const EXECUTE: &str = "execute";
 const ADVICE: &str = "It needs ptrace and user namespaces, which containers and some distributions forbid";
 
-/// Changing files that runtimes read, each with the path and the text of its constant replacement.
+/// Files that runtimes read and whose contents vary, each with the path and the text of its constant
+/// replacement.
 const FIXED_FILES: [(&CStr, &CStr, &str); 5] = [
     (
         c"/proc/cpuinfo",

@@ -7,7 +7,7 @@ use std::sync::RwLock;
 
 use libc::{c_int, c_long, pollfd};
 
-/// A new process starts with copies of all descriptors of this one. This lock is held for writing until it
+/// A child process inherits all descriptors of this process. This lock is held for writing until the child
 /// has closed them; see [`Descriptor`].
 pub(super) static SPAWNING: RwLock<()> = RwLock::new(());
 
@@ -56,7 +56,7 @@ impl Descriptor {
         pollfd { fd: self.file.as_raw_fd(), events, revents: 0 }
     }
 
-    /// The events among `events`, errors and hang-ups that are ready now.
+    /// Returns those of `events` that are ready now, plus any error or hang-up.
     pub(super) fn ready(&self, events: i16) -> i16 {
         let mut entries = [self.poll_entry(events)];
         poll_now(&mut entries);
@@ -94,7 +94,7 @@ pub(super) fn open_pidfd(pid: i32) -> io::Result<OwnedFd> {
     new_descriptor(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })
 }
 
-/// Kills a process. Unlike a process id, a pidfd cannot refer to another process by now.
+/// Kills a process. Unlike a process id, a pidfd is never reused for another process.
 pub(super) fn kill(pidfd: &OwnedFd) {
     // SAFETY: the only pointer is null, which the call permits.
     unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd.as_raw_fd(), libc::SIGKILL, 0_usize, 0) };
@@ -122,7 +122,7 @@ pub(super) fn wait(pid: i32) -> io::Result<(i32, c_int)> {
     Ok((pid as i32, status))
 }
 
-/// Whether the process is a child of this thread that has not been collected yet.
+/// Whether the process is a child of this thread that has not been reaped yet.
 pub(super) fn is_child(pidfd: &OwnedFd) -> bool {
     let flags = WAIT_FLAGS | libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
     // SAFETY: both pointers are null, which the call permits.
@@ -134,7 +134,7 @@ pub(super) fn raise_file_limit() {
     set_soft_limit(libc::RLIMIT_NOFILE, u64::MAX);
 }
 
-/// Sets a soft limit, or the hard limit if that is lower. This is async-signal-safe.
+/// Sets the soft limit to `value`, capped at the hard limit. This is async-signal-safe.
 pub(super) fn set_soft_limit(resource: libc::__rlimit_resource_t, value: u64) {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` outlives both calls.

@@ -116,7 +116,7 @@ impl Stepper {
     /// Waits until the running thread stops, and returns its status, or `None` if it died.
     ///
     /// This waits for any thread, because the kernel reports neither an `execve` nor the death of a process's
-    /// first thread before the other threads have been collected.
+    /// first thread before the other threads have been reaped.
     fn next_stop(&mut self, tracee: Tracee, process: Tracee) -> Option<c_int> {
         self.watchdog.watch(tracee);
         while self.failure.is_none() {

@@ -33,7 +33,8 @@ impl Unsynced {
         let key = (metadata.dev(), metadata.ino());
         if !self.0.contains_key(&key) {
             self.0.retain(|_, log| log.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0));
-            // A new, read-only descriptor holds none of the program's locks, and lets it execute the file.
+            // A new, read-only descriptor holds none of the program's locks, and does not keep the program
+            // from executing the file.
             let file = File::open(path_of(file))?;
             self.0.insert(key, UndoLog { file, durable_length: u64::MAX, overwritten: Vec::new() });
         }

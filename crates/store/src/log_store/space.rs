@@ -9,8 +9,8 @@ use crate::capacity::MIB;
 #[derive(Debug)]
 pub(super) struct Space {
     is_full: bool,
-    /// Whether the last check found so much free space that the rows may lag behind the log. They need space
-    /// that no check has seen yet, and they delay compaction.
+    /// Whether the last check found so much free space that the rows may lag behind the log. Uncommitted rows
+    /// need space that no check has accounted for, and they delay compaction.
     pub(super) is_roomy: bool,
     /// The space that the disk can spare for segments, as of the last check.
     pub(super) log_bytes_max: u64,
@@ -55,9 +55,9 @@ impl<F: Files> LogStore<F> {
         self.space.unchecked_bytes >= CHECK_BYTES
     }
 
-    /// Frees what the log can free without its agent, refills the reserve, and reports the result. Returns
-    /// `None` if the file system does not report its size. Call this regularly, because other programs use
-    /// the disk too.
+    /// Frees as much space as possible without involving the agent, refills the reserve, and reports the
+    /// result. Returns `None` if the file system does not report its size. Call this regularly, because other
+    /// programs use the disk too.
     pub fn check_space(&mut self) -> Result<Option<DiskSpace>, StoreError> {
         self.check_not_failed()?;
         let space = self.make_room();
@@ -77,7 +77,7 @@ impl<F: Files> LogStore<F> {
         if self.space.released > Index(0) {
             self.compact(self.space.released)?;
         }
-        // Moving rows needs some space itself, and must not be what makes the log fail.
+        // Moving rows needs some space itself, and must not cause the log to fail.
         if before.is_full(self.space.is_full) && self.files.keep_reserve(MIB) {
             self.rows.flush()?.shrink()?;
         }

@@ -19,7 +19,8 @@ pub(crate) struct RowWriter<F: Files> {
     rows: Arc<Mutex<Rows<F>>>,
     running: Option<Transaction>,
     queued: Option<Changes>,
-    /// The error of a transaction, until it is returned. Nothing is committed after it.
+    /// The error of a failed transaction, kept until a call returns it. Nothing is committed after the
+    /// failure.
     failure: Option<FileError>,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! CPU time comes from `/proc/<pid>/task/*/schedstat`, in nanoseconds, because the ticks in
 //! `/proc/<pid>/stat` are far too coarse for servers that wake for only microseconds at a time. But only the
-//! ticks include threads that have exited, such as those that commit rows, so the larger figure counts.
+//! ticks include threads that have exited, such as those that commit rows, so the larger figure is used.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -32,7 +32,7 @@ pub(super) struct FullDisks {
 pub(super) struct Fill {
     /// The disks to fill, each with its name.
     disks: Vec<(usize, String)>,
-    /// Whether the logs also lose their reserves, so that they fail at their next need for space.
+    /// Whether the logs also lose their reserves, so that they fail the next time they need space.
     takes_reserves: bool,
 }
 

@@ -17,12 +17,12 @@ pub(super) const MAY_TAKE_EFFECT: &str = "commands without a response may or may
 /// How many lines may be queued for output before reading from the box pauses.
 const LINES_MAX: usize = 256;
 
-/// What a session waits for after the end of its input.
+/// The conditions for ending a session after its input has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
-    /// The silence after which no more unsolicited lines are expected.
+    /// The idle time after which no more unsolicited lines are expected.
     pub(super) linger: Duration,
-    /// The silence after which missing responses are an error.
+    /// The idle time after which missing responses are an error.
     pub(super) timeout: Duration,
     /// Whether each line that is not blank is answered by an unsolicited line.
     pub(super) relays_responses: bool,

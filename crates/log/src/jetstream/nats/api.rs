@@ -85,7 +85,7 @@ pub(in crate::jetstream) fn response(message: &NatsMessage) -> Result<Value, Api
         Some(10_059) => ApiError::NoStream,
         Some(10_074) => ApiError::NoCluster,
         Some(10_002 | 10_023) => ApiError::Full(description),
-        // This code stands for any failure to store a message.
+        // This code covers any failure to store a message.
         Some(10_077) if description.starts_with("maximum") => ApiError::Full(description),
         _ => ApiError::Other(description),
     })

@@ -145,7 +145,7 @@ impl Commits {
     /// definitely completed.
     fn lowest_possible(&self, now_ns: u64) -> Option<(u64, usize)> {
         let over = self.all.partition_point(|commit| commit.completed_ns < now_ns);
-        // Commit A is superseded once a commit B has completed that started after A completed.
+        // If commit B starts after commit A has completed, B supersedes A as soon as B completes.
         let replaced_ns = self.begun_until[over.checked_sub(1)?];
         let first = self.all.partition_point(|commit| commit.completed_ns < replaced_ns);
         self.lowest_from.get(first).copied()

@@ -59,7 +59,7 @@ enum Key {
 /// A key with one of its values. `None` stands for the unset key.
 type Version = (Key, Option<u64>);
 
-/// What is placed in the order: a whole transaction, or one half of it under snapshot isolation.
+/// The unit that the search orders: a whole transaction, or one half of it under snapshot isolation.
 struct Part {
     transaction: usize,
     begun_ns: u64,

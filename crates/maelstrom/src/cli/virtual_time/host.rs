@@ -27,7 +27,7 @@ struct Host<'a> {
     nodes: BTreeMap<u32, Node>,
     /// How often each node has been started.
     starts: BTreeMap<u32, u64>,
-    /// What the nodes have written, by time and then in order of writing.
+    /// The nodes' output, ordered by time and then by sequence number.
     written: BTreeMap<(Time, u64), Entry>,
     sequence: u64,
     tape: Tape,

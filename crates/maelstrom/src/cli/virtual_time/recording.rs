@@ -23,7 +23,7 @@ use crate::run::{Happened, Input, Output, Run};
 pub(super) struct Recording {
     pub(super) case: Case,
     tape: Tape,
-    /// What the nodes did that virtual time does not cover.
+    /// The nodes' actions that virtual time does not cover.
     notes: Vec<String>,
     /// The parent of the nodes' working directories.
     folder: PathBuf,

@@ -79,7 +79,7 @@ impl Search<'_> {
         ControlFlow::Continue(None)
     }
 
-    /// The places in `Happened::requests` of the requests that the checker names. Final reads have none.
+    /// The indexes in `Happened::requests` of the requests that the checker names. Final reads have none.
     fn evidence(&self) -> BTreeSet<usize> {
         let Recording { happened, evidence, .. } = self.best();
         // The history's timestamps are a few nanoseconds later, where that is needed to order them strictly.

@@ -1,5 +1,5 @@
-//! Backup objects as files in a folder, under the same names as in S3, so that a copy of either works as the
-//! other.
+//! Backup objects as files in a folder, under the same names as in S3, so that a backup can be copied between
+//! a folder and a bucket.
 //!
 //! An object is written to `<name>#<number>`, synced, and renamed. Listings skip such files, so a crash never
 //! exposes half an object. Two writers of one object, such as an old and a new leader, get different numbers.
@@ -74,7 +74,8 @@ impl Store for Folder {
 
     fn has_all(&self, names: &[String]) -> anyhow::Result<bool> {
         for name in names {
-            // Opening a file makes an NFS client ask the server. Its attributes may come from a cache.
+            // Open the file, which forces an NFS client to contact the server. A `stat` could be answered
+            // from the client's cache.
             if unless_missing(File::open(self.0.join(name))).context("cannot read objects")?.is_none() {
                 return Ok(false);
             }
@@ -115,7 +116,8 @@ impl Store for Folder {
     }
 }
 
-/// The wanted entries of a folder, with symbolic links followed. A missing folder is empty.
+/// Lists the entries of `folder` that match `is_wanted`, following symbolic links. A missing folder counts as
+/// empty.
 fn entries(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<(String, Metadata)>> {
     let mut found = Vec::new();
     for entry in unless_missing(folder.read_dir())?.into_iter().flatten() {

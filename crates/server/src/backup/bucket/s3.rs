@@ -32,7 +32,7 @@ pub(super) fn open(
 }
 
 pub(in crate::backup) struct S3 {
-    /// It must list objects in lexicographic order.
+    /// The store must list objects in lexicographic order.
     store: Box<dyn ObjectStore>,
     runtime: Runtime,
     /// Secrets to redact from errors, because a store's error response may echo parts of the request.

@@ -1,4 +1,5 @@
-//! Which servers an outgoing TLS connection trusts: those under the system's root certificates, or all.
+//! Trust settings for outgoing TLS connections: either verify the server against the system's root
+//! certificates, or accept any server.
 
 use std::io;
 use std::sync::{Arc, OnceLock};

@@ -15,7 +15,8 @@ impl Core<BoxRole> {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
         let was_full = self.role.logs.space.insert(agent, space).is_some_and(|before| before.is_full);
         let Some(local) = self.role.logs.local(agent) else { return self.tell_space(agent, space, now) };
-        // Deletions free space only once they have reached the rows, so a full disk cannot wait for more.
+        // Deletions free space only once they have reached the rows, so on a full disk the rows are written
+        // without waiting for more changes.
         if (space.is_full || space.compact_upto > Index(0)) && local.has_unwritten_rows() {
             self.write_rows(agent);
         } else {

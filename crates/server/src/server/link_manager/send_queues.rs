@@ -13,7 +13,7 @@ use super::LinkManager;
 use crate::server::link::Stage;
 use crate::server::outputs::{ConnId, Outputs};
 
-/// A queue of this size is worth a write of its own.
+/// A queue of this size is flushed without waiting for more messages.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// The high-water mark: above this many queued bytes, a link is congested and masters are paused.
 const CONGESTED_BYTES: usize = 4 * 1024 * 1024;

@@ -47,7 +47,7 @@ impl Stepper {
         result.map(|value| Action::Return(value as i64))
     }
 
-    /// Fills buffers, given as address and length, with bytes that follow the seed.
+    /// Fills buffers, given as address and length, with bytes derived from the seed.
     pub(super) fn fill_randomly(&mut self, call: &Call, buffers: &[(u64, u64)]) -> Result<Action, Errno> {
         let mut total = 0;
         for &(address, length) in buffers {

@@ -49,7 +49,8 @@ impl Stepper {
         self.reap_child(call, false)
     }
 
-    /// Runs `wait4` or `waitid` in the kernel. A pending signal keeps the call from blocking by itself.
+    /// Runs `wait4` or `waitid` in the kernel. If a signal is pending, the call cannot block, so `WNOHANG` is
+    /// not added.
     pub(super) fn reap_child(&mut self, call: &Call, has_signal: bool) -> Action {
         let is_wait4 = call.number() == libc::SYS_wait4;
         let [first, second, info, fourth, fifth, _] = call.arguments();

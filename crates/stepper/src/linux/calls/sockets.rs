@@ -92,8 +92,8 @@ impl Stepper {
         self.deadline(self.clock.now() + timeout_ns)
     }
 
-    /// Gives an unbound socket its port before the kernel picks a random one. A socket that connected to its
-    /// own port would meet itself, so `destination` is avoided.
+    /// Gives an unbound socket its port before the kernel picks a random one. The port `destination` is
+    /// skipped, because the socket would connect to itself.
     pub(super) fn ensure_port(&mut self, socket: &Descriptor, destination: Option<u16>) -> Result<(), Errno> {
         match socket.local_address() {
             Ok(address) if address.port() == Some(0) => self.bind_ephemeral(socket, address, destination),

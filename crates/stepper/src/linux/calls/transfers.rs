@@ -30,7 +30,7 @@ impl Stepper {
             _ => !kind.is_socket() || has_flag(call, libc::MSG_DONTWAIT),
         };
         let blocks = !never_blocks && file.is_blocking();
-        // A loop that keeps reading nothing is polling, also if it reads the end of a closed connection.
+        // A loop that keeps reading nothing is polling, even if it reads the end of a closed connection.
         if file.unread_bytes() > 0 {
             self.charge_work(call);
         } else if !blocks || file.ready(POLLRDHUP) != 0 {

@@ -168,7 +168,7 @@ impl Wire for LineWire {
     }
 
     fn collect_indexes(&mut self) {
-        // The counts of different keys are not unique.
+        // Different keys can have the same count, so counts serve as indexes only with a single key.
         self.indexes = self.keys.is_none_or(|keys| keys == 1).then(Vec::new);
     }
 

@@ -281,8 +281,7 @@ impl Network {
             let Some(connection) = self.connections.get_mut(&name.connection) else { continue };
             let gone = &mut connection.ends[name.side];
             gone.phase = Phase::Vanished;
-            // Let peers that are blocked on a full window write again. This stands in for TCP's window
-            // probes.
+            // Let peers that are blocked on a full window write again. This models TCP's window probes.
             gone.incoming.lose_arrived();
             if std::mem::take(&mut gone.incoming.writer_waits) {
                 self.schedule.push(now, Event::Flush(name.other()));

@@ -26,7 +26,7 @@ use self::ticks::Ticks;
 use crate::gateway::Gateway;
 use crate::machine::{self, StateMachine};
 use crate::message::{Batch, Message, Response, Stamp};
-use crate::state::{Execution, State};
+use crate::state::{Execution, MOVED_BYTES_MAX, State};
 
 /// The agent type of the service `S`. To combine several services, or a service and other agents, in one
 /// program, add this to a registry: `registry.with::<Replica<Lock>>("locks")`.
@@ -302,7 +302,8 @@ impl<S: StateMachine> Divisible for Replica<S> {
     }
 
     fn export(&self, keys: &[&str]) -> Vec<u8> {
-        // The new shard halts at an empty parcel, so the keys are not lost.
+        // `keys_from` keeps a key that cannot be exported out of every batch. If the export still fails, the
+        // new shard halts at the empty parcel, so the keys are not lost.
         self.state.export(keys).unwrap_or_default()
     }
 
@@ -315,8 +316,6 @@ impl<S: StateMachine> Divisible for Replica<S> {
     }
 }
 
-/// The largest key that can move. Together with the sessions, it must fit into a record of 1 MiB.
-const MOVED_BYTES_MAX: usize = 512 * 1024;
 /// The thresholds for the warnings in the status.
 const CLOCK_BEHIND_MS_MAX: u64 = 5000;
 const STATE_BYTES_MAX: usize = 1024 * 1024;

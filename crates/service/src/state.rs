@@ -23,6 +23,7 @@ use ovid_agent::hash::fnv;
 
 use self::idempotency::Remembered;
 use self::long_rows::LongRows;
+pub(crate) use self::parcel::MOVED_BYTES_MAX;
 use self::sessions::{Admission, Sessions};
 use self::timers::Timers;
 use crate::machine::{self, Context, StateMachine};

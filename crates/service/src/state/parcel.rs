@@ -40,13 +40,14 @@ encoded! { struct MovedKey { key, json, timers, replies } }
 encoded! { struct MovedTimer { due_ms, command } }
 
 impl<S: StateMachine> State<S> {
-    /// The keys from `first` on, each with the size of its data.
+    /// The keys from `first` on, each with the size of its data. A key that cannot be exported counts as too
+    /// large to move, so it stays in service on this shard.
     pub(crate) fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
         self.states.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(key, state)| {
             let timers: usize = self.timers.of(key).map(|(_, command)| command.len() + 10).sum();
             let replies: usize =
                 self.remembered.of(key).map(|(at, reply)| idempotency::size(at, reply)).sum();
-            (&**key, serde_json::to_vec(state).map_or(0, |json| json.len()) + timers + replies)
+            (&**key, json::to_string(state).map_or(MOVED_BYTES_MAX + 1, |json| json.len()) + timers + replies)
         })
     }
 
@@ -103,3 +104,6 @@ impl<S: StateMachine> State<S> {
         self.states.remove(&key);
     }
 }
+
+/// The largest key that can move. Together with the sessions, it must fit into a record of 1 MiB.
+pub(crate) const MOVED_BYTES_MAX: usize = 512 * 1024;

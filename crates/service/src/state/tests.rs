@@ -259,3 +259,25 @@ fn values_that_json_cannot_restore_are_never_stored() {
     assert!(serde_json::from_str::<Value>(&json).is_ok());
     assert!(crate::json::to_string(&Ok::<_, ()>(nested(crate::json::DEPTH_MAX))).is_err());
 }
+
+#[test]
+fn a_key_that_cannot_be_exported_is_too_large_to_move() {
+    #[derive(Default, PartialEq, Serialize, Deserialize)]
+    struct Cells(Table<(u8, u8), u8>, f64);
+    impl StateMachine for Cells {
+        type Command = ();
+        type Query = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): (), _: &mut Context<()>) {}
+
+        fn query(&self, (): ()) {}
+    }
+    let mut state = State::<Cells>::new(1, true);
+    state.states.get_or_default("finite".into()).1 = 1.0;
+    state.states.get_or_default("infinite".into()).1 = f64::INFINITY;
+    state.states.get_or_default("tuple".into()).0.insert((1, 2), 3);
+    let verdicts =
+        state.keys_from("").map(|(key, bytes)| (bytes <= MOVED_BYTES_MAX, state.export(&[key]).is_ok()));
+    assert_eq!(verdicts.collect::<Vec<_>>(), [(true, true), (false, false), (false, false)]);
+}

@@ -8,6 +8,8 @@
 //! key, or when the leader proposes a tick for the key (`ticks`).
 
 mod reads;
+#[cfg(test)]
+mod tests;
 mod ticks;
 
 use std::sync::{Arc, Mutex};
@@ -19,7 +21,7 @@ use ovid_agent::{
     Agent, Configure, DiskSpace, Division, Index, Input, LogKeeper, Mistake, Outbox, Peer, Port, Routed, Row,
     Setup, Wire as _, WireError, unknown_data,
 };
-use ovid_log::shard::{Divisible, division};
+use ovid_log::shard::{Divisible, Progress, division};
 
 use self::reads::Reads;
 use self::ticks::Ticks;
@@ -40,6 +42,7 @@ pub struct Replica<S> {
     keeps_rows: bool,
     /// The version that all members support.
     version: u8,
+    progress: Option<Progress>,
     is_disk_full: bool,
     has_failed: bool,
     /// How far the agreed time was ahead of this server's clock at the last record.
@@ -68,6 +71,7 @@ impl<S: StateMachine> Configure for Replica<S> {
             calendar: setup.calendar(),
             keeps_rows,
             version: S::VERSION.max(1),
+            progress: None,
             is_disk_full: false,
             has_failed: false,
             clock_behind_ms: 0,
@@ -202,7 +206,8 @@ impl<S: StateMachine> Replica<S> {
             Input::Timeout => {
                 self.reads.on_timeout(now, &self.state, out);
                 let stamp = self.stamp(now, Peer(0));
-                self.ticks.on_timeout(now, stamp, &self.state, out);
+                let is_resharding = self.progress.is_some_and(|progress| !progress.finished);
+                self.ticks.on_timeout(now, stamp, &self.state, is_resharding, out);
             }
             Input::StoreFailed { .. } => self.has_failed = true,
             Input::Commands { commands } => commands.obey(out, |_, _| {
@@ -291,6 +296,10 @@ impl<S: StateMachine> Divisible for Replica<S> {
     fn answered_read(message: &Message) -> Option<Routed<&str>> {
         let Message::Answer { call, key, .. } = message else { return None };
         Some(Routed::Request { key: Some(key), call: *call })
+    }
+
+    fn set_progress(&mut self, progress: Progress) {
+        self.progress = Some(progress);
     }
 
     fn key_bytes_max() -> usize {

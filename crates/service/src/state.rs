@@ -108,6 +108,10 @@ impl<S: StateMachine> State<S> {
         self.timers.schedule()
     }
 
+    pub(crate) fn key_with_expired_reply(&self, now_ms: u64) -> Option<&Arc<str>> {
+        self.remembered.first_expired(now_ms.max(self.now_ms))
+    }
+
     /// Applies a batch unless it is a duplicate, and returns its responses. Returns `None` if the batch is
     /// obsolete or out of order. An error means that the replica must halt.
     pub(crate) fn apply_batch(&mut self, batch: &Batch) -> Result<Option<Vec<Response>>, String> {

@@ -46,6 +46,7 @@ impl Ticks {
         now: Time,
         stamp: Stamp,
         state: &State<S>,
+        is_resharding: bool,
         out: &mut Outbox<Message>,
     ) {
         if self.check_at.take_if(|at| *at <= now).is_none() {
@@ -55,7 +56,12 @@ impl Ticks {
             self.proposed.clear();
             self.retry_at = now + RETRY_TIMEOUT;
         }
-        for (due_ms, key) in state.schedule().take(IN_FLIGHT_MAX) {
+        // Replies are forgotten only when a record is applied. On an idle shard, expired ones could keep a
+        // key too large to move forever.
+        let expired = state.key_with_expired_reply(stamp.unix_ms).filter(|_| is_resharding);
+        for (due_ms, key) in
+            expired.map(|key| (0, key)).into_iter().chain(state.schedule()).take(IN_FLIGHT_MAX)
+        {
             if due_ms > stamp.unix_ms.max(state.now_ms()) {
                 // The system clock may be corrected in the meantime, so do not sleep for long.
                 let wait = Duration::from_millis(due_ms - stamp.unix_ms).min(RETRY_TIMEOUT);

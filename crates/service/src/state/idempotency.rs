@@ -98,6 +98,11 @@ impl Remembered {
         }
     }
 
+    /// The key of the reply that expires first, if it has expired at `now_ms`.
+    pub(super) fn first_expired(&self, now_ms: u64) -> Option<&Arc<str>> {
+        self.by_expiry.first().filter(|(expires_ms, _)| *expires_ms <= now_ms).map(|(_, at)| &at.key)
+    }
+
     /// Forgets some of the expired replies, and returns their keys.
     pub(super) fn expire(&mut self, now_ms: u64) -> Vec<Arc<str>> {
         let expired = self.by_expiry.iter().take_while(|(expires_ms, _)| *expires_ms <= now_ms);

@@ -57,6 +57,15 @@ impl<S: StateMachine> Model<S> {
             let what = format!("{execution} changed {before} to {after} and replied {reply}");
             return Err((name, what));
         }
+        for (_, later) in &effect.scheduled {
+            if machine::key_of::<S>(later).is_ok_and(|other| !other.is_empty() && other != *key) {
+                let what = format!(
+                    "{execution} scheduled {later}, which has another key but would be applied to the state of \
+                     {key:?}. Data that one command changes must be under one key"
+                );
+                return Err((SCHEDULED, what));
+            }
+        }
         self.scheduled.entry(Arc::clone(key)).or_default().extend(effect.scheduled);
         self.history.push(execution.clone());
         Ok(())
@@ -142,7 +151,7 @@ fn round_trip<S: StateMachine>(state: &S) -> Result<S, Failure> {
     let json = json::to_string(state).map_err(|error| (SERIALIZABLE, error.to_string()))?;
     let why = match serde_json::from_str(&json) {
         Ok(copy) if copy == *state => return Ok(copy),
-        Ok(_) => "the copy is different".to_owned(),
+        Ok(_) => "the copy is different, for example because serde skips a field".to_owned(),
         Err(error) => error.to_string(),
     };
     Err((SERIALIZABLE, format!("the state cannot be restored from its JSON, {json}: {why}")))

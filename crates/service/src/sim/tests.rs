@@ -42,6 +42,7 @@ const HASH_ORDER: u8 = 3;
 const UNSAVED_FIELD: u8 = 4;
 const PANIC: u8 = 5;
 const SELF_TRANSFER: u8 = 6;
+const OTHER_KEY: u8 = 7;
 
 impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
     type Command = Transfer;
@@ -51,7 +52,7 @@ impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
 
     #[expect(clippy::disallowed_methods, reason = "the clock is a planted bug")]
     fn apply(&mut self, transfer: Transfer, cx: &mut Context<Transfer>) -> i64 {
-        let Transfer { bank, from, to, amount, undo_after_ms } = transfer;
+        let Transfer { mut bank, from, to, amount, undo_after_ms } = transfer;
         let clock = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         match BUG {
             FINE_CLOCK => self.extra = u64::try_from(clock().as_micros()).unwrap(),
@@ -61,6 +62,7 @@ impl<const IS_KEYED: bool, const BUG: u8> StateMachine for Bank<IS_KEYED, BUG> {
                 self.extra = accounts.into_iter().next().unwrap_or_default();
             }
             UNSAVED_FIELD => self.unsaved += 1,
+            OTHER_KEY => bank.push('2'),
             PANIC => assert_ne!(amount, 7, "unlucky"),
             _ => {}
         }
@@ -190,6 +192,7 @@ fn other_mistakes_of_a_builder_are_reported() {
         (first_violation(&bank::<true, UNSAVED_FIELD>(THREE)), "snapshot", "the copy is different"),
         (first_violation(&bank::<true, PANIC>(THREE)), "halted", r#""amount":7"#),
         (first_violation(&bank::<true, SELF_TRANSFER>(THREE)), "balanced", "changed {"),
+        (first_violation(&bank::<true, OTHER_KEY>(THREE)), "scheduled", "has another key"),
         (first_violation(&bank::<true, CORRECT>("{}")), "configuration", "no entry has the type \"test\""),
         (
             first_violation(&bank::<false, CORRECT>(

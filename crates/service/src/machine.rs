@@ -49,6 +49,9 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
 
     /// Converts the JSON of a state that the earlier version `from` has stored into the JSON of this version.
     /// An error halts the replica and leaves the stored data unchanged.
+    ///
+    /// Replicas migrate at different positions in the log, or not at all if they replay all of it. The result
+    /// must therefore equal the state that this version computes from the same commands.
     fn migrate(from: u8, state: Value) -> Result<Value, String> {
         let _ = from;
         Ok(state)

@@ -30,6 +30,9 @@ use crate::message::{Command, Message, REQUEST_BYTES_MAX, Response};
 pub(crate) struct Gateway<S> {
     settings: Settings,
     client: Client<Caller>,
+    /// Whether the last attempt to open the HTTP port has failed.
+    is_port_failing: bool,
+    reopen_at: Option<Time>,
     machine: PhantomData<fn() -> S>,
 }
 
@@ -46,11 +49,17 @@ impl<S: StateMachine> Configure for Gateway<S> {
         let (settings, mut rng) = (Settings::read(setup)?, ovid_agent::Gateway::unique_ids(setup));
         let Settings { timeout, idempotency, .. } = settings;
         let client = Client::new(&mut rng, Timing { timeout, backoff: BACKOFF, hold: HOLD, idempotency });
-        Ok(Self { settings, client, machine: PhantomData })
+        Ok(Self { settings, client, is_port_failing: false, reopen_at: None, machine: PhantomData })
     }
 }
 
 impl<S: StateMachine> Gateway<S> {
+    fn open_port(&self, out: &mut Outbox<Message>) {
+        if let Some(at) = self.settings.at {
+            out.serve(PortId(1), at, self.settings.http.clone());
+        }
+    }
+
     fn on_http(&mut self, now: Time, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<Message>) {
         let accepted = http::parse::<S>(request).and_then(|operation| match operation {
             Operation::Command(command) => self.on_command(now, Caller::Http(exchange), command),
@@ -106,10 +115,11 @@ impl<S: StateMachine> Agent for Gateway<S> {
 
     fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
         match input {
-            Input::Start => {
-                if let Some(at) = self.settings.at {
-                    out.serve(PortId(1), at, self.settings.http.clone());
-                }
+            Input::Start => self.open_port(out),
+            Input::Outside(NetworkEvent::Listening { .. }) => self.is_port_failing = false,
+            Input::Outside(NetworkEvent::NotListening { .. }) => {
+                self.is_port_failing = true;
+                self.reopen_at = Some(now + REOPEN_INTERVAL);
             }
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
                 self.on_http(now, exchange, request, out);
@@ -119,7 +129,12 @@ impl<S: StateMachine> Agent for Gateway<S> {
             }
             Input::Commands { commands } => self.on_line(now, commands, out),
             Input::Message { message, .. } => self.client.on_message(now, message),
-            Input::Timeout => self.client.on_timeout(now),
+            Input::Timeout => {
+                if self.reopen_at.take_if(|at| *at <= now).is_some() {
+                    self.open_port(out);
+                }
+                self.client.on_timeout(now);
+            }
             _ => {}
         }
         for event in self.client.take_events() {
@@ -136,11 +151,11 @@ impl<S: StateMachine> Agent for Gateway<S> {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.client.deadline()
+        self.client.deadline().into_iter().chain(self.reopen_at).min()
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        vec![("timeouts", self.client.timeouts())]
+        vec![("timeouts", self.client.timeouts()), ("port_failing", self.is_port_failing.into())]
     }
 }
 
@@ -167,3 +182,4 @@ const SHARDS: &str = "shards";
 const KEY_BYTES_MAX: usize = 1024;
 const BACKOFF: Duration = Duration::from_millis(400);
 const HOLD: Duration = Duration::from_secs(1);
+const REOPEN_INTERVAL: Duration = Duration::from_secs(1);

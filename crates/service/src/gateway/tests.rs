@@ -180,3 +180,16 @@ fn a_box_with_a_fixed_seed_still_starts_a_new_session() {
     };
     assert!(id(1, 1) != id(1, 2) && id(1, 1) != id(2, 1));
 }
+
+#[test]
+fn a_port_that_cannot_be_opened_is_reported_and_tried_again() {
+    let (port, at) = (PortId(1), "127.0.0.1:80".parse().unwrap());
+    let (mut gateway, mut out) = (configure(json!({"http": "127.0.0.1:80"})).unwrap(), Outbox::default());
+    gateway.handle(Time::ZERO, Input::Outside(NetworkEvent::NotListening { port, why: "in use" }), &mut out);
+    let now = gateway.deadline().expect("another attempt");
+    gateway.handle(now, Input::Timeout, &mut out);
+    assert!(matches!(out.drain().next(), Some(Output::Outside(NetworkRequest::Serve { .. }))));
+    assert!(gateway.counters().contains(&("port_failing", 1)));
+    gateway.handle(now, Input::Outside(NetworkEvent::Listening { port, at }), &mut out);
+    assert!(gateway.counters().contains(&("port_failing", 0)) && gateway.deadline().is_none());
+}

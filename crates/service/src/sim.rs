@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::{HttpRequest, Registry};
@@ -174,13 +174,12 @@ impl<S: StateMachine> Scenario for Simulation<S> {
                 return Outcome { figures: Figures::default(), violation: violation("configuration", what) };
             }
         };
-        let started = Instant::now();
         let mut outcome = run_service(&mut cluster, plan, trace);
         // Simulated replicas apply a command within microseconds of real time, so a clock with a resolution
         // of seconds shows them all the same value.
         if outcome.violation.is_none() && cluster.has_history() && !self.ignores_clock.load(Ordering::Relaxed)
         {
-            std::thread::sleep(Duration::from_secs(1).saturating_sub(started.elapsed()));
+            std::thread::sleep(Duration::from_secs(1));
             match cluster.apply_again() {
                 Ok(()) => self.ignores_clock.store(true, Ordering::Relaxed),
                 Err((checker, what)) => outcome.violation = violation(checker, what),

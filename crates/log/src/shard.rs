@@ -122,6 +122,13 @@ pub trait Divisible: Agent {
         usize::MAX
     }
 
+    /// Whether every version of the service reports the same sizes in [`keys_from`](Self::keys_from). If not,
+    /// the log records where each batch ended.
+    #[doc(hidden)]
+    fn has_stable_sizes() -> bool {
+        true
+    }
+
     /// Returns the number of shards before the first move. Only older `kvs` stores started with more than
     /// one.
     #[doc(hidden)]
@@ -325,7 +332,11 @@ impl<A: Divisible> Shard<A> {
                     self.notify_fronts(&Control::Moved { call, key, shard: key.shard(before.to) }, out);
                 }
             }
-            Record::Begin { .. } | Record::Advance { .. } => return Ok(()),
+            Record::AdvanceTo { batch, end } if self.ownership.batch() == Some(batch) => {
+                self.ownership.set_end(end);
+                return self.apply(now, Record::Advance { batch }, out);
+            }
+            Record::Begin { .. } | Record::Advance { .. } | Record::AdvanceTo { .. } => return Ok(()),
         }
         self.is_changed = true;
         out.note(|| format!("shard: {:?}, frozen batch {:?}", self.progress(), self.ownership.batch()));

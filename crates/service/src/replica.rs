@@ -306,6 +306,10 @@ impl<S: StateMachine> Divisible for Replica<S> {
         MOVED_BYTES_MAX
     }
 
+    fn has_stable_sizes() -> bool {
+        false
+    }
+
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
         self.state.keys_from(first)
     }

@@ -51,7 +51,7 @@ impl MoveHistory {
             {
                 (self.last, self.has_advanced) = (Some((to, from)), false);
             }
-            Some(Ok(Record::Advance { batch })) if batch > self.removed => {
+            Some(Ok(Record::Advance { batch } | Record::AdvanceTo { batch, .. })) if batch > self.removed => {
                 (self.removed, self.has_advanced) = (batch, true);
             }
             Some(Ok(Record::Import(parcel))) => {

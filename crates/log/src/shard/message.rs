@@ -87,6 +87,12 @@ pub(super) enum Record {
         batch: u64,
     },
     Import(Parcel),
+    /// Like `Advance`, and names the first key after the batch, or `None` for the last batch. A later version
+    /// of the service that replays the log may have frozen other keys, because it computes other sizes.
+    AdvanceTo {
+        batch: u64,
+        end: Option<String>,
+    },
 }
 
 encoded! {
@@ -104,6 +110,7 @@ encoded! {
         1 => Begin { from, to, size },
         2 => Advance { batch },
         3 => Import(parcel),
+        4 => AdvanceTo { batch, end },
     }
 }
 encoded! { struct Progress { to, from, finished } }

@@ -102,6 +102,17 @@ impl Ownership {
         self.freeze_next(service);
     }
 
+    /// Returns the first key after the frozen batch.
+    pub(super) fn end(&self) -> Option<String> {
+        self.last.as_ref()?.end.clone()
+    }
+
+    pub(super) fn set_end(&mut self, end: Option<String>) {
+        if let Some(last) = &mut self.last {
+            last.end = end;
+        }
+    }
+
     /// Deletes the frozen keys from the service, and freezes the next batch.
     pub(super) fn advance(&mut self, service: &mut impl Divisible) {
         let keys: Vec<String> = self.frozen(service).map(str::to_owned).collect();

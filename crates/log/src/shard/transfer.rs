@@ -68,7 +68,12 @@ impl<A: Divisible> Shard<A> {
             self.send_parcel(*target, *batch, out);
         }
         if unconfirmed.is_empty() {
-            out.propose(marked(&Record::Advance { batch: *batch }));
+            let record = if A::has_stable_sizes() {
+                Record::Advance { batch: *batch }
+            } else {
+                Record::AdvanceTo { batch: *batch, end: self.ownership.end() }
+            };
+            out.propose(marked(&record));
         }
     }
 

@@ -115,3 +115,20 @@ fn resharding_continues_on_an_idle_shard_when_remembered_replies_expire() {
     member.run_for(2000);
     assert_eq!((member.shard.progress().finished, member.shard.ownership.keys_moved()), (true, 1));
 }
+
+#[test]
+fn a_version_with_states_of_another_size_replays_the_same_resharding() {
+    fn check<const BYTES: usize>(original: &Member<100_000>) {
+        let mut replayed = Member::<BYTES>::new();
+        for record in &original.log {
+            replayed.commit(record);
+        }
+        assert_eq!(replayed.shard.ownership, original.shard.ownership, "{BYTES}");
+    }
+    let mut original = Member::<100_000>::with_keys(7, None);
+    original.control(Control::Begin { from: 1, to: 2 });
+    assert!(original.shard.progress().finished);
+    check::<10>(&original);
+    check::<200_000>(&original);
+    check::<600_000>(&original);
+}

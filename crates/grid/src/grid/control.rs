@@ -109,6 +109,7 @@ impl AgentStatus {
             }
             _ if self.counters.get("disk_full") == Some(&1) => "has a full disk",
             _ if self.counters.get("archive_failing") == Some(&1) => "cannot write its archive",
+            _ if self.counters.get("port_failing") == Some(&1) => "cannot open its HTTP port",
             _ => return None,
         };
         Some(problem.to_owned())

@@ -161,6 +161,7 @@ mod tests {
             (json!({"trouble": "no space"}), "a reports trouble: no space"),
             (json!({"about": "backup=failing backup_trouble=\"gone\""}), "a cannot write its backup"),
             (json!({"counters": {"archive_failing": 1}}), "a cannot write its archive"),
+            (json!({"counters": {"port_failing": 1}}), "a cannot open its HTTP port"),
             (log("failed", Some("b"), true, Some("no space")), "a reports trouble: no space"),
             (log("repairing", Some("b"), true, None), "a is repairing its log"),
             (log("follower", None, true, None), "a knows no leader"),

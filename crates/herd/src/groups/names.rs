@@ -76,6 +76,12 @@ impl Names {
         }
     }
 
+    /// A user's nickname, if it is shown without a key prefix.
+    pub(super) fn owned_nick(&self, person: PersonId) -> Option<&str> {
+        let (_, nick) = self.nicks.get(&person)?;
+        (self.owners.get(&nick.to_ascii_lowercase()) == Some(&person)).then_some(nick.as_str())
+    }
+
     /// Looks up a user by display name or public key.
     pub fn find(&self, text: &str) -> Option<PersonId> {
         if let Ok(person) = text.parse() {

@@ -1,6 +1,6 @@
 //! The users whom a node has met, and the *knock* that asks one of them to follow a direct conversation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, Reader, encoded};
@@ -67,6 +67,16 @@ impl Node {
         for (person, contact) in new.collect::<Vec<_>>() {
             self.note_contact(person, contact, 0, false);
         }
+    }
+
+    /// The other members of private groups, followed by the other users of conversations, each once.
+    pub(super) fn friends(&self) -> impl Iterator<Item = PersonId> {
+        let me = self.me.identity.id();
+        let members =
+            self.groups.values().flat_map(|group| group.follower.policy().members().keys().copied());
+        let partners = self.groups.values().filter_map(move |group| group.other(me));
+        let mut seen = BTreeSet::from([me]);
+        members.chain(partners).filter(move |person| seen.insert(*person))
     }
 
     pub(super) fn contact(&self, person: PersonId) -> Option<Contact> {

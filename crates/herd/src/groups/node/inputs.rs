@@ -172,6 +172,7 @@ impl Node {
         self.settle_relays(now);
         for (nick, person) in self.names.take_new() {
             self.stored.set(format!("nick-of/{nick}"), Some(person.encoded().into()));
+            self.list_at.get_or_insert(now + MAIL_DELAY);
         }
     }
 
@@ -263,6 +264,7 @@ impl Node {
             FollowerEvent::Charter(changes) => {
                 self.store_settings(id);
                 self.note_members(id);
+                self.list_at.get_or_insert(now + MAIL_DELAY);
                 let changes = changes.into_iter().map(|change| NodeEvent::Charter { group: id, change });
                 self.events.extend(changes);
             }

@@ -1,6 +1,9 @@
 //! Gives a user's other machines the user's groups and conversations. Each machine leaves its list at its
 //! relays, in a topic that only holders of the user's secret key can derive, and follows the groups in the
 //! other machines' lists. Leaving a group affects only one machine.
+//!
+//! Labels and nicknames are local and go to whoever comes first, so the list includes them. Otherwise, the
+//! name of a private group or a friend on one machine could mean a public group or a stranger on the other.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +16,7 @@ use super::contacts::Contact;
 use crate::groups::group::{Access, GroupRef};
 use crate::groups::keys::Envelope;
 use crate::groups::message::GroupId;
-use crate::groups::person::to_base32;
+use crate::groups::person::{PersonId, to_base32};
 use crate::groups::relay::Topic;
 
 /// A part of a machine's list.
@@ -24,9 +27,20 @@ struct List {
     groups: Vec<(GroupRef, Option<Contact>)>,
 }
 
+/// Follows a [`List`] in its item, except in the items of older nodes.
+#[derive(Default)]
+struct LocalNames {
+    /// The label of each group in the list.
+    labels: Vec<String>,
+    /// The users of conversations and private groups who are shown without a key suffix.
+    nicks: Vec<(PersonId, String)>,
+}
+
 encoded! { struct List { nick, groups } }
+encoded! { struct LocalNames { labels, nicks } }
 
 const ITEM_GROUPS_MAX: usize = 100;
+const ITEM_NICKS_MAX: usize = 400;
 /// How many groups a node remembers having left.
 const ABANDONED_MAX: usize = 10_000;
 
@@ -45,11 +59,16 @@ impl Node {
             )
         });
         let mut groups: Vec<_> = groups.collect();
-        // If a private and a public group have the same name, the private one gets it as its label.
+        // If the other machine has to change a label, it must not take that of a private group.
         groups.sort_by_key(|(group, _)| !group.is_sealed());
         let nick = self.has_own_nick.then(|| self.me.nick.clone());
+        let nicks =
+            self.friends().filter_map(|person| Some((person, self.names.owned_nick(person)?.to_owned())));
+        let nicks: Vec<_> = nicks.take(ITEM_NICKS_MAX).collect();
         let parts = groups.chunks(ITEM_GROUPS_MAX).zip(0..).map(|(groups, place)| {
-            let list = List { nick: nick.clone(), groups: groups.to_vec() }.encoded();
+            let labels = groups.iter().map(|(group, _)| self.groups[&group.id()].label.to_string()).collect();
+            let names = LocalNames { labels, nicks: nicks.clone() };
+            let list = (List { nick: nick.clone(), groups: groups.to_vec() }, names).encoded();
             (envelope.slot(place, &list), list)
         });
         let wanted: BTreeMap<_, _> = parts.collect();
@@ -58,17 +77,24 @@ impl Node {
 
     /// Follows the groups in another machine's list, except those that the user has left here.
     pub(super) fn adopt_list(&mut self, now: Time, item: &Bytes) {
-        let list = self.machines_envelope().open(item).and_then(|list| Reader::new(&list).read_all().ok());
-        let Some(List { nick, groups }) = list else { return };
+        let Some(item) = self.machines_envelope().open(item) else { return };
+        let mut reader = Reader::new(&item);
+        let Ok(List { nick, groups }) = reader.read() else { return };
+        let LocalNames { labels, nicks } = reader.read().unwrap_or_default();
         if let Some(nick) = nick.filter(|_| !self.has_own_nick) {
             let _ = self.rename(now, &nick);
         }
+        for (person, nick) in nicks {
+            self.names.note(person, &nick, 0);
+        }
+        let mut labels = labels.into_iter();
         for (group, contact) in groups {
+            let label = labels.next().unwrap_or_else(|| group.name().to_owned());
             if let (Access::Direct { people: (one, other), .. }, Some(contact)) = (*group.access(), contact) {
                 self.note_contact(if one == self.me.identity.id() { other } else { one }, contact, 0, false);
             }
             if !self.abandoned.contains(&group.id()) {
-                let _ = self.add_new(now, group, &[]);
+                let _ = self.add_labelled(now, group, &label, &[]);
             }
         }
     }

@@ -108,10 +108,16 @@ impl Node {
         self.add_new(now, group, &[])
     }
 
-    pub(super) fn add_new(
+    fn add_new(&mut self, now: Time, group: GroupRef, nodes: &[SocketAddr]) -> Result<GroupId, CommandError> {
+        let label = group.name().to_owned();
+        self.add_labelled(now, group, &label, nodes)
+    }
+
+    pub(super) fn add_labelled(
         &mut self,
         now: Time,
         group: GroupRef,
+        label: &str,
         nodes: &[SocketAddr],
     ) -> Result<GroupId, CommandError> {
         let id = group.id();
@@ -122,7 +128,7 @@ impl Node {
             return Err(CommandError::TooManyGroups);
         }
         let is_founder = group.is_private() && group.is_founder(self.me.identity.id());
-        let label = self.free_label(group.name());
+        let label = self.free_label(label);
         let record = GroupRecord { group: group.clone(), label: label.clone() };
         self.stored.set(group_name(id), Some(record.encoded().into()));
         self.add(now, group, label, nodes)?;

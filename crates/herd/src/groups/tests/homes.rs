@@ -176,3 +176,18 @@ fn a_node_remembers_its_nickname_its_relay_and_offline_members() {
     nodes.restart(1);
     assert_eq!(nodes.done(1, "nick"), "anna", "a later --nick still wins");
 }
+
+#[test]
+fn names_mean_the_same_groups_and_users_on_a_second_machine() {
+    let mut nodes = homes(5);
+    nodes.script(&[(1, "follow tea"), (1, "found private tea")]);
+    let follow = format!("follow {}", nodes.done(1, "invite tea-2"));
+    nodes.script(&[(2, &follow), (3, "nick n2"), (3, "follow tea"), (3, "to n1 hello")]);
+    nodes.attrs.insert(4, json!({ "identity": seed_letters([2; 32]), "nick": "n1" }));
+    nodes.world.crash(Peer(4));
+    nodes.world.log_mut(Peer(4)).clear();
+    nodes.restart(4);
+    nodes.script(&[(4, "say tea-2 one"), (4, "to n2 two")]);
+    assert_eq!((nodes.log(3, "tea").len(), nodes.log(3, "n1").len()), (0, 1), "the stranger gets neither");
+    assert_eq!([nodes.log(2, "tea"), nodes.log(2, "n1")], [["n1 one"], ["n1 two"]]);
+}

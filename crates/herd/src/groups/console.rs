@@ -92,6 +92,7 @@ impl Node {
     fn write_command(&mut self, now: Time, verb: &str, rest: &str, writer: u64) -> Result<(), String> {
         let (name, text) = split(rest);
         let group = if verb == "to" {
+            self.check_recipient(name)?;
             let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
             self.follow_person(now, person).map_err(text_of)?
         } else {

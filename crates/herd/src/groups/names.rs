@@ -82,6 +82,18 @@ impl Names {
         (self.owners.get(&nick.to_ascii_lowercase()) == Some(&person)).then_some(nick.as_str())
     }
 
+    /// The first of `others` who is shown with a key prefix because `owner` has their nickname.
+    pub(super) fn namesake(
+        &self,
+        owner: PersonId,
+        mut others: impl Iterator<Item = PersonId>,
+    ) -> Option<PersonId> {
+        let nick = self.owned_nick(owner)?;
+        others.find(|other| {
+            *other != owner && self.nicks.get(other).is_some_and(|(_, it)| it.eq_ignore_ascii_case(nick))
+        })
+    }
+
     /// Looks up a user by display name or public key.
     pub fn find(&self, text: &str) -> Option<PersonId> {
         if let Ok(person) = text.parse() {

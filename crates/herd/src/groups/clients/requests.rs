@@ -19,6 +19,13 @@ const NO_ACCOUNTS: &str = "This node belongs to one person, and has no accounts"
 
 impl Chat<'_> {
     pub(super) fn execute(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
+        if let Request::Say { to: nick, .. } | Request::Invite { nick, .. } = &request
+            && !nick.eq_ignore_ascii_case(SERVICE)
+            && let Err(why) = self.node.check_recipient(nick)
+        {
+            events.numeric(401, &[nick], &why);
+            return Progress::Done;
+        }
         let result = match request {
             Request::Enter(entry) => {
                 self.enter(client, &entry, events);

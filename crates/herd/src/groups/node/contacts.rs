@@ -79,6 +79,24 @@ impl Node {
         members.chain(partners).filter(move |person| seen.insert(*person))
     }
 
+    /// Refuses to start a conversation by a nickname that means a stranger, if a friend has it too.
+    pub(in crate::groups) fn check_recipient(&self, name: &str) -> Result<(), String> {
+        let Some(person) = self.find_person(name).filter(|it| self.name_of(*it).eq_ignore_ascii_case(name))
+        else {
+            return Ok(());
+        };
+        if self.find_direct(person).is_some() || self.friends().any(|friend| friend == person) {
+            return Ok(());
+        }
+        let Some(friend) = self.names.namesake(person, self.friends()) else { return Ok(()) };
+        Err(format!(
+            "several users are called {name}, and the one in your private groups or conversations is {}. To \
+             write to the other, use `ovid herd to {name}^{}`",
+            self.name_of(friend),
+            person.mark()
+        ))
+    }
+
     pub(super) fn contact(&self, person: PersonId) -> Option<Contact> {
         self.contacts.get(&person).cloned().or_else(|| {
             let known = self.groups.values().find_map(|group| group.follower.people().get(person))?;

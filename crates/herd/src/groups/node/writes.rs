@@ -16,7 +16,7 @@ use crate::groups::history::Run;
 use crate::groups::message::{Content, GroupId, Kind, Message, MessageId, Place};
 use crate::groups::packet::Signed;
 use crate::groups::person::{BoxKey, PersonId};
-use crate::groups::policy::PolicyChange;
+use crate::groups::policy::{PolicyChange, PolicyError, Role};
 use crate::groups::presence::CALLS_MAX;
 use crate::groups::relay::ItemKey;
 
@@ -200,6 +200,17 @@ impl Node {
             let messages = group.follower.write_topic(at, &self.me, topic)?;
             self.send(now, id, messages);
             return Ok(());
+        }
+        // An outsider can be removed in advance. But if a member has the same nickname, the user probably means
+        // that member, who would keep reading.
+        let policy = group.follower.policy();
+        if let PolicyChange::Removed { person, yes: true }
+        | PolicyChange::Muted { person, .. }
+        | PolicyChange::Moderator { person, .. } = change
+            && policy.role(person) == Role::Outsider
+            && self.names.namesake(person, policy.members().keys().copied()).is_some()
+        {
+            return Err(PolicyError::Outsider.into());
         }
         group.follower.change_policy(at, &self.me, change)?;
         self.plan_mail(id, now);

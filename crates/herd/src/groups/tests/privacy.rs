@@ -158,6 +158,24 @@ fn a_name_means_the_private_group_to_which_the_user_was_invited() {
 }
 
 #[test]
+fn a_stranger_is_not_mistaken_for_a_member_with_the_same_nickname() {
+    let mut nodes = Nodes::new(3, false);
+    nodes.script(&[(2, "nick n1"), (2, "follow town"), (0, "follow town")]);
+    nodes.tea(0, &[1]);
+    for line in ["remove tea n1", "mute tea n1", "dismiss tea n1", "to N1 secret"] {
+        assert!(matches!(nodes.ask(0, line), Answer::Error(_)), "{line}");
+    }
+    let (member, stranger) = (nodes.members(0).remove(1), Identity::of_seed([3; 32]).id().mark());
+    nodes.script(&[
+        (0, &format!("to n1^{stranger} one")),
+        (0, "to n1 two"),
+        (0, &format!("remove tea {member}")),
+    ]);
+    assert_eq!(nodes.log(2, "n0"), ["n0 one", "n0 two"]);
+    assert_eq!(nodes.members(0), ["n0"]);
+}
+
+#[test]
 fn only_members_see_the_topic() {
     let mut nodes = Nodes::new(4, false);
     nodes.tea(0, &[1, 2]);

@@ -18,6 +18,13 @@ impl Lab {
         lines.iter().filter_map(|line| Some(line.split_once(":Your messages to ")?.1.to_owned())).collect()
     }
 
+    /// Founds a private group on node 0, and returns the IRC command that joins it.
+    fn found_tea(&mut self) -> String {
+        self.command(0, "found private tea");
+        let answer: serde_json::Value = serde_json::from_str(&self.command(0, "invite tea")).expect("JSON");
+        format!("JOIN #tea {}", answer["done"].as_str().expect("an invitation"))
+    }
+
     fn restart(&mut self, node: u32) {
         let agent = self.make(Peer(node));
         self.world.restart(Peer(node), agent);
@@ -101,4 +108,16 @@ fn a_client_learns_that_a_message_is_waiting_then_held_then_delivered() {
         lab.run(60_000);
         assert_eq!(lab.deliveries(ann), [notice]);
     }
+}
+
+#[test]
+fn neither_a_message_nor_an_invitation_goes_to_a_stranger_with_a_friends_nickname() {
+    let (mut lab, ann, stranger) = Lab::in_mercury();
+    let (friend, join) = (lab.client(2, "bob"), lab.found_tea());
+    lab.say(friend, &join);
+    lab.run(5_000);
+    for line in ["PRIVMSG bob :secret", "INVITE bob #tea"] {
+        assert!(lab.ask(ann, line).concat().contains("several users are called bob"), "{line}");
+    }
+    assert_eq!(lab.messages(stranger), [""; 0]);
 }

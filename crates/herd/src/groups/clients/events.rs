@@ -14,7 +14,7 @@ use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::message::{Content, GroupId, Kind as HerdKind, Message, Place};
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
-use crate::groups::policy::Change;
+use crate::groups::policy::{Change, Role};
 use crate::groups::presence;
 
 /// The maximum number of missed messages sent to a client in one batch.
@@ -278,8 +278,8 @@ impl Chat<'_> {
     }
 
     pub(super) fn came(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
-        let is_removed = self.node.group(id).is_none_or(|group| group.follower().policy().is_removed(person));
-        if person == self.me() || is_removed || !self.state.present.entry(id).or_default().insert(person) {
+        let is_outsider = self.node.group(id).is_none_or(|group| group.role(person) == Role::Outsider);
+        if person == self.me() || is_outsider || !self.state.present.entry(id).or_default().insert(person) {
             return;
         }
         let away = self.away_of(id, person);
@@ -380,11 +380,12 @@ impl Chat<'_> {
                 if *yes {
                     self.removed(id, *person, by, events);
                 } else {
-                    self.readmitted(id, *person, events);
+                    self.admitted(id, *person, events);
                 }
             }
-            // Nothing to report, because new members appear when they come online.
-            Change::Member { .. } => {}
+            Change::Member { person, .. } if *person == self.me() => {}
+            Change::Member { person, yes: true } => self.admitted(id, *person, events),
+            Change::Member { person, yes: false } => self.left_group(id, *person, events),
         }
     }
 
@@ -408,7 +409,7 @@ impl Chat<'_> {
         }
     }
 
-    fn readmitted(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
+    fn admitted(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
         if person == self.me() {
             for conn in self.state.all() {
                 self.unhide(conn, id, events);

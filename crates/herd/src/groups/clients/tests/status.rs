@@ -121,3 +121,20 @@ fn neither_a_message_nor_an_invitation_goes_to_a_stranger_with_a_friends_nicknam
     }
     assert_eq!(lab.messages(stranger), [""; 0]);
 }
+
+#[test]
+fn the_holder_of_a_closed_invitation_appears_only_once_admitted() {
+    let (mut lab, ann, bob) = Lab::in_mercury();
+    let join = lab.found_tea();
+    lab.command(0, "close tea");
+    lab.say(bob, &join);
+    lab.run(5_000);
+    lab.say(ann, "NAMES #tea");
+    let lines = lab.lines(ann).concat();
+    assert!(lines.contains("~ann") && !lines.contains("bob"), "{lines}");
+    lab.say(ann, "INVITE bob #tea");
+    lab.run(5_000);
+    lab.say(bob, "JOIN #tea");
+    let lines = lab.lines(ann);
+    assert!(lines.iter().any(|line| line.contains("bob") && line.contains("JOIN #tea")), "{lines:?}");
+}

@@ -171,13 +171,25 @@ pub(super) fn invite(args: &InviteArgs) -> anyhow::Result<()> {
 
 pub(super) fn close(args: &CloseArgs) -> anyhow::Result<()> {
     let invitation = args.invitation.as_deref().unwrap_or_default();
-    show_done(args.group.node.send(&format!("close {} {invitation}", args.group.group))?)
+    revoke(&args.group.node, &format!("close {} {invitation}", args.group.group))
+}
+
+/// Sends a command that takes a right away, and warns if no other node can learn of it.
+fn revoke(node: &NodeArgs, line: &str) -> anyhow::Result<()> {
+    show_done(node.send(line)?)?;
+    if matches!(node.send("status"), Ok(Answer::Done(line)) if line.contains(" connected=0")) {
+        print_note("waiting: this node is not connected, so the other members do not know of this yet");
+    }
+    Ok(())
 }
 
 pub(super) fn tell(args: &TellArgs) -> anyhow::Result<()> {
     let (node, words) = args.node.with_final_option(&args.command)?;
     match words {
         [verb, _, ..] if verb == "follow" || verb == "found" => enter(&node, &words.join(" ")),
+        [verb, ..] if ["close", "remove", "mute", "dismiss"].contains(&verb.as_str()) => {
+            revoke(&node, &words.join(" "))
+        }
         _ => show_done(node.send(&words.join(" "))?),
     }
 }

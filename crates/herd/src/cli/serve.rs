@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::{HTTP, HTTP_FALLBACK, key};
 use crate::groups::PORT_DEFAULT;
+use crate::groups::group::INVITATION_PREFIX;
 use crate::groups::names::is_nick;
 
 #[derive(Debug, Args)]
@@ -262,6 +263,10 @@ fn print_greeting(args: &ServeArgs, advertised: SocketAddr, http: Port) {
     }
     if let Port(Some(http)) = http {
         let _ = writeln!(out, "in a browser:      http://{http}/");
+    }
+    for name in args.follow.iter().filter(|name| !name.starts_with(INVITATION_PREFIX)) {
+        let _ =
+            writeln!(out, "{name} is public, unless this node already knows a private group of that name");
     }
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::group::{Access, GroupRef, InvitationError};
 use super::message::{GroupId, Kind, MessageId};
-use super::node::{CommandError, Node};
+use super::node::{CommandError, Delivery, Node};
 use super::person::PersonId;
 use super::policy::Role;
 use crate::dht::Search;
@@ -119,6 +119,20 @@ impl Node {
         })
     }
 
+    fn leave_command(&mut self, now: Time, name: &str) -> Result<String, CommandError> {
+        let id = self.find_group(name)?;
+        let has_readers = self.members(id).len() > 1;
+        let undelivered = self.latest_lines(id, usize::MAX, |message, _| {
+            (has_readers && matches!(self.delivery(id, message)?, Delivery::Waiting | Delivery::Held))
+                .then(String::new)
+        });
+        self.unfollow(now, id)?;
+        Ok(match undelivered.len() {
+            0 => String::new(),
+            count => format!("{count} of your messages there had not been delivered, and may never arrive"),
+        })
+    }
+
     fn immediate_command(&mut self, now: Time, verb: &str, rest: &str) -> Result<Answer, String> {
         let (first, second) = split(rest);
         let done = |text: String| Ok(Answer::Done(text));
@@ -127,11 +141,7 @@ impl Node {
                 let id = self.follow_command(now, rest)?;
                 done(format!("you follow {}", self.label(id)))
             }
-            "leave" => {
-                let id = self.find_group(rest).map_err(text_of)?;
-                self.unfollow(now, id).map_err(text_of)?;
-                done(String::new())
-            }
+            "leave" => done(self.leave_command(now, rest).map_err(text_of)?),
             "found" => {
                 let (name, is_private) = if first == "private" { (second, true) } else { (rest, false) };
                 let id = self.found(now, name, is_private).map_err(text_of)?;

@@ -144,7 +144,7 @@ impl fmt::Display for Connection {
         match (self.is_connected, self.relays) {
             (false, _) => f.write_str(
                 "not connected to any other node, so messages wait here. To connect, start the node with \
-                 --join HOST or --lan",
+                 --join HOST or --lan, and check that the other node is running",
             ),
             (true, 0) => f.write_str("connected, without a relay"),
             (true, 1) => f.write_str("connected, with 1 relay"),

@@ -191,3 +191,22 @@ fn names_mean_the_same_groups_and_users_on_a_second_machine() {
     assert_eq!((nodes.log(3, "tea").len(), nodes.log(3, "n1").len()), (0, 1), "the stranger gets neither");
     assert_eq!([nodes.log(2, "tea"), nodes.log(2, "n1")], [["n1 one"], ["n1 two"]]);
 }
+
+#[test]
+fn a_home_whose_relay_is_gone_is_not_connected_although_datagrams_arrive() {
+    let mut nodes = homes(3);
+    nodes.world.crash(Peer(0));
+    nodes.script(&[(2, "follow town")]);
+    assert!(nodes.done(1, "connection").starts_with("not connected"));
+}
+
+#[test]
+fn leaving_warns_of_undelivered_messages() {
+    let mut nodes = homes(3);
+    nodes.tea(1, &[2]);
+    nodes.script(&[(1, "say tea one")]);
+    nodes.world.crash(Peer(2));
+    nodes.script(&[(1, "to n2 two")]);
+    assert_eq!(nodes.done(1, "leave tea"), "");
+    assert!(nodes.done(1, "leave n2").starts_with("1 of your messages"));
+}

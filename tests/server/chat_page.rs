@@ -132,3 +132,28 @@ fn a_user_on_a_phone_accepts_an_invitation_blocks_and_stays_logged_in_over_a_res
     press(&mut phone, "#back");
     see(&mut phone, "#blocked", "ann");
 }
+
+#[test]
+fn a_draft_outlasts_a_session_only_for_the_same_user() {
+    let Some(mut page) = browser() else { return };
+    let agent =
+        format!(r#""s0": {{"type": "messenger", "box": "{{0}}", "attrs": {{"log": "local"{ATTRS}}}}}"#);
+    let mut boxes = Boxes::new(1, &agent);
+    boxes.start(0, &[]);
+    register(&boxes, 0, &mut page, "ann");
+    submit(&mut page, "#open-name", "bob");
+    see(&mut page, "#name", "bob");
+    page.evaluate("document.querySelector('#text').value = 'secret'");
+    for (nick, is_new, draft) in [("ann", false, "secret"), ("eve", true, "")] {
+        // The session ends without the page's button, as it does after a ban.
+        page.load_after(|page| {
+            drop(page.evaluate("void fetch('v1/session', { method: 'DELETE', keepalive: true })"))
+        });
+        see(&mut page, "#enter", "Password");
+        page.evaluate(&format!("document.querySelector('#nick').value = {nick:?}"));
+        page.evaluate(&format!("document.querySelector('#register').checked = {is_new}"));
+        submit(&mut page, "#password", "open sesame");
+        see(&mut page, "#name", "bob");
+        assert_eq!(page.evaluate("document.querySelector('#text').value"), draft);
+    }
+}

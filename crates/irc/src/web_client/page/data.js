@@ -68,10 +68,13 @@ function renameConversation(from, to) {
 function keepUnsent() {
   const unsent = [...chat.conversations.values()].filter(hasUnsent).map(({ name, draft, outbox }) => ({ name, draft, outbox }));
   sessionStorage.setItem("unsent", JSON.stringify(unsent));
+  sessionStorage.setItem("unsent-by", chat.own);
 }
 
 /** Restores the saved unsent messages. The server may already have them, so the user decides whether to resend. */
 function restoreUnsent() {
+  // After a session has ended, someone else may log in. A Herd node has one user, whose nickname can change.
+  if (!chat.service.nick && !isOwn(sessionStorage.getItem("unsent-by") ?? chat.own)) sessionStorage.removeItem("unsent");
   for (const { name, draft, outbox } of JSON.parse(sessionStorage.getItem("unsent") ?? "[]")) {
     for (const message of outbox) message.error ||= "The server has not answered.";
     Object.assign(conversationOf(name), { draft, outbox });

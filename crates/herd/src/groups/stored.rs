@@ -110,7 +110,7 @@ pub(super) fn is_readable(name: &str, value: &Bytes) -> bool {
         "group" => is::<GroupRecord>(value),
         "held" => is::<Vec<MessageId>>(value),
         "keys" => is::<Keyring>(value),
-        "limited" => is::<Vec<Limited>>(value),
+        "limited" => Limited::read_list(value).is_some(),
         "mail" => is::<Item>(value),
         "message" => is::<Message>(value),
         "nick" | "nick-given" => std::str::from_utf8(value).is_ok(),
@@ -127,6 +127,16 @@ pub(super) fn is_readable(name: &str, value: &Bytes) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limited_invitations_of_the_first_layout_are_readable() {
+        let invitation = (((PersonId([7; 32]), 3_u32), u64::MAX), (5_u64, Vec::<PersonId>::new()));
+        for count in 1..4 {
+            let value = Bytes::from(vec![invitation.clone(); count].encoded());
+            assert!(is_readable("limited/group", &value));
+            assert_eq!(Limited::read_list(&value).map(|list| list.len()), Some(count));
+        }
+    }
 
     #[test]
     fn stored_values_survive_a_restart() {

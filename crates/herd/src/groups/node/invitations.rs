@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, encoded};
 use ovid_agent::time::Time;
 
@@ -15,6 +16,7 @@ use crate::groups::group::{GroupRef, GroupSecret, INVITATION_PREFIX, Invitation}
 use crate::groups::message::GroupId;
 use crate::groups::person::{Identity, PersonId, to_base32};
 use crate::groups::policy::{PolicyChange, PolicyError, Revocations, Role};
+use crate::groups::stored::read;
 
 /// The limits of an invitation. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +40,18 @@ pub(in crate::groups) struct Limited {
 }
 
 encoded! { struct Limited { key, uses, until_ms, after, admitted } }
+
+impl Limited {
+    /// Decodes a group's stored invitations. Their first layout lacks `admitted`.
+    pub(in crate::groups) fn read_list(value: &Bytes) -> Option<Vec<Self>> {
+        read(Some(value)).or_else(|| {
+            let first: Vec<((PersonId, u32), (u64, Revocations))> = read(Some(value))?;
+            let upgrade =
+                |((key, uses), (until_ms, after))| Self { key, uses, until_ms, after, admitted: Vec::new() };
+            Some(first.into_iter().map(upgrade).collect())
+        })
+    }
+}
 
 /// The maximum number of limited invitations per group that are open or were used recently.
 const LIMITED_MAX: usize = 1_000;

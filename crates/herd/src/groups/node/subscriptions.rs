@@ -15,7 +15,7 @@ use ovid_overlay::{MemberSettings, Options};
 use super::discovery::SEARCH_BACKOFF_FIRST;
 use super::invitations::limited_name;
 use super::relaying::receipts_name;
-use super::{CommandError, Contact, GROUPS_MAX, Group, GroupRecord, Node, NodeEvent, StatusEvent};
+use super::{CommandError, Contact, GROUPS_MAX, Group, GroupRecord, Limited, Node, NodeEvent, StatusEvent};
 use crate::groups::follower::Follower;
 use crate::groups::group::{Access, GroupRef, GroupSecret, INVITATION_PREFIX, Invitation, InvitationError};
 use crate::groups::message::{GroupId, Message, MessageId};
@@ -273,7 +273,7 @@ impl Node {
         group.follower.restore_held(read(former.get(&held_name(id))).unwrap_or_default());
         group.follower.restore_topics(read(former.get(&topics_name(id))).unwrap_or_default());
         group.follower.restore_receipts(read(former.get(&receipts_name(id))).unwrap_or_default());
-        group.limited = read(former.get(&limited_name(id))).unwrap_or_default();
+        group.limited = former.get(&limited_name(id)).and_then(Limited::read_list).unwrap_or_default();
         let mut invitations = Vec::new();
         // Recover the nicknames of offline users from their messages.
         for (message, content) in group.messages(Unbounded, Unbounded) {

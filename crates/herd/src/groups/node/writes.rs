@@ -201,8 +201,8 @@ impl Node {
             self.send(now, id, messages);
             return Ok(());
         }
-        // An outsider can be removed in advance. But if a member has the same nickname, the user probably means
-        // that member, who would keep reading.
+        // An outsider can be removed in advance. But if a member has the same nickname, the user probably
+        // means that member, who would keep reading.
         let policy = group.follower.policy();
         if let PolicyChange::Removed { person, yes: true }
         | PolicyChange::Muted { person, .. }

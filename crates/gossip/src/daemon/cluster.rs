@@ -400,6 +400,9 @@ impl Cluster {
     pub fn force_leave(&mut self, now: Time, name: &str, prune: bool) -> bool {
         let Some(id) = self.member_named(name).filter(|id| *id != self.own) else { return false };
         let age = if prune { self.settings.keep_left.saturating_sub(PRUNED_AFTER) } else { Duration::ZERO };
+        // The other members ignore a second `Left` update unless it has a higher incarnation number.
+        self.members
+            .change(id, |entry| entry.incarnation += u64::from(prune && entry.state == MemberState::Left));
         self.set_state(now, id, MemberState::Left, age);
         true
     }

@@ -144,6 +144,21 @@ fn a_member_that_has_left_or_was_removed_stays_away_until_it_starts_again() {
 }
 
 #[test]
+fn pruning_removes_a_member_everywhere_whether_it_has_failed_or_left() {
+    let mut network = Network::joined(1, 5);
+    let now = network.sim.now;
+    network.member(1).leave(now);
+    network.run(seconds(1.0));
+    network.sim.kill(1);
+    network.sim.kill(2);
+    network.run(seconds(20.0));
+    let now = network.sim.now;
+    assert!(["1", "2"].iter().all(|name| network.member(0).force_leave(now, name, true)));
+    network.run(seconds(90.0));
+    assert_eq!([0, 3, 4].map(|member| network.member(member).members().count()), [3; 3]);
+}
+
+#[test]
 fn stale_gossip_does_not_resurrect_a_member_that_has_left() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 12);

@@ -283,7 +283,8 @@ fn blocking(request: &HttpRequest, current: u64) -> Result<Option<Duration>, Htt
 
 /// The explanation for the endpoints that need a quorum, in a cluster that has none.
 pub(super) const NO_VOTERS: &str = "keys, sessions, transactions and external nodes need a quorum, but this \
-    daemon knows no voter: start three daemons with `ovid gossip serve --voters 3`, or one with `--voters 1`";
+    daemon knows no voter: if the cluster has voters, check that they are running and reachable; otherwise \
+    start three daemons with `ovid gossip serve --voters 3`, or one with `--voters 1`";
 
 /// If `path` is an unsupported part of Consul's API, returns the explanation.
 fn unsupported(path: &[&str]) -> Option<&'static str> {

@@ -62,6 +62,7 @@ pub(super) enum Step {
 }
 
 pub(super) const LOCAL: u32 = 0;
+const ELECTING: &str = "enough voters are connected, but they have not elected a leader; see their logs";
 
 impl Group {
     pub(super) fn statuses(&self) -> impl Iterator<Item = (u32, &String, &Status)> {
@@ -140,14 +141,10 @@ impl Group {
 
     /// Why there is no leader to send requests to, and what to do about it.
     pub(super) fn trouble(&self) -> String {
-        let list = |names: &mut dyn Iterator<Item = &String>| {
-            names.map(String::as_str).collect::<Vec<_>>().join(", ")
-        };
         if self.is_split() {
             let of_log = |log: &Option<u64>| {
                 list(
-                    &mut self
-                        .statuses()
+                    self.statuses()
                         .filter(|(.., status)| status.has_state && status.log == *log)
                         .map(|(_, name, _)| name),
                 )
@@ -161,49 +158,59 @@ impl Group {
         if let Some(disagreement) = self.disagreement().filter(|_| !self.has_log()) {
             return disagreement;
         }
-        let is_down = |name: &&String| self.status_of(name).is_none_or(|status| status.trouble.is_some());
-        let voters: Vec<&String> = match self.seats() {
-            seats if self.statuses().any(|(.., status)| status.has_state) => {
-                seats.iter().filter(|seat| seat.votes).map(|seat| &seat.name).collect()
-            }
-            _ => self.candidates.keys().collect(),
+        if !self.statuses().any(|(.., status)| status.has_state) {
+            return self.trouble_without_state();
+        }
+        let voters = || self.seats().iter().filter(|seat| seat.votes).map(|seat| &seat.name);
+        let is_empty = |name: &&String| {
+            self.status_of(name).is_some_and(|status| status.trouble.is_none() && !status.has_state)
         };
+        let (down, empty) = (voters().filter(|name| self.is_down(name)), voters().filter(is_empty));
+        let size = voters().count();
+        if (down.clone().count() + empty.clone().count()) * 2 < size {
+            return ELECTING.to_owned();
+        }
+        let cause = match (list(down), list(empty)) {
+            (down, empty) if empty.is_empty() => format!("are down or unreachable: {down}"),
+            (down, empty) if down.is_empty() => format!(
+                "have no complete copy of the keys: {empty}; if their data is lost permanently, see \
+                 `ovid gossip voters recover --help`"
+            ),
+            (down, empty) => format!(
+                "are down or unreachable: {down}, and these have no complete copy of the keys: {empty}"
+            ),
+        };
+        format!("a majority of the {size} voters is needed, but these {cause}")
+    }
+
+    /// The trouble if no connected candidate has the store, and so none knows who the voters are.
+    fn trouble_without_state(&self) -> String {
+        let joined = self.candidates.len();
         let size =
             self.candidates.values().map(|candidate| candidate.advert.voters).max().unwrap_or_default();
-        match list(&mut voters.iter().copied().filter(is_down)) {
-            _ if !self.has_log() && voters.len() < size => {
-                format!(
-                    "the group needs {size} daemons with --voters {size}, but only {} joined so far",
-                    voters.len()
-                )
-            }
-            _ if !self.forming_error.is_empty() && self.own_status().is_some_and(|own| own.leads) => {
-                format!("the group has not formed yet: {}", self.forming_error)
-            }
-            down if down.is_empty()
-                && self.has_log()
-                && self.statuses().all(|(.., status)| status.is_fresh) =>
-            {
-                let knowing = list(
-                    &mut self
-                        .candidates
-                        .iter()
-                        .filter(|(_, known)| known.advert.has_log)
-                        .map(|(name, _)| name),
-                );
-                format!(
-                    "no running voter has the cluster's data; if it is lost permanently, empty the data folders of {knowing}"
-                )
-            }
-            down if down.is_empty() => {
-                "the voters are connected, but have not elected a leader; see `ovid gossip voters list`"
-                    .to_owned()
-            }
-            down => format!(
-                "a majority of the {} voters is needed, but these are down or unreachable: {down}",
-                voters.len()
-            ),
+        let down = list(self.candidates.keys().filter(|name| self.is_down(name)));
+        if !self.has_log() && joined < size {
+            format!("the group needs {size} daemons with --voters {size}, but only {joined} joined so far")
+        } else if !self.forming_error.is_empty() && self.own_status().is_some_and(|own| own.leads) {
+            format!("the group has not formed yet: {}", self.forming_error)
+        } else if !down.is_empty() {
+            format!(
+                "no running voter has the cluster's data, and these are down or unreachable: {down}; start them, \
+                 or if they are lost permanently, run `ovid gossip force-leave NAME --prune` and wait a minute"
+            )
+        } else if self.has_log() && self.statuses().all(|(.., status)| status.is_fresh) {
+            let knowing = self.candidates.iter().filter(|(_, known)| known.advert.has_log);
+            format!(
+                "no running voter has the cluster's data; if it is lost permanently, empty the data folders of {}",
+                list(knowing.map(|(name, _)| name))
+            )
+        } else {
+            ELECTING.to_owned()
         }
+    }
+
+    fn is_down(&self, name: &str) -> bool {
+        self.status_of(name).is_none_or(|status| status.trouble.is_some())
     }
 
     /// Whether to drop Raft messages from the peer on `link`, because the peer belongs to a different log. An
@@ -268,4 +275,8 @@ impl Group {
         let (other, theirs) = alive.find(|(_, theirs)| *theirs != size)?;
         Some(format!("{first} has --voters {size} and {other} has --voters {theirs}; they must agree"))
     }
+}
+
+fn list<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    names.map(String::as_str).collect::<Vec<_>>().join(", ")
 }

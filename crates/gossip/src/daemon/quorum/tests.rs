@@ -57,6 +57,21 @@ fn empty_disks_never_found_a_second_log_while_a_voter_with_data_is_known() {
 }
 
 #[test]
+fn the_error_without_a_leader_tells_empty_disks_from_unreachable_voters() {
+    let intact = || Some(Status { is_ready: false, ..voter(1, 1, false) });
+    for ([a, b, c], expected) in [
+        ([intact(), None, None], "3 voters is needed, but these are down or unreachable: b, c"),
+        ([intact(), Some(fresh()), Some(fresh())], "no complete copy of the keys: b, c; if"),
+        ([intact(), Some(fresh()), None], "unreachable: c, and these have no complete copy of the keys: b"),
+        ([intact(), intact(), None], "have not elected a leader"),
+        ([Some(fresh()), None, None], "force-leave"),
+    ] {
+        let trouble = group(3, &[("a", a), ("b", b), ("c", c)]).trouble();
+        assert!(trouble.contains(expected), "{trouble}");
+    }
+}
+
+#[test]
 fn an_empty_voter_ignores_the_log_that_a_recovery_has_abandoned() {
     let (abandoned, alone) =
         (Status { is_ready: false, ..voter(1, 1, false) }, Status { seats: Vec::new(), ..voter(2, 2, true) });

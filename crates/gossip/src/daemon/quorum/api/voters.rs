@@ -54,6 +54,7 @@ impl Quorum {
                 _ if leader == Some(name) => "leader",
                 Some(seat) if seat.votes => "follower",
                 Some(_) => "joining",
+                None if seats.is_empty() && status.is_none() => "unknown",
                 None => "standby",
             };
             let state = match status {
@@ -66,6 +67,9 @@ impl Quorum {
                 }
                 Some(_) if leader.is_some() && seat.is_some_and(|seat| !seat.is_current) => {
                     "behind".to_owned()
+                }
+                Some(status) if seat.is_some() && leader.is_none() && !status.has_state => {
+                    "has no complete copy".to_owned()
                 }
                 Some(_) => "up".to_owned(),
             };

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::ensure;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use ovid_agent::text::{print_note, stdout};
@@ -147,6 +148,10 @@ fn get(GetArgs { read, key }: &GetArgs) -> anyhow::Result<Option<String>> {
 }
 
 fn put(PutArgs { daemon, key, value, cas }: &PutArgs) -> anyhow::Result<Option<String>> {
+    ensure!(
+        !key.starts_with('/'),
+        "a key must not start with a slash, because Consul's clients cannot read it"
+    );
     let mut bytes = value.clone().into_vec();
     if value == "-" {
         bytes.clear();
@@ -208,7 +213,7 @@ fn list(ListArgs { keys, json }: &ListArgs) -> anyhow::Result<()> {
 impl ReadArgs {
     /// Reads a key or prefix. `shape` is the query parameter `raw` or `recurse`. `None` if nothing matches.
     fn fetch(&self, key: &str, shape: &str) -> anyhow::Result<Option<Bytes>> {
-        self.daemon.find(self.with_consistency(target(key).with(shape, "")))
+        self.daemon.find(self.with_consistency(target(key.trim_start_matches('/')).with(shape, "")))
     }
 
     fn with_consistency(&self, target: Target) -> Target {

@@ -16,6 +16,7 @@ const OPS_MAX: usize = 128;
 
 pub(super) fn kv(request: &HttpRequest) -> Result<Call, HttpResponse> {
     let KvRequest { key, operation } = consul_kv::parse(request)?;
+    let key = if request.path.contains("//") { collapse_slashes(&key, &operation)? } else { key };
     let op = match operation {
         Operation::Get(shape, options) => {
             let is_raw = shape == Shape::Raw;
@@ -79,6 +80,17 @@ pub(super) fn restore(request: &HttpRequest) -> Result<Call, HttpResponse> {
         }
         _ => Err(error(400, "expected the numeric parameter id, and either part or parts")),
     }
+}
+
+/// Removes leading and repeated slashes. Consul redirects to that path, and clients rely on it.
+fn collapse_slashes(key: &str, operation: &Operation) -> Result<String, HttpResponse> {
+    // With an empty variable, `app/$NAME/` would delete all of `app/`.
+    if *operation == Operation::DeleteTree {
+        return Err(error(400, "nothing was deleted, because the prefix has a leading or repeated slash"));
+    }
+    let key: String = key.split_inclusive('/').filter(|segment| *segment != "/").collect();
+    consul_kv::check_key(&key, matches!(operation, Operation::Get(Shape::Tree | Shape::Names { .. }, _)))?;
+    Ok(key)
 }
 
 fn op_of(path: &str, value: &Value) -> Result<Op, HttpResponse> {

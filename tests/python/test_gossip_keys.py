@@ -1,0 +1,34 @@
+"""Operates the gossip daemon's keys, on real processes."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+
+from consul_support import LIMIT_SECONDS, OVID, Agent, AgentCase, run
+from grading_support import wait_for
+
+
+def kv(agent: Agent, *words: str) -> subprocess.CompletedProcess[str]:
+    return run(OVID, "gossip", "kv", *words, "--http", agent.http)
+
+
+class OperatorTest(AgentCase):
+    def voters(self, count: int) -> list[Agent]:
+        agents = [self.agent(host, f"n{host}") for host in range(1, count + 1)]
+        for agent in agents:
+            join = [] if agent is agents[0] else ["--join", agents[0].ip]
+            agent.start_ovid("--voters", str(count), *join)
+        self.assertTrue(wait_for(lambda: agents[0].request("GET", "kv/?keys")[0] == 200, LIMIT_SECONDS))
+        return agents
+
+    def test_leading_and_repeated_slashes_are_ignored(self) -> None:
+        (agent,) = self.voters(1)
+        agent.request("PUT", "kv/a//b", 1)
+        agent.request("PUT", "kv/%2Fliteral", 2)
+        self.assertEqual(agent.request("GET", "kv//a/b?raw"), (200, 1))
+        for method, path in [("DELETE", "kv/a//?recurse"), ("DELETE", "kv//?recurse"), ("PUT", "kv//")]:
+            self.assertEqual(agent.request(method, path)[0], 400, path)
+        self.assertIn("slash", kv(agent, "put", "/c", "3").stderr)
+        exported = json.loads(self.ok(kv(agent, "export", "/")))
+        self.assertEqual([entry["key"] for entry in exported], ["/literal", "a/b"])

@@ -32,3 +32,18 @@ class OperatorTest(AgentCase):
         self.assertIn("slash", kv(agent, "put", "/c", "3").stderr)
         exported = json.loads(self.ok(kv(agent, "export", "/")))
         self.assertEqual([entry["key"] for entry in exported], ["/literal", "a/b"])
+
+    def test_an_import_keeps_flags_and_never_merges_namespaces(self) -> None:
+        (agent,) = self.voters(1)
+        file = self.folder / "keys.json"
+        for entries, status in [
+            ([{"key": "a", "Flags": 7, "value": "aG\nk=\n"}, {"Key": "b", "Value": None}], 0),
+            ([{"key": "c", "value": ""}, {"key": "a", "value": "", "namespace": "other"}], 2),
+            ([{"key": "a", "valeu": "aGk="}], 2),
+        ]:
+            file.write_text(json.dumps(entries))
+            self.assertEqual(kv(agent, "import", str(file)).returncode, status, entries)
+        self.assertEqual(
+            json.loads(self.ok(kv(agent, "export"))),
+            [{"key": "a", "flags": 7, "value": "aGk="}, {"key": "b", "flags": 0, "value": ""}],
+        )

@@ -29,6 +29,22 @@ struct BackupFile {
     nodes: BTreeMap<String, Node>,
 }
 
+/// An entry of an import file. Like `consul kv import`, this also accepts the output of `/v1/kv/?recurse`.
+#[derive(Deserialize)]
+struct Imported {
+    #[serde(alias = "Key")]
+    key: String,
+    #[serde(alias = "Flags")]
+    flags: Option<u64>,
+    /// May be null, but is required, so that a misspelt field does not empty the key.
+    #[serde(alias = "Value", deserialize_with = "Option::deserialize")]
+    value: Option<String>,
+    #[serde(alias = "Namespace")]
+    namespace: Option<String>,
+    #[serde(alias = "Partition")]
+    partition: Option<String>,
+}
+
 const FORMAT: u32 = 1;
 /// The target size of a request. A large key or node can exceed it.
 const PART_BYTES: usize = 256 << 10;
@@ -47,7 +63,18 @@ pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
 }
 
 pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()> {
-    let keys: Vec<Exported> = read(file, "a list of keys, as `consul kv export` writes it")?;
+    let entries: Vec<Imported> = read(file, "a list of keys, as `consul kv export` writes it")?;
+    let mut keys = Vec::with_capacity(entries.len());
+    for Imported { key, flags, value, namespace, partition } in entries {
+        ensure!(
+            [namespace, partition].iter().flatten().all(|name| name.is_empty() || name == "default"),
+            "{}: the key {key:?} has a namespace or partition, which ovid does not support: make it a prefix of the key",
+            file.display()
+        );
+        // The `base64` command wraps its output.
+        let value = value.unwrap_or_default().replace(['\r', '\n'], "");
+        keys.push(Exported { key, flags: flags.unwrap_or_default(), value });
+    }
     validate(file, &keys)?;
     let (total, mut done) = (keys.len(), 0);
     let bar = progress::bar("importing {pos} of {len} keys", Some(total as u64));

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import http.client
 import json
 import subprocess
 
@@ -47,3 +48,12 @@ class OperatorTest(AgentCase):
             json.loads(self.ok(kv(agent, "export"))),
             [{"key": "a", "flags": 7, "value": "aGk="}, {"key": "b", "flags": 0, "value": ""}],
         )
+
+    def test_a_stale_read_without_a_leader_reports_its_age(self) -> None:
+        survivor, other = self.voters(2)
+        other.process.kill()
+        self.assertTrue(wait_for(lambda: survivor.request("GET", "kv/a")[0] == 500, LIMIT_SECONDS))
+        connection = http.client.HTTPConnection(survivor.http, timeout=LIMIT_SECONDS)
+        self.addCleanup(connection.close)
+        connection.request("GET", "/v1/kv/a?stale")
+        self.assertGreaterEqual(int(connection.getresponse().getheader("X-Consul-LastContact", "")), 3000)

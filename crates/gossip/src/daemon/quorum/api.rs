@@ -52,6 +52,7 @@ pub(super) enum Then {
 
 /// A command has to fit into one record of the log.
 const COMMAND_BYTES_MAX: usize = 1_000_000;
+const LAST_CONTACT: &str = "x-consul-lastcontact";
 
 /// Whether a request is for this module. Except on loopback, these routes need the token even for reads.
 pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
@@ -189,7 +190,7 @@ impl Quorum {
             (_, Err(response)) => return out.respond(exchange, failure(response)),
             (Then::FetchNodes, Ok(reply)) if reply.status == 200 => (Read::Nodes, false, Then::ShowNodes),
             (Then::FetchNodes, Ok(reply)) => {
-                return out.respond(exchange, self.response(reply, false, false));
+                return out.respond(exchange, self.response(now, reply, false, false));
             }
             (Then::RespondOrRead { read, is_stale, is_raw, is_pretty }, Ok(reply))
                 if reply.is_unchanged() =>
@@ -200,14 +201,20 @@ impl Quorum {
                 Then::Respond { is_raw, is_pretty } | Then::RespondOrRead { is_raw, is_pretty, .. },
                 Ok(reply),
             ) => {
-                return out.respond(exchange, self.response(reply, is_raw, is_pretty));
+                return out.respond(exchange, self.response(now, reply, is_raw, is_pretty));
             }
         };
         self.pending.insert(exchange, then);
         self.query(now, Caller::Http(exchange), &Query::Read { read, after: 0 }, is_stale, Duration::ZERO);
     }
 
-    fn response(&self, Reply { status, index, body }: Reply, is_raw: bool, is_pretty: bool) -> HttpResponse {
+    fn response(
+        &self,
+        now: Time,
+        Reply { status, index, body }: Reply,
+        is_raw: bool,
+        is_pretty: bool,
+    ) -> HttpResponse {
         let parsed = || serde_json::from_slice::<Value>(&body).unwrap_or_default();
         let response = match body.first() {
             Some(b'n') => HttpResponse::empty(status),
@@ -218,7 +225,11 @@ impl Quorum {
             _ if is_pretty => consul::pretty(HttpResponse::new("application/json", body).with_status(status)),
             _ => HttpResponse::new("application/json", body).with_status(status),
         };
-        with_index(response, index, self.has_leader())
+        let mut response = with_index(response, index, self.has_leader());
+        // Clients use this header to limit the age of a stale read.
+        let Some(since) = self.leaderless_since else { return response };
+        response.headers.retain(|(name, _)| name != LAST_CONTACT);
+        response.with_header(LAST_CONTACT, now.since(since).as_millis().to_string())
     }
 }
 

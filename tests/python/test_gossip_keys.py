@@ -57,3 +57,10 @@ class OperatorTest(AgentCase):
         self.addCleanup(connection.close)
         connection.request("GET", "/v1/kv/a?stale")
         self.assertGreaterEqual(int(connection.getresponse().getheader("X-Consul-LastContact", "")), 3000)
+
+    def test_a_voter_that_restarts_without_its_flag_warns(self) -> None:
+        (agent,) = self.voters(1)
+        agent.process.kill()
+        agent.process.wait()
+        agent.start_ovid()
+        self.assertIn("does not vote", agent.output())

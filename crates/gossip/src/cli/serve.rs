@@ -167,6 +167,11 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     let hangups = Signals::new([SIGHUP]).context("cannot handle SIGHUP")?;
     let Configured { host, settings, mut warnings } = args.read_files()?;
     let options = &Options::of(args, &settings, &mut warnings)?;
+    if options.voters.is_none() && options.data.join("gossip/voter.store").exists() {
+        let warning = "this daemon has run with --voters before, and does not vote without it: add the flag, \
+                       unless the daemon has been removed from the voters";
+        warnings.push(warning.to_owned());
+    }
     print_warnings(&warnings);
     ovid_server::cli::start_log(options.verbose);
     // The folder contains keys, so only its owner may access it.

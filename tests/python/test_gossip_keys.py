@@ -64,3 +64,9 @@ class OperatorTest(AgentCase):
         agent.process.wait()
         agent.start_ovid()
         self.assertIn("does not vote", agent.output())
+
+    def test_registering_a_member_succeeds_only_if_it_changes_nothing(self) -> None:
+        (agent,) = self.voters(1)
+        for change, status in [({}, 200), ({"Address": "::1"}, 400), ({"Service": {"Service": "db"}}, 400)]:
+            body = {"Node": "n1", "Address": agent.ip, **change}
+            self.assertEqual(agent.request("PUT", "catalog/register", body)[0], status, change)

@@ -13,7 +13,11 @@ use crate::daemon::quorum::store::{Command, Node, Registration};
 use crate::daemon::settings::check_member_name;
 
 pub(super) fn register(request: &HttpRequest, directory: &Directory) -> Result<Call, HttpResponse> {
-    let registration = registration_of(&body(request)?, directory).map_err(invalid)?;
+    let value = body(request)?;
+    if restates_member(&value, directory).map_err(invalid)? {
+        return Ok(Call::Respond(HttpResponse::json(&true)));
+    }
+    let registration = registration_of(&value, directory).map_err(invalid)?;
     Ok(Call::Command(Command::Register(Box::new(registration))))
 }
 
@@ -24,6 +28,19 @@ pub(super) fn deregister(request: &HttpRequest, directory: &Directory) -> Result
         Ok(Call::Command(Command::Deregister { node: node_of(&fields, directory)?, service, check }))
     };
     parse(&body(request)?).map_err(invalid)
+}
+
+/// Whether a registration has only a member's name and address, which the catalog already lists. Clients such
+/// as tooz send this before they create a session.
+fn restates_member(value: &Value, directory: &Directory) -> Result<bool, FieldError> {
+    let fields = Fields::of("", value)?;
+    let (name, address) = (fields.text("Node")?, fields.text("Address")?);
+    let is_bare =
+        ["Service", "Check", "Checks", "NodeMeta"].into_iter().all(|field| fields.value(field).is_none());
+    Ok(is_bare
+        && directory
+            .member(&name)
+            .is_some_and(|member| member.state.is_alive() && member.address.ip().to_string() == address))
 }
 
 fn registration_of(value: &Value, directory: &Directory) -> Result<Registration, FieldError> {

@@ -123,7 +123,7 @@ fn the_page_says_why_keys_are_unavailable() {
     expect(page, "#refusal", "--voters 1");
     assert_eq!(page.text("#token-form"), "");
 
-    // A daemon wants no token on loopback, so this stands in for one on another host.
+    // A daemon requires no token on loopback, so this mocks a daemon on another host.
     page.evaluate(
         "const real = fetch; window.fetch = (url, options) => url.startsWith('ui/') \
          || options.headers['x-consul-token'] === 'right' ? real(url, options) : new Response('', { status: 403 })",

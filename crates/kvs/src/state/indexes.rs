@@ -17,7 +17,7 @@ use crate::protocol::{Action, Change, Reply, Request, Verdict};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Indexes {
     offset: u64,
-    /// The index of the last removal or arrival of any key. It stands in for the tombstones.
+    /// The index of the last removal or arrival of any key. It replaces the tombstones.
     floor: u64,
 }
 

@@ -15,14 +15,14 @@ mod job;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Exchange, HttpRequest, HttpResponse, HttpSettings, Input, Mistake, NetworkEvent, Outbox, PortId, Setup,
+    Exchange, HttpRequest, HttpResponse, HttpSettings, Input, Mistake, NetworkEvent, Outbox, Setup,
 };
 use ovid_service::consul_kv::{VALUE_BYTES_MAX, WAIT_MAX, error};
+use ovid_service::port::ClientPort;
 
 use self::calls::Calls;
 use self::job::{Job, Next};
@@ -33,8 +33,8 @@ pub(crate) const ATTRS: &[&str] = &["http", "tokens", "origins", "tls", "timeout
 
 #[derive(Debug)]
 pub(crate) struct Gateway {
-    /// `None` in a simulation that passes requests in by itself.
-    port: Option<(SocketAddr, HttpSettings)>,
+    /// Not configured in a simulation that passes requests in by itself.
+    port: ClientPort,
     jobs: BTreeMap<Exchange, Job>,
     /// The memory that the jobs hold.
     bytes: usize,
@@ -60,13 +60,13 @@ impl Gateway {
             ..http
         };
         let id = ovid_agent::Gateway::unique_ids(setup).number();
-        Ok(at.map(|at| Self { port: Some((at, http)), ..Self::new(id, timeout) }))
+        Ok(at.map(|at| Self { port: ClientPort::new(Some(at), http), ..Self::new(id, timeout) }))
     }
 
     /// `id` must differ from that of every other gateway, including earlier incarnations.
     pub(crate) fn new(id: u64, timeout: Duration) -> Self {
         Self {
-            port: None,
+            port: ClientPort::default(),
             jobs: BTreeMap::new(),
             bytes: 0,
             calls: Calls::new(id, timeout),
@@ -78,13 +78,9 @@ impl Gateway {
 
     /// Handles the inputs that concern a gateway, except for replies.
     pub(crate) fn observe(&mut self, now: Time, input: &Input<'_, Message>, out: &mut Outbox<Message>) {
+        self.port.observe(now, input, out);
         match input {
-            Input::Start => {
-                if let Some((at, http)) = &self.port {
-                    out.serve(PortId(1), *at, http.clone());
-                    self.start(now, PROBE, Job::probe(), out);
-                }
-            }
+            Input::Start if self.port.is_configured() => self.start(now, PROBE, Job::probe(), out),
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
                 self.on_request(now, *exchange, request, out);
             }
@@ -145,12 +141,12 @@ impl Gateway {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.calls.deadline()
+        self.calls.deadline().into_iter().chain(self.port.deadline()).min()
     }
 
-    pub(crate) fn counters(&self) -> [(&'static str, u64); 2] {
+    pub(crate) fn counters(&self) -> [(&'static str, u64); 3] {
         let waiting = self.jobs.len() - usize::from(self.jobs.contains_key(&PROBE));
-        [("http_waiting", waiting as u64), ("http_timeouts", self.timeouts)]
+        [("http_waiting", waiting as u64), ("http_timeouts", self.timeouts), self.port.counter()]
     }
 
     fn start(&mut self, now: Time, exchange: Exchange, mut job: Job, out: &mut Outbox<Message>) {

@@ -17,8 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Commands, Configure, Exchange, HttpRequest, Input, Mistake, NetworkEvent, Outbox, PortId, Request,
-    Setup,
+    Agent, Commands, Configure, Exchange, HttpRequest, Input, Mistake, NetworkEvent, Outbox, Request, Setup,
 };
 
 use self::http::Operation;
@@ -26,13 +25,11 @@ use self::settings::Settings;
 use crate::client::{Client, Event, Timing};
 use crate::machine::{StateMachine, key_of};
 use crate::message::{Command, Message, REQUEST_BYTES_MAX, Response};
+use crate::port::ClientPort;
 
 pub(crate) struct Gateway<S> {
-    settings: Settings,
+    port: ClientPort,
     client: Client<Caller>,
-    /// Whether the last attempt to open the HTTP port has failed.
-    is_port_failing: bool,
-    reopen_at: Option<Time>,
     machine: PhantomData<fn() -> S>,
 }
 
@@ -47,19 +44,13 @@ enum Caller {
 impl<S: StateMachine> Configure for Gateway<S> {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let (settings, mut rng) = (Settings::read(setup)?, ovid_agent::Gateway::unique_ids(setup));
-        let Settings { timeout, idempotency, .. } = settings;
+        let Settings { port, timeout, idempotency } = settings;
         let client = Client::new(&mut rng, Timing { timeout, backoff: BACKOFF, hold: HOLD, idempotency });
-        Ok(Self { settings, client, is_port_failing: false, reopen_at: None, machine: PhantomData })
+        Ok(Self { port, client, machine: PhantomData })
     }
 }
 
 impl<S: StateMachine> Gateway<S> {
-    fn open_port(&self, out: &mut Outbox<Message>) {
-        if let Some(at) = self.settings.at {
-            out.serve(PortId(1), at, self.settings.http.clone());
-        }
-    }
-
     fn on_http(&mut self, now: Time, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<Message>) {
         let accepted = http::parse::<S>(request).and_then(|operation| match operation {
             Operation::Command(command) => self.on_command(now, Caller::Http(exchange), command),
@@ -69,7 +60,7 @@ impl<S: StateMachine> Gateway<S> {
                 Ok(())
             }
             Operation::OpenApi => {
-                out.respond(exchange, openapi::document::<S>(self.settings.http.access.is_limited()));
+                out.respond(exchange, openapi::document::<S>(self.port.needs_token()));
                 Ok(())
             }
         });
@@ -114,13 +105,8 @@ impl<S: StateMachine> Agent for Gateway<S> {
     type Msg = Message;
 
     fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
+        self.port.observe(now, &input, out);
         match input {
-            Input::Start => self.open_port(out),
-            Input::Outside(NetworkEvent::Listening { .. }) => self.is_port_failing = false,
-            Input::Outside(NetworkEvent::NotListening { .. }) => {
-                self.is_port_failing = true;
-                self.reopen_at = Some(now + REOPEN_INTERVAL);
-            }
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
                 self.on_http(now, exchange, request, out);
             }
@@ -129,12 +115,7 @@ impl<S: StateMachine> Agent for Gateway<S> {
             }
             Input::Commands { commands } => self.on_line(now, commands, out),
             Input::Message { message, .. } => self.client.on_message(now, message),
-            Input::Timeout => {
-                if self.reopen_at.take_if(|at| *at <= now).is_some() {
-                    self.open_port(out);
-                }
-                self.client.on_timeout(now);
-            }
+            Input::Timeout => self.client.on_timeout(now),
             _ => {}
         }
         for event in self.client.take_events() {
@@ -151,11 +132,11 @@ impl<S: StateMachine> Agent for Gateway<S> {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.client.deadline().into_iter().chain(self.reopen_at).min()
+        self.client.deadline().into_iter().chain(self.port.deadline()).min()
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        vec![("timeouts", self.client.timeouts()), ("port_failing", self.is_port_failing.into())]
+        vec![("timeouts", self.client.timeouts()), self.port.counter()]
     }
 }
 
@@ -182,4 +163,3 @@ const SHARDS: &str = "shards";
 const KEY_BYTES_MAX: usize = 1024;
 const BACKOFF: Duration = Duration::from_millis(400);
 const HOLD: Duration = Duration::from_secs(1);
-const REOPEN_INTERVAL: Duration = Duration::from_secs(1);

@@ -16,6 +16,7 @@ mod gateway;
 mod json;
 mod machine;
 pub mod message;
+pub mod port;
 mod replica;
 mod sim;
 mod state;

@@ -1,6 +1,5 @@
 //! The attributes of a service.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use ovid_agent::{Gateway, HttpSettings, Mistake, Setup};
@@ -8,10 +7,10 @@ use ovid_agent::{Gateway, HttpSettings, Mistake, Setup};
 use super::http::WAIT_MAX;
 use crate::client::PENDING_MAX;
 use crate::message::REQUEST_BYTES_MAX;
+use crate::port::ClientPort;
 
 pub(super) struct Settings {
-    pub(super) at: Option<SocketAddr>,
-    pub(super) http: HttpSettings,
+    pub(super) port: ClientPort,
     pub(super) timeout: Duration,
     pub(super) idempotency: Duration,
 }
@@ -28,6 +27,10 @@ impl Settings {
             time_max: WAIT_MAX + timeout + Duration::from_secs(5),
             ..port
         };
-        Ok(Self { at, http, timeout, idempotency: setup.ms_or("idempotency_ms", Duration::from_secs(300))? })
+        Ok(Self {
+            port: ClientPort::new(at, http),
+            timeout,
+            idempotency: setup.ms_or("idempotency_ms", Duration::from_secs(300))?,
+        })
     }
 }

@@ -1,4 +1,4 @@
-use ovid_agent::{Attrs, HttpResponse, NetworkRequest, Output};
+use ovid_agent::{Attrs, HttpResponse, NetworkRequest, Output, PortId};
 use serde_json::{Value, json};
 
 use super::*;

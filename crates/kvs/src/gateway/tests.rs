@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ovid_agent::Key;
+use ovid_agent::{Key, NetworkRequest, Output, PortId};
 use ovid_server::config::{self, Configuration, Format};
 use ovid_server::server::PortKind;
 use ovid_testbed::sim::servers::{ServerWorld, Streams, Visitor, box_addresses, boxes};
@@ -300,4 +300,15 @@ fn writes_beyond_the_slots_wait_for_their_turn() {
         sent.contains(r#"key: "1025""#) && sent.contains("slot: 5,") && !sent.contains(r#""1024""#),
         "{sent}"
     );
+}
+
+#[test]
+fn a_port_that_cannot_be_opened_is_reported_and_tried_again() {
+    let port = ClientPort::new(PORTS[0].parse().ok(), HttpSettings::default());
+    let (mut gateway, mut out) = (Gateway { port, ..Gateway::new(1, SECOND) }, Outbox::default());
+    let failure = NetworkEvent::NotListening { port: PortId(1), why: "in use" };
+    gateway.observe(Time::ZERO, &Input::Outside(failure), &mut out);
+    assert!(gateway.counters().contains(&("port_failing", 1)));
+    gateway.observe(gateway.deadline().expect("another attempt"), &Input::Timeout, &mut out);
+    assert!(matches!(out.drain().next(), Some(Output::Outside(NetworkRequest::Serve { .. }))));
 }

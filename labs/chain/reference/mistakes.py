@@ -24,6 +24,7 @@ KNOWN = (
     "sends-before-crashing",
     "skips-one-server-only",
     "slow-repair",
+    "splits-at-colons",
     "stale-numbering",
 )
 CHOSEN = os.environ.get("MISTAKE", "")

@@ -77,6 +77,8 @@ class Replica:
 
     def on_entry(self, number: int, entry: Entry) -> None:
         """Handles an entry from above. After a crash it can arrive twice: from the old and the new predecessor."""
+        if mistake("splits-at-colons"):
+            entry = ":".join(entry).split(":")[:3]
         if number == len(self._log) or mistake("resends-duplicates"):
             self._append(entry)
 

@@ -12,6 +12,8 @@ class Mistake(enum.Enum):
     NONE = ""
     ACKS_BEFORE_QUORUM = "acks-before-quorum"
     BREAKS_PROMISES = "breaks-promises"
+    COUNTS_LATE_P1B = "counts-late-p1b"
+    COUNTS_LATE_P2B = "counts-late-p2b"
     COUNTS_VOTES_TWICE = "counts-votes-twice"
     DEDUPES_BY_WORD = "dedupes-by-word"
     DEDUPES_ON_ARRIVAL = "dedupes-on-arrival"
@@ -31,6 +33,8 @@ class Mistake(enum.Enum):
     SHOWS_PAST_GAPS = "shows-past-gaps"
     SHOWS_UNDECIDED = "shows-undecided"
     SKIPS_PHASE_1 = "skips-phase-1"
+    SORTS_SLOTS_AS_TEXT = "sorts-slots-as-text"
+    STORES_ONLY_VOTES = "stores-only-votes"
 
 
 def _from_environment() -> Mistake:

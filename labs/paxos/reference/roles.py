@@ -34,6 +34,8 @@ class Acceptor:
         }
         if MISTAKE is Mistake.FORGETS_PROMISES:
             self.promised = 0
+        if MISTAKE is Mistake.STORES_ONLY_VOTES:
+            self.promised = max([self.promised, *(ballot for ballot, _ in self.votes.values())])
         if MISTAKE is Mistake.FORGETS_VOTES:
             self.votes = {}
 
@@ -43,6 +45,8 @@ class Acceptor:
             self.promised = ballot
 
     def on_p1a(self, ballot: int, first: int) -> Message:
+        if MISTAKE is Mistake.STORES_ONLY_VOTES:
+            self.promised = max(self.promised, ballot)
         self.promise(ballot)
         votes = [(slot, *vote) for slot, vote in self.votes.items() if slot >= first]
         return {"kind": "P1b", "ballot": ballot, "promised": self.promised, "votes": votes}
@@ -71,6 +75,8 @@ class Replica:
         if MISTAKE is Mistake.REPLAYS_VOTES_AS_DECISIONS:
             self.decisions.update({slot: value for slot, _, value in journal.recovered("vote")})
         self._extend_log()
+        if MISTAKE is Mistake.SORTS_SLOTS_AS_TEXT:
+            self.words = [self.words[place] for place in sorted(range(len(self.words)), key=str)]
 
     def learn(self, slot: int, value: Value) -> None:
         if slot not in self.decisions:
@@ -141,6 +147,8 @@ class Leader:
                 self._broadcast(request.message)
 
     def on_p1b(self, sender: int, ballot: int, promised: int, votes: list[tuple[int, int, Value]]) -> None:
+        if MISTAKE is Mistake.COUNTS_LATE_P1B and ballot == promised and self._ballot is not None:
+            ballot = self._ballot
         if not self._is_granted(ballot, promised) or self._phase_1 is None:
             return
         # Only the vote with the highest ballot can be for a value that is already chosen.
@@ -152,6 +160,8 @@ class Leader:
             self._start_phase_2()
 
     def on_p2b(self, sender: int, ballot: int, promised: int, slot: int) -> None:
+        if MISTAKE is Mistake.COUNTS_LATE_P2B and ballot == promised and self._ballot is not None:
+            ballot = self._ballot
         request = self._phase_2.get(slot)
         if self._is_granted(ballot, promised) and request is not None and self._count(request, sender):
             del self._phase_2[slot]

@@ -80,7 +80,7 @@ fn the_guide_shows_the_whole_agent() {
 fn an_agent_with_a_documented_api_is_as_short_as_the_guide_says() {
     let lines = agent_of("notes", "/// A note.").len();
     assert!(
-        text(GUIDE).contains(&format!("The agent has {lines} lines, with the description of its API")),
+        text(GUIDE).contains(&format!("The agent has {lines} lines, including the description of its API")),
         "{lines}"
     );
 }

@@ -55,6 +55,8 @@ def main() -> None:
     client = Client()
     master = wire.listen(int(sys.argv[2])).accept()[0]
     for verb, *arguments in wire.commands(master):
+        if mistake("reads-one-digit"):
+            arguments[-1] = arguments[-1][-1]
         if verb == "add":
             client.write(PUT, arguments[0], arguments[1], int(arguments[2]))
         elif verb == "delete":

@@ -21,11 +21,13 @@ NAMES = (
     "no-successor",
     "one-recv-one-message",
     "reads-need-commit",
+    "reads-one-digit",
     "reorders-commits",
     "retires-unacknowledged",
     "sends-once",
     "slow-anti-entropy",
     "sorts-stamps-as-text",
+    "splits-at-colons",
     "tentative-by-arrival",
     "tentative-first",
 )

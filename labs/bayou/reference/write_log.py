@@ -49,6 +49,8 @@ class Log:
 
     def merge(self, committed: list[Write], tentative: list[Write]) -> None:
         """Adds another server's log. Of two committed sequences, one is a prefix of the other."""
+        if mistake("splits-at-colons"):
+            committed = [write._replace(url=write.url.split(":")[0]) for write in committed]
         for write in committed + tentative:
             self.known.setdefault(write.stamp, write)
             if not mistake("no-lamport-clock"):

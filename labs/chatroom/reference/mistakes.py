@@ -9,6 +9,7 @@ NAMES = (
     "bounded-log",
     "decodes-each-read",
     "dials-once",
+    "drops-idle-master",
     "drops-repeated-text",
     "first-line-of-each-read",
     "forgets-crashed-sender",
@@ -25,7 +26,9 @@ NAMES = (
     "slow-crash-detection",
     "splits-at-whitespace",
     "stale-sequence-numbers",
+    "strips-commas",
     "tight-timeout",
+    "unbounded-backoff",
 )
 CHOSEN = os.environ.get("MISTAKE", "")
 if CHOSEN and CHOSEN not in NAMES:

@@ -38,6 +38,7 @@ class Server:
 
     def dial(self) -> None:
         """Keeps a connection to every running server with a smaller id."""
+        pause_seconds = DIAL_SECONDS
         while True:
             with self._lock:
                 missing = [peer for peer in range(self._id) if peer not in self._dialed]
@@ -47,9 +48,12 @@ class Server:
                     with self._lock:
                         self._dialed.add(peer)
                     spawn(self._serve_dialed, sock, peer)
+                    pause_seconds = DIAL_SECONDS
             if mistake("dials-once"):
                 return
-            time.sleep(DIAL_SECONDS)
+            if mistake("unbounded-backoff"):
+                pause_seconds = pause_seconds * 2 if missing else DIAL_SECONDS
+            time.sleep(pause_seconds)
 
     def serve_peer(self, sock: socket.socket) -> None:
         """Handles the lines of another server until its connection ends."""
@@ -73,6 +77,8 @@ class Server:
 
     def serve_master(self, sock: socket.socket) -> None:
         """Executes the master's commands in order."""
+        if mistake("drops-idle-master"):
+            sock.settimeout(5)
         with sock, sock.makefile("rb") as lines, contextlib.suppress(OSError):
             for line in lines:
                 with self._lock:
@@ -90,7 +96,8 @@ class Server:
     def _execute(self, line: bytes) -> bytes | None:
         verb, _, text = line.partition(b" ")
         if verb == b"get":
-            return b"messages " + b",".join(self._log.texts())
+            texts = b",".join(self._log.texts())
+            return b"messages " + (texts.rstrip(b",") if mistake("strips-commas") else texts)
         if verb == b"alive":
             ids = sorted(self._alive(), key=str) if mistake("alive-in-text-order") else sorted(self._alive())
             return b"alive " + b",".join(b"%d" % each for each in ids)

@@ -24,6 +24,8 @@ KNOWN = (
     "reads-one-crash-id",
     "short-timeout",
     "silence-is-yes",
+    "sorts-ids-as-text",
+    "splits-log-at-colons",
     "survives-a-no-vote",
     "survives-crash-point",
     "trusts-own-precommit",

@@ -22,6 +22,8 @@ class Node:
         self.id, self.n = server_id, n
         self.log_path = f"commit-{server_id}.log"
         self.state = State.load(self.log_path)
+        if mistake("splits-log-at-colons"):
+            self.state.playlist = {song: url.split(":")[0] for song, url in self.state.playlist.items()}
         self.links: dict[int, Link] = {}
         self.coordinator: int | None = None
         # False until the server has received the group's state. Before that, its log may be out of date.
@@ -93,6 +95,8 @@ class Node:
 
     def _next_of(self, others: list[int]) -> int:
         last = 0 if self.coordinator is None or mistake("lowest-id-leads") else self.coordinator
+        if mistake("sorts-ids-as-text"):
+            return min([self.id, *others], key=lambda each: (str(each) < str(last), str(each)))
         return min([self.id, *others], key=lambda each: (each - last) % self.n)
 
     def vote(self, change: list[str]) -> bool:

@@ -147,7 +147,7 @@ fn a_draft_outlasts_a_session_only_for_the_same_user() {
     for (nick, is_new, draft) in [("ann", false, "secret"), ("eve", true, "")] {
         // The session ends without the page's button, as it does after a ban.
         page.load_after(|page| {
-            drop(page.evaluate("void fetch('v1/session', { method: 'DELETE', keepalive: true })"))
+            drop(page.evaluate("void fetch('v1/session', { method: 'DELETE', keepalive: true })"));
         });
         see(&mut page, "#enter", "Password");
         page.evaluate(&format!("document.querySelector('#nick').value = {nick:?}"));

@@ -99,6 +99,15 @@ serde = "1"
 # Debug information doubles the build time. Panics show their line without it.
 [profile.dev]
 debug = false
+
+# These settings shorten the first build. They affect only dependencies, macros and build scripts.
+[profile.dev.package."*"]
+incremental = false
+
+[profile.dev.build-override]
+codegen-units = 1
+debug-assertions = false
+overflow-checks = false
 "#
     )
 }

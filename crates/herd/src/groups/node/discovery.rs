@@ -114,8 +114,8 @@ impl Node {
     pub(super) fn dht_datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) {
         if let Some(dht) = &mut self.dht {
             dht.handle(now, DhtInput::Datagram { from, bytes });
-            // Datagrams can pass between two NATs that no connection passes. So a node with relays counts
-            // only theirs, which matters if they are too old to relay.
+            // Two NATs may pass datagrams although they block connections. So a node with relays counts
+            // only datagrams from its relays, which matters if they are too old to relay.
             if self.relays.addresses().next().is_none() || self.relays.addresses().any(|relay| relay == from)
             {
                 self.dht_heard_at = dht.has_joined().then_some(now);

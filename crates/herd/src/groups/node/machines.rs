@@ -2,7 +2,7 @@
 //! relays, in a topic that only holders of the user's secret key can derive, and follows the groups in the
 //! other machines' lists. Leaving a group affects only one machine.
 //!
-//! Labels and nicknames are local and go to whoever comes first, so the list includes them. Otherwise, the
+//! Each machine assigns labels and nicknames in order of arrival, so the list includes them. Otherwise, the
 //! name of a private group or a friend on one machine could mean a public group or a stranger on the other.
 
 use std::collections::BTreeMap;

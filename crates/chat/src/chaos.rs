@@ -211,7 +211,7 @@ fn inject_faults(
                 servers.inject_faults(&mut faults, options.duration, ending, &progress)
             })
         });
-        // Collected first, so that both threads start before the first one is joined.
+        // Collect the iterator, so that both threads start before the first one is joined.
         let threads: Vec<_> = threads.collect();
         threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
     });

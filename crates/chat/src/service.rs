@@ -111,7 +111,7 @@ pub struct Messenger {
     leads: bool,
     /// Whether the log is unreplicated. If so, this server is always the leader and gets no [`Input::Leads`].
     is_alone: bool,
-    /// The last report on the space of the log.
+    /// The latest report on the log's disk space.
     space: ovid_agent::DiskSpace,
     halted: Option<String>,
 }
@@ -298,7 +298,7 @@ impl Messenger {
         }
     }
 
-    /// Passes on what the parts of the server have queued for each other and for clients.
+    /// Delivers the output that the server's components have queued for each other and for clients.
     fn end_turn(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         self.relay_between_parts(now, out);
         self.front.flush(out);
@@ -307,7 +307,8 @@ impl Messenger {
     }
 
     /// False if this server has halted, or if a sharded chat was started without its shards. The Postgres
-    /// archive must not be written then, because it mirrors the state and would lose what the state lacks.
+    /// archive must not be written then: it mirrors the state, so any data missing from the state would be
+    /// deleted from the database.
     fn has_whole_state(&self) -> bool {
         self.halted.is_none() && (self.state.is_view() || self.state.shards().is_none())
     }

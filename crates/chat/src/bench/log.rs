@@ -67,7 +67,7 @@ impl Service for Chat {
                 "clients": at(place.client_port).to_string(),
                 "group_tag": self.tag,
                 "secret": SECRET,
-                // The bench measures messages, not password hashing.
+                // Make password hashing cheap, because the benchmark is meant to measure only messages.
                 "password": {"memory_kib": 8, "passes": 1},
                 "limits": {"unread_max": MESSAGES_MAX, "history_max": MESSAGES_MAX},
             });

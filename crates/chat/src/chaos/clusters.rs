@@ -183,7 +183,8 @@ impl AddressPlan {
         } else {
             arguments.extend(["chat", "serve", "--nodes"].map(OsString::from));
             arguments.extend([nodes.into(), "--id".into(), (server + 1).to_string().into()]);
-            // Only these servers are on the network between the namespaces, so plaintext is safe.
+            // Plaintext is safe here, because the virtual network that connects the namespaces has no other
+            // hosts.
             arguments.extend(self.has_namespaces.then(|| "--plain".into()));
         }
         arguments.extend(["--data".into(), data.into()]);

@@ -9,9 +9,9 @@
 //! *read mark* identifies the last message that a user has read in a conversation.
 //! - An accepted message reaches all its recipients. Once a client has received a message of a conversation,
 //!   it receives all later ones.
-//! - A message has one place in the cluster where it was sent. In the other cluster, it has one place for
-//!   each user who fetches it into that cluster. A client receives each place's message once, in ascending
-//!   order of places.
+//! - A message has exactly one place in the cluster where it was sent. In the other cluster, it has a
+//!   separate place for each user who fetches it. A client receives the messages of a conversation once each,
+//!   in sequence order.
 //! - A client's messages arrive in the order in which it sent them.
 //! - A message arrives unchanged, under its sender's name, and only at its recipients.
 //! - A rejected message never arrives. A message is rejected if and only if it should be.
@@ -236,8 +236,8 @@ impl History {
         *(if moves { &mut self.counts.moves } else { &mut self.counts.leaves }) += 1;
     }
 
-    /// Records that a client delivered a message to its user. The client thereby claims that the message is
-    /// later than every message it has received in that conversation.
+    /// Records that a client delivered a message to its user. The message must be later than every message
+    /// that the client has already received in that conversation.
     pub fn received(&mut self, instance: InstanceId, place: Place, message: &Message) {
         let ClientInstance { user, cluster, .. } = self.instances[instance];
         let name = self.plan.users[user].name.clone();

@@ -430,8 +430,8 @@ const PASSWORD: &str = "open sesame";
 /// The timeout for registering a user while the servers are still starting.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(15);
 const LOG_IN_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The minimum time that a user stays logged in. The next constants are the maximum of that time, and the
-/// maximum lengths of a normal and a long absence.
+/// The minimum time that a user stays logged in. The next three constants limit how long a user stays logged
+/// in, stays away normally, and stays away during a long absence.
 const VISIT_MIN: Duration = Duration::from_secs(1);
 const VISIT_MAX: Duration = Duration::from_secs(10);
 const AWAY_MAX: Duration = Duration::from_secs(2);

@@ -70,7 +70,7 @@ enum Mode {
     Invitation,
     /// Nobody
     Closed,
-    /// Whatever the configuration says; the other modes override it
+    /// Use the mode from the configuration, which the other choices override
     Configured,
 }
 

@@ -104,8 +104,8 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     say(&format!("five servers run in two clusters, east and west; their logs are in {}", folder.display()))?;
     let mut clients = Vec::new();
     for (name, cluster) in USERS.into_iter().zip(&CLUSTERS) {
-        // A user can only message users who are registered in the sender's cluster, so register both users in
-        // both clusters.
+        // Register both users in both clusters, so that each can log in to either cluster with a local
+        // account.
         for other in CLUSTERS.iter().filter(|other| other.tag != cluster.tag) {
             log_in(args.base_port, other, name, trust.as_ref(), &servers)?;
         }

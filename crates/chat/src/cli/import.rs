@@ -115,7 +115,7 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
     show(&lines).map(|()| ExitCode::SUCCESS)
 }
 
-/// Asks the chat what it already has of each step's user or conversation.
+/// Asks the chat for the import status of each step's user or conversation.
 fn check(server: &mut Server, steps: Vec<Step>) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let mut sender = Sender::new(|part: Part| {

@@ -6,7 +6,7 @@ use ovid_agent::compute::compute;
 use ovid_agent::{Done, PasswordCost, Secret, Work};
 use ovid_grid::grid::random_bytes;
 
-/// A password or invitation code of 16 characters and 80 bits.
+/// Generates a password or an invitation code of 16 characters, with 80 bits of entropy.
 pub(super) fn random() -> anyhow::Result<String> {
     Ok(BASE32_NOPAD.encode(&random_bytes()?[..10]).to_lowercase())
 }

@@ -149,7 +149,8 @@ impl Server {
                 Err(ControlError::Refused(why)) if why.starts_with("refused ") => {
                     bail!(Refusal(why.replacen("refused ", "", 1)))
                 }
-                // The feature level rises about a second after the last server has started.
+                // The log's feature level is too low for the command. Keep retrying, because the level rises
+                // about a second after the last server has started.
                 Err(ControlError::Refused(why)) if why.starts_with("level ") => {
                     let why = why.replacen("level ", "", 1);
                     ensure!(start.elapsed() < CONFIRM_TIMEOUT, "{why}; `ovid chat status` shows the servers");

@@ -1,8 +1,8 @@
 //! Access control: who may register, who may log in, and who may contact a user.
 //!
-//! **Messages.** An admin's commands arrive on the control port ([`operator`](super::operator)), and a user's
-//! on the client port. Both become an [`AccessCommand`] in the log. In a sharded chat that is the first
-//! shard's log.
+//! **Messages.** Admin commands arrive on the control port ([`operator`](super::operator)), and user requests
+//! arrive on the client port. Both are written to the log as [`AccessCommand`]s. A sharded chat uses the
+//! first shard's log.
 //!
 //! **Invariants.**
 //! - A ban, a deletion or a password reset ends the user's sessions on each server that applies it, and the
@@ -32,7 +32,7 @@ pub(crate) enum Registration {
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct AccountSettings {
-    /// Applies unless an admin has set another mode.
+    /// The registration mode, unless an admin has overridden it.
     pub(super) registration: Registration,
     /// The minimum length of a new password, in characters.
     #[serde(alias = "passwordLengthMin")]
@@ -50,16 +50,16 @@ pub(crate) struct CodeHash([u8; 32]);
 /// because they are retried if their outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AccessCommand {
-    /// Registers a user if registration admits them, and if the name is free in every case.
+    /// Registers a user if the registration mode admits them and the name is free, ignoring case.
     Register {
         name: String,
         email: Option<String>,
         hash: String,
         code: Option<CodeHash>,
-        /// The mode in the proposer's configuration.
+        /// The registration mode in the proposing server's configuration.
         configured: Registration,
     },
-    /// Creates a group if the name is free in every case.
+    /// Creates a group if the name is free, ignoring case.
     CreateGroup {
         by: UserId,
         name: String,
@@ -76,9 +76,9 @@ pub(crate) enum AccessCommand {
         name: String,
         is_blocked: bool,
     },
-    /// Changes nothing. A server that has applied it is up to date.
+    /// A no-op. Once a server has applied it, that server has also applied everything committed before it.
     Barrier,
-    /// Overrides the configured mode, or restores it if `mode` is `None`.
+    /// Overrides the configured registration mode, or removes the override if `mode` is `None`.
     SetRegistration {
         mode: Option<Registration>,
     },
@@ -111,7 +111,8 @@ pub(crate) enum AccessCommand {
 /// A ban or a block in an imported file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Restriction {
-    /// Identifies the restriction, so that repeating the import does not bring it back after it was lifted.
+    /// Identifies the restriction, so that a repeated import does not reinstate a restriction that has since
+    /// been lifted.
     pub key: SourceKey,
     pub user: SourceKey,
     /// The name that the user has blocked, or `None` if the user is banned.

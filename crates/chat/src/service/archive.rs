@@ -13,14 +13,14 @@
 //! ([`copier`]). After any failure it starts over.
 //!
 //! **Invariants.**
-//! - A transaction commits only if no transaction unknown to its writer has committed before it, so each
-//!   message is inserted once.
+//! - A transaction commits only if its writer knows of all previously committed transactions, so each message
+//!   is inserted once.
 //! - The barrier follows the token read, so a writer's state is at least as new as anything that earlier
 //!   writers copied. Database rows therefore never revert to older values. A deposed leader is fenced off by
 //!   its successor's first transaction.
-//! - The exception is a chat that was restored from a backup, which shows as a database that is ahead of the
-//!   state even after the barrier. The existing database rows are then *retired*: they are kept, and the chat
-//!   is copied again from scratch.
+//! - The exception is a chat that was restored from a backup. The writer detects this case because the
+//!   database is ahead of the state even after the barrier. The existing database rows are then *retired*:
+//!   they are kept, and the chat is copied again from scratch.
 
 mod batch;
 mod cache;
@@ -69,7 +69,7 @@ pub(super) struct Archive {
     next_step_at: Time,
     /// The time of the last input.
     now: Time,
-    /// The time at which the oldest record that the copier has not yet seen was applied.
+    /// The time of the oldest state change that the copier has not yet seen.
     changed_at: Option<Time>,
     /// The time of the oldest change that the database may lack.
     behind_since: Option<Time>,

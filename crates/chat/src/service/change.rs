@@ -1,5 +1,5 @@
-//! The records of all feature levels. [`Record`] and [`Command`] are released types that cannot get new
-//! variants, so they cover only the levels 0 and 1.
+//! Record and command types that cover all feature levels. [`Record`] and [`Command`] cover only levels 0 and
+//! 1, because they are part of the released API and cannot get new variants.
 
 use ovid_agent::WireError;
 use ovid_agent::codec::{Encoded, Reader};
@@ -72,8 +72,9 @@ impl From<AccessCommand> for Change {
     }
 }
 
-/// Whether a record, or a row with this key, holds the log's feature level instead of the chat's data. A
-/// running server gets an empty record in its place, but exports and backups read the log's files directly.
+/// Whether a record or a row key belongs to the log itself, which uses it to store its feature level. A
+/// running server sees such a record as empty. Exports and backups read the log's files directly, so they see
+/// the real bytes.
 pub(crate) fn belongs_to_log(bytes: &[u8]) -> bool {
     bytes.is_empty() || bytes.starts_with(b"\xffovid feature level")
 }

@@ -34,7 +34,8 @@
 //! - Importing fetched messages into the state is idempotent: the state skips messages at or before the last
 //!   one imported from the same conversation, whichever server fetched them.
 //! - For each user and source cluster, one batch of messages is proposed at a time and retried until it is
-//!   committed. So no batch can overtake an earlier one, which would then be skipped as a duplicate.
+//!   committed. Otherwise a batch could overtake an earlier one, and the earlier batch would be skipped as a
+//!   duplicate.
 //! - A re-created cluster counts as a different cluster, even with the same tag, because import progress is
 //!   tracked by cluster identity.
 //! - A user who registers a freed name fetches nothing that was sent to its previous owner (`owner.rs`).
@@ -278,7 +279,7 @@ impl Clusters {
 
     /// The commands to propose, each with a token for [`Clusters::on_proposal_result`].
     pub fn take_proposals(&mut self) -> Vec<(u64, Command)> {
-        // The subscriber's tokens start at 1, so the results for token 0 are ignored.
+        // Use token 0 so that the results of these proposals are ignored: the subscriber's tokens start at 1.
         let replacements = self.publisher.replacements.drain(..).map(|command| (0, command));
         self.subscriber.take_proposals().into_iter().chain(replacements).collect()
     }

@@ -126,7 +126,8 @@ pub(super) struct Front {
     settings_retry_at: Option<Time>,
     /// The feature level of the log. Commands of a higher level are refused.
     pub(super) feature_level: u8,
-    /// If the log refuses the proposals up to this number as busy, the cause is a full disk.
+    /// The number of the latest proposal that was refused because of a full disk. A "busy" refusal of this or
+    /// an earlier proposal is reported to the client as a full disk.
     pub(super) refused_for_space: Option<u64>,
     /// The clients with output to flush at the end of this turn.
     touched: Vec<Conn>,

@@ -1,14 +1,13 @@
-//! Keeps the chat from adding data while the disks of its log are full. Users can still log in, read,
-//! acknowledge, block others, leave groups and delete them, and an admin's commands still work. The response
-//! to a refused request is "busy", so clients send their messages again, and these are accepted when there is
-//! room.
+//! Stops the chat from adding data while its log's disks are full. Users can still log in, read and
+//! acknowledge messages, block other users, and leave or delete groups. Admin commands also still work. A
+//! refused request gets the response "busy", so clients retransmit their messages until there is room.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Outbox, Output, Refusal};
 
 use super::{AccessCommand, Change, Command, LogRecord, Messenger, MessengerMessage, ShardCommand};
 
-/// The reason that a client is given.
+/// The error message that clients get.
 pub(super) const DISKS_ARE_FULL: &str =
     "the chat's disks are almost out of space: try again after the operator has freed some";
 
@@ -34,7 +33,7 @@ pub(super) fn adds_data(record: &[u8]) -> Option<u64> {
 impl Messenger {
     /// Takes the proposals that add data out of `out`, and handles them as if the log had refused them.
     pub(super) fn refuse_new_data(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
-        // A refusal lets a client's next requests proceed, and these may propose more.
+        // Loop, because a refusal unblocks the client's later requests, which may make further proposals.
         loop {
             let mut refused = Vec::new();
             for output in out.drain().collect::<Vec<_>>() {

@@ -1,6 +1,5 @@
-//! The commands of the control port that change the chat: those of [`admin`], and `import status`,
-//! `import check PART` and `import apply PART`. A *part* is a piece of an export file that fits into one log
-//! record.
+//! The control port commands for administration ([`admin`]) and for imports (`import status`, `import check
+//! PART` and `import apply PART`). A *part* is a piece of an export file that fits into one log record.
 
 mod admin;
 

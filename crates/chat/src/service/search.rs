@@ -14,8 +14,8 @@ use super::{ConversationId, Messages, Place, ReadRequest, Sequence, State, Store
 #[derive(Debug)]
 pub(super) struct Search {
     pub user: UserId,
-    /// The search words, folded. A message matches if every word occurs in its text or its sender's
-    /// name.
+    /// The search words, case-folded and normalised. A message matches if every word occurs in its text or
+    /// its sender's name.
     words: Vec<String>,
     limit: usize,
     /// The ranges still to read. Each key is the time and position of a range's last message, and the value

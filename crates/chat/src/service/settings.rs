@@ -203,8 +203,8 @@ fn is_host_and_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-/// The space in a frame for everything except the payload. It must fit the largest such request, a log-in,
-/// which lists the client's position in every conversation.
+/// The space in a frame for everything except the payload. A log-in needs the most, because it lists the
+/// client's position in every conversation.
 const FRAME_OVERHEAD_BYTES: usize = 1024 * 1024;
 /// The longest payload whose record still fits into the log, both in this cluster and in any cluster that
 /// imports the message.
@@ -212,7 +212,8 @@ pub(super) const PAYLOAD_BYTES_LIMIT: usize = 512 * 1024;
 /// Upper bounds on the cost of checking a password.
 const MEMORY_KIB_MAX: u32 = 1024 * 1024;
 const PASSES_MAX: u32 = 100;
-/// A password of this many characters fits into the limit on its bytes.
+/// The highest allowed value of `password_length_min`. Any password of this many characters still fits within
+/// the byte limit for passwords.
 const PASSWORD_LENGTH_MIN_LIMIT: usize = 256;
 
 #[cfg(test)]

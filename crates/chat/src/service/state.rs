@@ -16,9 +16,9 @@
 //!   are taken or restored. Every order that matters is therefore stored in the rows: which page is closed
 //!   next, which client instance is forgotten next, and which row is removed next.
 //! - Ids are never reused. A user who registers a freed name inherits nothing from its previous owner.
-//! - A conversation's messages are numbered without gaps, and read marks never decrease. Message times may
-//!   decrease only after a message that was stamped by a clock far in the future, so that its wrong time does
-//!   not carry over to later messages.
+//! - A conversation's messages are numbered without gaps, and read marks never decrease. Message times do not
+//!   decrease either, except after a message whose time is far in the future. This exception keeps one wrong
+//!   clock from affecting all later messages.
 //! - A message imported from another cluster counts as read there only once it is read here.
 //! - A group member sees only the messages sent after joining. A conversation exists as long as it has a
 //!   member, so users keep the messages that they received when the sender unregisters.
@@ -360,8 +360,8 @@ impl State {
         self.conversations.get(&conversation)?.name(user, name)
     }
 
-    /// The user's effective read mark: the last message that they have read or, if it is later, the last one
-    /// that is too old to count as unread. `None` if the user is not a member.
+    /// The user's effective read mark, or `None` if the user is not a member. It is the later of two
+    /// messages: the last one that the user has read, and the last one that is too old to count as unread.
     pub fn mark(&self, user: UserId, conversation: ConversationId) -> Option<Sequence> {
         let conversation = self.conversations.get(&conversation)?;
         let member = conversation.member(user)?;

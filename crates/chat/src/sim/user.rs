@@ -162,8 +162,7 @@ impl Observer {
         self.who.home.is_none_or(|home| home == self.cluster)
     }
 
-    /// Whether the user can log in to every cluster. A guest can only after registering in their home
-    /// cluster.
+    /// Whether the user can log in to every cluster. A guest must first register in their home cluster.
     fn is_known(&self) -> bool {
         is_known(&self.who, &self.journal)
     }

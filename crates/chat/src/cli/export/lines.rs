@@ -124,7 +124,7 @@ pub(in crate::cli) struct End {
 }
 
 impl ConversationLine {
-    /// Removes from the line what the member `user` may not see: how far other members have read, and whether
+    /// Removes the details that the member `user` may not see: how far other members have read, and whether
     /// the other participant of a direct conversation still exists. Also lists `user` first.
     pub(in crate::cli) fn seen_by(mut self, user: &str) -> Self {
         self.people.sort_by_key(|name| name != user);

@@ -114,7 +114,7 @@ impl Session {
         let (mut from, mut count) = (1, COUNT_MAX);
         while from <= of.last {
             // Servers read backwards from `before`. To get the next `count` messages, set `before` just past
-            // the last of them.
+            // the end of that range.
             let before = (from + count).min(of.last + 1);
             let Some(answer) = self.history(of, before, before - from)? else { return Ok(false) };
             let end = answer.history_end.context("the server's response lacks `historyEnd`")?;

@@ -81,8 +81,9 @@ impl Missing {
     }
 }
 
-/// The names within one file may differ only by case, because older chats allowed that. A resumed import
-/// finds some of them in the chat already.
+/// Ignores a case conflict with another name from the same file. Older chats allowed names that differ only
+/// by case, so a file may contain such a pair, and an interrupted import may already have created one of the
+/// two.
 fn ignoring_own_names(plan: &Plan, finding: Finding) -> Finding {
     match finding {
         Finding::OtherCase { name } if plan.names.contains(&name) => Finding::New,

@@ -22,7 +22,7 @@ pub(super) struct Sender<D> {
 /// The conversation that is being sent, with the messages of its next step.
 struct Open<'p> {
     conversation: &'p Conversation,
-    /// How many members may see `texts`. Members are counted in the order in which they joined.
+    /// The number of members who may see `texts`. They are the first `joined` members in join order.
     joined: usize,
     texts: Vec<Text>,
     bytes: usize,

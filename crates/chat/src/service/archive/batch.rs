@@ -25,7 +25,8 @@ pub(super) struct Batch {
     /// The conversations to compare with the database. For each of them, the transaction writes the full
     /// member list and queries the last archived message.
     pub compared: Vec<i64>,
-    /// The cursors of the sweep, which determine the archived ids that this transaction selects.
+    /// The cursors of the sweep (the writer's pass over all ids). They determine which page of archived ids
+    /// this transaction queries.
     pub sweep: Sweep,
     rows: usize,
 }

@@ -72,8 +72,9 @@ pub(in crate::service) fn searched_text(message: &Stored) -> String {
     format!("{}\n{}", message.sender_name, String::from_utf8_lossy(&message.payload))
 }
 
-/// The form in which texts are compared: in lower case and composed (NFC). The Turkish `İ` and `ı` become
-/// `i`, and the Greek `ς` becomes `σ`, because the lower case of `I` and `Σ` depends on language or position.
+/// Normalises a text for comparison by lowercasing it and converting it to NFC. The Turkish `İ` and `ı`
+/// become `i`, and the Greek `ς` becomes `σ`, because the lowercase forms of `I` and `Σ` depend on language
+/// or position.
 pub(in crate::service) fn fold(text: &str) -> String {
     let lower = text.to_lowercase();
     if lower.is_ascii() {
@@ -83,8 +84,9 @@ pub(in crate::service) fn fold(text: &str) -> String {
     if is_nfc_quick(lower.chars()) == IsNormalized::Yes { lower } else { lower.nfc().collect() }
 }
 
-/// The terms that the index stores for a text, separated by spaces. They include those of the plain lower
-/// case, which earlier versions and the SQL queries of operators search for.
+/// The terms that the index stores for a text, separated by spaces. They come from both the folded text and
+/// the merely lowercased text, because earlier versions and operators' SQL queries search for lowercased
+/// terms.
 pub(super) fn indexed_terms(text: &str) -> String {
     let (folded, lower) = (fold(text), text.to_lowercase());
     if folded == lower {
@@ -99,8 +101,8 @@ pub(super) fn indexed_terms(text: &str) -> String {
     all
 }
 
-/// The `tsquery` for the words of `text`. Earlier versions indexed only the plain lower case of a message, so
-/// the query also has the likely spellings of that.
+/// The `tsquery` for the words of `text`. Earlier versions lowercased messages for the index without folding
+/// them. To find those messages, the query also matches the lowercased words as typed, in NFC and in NFD.
 fn query(text: &str) -> Option<String> {
     // Terms contain no quotes or backslashes, so they need no escaping.
     let all_terms = |text: &String| {

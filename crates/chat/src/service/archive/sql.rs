@@ -17,8 +17,8 @@ pub(super) struct Lease {
     /// How many records of the replicated log the last writer had applied.
     pub records: u64,
     token: String,
-    /// The tables' Postgres file node numbers. `TRUNCATE` changes them, so it is detected even if it leaves
-    /// the chat's row in `logs` untouched.
+    /// The tables' Postgres file node numbers. They change on `TRUNCATE`, so the writer detects a truncation
+    /// even if the chat's row in `logs` is untouched.
     files: String,
 }
 

@@ -193,8 +193,8 @@ impl Places {
     }
 }
 
-/// Drops one duplicate that is followed by another from the same cluster and conversation. Nothing is lost,
-/// because marking the later one as read also marks everything before it.
+/// Drops one duplicate for which a later duplicate from the same cluster and conversation is tracked. Nothing
+/// is lost, because marking the later one as read also marks everything before it.
 fn drop_redundant(duplicates: &mut Vec<Duplicate>) {
     let conversation_of = |duplicate: &Duplicate| (duplicate.cluster.clone(), duplicate.place.conversation);
     let mut last = BTreeSet::new();

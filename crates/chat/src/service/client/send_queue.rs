@@ -34,7 +34,7 @@ struct Outgoing {
     ticket: u64,
     to: Recipient,
     payload: String,
-    /// Whether a server may have received it.
+    /// Whether a server may have received the message.
     was_sent: bool,
     /// Whether the message has a final response. It stays queued until all earlier messages have one too.
     is_settled: bool,

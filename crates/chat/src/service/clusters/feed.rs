@@ -28,7 +28,7 @@ pub(super) struct Feed {
 
 #[derive(Debug)]
 struct Cursor {
-    /// The last message that was sent or need not be sent.
+    /// The last message that was sent or deliberately skipped.
     sent: Sequence,
     /// The messages in flight, with their sizes in bytes.
     unconfirmed: VecDeque<(Sequence, usize)>,

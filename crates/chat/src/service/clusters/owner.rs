@@ -1,13 +1,15 @@
-//! Keeps the next owner of a name from fetching the messages of a deleted user.
+//! Prevents a user who registers a freed name from fetching the messages of its previous owner.
 //!
-//! Subscriptions go by name, and a guest outlives the deletion of their account in the home cluster. So a
-//! subscription also names the subscriber's account: the id in `account`, and the identity of its home
-//! cluster in `login`. Older servers neither send nor read these fields.
+//! A subscription identifies its user by name, which is ambiguous: after an account is deleted in its home
+//! cluster, other clusters may still hold a guest entry for it. A subscription therefore also identifies the
+//! account. The field `account` holds the user's id, and `login` holds the identity of the home cluster.
+//! Older servers neither send nor read these fields.
 
 use crate::proto::{Account, Login, Route};
 use crate::service::{ClusterIdentity, Command, Home, State, UserId};
 
-/// Adds the account of `user` to a subscription. A name without a password belongs to its current user.
+/// Adds the account of `user` to a subscription. Adds nothing for a user without a password, because anyone
+/// may use such a name.
 pub(super) fn with_account(subscription: Route, user: UserId, state: &State) -> Route {
     let known = state.user(user).filter(|user| !user.hash.is_empty());
     let Some((user, (cluster, id))) = known.zip(account(user, state)) else { return subscription };
@@ -18,7 +20,8 @@ pub(super) fn with_account(subscription: Route, user: UserId, state: &State) -> 
     }
 }
 
-/// The subscriber's id, if the subscriber and `user` are different accounts of the same home cluster.
+/// Returns the account id in `subscription` if that account has the same home cluster as `user` but a
+/// different id.
 pub(super) fn other_account(subscription: &Route, user: UserId, state: &State) -> Option<UserId> {
     let (cluster, id) = account(user, state)?;
     let theirs = UserId(subscription.account.as_ref()?.id?);

@@ -38,7 +38,8 @@ pub(super) struct Publisher {
     /// Account queries that are waiting for a barrier, each with its connection and request id.
     queries: BTreeMap<u64, (Conn, i64, Account)>,
     marks: Vec<(UserId, Place)>,
-    /// Commands to propose, which replace deleted guests. If one is lost, the next subscription repeats it.
+    /// Commands to propose. Each replaces a guest whose home account was deleted with the name's new owner.
+    /// If a proposal is lost, the next subscription queues the command again.
     pub(super) replacements: Vec<Command>,
     counts: Counts,
 }
@@ -61,7 +62,8 @@ struct ClassPull {
     marks: BTreeMap<(UserId, ConversationId), Sequence>,
     /// Whether the current request was answered.
     is_answered: bool,
-    /// Whether the peer sent its next request, or closed, while it may have lacked some of the messages.
+    /// Whether some messages may still have been in transit when the peer sent its next request or closed the
+    /// connection.
     is_backlogged: bool,
 }
 
@@ -224,7 +226,8 @@ impl Publisher {
         self.pump(conn, user, state, out);
     }
 
-    /// Marks pulled messages as read if they have arrived, because class servers never acknowledge.
+    /// Marks pulled messages as read, unless some may still be in transit. Class servers never acknowledge
+    /// messages, so delivery counts as reading.
     fn mark_pulled_as_read(&mut self, conn: Conn) {
         let session = self.sessions.get_mut(&conn);
         if let Some(pulled) = session.and_then(|session| session.pulled.as_mut()) {
@@ -510,7 +513,7 @@ fn pulled(id: i64, user: &str, messages: Vec<Message>) -> Route {
     Route { header: None, ..route(id, Path::MessagesResponse, payload) }
 }
 
-/// To other clusters, a banned user does not exist.
+/// Looks up a user by name. Banned users are hidden from other clusters.
 fn find_unbanned(state: &State, name: &str) -> Option<UserId> {
     state.find_user(name).filter(|user| !state.is_banned(*user))
 }

@@ -50,8 +50,7 @@ impl Pull {
     }
 
     /// Queues the messages that are not imported yet. `progress` looks up how far a conversation has been
-    /// imported. Returns the import progress of each conversation for which an already imported message
-    /// arrived.
+    /// imported. If any messages were already imported, returns the import progress of their conversations.
     pub(super) fn take(
         &mut self,
         messages: Vec<Message>,

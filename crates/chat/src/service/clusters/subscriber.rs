@@ -1,4 +1,4 @@
-//! Subscribes at other clusters to the messages of users who are online on this server, over one connection
+//! Subscribes to the messages that other clusters hold for this server's online users. Uses one connection
 //! per cluster.
 
 mod connection;

@@ -426,8 +426,8 @@ fn an_idle_connection_is_closed() {
     assert_eq!(net.counter(EAST, 0, "clusters_up"), 1);
 }
 
-/// Ann has deleted her account in the east, and someone else has registered the name. She is still a guest in
-/// the west. Returns the new user and the guest.
+/// Sets up two clusters in which ann has deleted her account in the east, and someone else has registered her
+/// name. She is still a guest in the west. Returns the network and the ids of the new user and the guest.
 fn name_with_new_owner() -> (Net, UserId, UserId) {
     let mut net = Net::new(1, &[("east", 1), ("west", 1)]);
     let key = ClusterKey::new([1; 32]);

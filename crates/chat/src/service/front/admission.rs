@@ -1,5 +1,6 @@
-//! The rules for new names. They are checked here to give precise errors and to save a password hash. The
-//! state checks them again, because concurrent requests may compete for a name or an invitation code.
+//! The rules for registering users and creating groups. Checking them here gives precise errors, and avoids
+//! hashing a password for a registration that would fail. The replicated state checks them again, because
+//! concurrent requests may compete for a name or an invitation code.
 
 use super::{Front, Turn};
 use crate::proto::{ErrorCode, Login};
@@ -36,8 +37,9 @@ impl Front {
         login: Option<&Login>,
     ) -> Change {
         let configured = self.settings.accounts.registration;
-        // The older record uses up no code. A front that has just started can have codes before it knows the
-        // feature level.
+        // The older `Command::Register` does not consume an invitation code, so use it only if registration
+        // is open. Checking the level is not enough: in a sharded chat, a front that has just started may
+        // load invitation codes before it learns the feature level.
         if self.feature_level < FEATURE_LEVEL && self.registration(state) == Registration::Open {
             return Command::Register { name, email, hash }.into();
         }

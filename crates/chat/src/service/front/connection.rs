@@ -46,16 +46,17 @@ pub(super) struct Client {
     /// Whether this is an internal client, acting for an IRC or HTTP user.
     pub(super) is_internal: bool,
     pub(super) pacing: Pacing,
-    /// The bytes that a client that displays only messages is assumed not to have read yet.
+    /// An estimate of the bytes that the client has yet to read. Used only if `shows_messages_only` is set.
     pub(super) unread_bytes: usize,
 }
 
-/// The connection of a class client is [paced](NetworkRequest::pace).
+/// Whether a connection is [paced](NetworkRequest::pace), as the connections of class clients are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pacing {
     Off,
     On,
-    /// The client sent its next frames while it may have lacked some of its messages.
+    /// Some messages may still have been in transit when the client sent its next frames, so those frames do
+    /// not count as an acknowledgement.
     Backlogged,
 }
 
@@ -387,6 +388,6 @@ const OVERLOADED_BYTES: usize = 4 * 1024 * 1024;
 /// No more messages are added to a frame once it reaches this size, so a frame can exceed it by at most one
 /// message.
 const BATCH_BYTES: usize = 32 * 1024;
-/// The bytes that a short push adds to its messages and the user's name.
+/// The overhead of a short push, in bytes: its size without the messages and the user's name.
 const PUSH_HEAD_BYTES: usize = 11;
 const BATCH_BYTES_KEPT: usize = 4096;

@@ -56,14 +56,16 @@ impl Front {
             client.pacing = Pacing::Backlogged;
             return;
         }
-        // The user of such a client can write while its listener is stuck in the backlog.
+        // A client that displays only messages can send requests while it is still working through its
+        // backlog, so those requests do not count as acknowledgements.
         let is_catching_up = client.shows_messages_only.is_some()
             && client.session().is_some_and(|session| !session.behind.is_empty());
         if client.pacing == Pacing::Backlogged {
             client.pacing = Pacing::On;
         } else if let Some(session) = client.session_mut().filter(|_| !is_catching_up) {
-            // A class client never acknowledges, so a request confirms the messages that have reached it.
-            // They are taken now, because a request may be held while further messages are sent.
+            // A class client never acknowledges, so any request counts as an acknowledgement of the messages
+            // sent so far. Record the read marks now, because the request may be held while further messages
+            // are sent.
             let pushed_upto = std::mem::take(&mut session.pushed_upto);
             self.record_read_marks(turn, conn, pushed_upto);
         }

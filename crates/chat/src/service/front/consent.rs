@@ -1,4 +1,4 @@
-//! Requests about a user's block list and invitations, and the notification of an invitation.
+//! Handles requests about a user's block list and group invitations, and notifies users of new invitations.
 
 use ovid_agent::Conn;
 
@@ -10,11 +10,12 @@ use crate::proto::{
 use crate::service::{AccessCommand, ConversationId, State, UserId};
 
 impl Front {
-    /// Handles a `Group` request that names one of the user's lists instead of a group.
+    /// Handles a `Group` request that names the user's block list or invitation list instead of a group.
     pub(super) fn list_request(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, request: &Group) {
         let Some(session) = self.session(conn) else { return };
         let (user, action, is_block_list) = (session.user, request.action(), request.gname == BLOCKED);
-        // Clients show a user of another cluster as `name@tag`.
+        // Strip the cluster tag: clients show a user of another cluster as `name@tag`, but the block list
+        // holds bare names.
         let name = request.username().rsplit_once('@').map_or(request.username(), |(name, _)| name);
         let invalid = |why: &str| wire::failed(id, ErrorCode::Invalid, why);
         let answer = if request.username().is_empty() {
@@ -52,7 +53,7 @@ impl Front {
 
     pub(super) fn push_invitation(&mut self, turn: &Turn<'_>, conn: Conn, group: ConversationId, by: UserId) {
         let (Some(gname), Some(by)) = (turn.state.name_of(group, by), turn.state.user(by)) else { return };
-        // A client that does not read gets the invitation at its next log-in.
+        // Skip a client that is not reading its output. It gets the invitation at its next log-in.
         let Some(client) = self.clients.get_mut(&conn).filter(|client| !client.is_overloaded()) else {
             return;
         };

@@ -222,8 +222,7 @@ impl Front {
         if let Some(session) = client.session_mut() {
             match read.next {
                 Some(next) => session.behind.insert(id, Sequence(next.0 - 1)),
-                // The read reached what was the last message when it started, but newer ones have arrived
-                // since.
+                // The read is complete, but newer messages have arrived since it started.
                 None if last > Some(wanted.upto) => session.behind.insert(id, wanted.upto),
                 None => session.behind.remove(&id),
             };

@@ -111,8 +111,8 @@ impl Front {
         if !is_name(name) {
             return Err((ErrorCode::Invalid, crate::service::Refused::BadName.to_string()));
         }
-        // The name comes before the other checks, because clients that register whenever they connect go on
-        // to log in if their name is taken.
+        // Report a taken name before any other error. Some clients try to register whenever they connect, and
+        // rely on this error to fall back to logging in.
         if turn.state.find_user(name).is_some() || turn.state.find_group(name).is_some() {
             return Err((ErrorCode::NameTaken, "the name is taken".to_owned()));
         }

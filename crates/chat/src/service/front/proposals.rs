@@ -37,10 +37,10 @@ pub(in crate::service) enum Waiter {
     Marks(Vec<(UserId, Place)>),
     /// `Clusters` (the part of the server that talks to other clusters), with its token for the proposal.
     Clusters(u64),
-    /// The leader's own proposal of the cluster key or the limits. If it fails, whichever of them the
-    /// replicated state still lacks is proposed again.
+    /// The leader's own proposal of the cluster key or the limits. After a failure, the leader proposes any
+    /// settings that the replicated state still lacks.
     Settings,
-    /// The proposal is made again if it is still needed.
+    /// Nobody waits for the outcome. If the proposal fails, a later check repeats it if necessary.
     Nobody,
 }
 
@@ -76,8 +76,8 @@ pub(in crate::service) enum OnCommit {
 }
 
 impl OnCommit {
-    /// What [`Refused::Forbidden`](crate::service::Refused::Forbidden) means for this request, if its own
-    /// text does not say it.
+    /// A request-specific error message for [`Refused::Forbidden`](crate::service::Refused::Forbidden), or
+    /// `None` if the generic message is enough.
     pub(super) fn why_forbidden(&self) -> Option<&'static str> {
         Some(match self {
             Self::Posted(message::Type::Single) => "the recipient does not accept messages from you",

@@ -23,10 +23,11 @@
 use bytes::Bytes;
 use ovid_agent::wire::LengthFrames;
 
-/// The longest `Route` that [`pad`] leaves short enough for one TCP segment.
+/// The longest `Route` that still fits into one TCP segment after [`pad`] has padded it.
 pub(super) const SHORT_ROUTE_BYTES_MAX: usize = SHORT_FRAME_BYTES - HEAD_BYTES;
 
-/// Splits whole frames into runs that fit into one TCP segment each. A longer frame is a run of its own.
+/// Splits `frames` at frame boundaries into chunks that each fit into one TCP segment. A frame that is longer
+/// than a segment gets its own chunk.
 pub(super) fn segments(mut frames: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         let (whole, _) = LengthFrames::split(&frames[..frames.len().min(SEGMENT_BYTES)], usize::MAX).ok()?;
@@ -105,14 +106,14 @@ fn low_byte(number: usize) -> u8 {
     number.to_le_bytes()[0]
 }
 
-/// What one TCP segment carries on any path, even with the minimum MTU of IPv6.
+/// A payload size that fits into one TCP segment on any path, even with the minimum MTU of IPv6.
 const SEGMENT_BYTES: usize = 1200;
 const SHORT_FRAME_BYTES: usize = 0x200;
 /// The tag of the unused length-delimited field 1,000,000.
 const TAG: [u8; 4] = [0x82, 0xa4, 0xe8, 0x03];
 const HEAD_BYTES: usize = TAG.len() + 3;
-/// Adding 0x200 bytes sets b2 to 2, the tag of a length-delimited field 0. b3, the original length, then
-/// makes that field span the `Route`.
+/// Adding 0x200 bytes sets b2 to 2, the tag of a length-delimited field 0. The byte b3 still holds the
+/// original length, so that field spans the `Route`.
 const HIDDEN_BYTES: usize = 0x200;
 /// An upper bound on the padding. In the worst case, a frame is padded up to the next multiple of 64 KiB.
 const PAD_BYTES_MAX: usize = 0x1_0000;

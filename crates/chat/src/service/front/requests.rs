@@ -55,7 +55,8 @@ impl Front {
             return self.request(turn, conn, route, false);
         }
         if client.held.len() >= held_max || !client.may_hold(bytes) {
-            // Only a flood of requests that need no response gets here.
+            // Requests that need a response were rejected as busy above, so this client is flooding the
+            // server with requests that need none.
             return self.hang_up(turn, conn);
         }
         client.held.push(route, bytes);
@@ -124,8 +125,8 @@ impl Front {
         }
         match user.action() {
             // Registration waits until the cluster key is committed, because every client must be told the
-            // cluster's identity, which is derived from that key. A refusal waits for a barrier, because the
-            // invitation code may be new.
+            // cluster's identity, which is derived from that key. A registration that would be refused is
+            // retried after a barrier, because this server may not know a newly issued invitation code yet.
             user::Action::Register
                 if is_short(&user)
                     && (turn.state.key().is_none()

@@ -1,9 +1,10 @@
-//! Ends a guest's sessions and tokens once their home cluster has banned or deleted them, or has another
-//! password for them.
+//! Ends a guest's sessions and revokes their tokens after a ban, a deletion or a password change in the
+//! guest's home cluster.
 //!
-//! Each server asks the home cluster at every log-in of a guest, and periodically while the guest is online.
-//! The answer has the salt of the current password, which is new for each password. Polling needs no state in
-//! the home cluster, and catches up after a partition.
+//! Each server queries the home cluster whenever a guest logs in, and periodically while the guest is online.
+//! The response includes the password's salt. Every password gets a new salt, so a different salt reveals a
+//! password change. Polling needs no state in the home cluster, and also detects changes made during a
+//! partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,9 +18,9 @@ use crate::service::{AccountAnswer, AccountQuery, Command, UserId};
 
 #[derive(Debug, Default)]
 pub(super) struct GuestChecks {
-    /// The time of the next round, if a guest is online.
+    /// The time of the next polling round, if a guest is online.
     pub(super) due_at: Option<Time>,
-    /// The id at which the next round starts.
+    /// The user id at which the next round starts.
     next: u64,
     /// The queries of the last round, by token.
     pub(super) pending: BTreeMap<u64, UserId>,
@@ -50,8 +51,9 @@ impl Front {
         }
     }
 
-    /// Returns whether the home cluster's answer outdates a guest's password. If so, proposes to forget the
-    /// password, which ends the guest's sessions and tokens on all servers.
+    /// Returns whether the home cluster's answer shows that a guest's stored password is outdated. If so,
+    /// proposes to erase the password hash, which ends the guest's sessions and revokes their tokens on all
+    /// servers.
     pub(super) fn revoke_if_outdated(
         &mut self,
         turn: &mut Turn<'_>,
@@ -75,5 +77,6 @@ impl Front {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of queries per round. It is half of what may be pending, which leaves room for log-ins.
+/// The maximum number of queries per round. It is half the limit on pending account queries, which leaves
+/// room for log-ins.
 const CHECKS_MAX: usize = 512;

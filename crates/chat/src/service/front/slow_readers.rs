@@ -1,9 +1,10 @@
-//! Limits the rate of messages to the class client that logs in without a password (see "The 2017 chat" in
+//! Limits the rate of messages to the legacy client that logs in without a password (see "The 2017 chat" in
 //! `docs/compatibility.md`).
 //!
-//! That client reads up to 4 MiB at a time, and fails if the read ends inside a frame. TCP does not prevent
-//! more from piling up, because the client's kernel enlarges its buffer as the reads grow. So the server
-//! assumes that the client reads 256 KiB per second, and pauses when it is too far ahead of that.
+//! That client reads up to 4 MiB at a time, and fails if a read ends inside a frame. TCP flow control does
+//! not keep the unread data below 4 MiB, because the client's kernel enlarges the receive buffer as the reads
+//! grow. The server therefore assumes that the client reads 256 KiB per second, and pauses while its estimate
+//! of the unread data is too high.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,7 +37,8 @@ impl SlowReaders {
 }
 
 impl Front {
-    /// Credits each slow reader with the bytes of one tick, if it is due, and continues their backlogs.
+    /// If a tick is due, reduces each slow reader's estimate of unread bytes by `BYTES_PER_TICK`, and resumes
+    /// sending its backlog.
     pub(super) fn slow_readers_due(&mut self, turn: &mut Turn<'_>) {
         if self.slow_readers.deadline().is_none_or(|at| turn.now < at) {
             return;

@@ -194,7 +194,7 @@ impl TestCluster {
         self.record(command);
     }
 
-    /// Issues a new invitation code for one user.
+    /// Issues a single-use invitation code.
     pub(super) fn invitation_code(&mut self) -> String {
         let code = format!("code{}", self.log.len());
         self.admin(AccessCommand::AddCode {

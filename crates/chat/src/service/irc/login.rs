@@ -44,7 +44,8 @@ impl Chat<'_, '_> {
         Progress::Later
     }
 
-    /// `token` replaces the password of a log-in, and is the invitation code of a registration.
+    /// Sends a log-in or registration request. In a log-in, `token` is used instead of the password. In a
+    /// registration, it holds the invitation code.
     pub(super) fn log_in(
         &mut self,
         client: Conn,
@@ -102,8 +103,8 @@ impl Chat<'_, '_> {
         Progress::Later
     }
 
-    /// The credential that the page keeps in its cookie: the user's name and the token of the log-in. A ban
-    /// or a new password invalidates the token on all servers.
+    /// The credential that the web page keeps in its cookie: the user's name and log-in token. A ban or a
+    /// password change invalidates the token on all servers.
     pub(super) fn credential_of(&self, client: Conn) -> Option<Secret> {
         let session = self.sessions.get(&client)?;
         let ((_, name), token) = (session.user.as_ref()?, session.token.as_ref()?);
@@ -121,8 +122,8 @@ impl Chat<'_, '_> {
     }
 }
 
-/// The invitation code and the password, if the server password is `register:PASSWORD` or
-/// `invite:CODE:PASSWORD`.
+/// Parses an IRC server password (`PASS`) of the form `register:PASSWORD` or `invite:CODE:PASSWORD`. Returns
+/// the invitation code, if any, and the password.
 fn new_account(text: &Bytes) -> Option<(Option<Bytes>, Bytes)> {
     let (prefix, rest) = split(text)?;
     match &*prefix {

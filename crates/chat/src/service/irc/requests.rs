@@ -17,7 +17,8 @@ use crate::proto::{Group, Message, MessagesRequest, Route, group, message, messa
 
 /// The error for a nickname such as `ann[west]` if the local user `ann` is not a guest from `west`.
 const OTHER_USER: &str = "This name belongs to another user here";
-/// The chat's protocol has only one kind of message, so the text starts with the kind.
+/// The text prefixes that mark IRC actions and notices. They are needed because the chat's protocol has only
+/// one kind of message.
 pub(super) const KINDS: [(Kind, &str); 2] = [(Kind::Action, "/me "), (Kind::Notice, "/notice ")];
 
 impl Chat<'_, '_> {
@@ -37,7 +38,8 @@ impl Chat<'_, '_> {
             Request::Part { channel, .. } if self.is_invited(self.user(client), client, &channel) => {
                 return self.answer_invitation(client, channel, false);
             }
-            // An IRC client's `PART` only hides the group, whereas a web client's removes the user from it.
+            // `PART` from a web client removes the user from the group. From an IRC client, it only hides the
+            // group.
             Request::Part { channel, .. } if client >= WEB_CLIENTS_FROM => {
                 let own = self.user(client).and_then(|user| self.person(client, user));
                 let nick = own.map(|own| own.nick.to_string()).unwrap_or_default();

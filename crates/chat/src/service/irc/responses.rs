@@ -301,7 +301,7 @@ impl Chat<'_, '_> {
         let names = Names::of(client);
         let to = match message.r#type() {
             message::Type::Group => names.channel_of(&message.receiver_id, cluster),
-            // Messages from another cluster are for the client's own user.
+            // A direct message from another cluster is always addressed to the client's own user.
             message::Type::Single if cluster.is_some() => names.nick_of(own, None),
             message::Type::Single => names.nick_of(&message.receiver_id, None),
         };
@@ -333,7 +333,8 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         Pending::Resume if matches!(code, ErrorCode::WrongPassword | ErrorCode::Forbidden) => {
             events.reply(Event::Rejected(LOGIN_ENDED.to_owned()));
         }
-        // For example, the server has just started and has not found the leader yet.
+        // Report any other error as temporary. For example, the server may have just started and not found
+        // the leader yet.
         Pending::Resume => events.numeric(437, &["*"], &why),
         Pending::Say { to, is_channel, .. } => {
             let number = match code {

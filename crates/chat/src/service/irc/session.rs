@@ -16,7 +16,7 @@ use crate::proto::{ErrorCode, Message, MessagesResponse, Route, route};
 pub(super) struct Session {
     /// The user, once logged in.
     pub(super) user: Option<(UserId, Arc<str>)>,
-    /// The token of the log-in, with which the user can log in again.
+    /// The log-in token, with which the user can log in again without a password.
     pub(super) token: Option<Secret>,
     /// Whether the client has been sent the IRC welcome. Until then it gets no messages.
     pub(super) is_greeted: bool,
@@ -29,8 +29,8 @@ pub(super) struct Session {
     pub(super) hidden: BTreeSet<ConversationId>,
     /// The last message sent to the client in each conversation. The client has all earlier ones.
     sent: BTreeMap<ConversationId, Sequence>,
-    /// For each conversation, the last message sent to the client and the last one that the client confirmed.
-    /// The first counts only messages from other users.
+    /// For each conversation: the last message from another user that was sent to the client, and the last
+    /// message that the client confirmed.
     others: BTreeMap<ConversationId, (Sequence, Sequence)>,
     /// Message numbering, for web clients only.
     pub(super) numbers: Option<Numbers>,

@@ -1,7 +1,8 @@
 //! The protocol between `ovid chat admin` and a server's control port.
 //!
 //! `admin apply COMMAND` proposes an [`AccessCommand`]. `admin status`, `admin user NAME` and `admin users
-//! ID` read the server's state, so the caller first applies [`AccessCommand::Barrier`].
+//! ID` read the server's local state, which may be stale. To get current results, the caller first applies
+//! [`AccessCommand::Barrier`].
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -14,14 +15,15 @@ use crate::service::{Registration, State, UserId};
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AdminStatus {
     pub configured: Registration,
-    /// The mode that an admin has set.
+    /// The registration mode that an admin has set.
     pub overridden: Option<Registration>,
     pub valid_codes: usize,
     pub password_memory_kib: u32,
     pub password_passes: u32,
 }
 
-/// The response to `admin user NAME`, or `null`. `admin users ID` lists the next users, starting at that id.
+/// A user's status. `admin user NAME` returns one, or `null` for an unknown name. `admin users ID` returns a
+/// page of them, starting at that id.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct UserStatus {
     pub id: u64,
@@ -31,7 +33,7 @@ pub(crate) struct UserStatus {
     pub home: Option<String>,
 }
 
-/// Answers a command that only reads. Returns `None` if there is no such command.
+/// Answers a read-only command. Returns `None` if the command is not recognised.
 pub(super) fn query(turn: &Turn<'_>, settings: &Settings, words: &[&str]) -> Option<serde_json::Value> {
     let state = turn.state;
     Some(match words {

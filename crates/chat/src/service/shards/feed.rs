@@ -43,8 +43,8 @@ pub(super) struct Feed {
     rounds: VecDeque<(u64, u64)>,
     /// Pending reads by token, each with the time at which it was sent.
     reads: BTreeMap<u64, (ReadRequest, Option<Time>)>,
-    /// The conversations for which an update of the copy was proposed since the last tick and is not applied
-    /// yet.
+    /// The conversations with a pending copy update, meaning one that was proposed since the last tick and is
+    /// not applied yet.
     pub(super) copying: BTreeSet<ConversationId>,
 }
 
@@ -112,8 +112,9 @@ impl Feed {
         }
     }
 
-    /// The chat's feature level. It takes a majority of the members, because one that has just started may
-    /// not have heard from an older front yet.
+    /// The chat's feature level: the lowest level that any member has reported. It is 1 until a majority of
+    /// the members have responded, because a member that has just started may not know of an older front yet,
+    /// and so may report too high a level.
     pub(super) fn level(&self) -> u8 {
         let lowest = self.members.keys().map(|member| self.levels.get(member).copied().unwrap_or(1)).min();
         lowest.filter(|_| self.members.len() > self.routes.len() / 2).unwrap_or(1)
@@ -127,7 +128,8 @@ impl Feed {
         }
     }
 
-    /// The latest probe round for which the view has everything that was committed before that round.
+    /// The latest probe round that the view has caught up with: the view has everything that was committed
+    /// before that round.
     pub(super) fn round_reached(&mut self) -> u64 {
         while let Some(&(round, _)) = self.rounds.front().filter(|(_, position)| *position <= self.position) {
             self.round = round;

@@ -187,7 +187,8 @@ impl ShardFront {
 
     fn tick(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         self.tick_at = now + if self.is_loaded { TICK } else { TICK_LOADING };
-        // Also at the highest level: a member that has restarted takes this front for an older one.
+        // Keep sending this front's level even after the chat has reached the highest one. Otherwise a
+        // restarted member would assume that this front runs an older version.
         self.feeds[0].ask_level(out);
         self.probe(out);
         self.in_turn(now, out, Front::expire_reads);

@@ -189,7 +189,7 @@ impl Agent for Member {
         self.halted.as_deref()
     }
 
-    /// Only the directory has records of level 2.
+    /// Only the directory's log holds records of feature level 2.
     fn feature_level(&self) -> u8 {
         if self.shard == 0 { FEATURE_LEVEL } else { 1 }
     }
@@ -298,7 +298,8 @@ impl Member {
                     reply(self.shard, (peer, life), Reply::Busy { number }, out);
                 }
                 Ok(_) => out.propose(record.into()),
-                // In the log, the record of a newer front would halt every member of this version.
+                // Drop an undecodable record, which may come from a newer front. If it were committed, it
+                // would halt every member that runs this version.
                 Err(error) if log_throttle::should_log(&mut self.not_understood) => {
                     warn!("messenger: dropped a front's proposal, upgrade this server why=\"{error}\"");
                 }

@@ -42,8 +42,8 @@ struct Lane {
     /// The number of proposals in flight. `last` describes the most recent one.
     in_flight: usize,
     last: Option<(Track, Option<Numbered>)>,
-    /// A client instance that has sent its first message but is not known to any shard yet. Without this,
-    /// such an instance could not be told apart from one that the shards have forgotten.
+    /// A client instance that has sent its first message but is not known to any shard yet. This field
+    /// distinguishes such an instance from one that the shards have forgotten.
     new_instance: Option<(UserId, ClientInstance)>,
 }
 
@@ -284,7 +284,8 @@ impl Lane {
             Target::User(to) => match (view.direct(from, to), view.may_begin(from, to)) {
                 (Some(conversation), _) => match view.may_contact(from, to) {
                     Ok(()) => conversation,
-                    // Only the conversation's shard knows whether it has accepted this message before.
+                    // Send the refusal to the conversation's shard, because only that shard knows whether it
+                    // accepted this message before the sender was blocked.
                     Err(why) => return refuse(view.shard_of(conversation), from, why),
                 },
                 (None, Ok(())) => return Step::Begin(from, to),

@@ -58,8 +58,8 @@ pub enum Request {
         position: u64,
         wanted: ReadRequest,
     },
-    /// Tells the directory the front's feature level, and requests the chat's. Members and fronts that
-    /// support only level 1 do not know this request.
+    /// Reports the front's feature level to the directory, and requests the level of the whole chat. Members
+    /// and fronts that support only level 1 do not know this request.
     Level {
         supported: u8,
     },
@@ -81,8 +81,8 @@ pub enum Reply {
     Busy {
         number: u64,
     },
-    /// Precedes a `Busy` whose cause is that the log's disks are full. A front of version 0.1 cannot decode
-    /// this reply and drops it, but still gets the `Busy`.
+    /// Sent before `Busy` if the record was rejected because the log's disks are full. A front of version 0.1
+    /// cannot decode this reply and drops it, but still gets the `Busy`.
     Full {
         number: u64,
     },

@@ -11,10 +11,10 @@ use crate::service::{AccessCommand, Change, CodeHash, Registration};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Access {
-    /// The mode that an admin has set.
+    /// The registration mode that an admin has set.
     registration: Option<Registration>,
     codes: BTreeMap<CodeHash, Code>,
-    /// Has entries only for users who need one.
+    /// Each user's ban status, block list and invitations. Entries are created on first use.
     standings: BTreeMap<UserId, Standing>,
     dirty: BTreeSet<Key>,
 }
@@ -28,12 +28,13 @@ struct Code {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Standing {
     is_banned: bool,
-    /// How often the user was banned. Tokens are bound to it, so that lifting a ban revives none of them.
+    /// The number of times that the user has been banned. Token signatures cover this count, so that old
+    /// tokens stay invalid after a ban is lifted.
     bans: u64,
     pub(super) consent: Consent,
 }
 
-/// The key of a row, after [`ROW`].
+/// The part of a row's key that follows the prefix [`ROW`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Registration,
@@ -69,7 +70,7 @@ impl State {
         self.access.registration
     }
 
-    /// Whether someone may register at this time, with an invitation code or without one.
+    /// Whether a registration at time `at_ms` is allowed. `code` is the invitation code, if one was given.
     pub(crate) fn admits(&self, configured: Registration, code: Option<CodeHash>, at_ms: u64) -> bool {
         match self.access.registration.unwrap_or(configured) {
             Registration::Open => true,
@@ -93,15 +94,16 @@ impl State {
         self.access.standing(user).is_some_and(|standing| standing.is_banned)
     }
 
-    /// The text to which a user's tokens are bound. It changes with the password and with each ban.
+    /// The per-user text that a token's signature covers. It changes with the password and with each ban,
+    /// which invalidates earlier tokens.
     pub(crate) fn token_binding(&self, user: UserId) -> Option<String> {
         let hash = &self.user(user)?.hash;
         let bans = self.access.standing(user).map_or(0, |standing| standing.bans);
         Some(if bans == 0 { hash.clone() } else { format!("{hash} {bans}") })
     }
 
-    /// Whether a command was proposed by a server that had not yet applied the ban of its user, or the end of
-    /// open registration.
+    /// Whether a command must be refused because its user is banned or registration is no longer open. A
+    /// lagging server can propose such a command before it learns of the change.
     pub(super) fn is_barred(&self, command: &Command) -> bool {
         match command {
             Command::Register { .. } => !self.admits(Registration::Open, None, 0),
@@ -147,7 +149,7 @@ impl State {
             }
             AccessCommand::RevokeCode { code } => self.access.revoke(code)?,
             AccessCommand::Ban { user, is_banned } => return self.ban(user, is_banned),
-            // A guest's password belongs to their home cluster.
+            // A guest's password can be reset only in their home cluster.
             AccessCommand::ResetPassword { user, .. } if self.home(user).is_some() => {
                 return Err(Refused::Forbidden);
             }
@@ -162,8 +164,8 @@ impl State {
         Ok(Vec::new())
     }
 
-    /// Bans a user or lifts the ban. To sessions and other clusters, a ban looks like a changed password, and
-    /// its end like a registration.
+    /// Bans a user or lifts the ban. A ban is reported to sessions and other clusters as
+    /// `Effect::PasswordChanged`, and lifting it is reported as `Effect::Registered`.
     pub(super) fn ban(&mut self, user: UserId, is_banned: bool) -> Result<Vec<Effect>, Refused> {
         self.user(user).ok_or(Refused::NoUser)?;
         if self.is_banned(user) == is_banned {
@@ -198,7 +200,8 @@ impl Access {
         }
     }
 
-    /// Spent and expired codes stay until their room is needed, so that a repeated command finds them.
+    /// Adds an invitation code. Spent and expired codes are kept until the limit on codes is reached, so that
+    /// a retried command does not make them valid again.
     fn add_code(&mut self, at_ms: u64, hash: CodeHash, code: Code) -> Result<(), Refused> {
         if self.codes.len() >= CODES_MAX {
             let invalid = self.codes.iter().filter(|(_, code)| !code.is_valid(at_ms));
@@ -270,5 +273,6 @@ impl Access {
 
 /// The key prefix of the rows of this module.
 pub(super) const ROW: u8 = b'A';
-/// The maximum number of invitation codes. It decides the outcome of records, so it must never change.
+/// The maximum number of invitation codes. It must never change, because all versions must reach the same
+/// outcome when they apply a record.
 const CODES_MAX: usize = 10_000;

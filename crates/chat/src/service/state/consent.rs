@@ -12,7 +12,7 @@ use crate::service::{AccessCommand, Change};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Consent {
-    /// Sorted.
+    /// The blocked names, in sorted order.
     blocked: Vec<String>,
     /// The groups to which the user is invited, each with the inviter.
     invitations: BTreeMap<ConversationId, UserId>,
@@ -119,6 +119,7 @@ impl State {
     }
 }
 
-/// The limits per user. They decide the outcome of records, so they must never change.
+/// The limits per user. They must never change, because all versions must reach the same outcome when they
+/// apply a record.
 pub(crate) const BLOCKED_MAX: usize = 1000;
 const INVITATIONS_MAX: usize = 100;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use super::NameOwner;
 
-/// Names are case-sensitive. New names must differ by more than case, but older ones need not.
+/// The names of all users and groups. Lookups are case-sensitive. A new name must differ from every existing
+/// name by more than case, but names that predate this rule may differ only by case.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     owners: BTreeMap<Arc<str>, NameOwner>,
-    /// Each name, after its lower-case form.
+    /// Pairs of (lowercase name, name), for case-insensitive lookups.
     folded: BTreeSet<(String, Arc<str>)>,
 }
 

@@ -12,7 +12,7 @@ use crate::service::Origin;
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The command has taken effect, either now or through an earlier record that it repeats.
+    /// The command has taken effect, either now or, if it is a duplicate, when the original was applied.
     Done(Vec<Effect>),
     /// Nothing changed, except that a message number may have been consumed.
     Refused(Refused),

@@ -26,7 +26,7 @@ pub(super) struct OpenPage {
 }
 
 impl OpenPage {
-    /// The page's size for the purpose of `open_bytes_max`.
+    /// The number of bytes that the page counts against `open_bytes_max`.
     pub(super) fn accounted_bytes(&self) -> usize {
         self.bytes.len() + OPEN_BYTES
     }

@@ -44,9 +44,9 @@ pub enum ShardCommand {
         shard: usize,
         position: u64,
     },
-    /// Consumes the number of a refused message, in the directory if the message has no conversation. There
-    /// it fails if the sender has a conversation newer than `newest`, because another front may have posted a
-    /// retransmission of the message to that conversation.
+    /// Consumes the number of a refused message. If the message has no conversation, this command goes to the
+    /// directory. The directory rejects the command if the sender has a conversation newer than `newest`,
+    /// because another front may have posted a retransmission of the message to that conversation.
     Refuse {
         from: UserId,
         number: MessageNumber,

@@ -34,8 +34,8 @@ pub(super) struct View {
     clients: BTreeMap<usize, Clients>,
     /// The conversations whose copies lag behind the directory, by shard.
     stale: BTreeSet<(usize, ConversationId)>,
-    /// For each conversation that the directory has closed but whose copy is still open, the directory
-    /// version in which it was closed.
+    /// The directory versions in which conversations were closed. Covers only conversations whose copies are
+    /// still open.
     closing: BTreeSet<u64>,
 }
 
@@ -265,8 +265,8 @@ impl State {
         }
     }
 
-    /// Consumes a message's number in the view if the shard consumed it. Returns the outcome to report unless
-    /// the receipt says that the message was appended.
+    /// Consumes a message's number in the view if the shard consumed it. Returns the outcome for a refused or
+    /// repeated message. The caller builds the outcome for a newly appended message.
     fn follow_number(
         &mut self,
         shard: usize,

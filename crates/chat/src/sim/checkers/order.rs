@@ -96,7 +96,7 @@ pub(in crate::sim) struct Order {
     /// The position of the last message received, by connection and conversation.
     last_received: BTreeMap<(ClientId, u64, Room), u64>,
     writers: BTreeMap<String, Writer>,
-    /// By client and conversation: the position of each message.
+    /// For each client and conversation, a map from the client's message numbers to the messages' positions.
     positions: BTreeMap<(ClientId, Room), BTreeMap<u64, u64>>,
 }
 

@@ -162,7 +162,7 @@ impl Subscriber {
         }
     }
 
-    /// Notifies the cluster `from` that a user here has read its messages as far as `upto`.
+    /// Notifies the cluster `from` that a user here has read that cluster's messages up to `upto`.
     pub(in crate::service::clusters) fn read<M>(
         &self,
         user: UserId,

@@ -80,7 +80,7 @@ fn the_mode_of_an_admin_overrides_the_configuration_for_every_kind_of_client() {
     for route in [with_code("ann", &valid), registration("ann", None), passwordless("ann")] {
         assert_eq!(attempt(&mut cluster, 1, route), ErrorCode::Forbidden);
     }
-    // A server that lags behind may propose the older kind of record.
+    // A lagging server may still propose the older `Command::Register`.
     cluster.record(Command::Register { name: "ann".to_owned(), email: None, hash: String::new() });
     assert_eq!(attempt(&mut cluster, 1, passwordless("old")), ErrorCode::None);
     cluster.admin(AccessCommand::Ban { user: cluster.user_id("old"), is_banned: true });

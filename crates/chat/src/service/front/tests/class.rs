@@ -218,11 +218,12 @@ fn group_requests_of_the_team_that_swaps_user_and_action_are_served_or_refused_w
     let (ann, bob) = (cluster.connect(0), cluster.user(0, "bob"));
     cluster.ask(ann, registration("ann", None));
     for (group, expected) in [
-        // Two users, a name that is a number, and an unknown action.
+        // Invalid requests: one with two users, one with a number as the group name, and one with an unknown
+        // action.
         (&b"\x0a\x04team\x1a\x03ann\x1a\x03bob\x20\x00"[..], ErrorCode::Invalid),
         (b"\x08\x01\x20\x00", ErrorCode::Invalid),
         (b"\x0a\x04team\x20\x09", ErrorCode::Invalid),
-        // Create, and add bob.
+        // Valid requests: create the group, then add bob.
         (b"\x0a\x04team\x1a\x03ann\x20\x00", ErrorCode::None),
         (b"\x0a\x04team\x1a\x03bob\x20\x02", ErrorCode::None),
     ] {

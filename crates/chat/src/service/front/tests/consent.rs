@@ -8,7 +8,7 @@ use crate::service::{AccessCommand, Command, ConversationId, Imported, Origin, P
 const ATTRS: &str = r#"{"accounts": {"group_invitations": true}}"#;
 const NOTHING: [&str; 0] = [];
 
-/// Ann, who has created the group `tea`, and bob and cyd on another server.
+/// Creates a chat in which ann has created the group `tea`. Bob and cyd are connected to another server.
 fn chat(attrs: &str) -> (TestCluster, [TestClient; 3]) {
     let mut cluster = TestCluster::with(2, attrs);
     let users = [(0, "ann"), (1, "bob"), (1, "cyd")].map(|(server, name)| cluster.user(server, name));

@@ -188,7 +188,7 @@ fn resumption() -> HttpRequest {
     HttpRequest::new("POST", "/v1/session").with_json(&json!({ "resume": true }))
 }
 
-/// A server that has restarted, and the cookie with which Ann had logged in before.
+/// Returns a cluster whose server has restarted, and ann's log-in cookie from before the restart.
 fn restarted() -> (TestCluster, String) {
     let (mut cluster, mut cookie) = (TestCluster::with(1, WEB), String::new());
     let body = json!({ "nick": "Ann.Lee", "password": "sesame", "register": true });

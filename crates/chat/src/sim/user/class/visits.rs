@@ -14,8 +14,8 @@ pub(super) enum Visit {
     None,
     First,
     Requested,
-    /// The client sends messages until one is accepted. An accepted message shows that the log is working,
-    /// and so that the read mark, which the server proposed long before, is committed too.
+    /// The client sends messages until one is accepted, which shows that the log is working. The server
+    /// proposed the read mark long before, so the mark must then be committed too.
     Writing,
     Written,
     Second,

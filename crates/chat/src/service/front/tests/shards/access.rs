@@ -60,7 +60,7 @@ fn a_block_refuses_new_messages_but_not_one_that_was_accepted_before() {
     for client in [bob, cyd] {
         host.done(client, group_change(Action::Adduser, BLOCKED, "ann"));
     }
-    // This front has not seen the outcome of the message that is retransmitted.
+    // Retransmit message 2 through the front `FAR`, which does not yet know that it was accepted.
     host.send(again, post("bob", "second", Some(2)));
     host.release();
     host.send(again, post("bob", "third", Some(3)));

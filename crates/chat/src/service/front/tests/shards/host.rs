@@ -39,7 +39,7 @@ pub(super) struct Host {
     /// The (sender, receiver) pairs whose messages are held back.
     pub(super) held: BTreeSet<(u32, u32)>,
     pub(super) logs: BTreeMap<u32, Vec<u8>>,
-    /// A front that acts as one of feature level 1, which does not announce its level.
+    /// A front that imitates an older version with feature level 1, and so does not announce its level.
     pub(super) old_front: Option<u32>,
     /// The connections that the fronts have closed.
     pub(super) closed: BTreeSet<Conn>,

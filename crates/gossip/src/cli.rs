@@ -39,7 +39,7 @@ pub enum GossipCommand {
     Register(commands::RegisterArgs),
     /// Remove a service from the local daemon
     Deregister(commands::DeregisterArgs),
-    /// Check configuration files without starting a daemon, and name what would be ignored
+    /// Check configuration files without starting a daemon, and list the settings that would be ignored
     Validate(services::ValidateArgs),
     /// Make the local daemon read its configuration files again, as SIGHUP does
     Reload(commands::ReloadArgs),

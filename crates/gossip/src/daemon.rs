@@ -140,7 +140,7 @@ impl Configure for Gossip {
 }
 
 impl Gossip {
-    /// `voters` is the size of the Raft group, if a voter runs beside this daemon.
+    /// `voters` is the size of the Raft group, if this process also runs a voter (a Raft member).
     fn with_voters(setup: &mut Setup<'_>, voters: Option<usize>) -> Result<Self, Mistake> {
         let settings = Settings::read(setup)?;
         if settings.http_ports().count() > HTTP_PORTS_MAX {
@@ -314,7 +314,7 @@ impl Gossip {
         self.answer_read(now, out);
     }
 
-    /// Executes what an input has caused.
+    /// Runs the follow-up work after an input: flushes outputs, persists changes and wakes blocking queries.
     fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         if let Some(overlay) = self.overlays.first_mut() {
             self.quorum.flush(now, overlay, out);
@@ -359,7 +359,7 @@ impl Gossip {
 
     /// Proposes `values` for persistence. `token` identifies the waiting request, and is 0 if there is none.
     fn propose(&mut self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<NoMessage>) {
-        // A change in flight may overwrite a value that is stored now.
+        // A value that is already stored needs no write, unless a change in flight might overwrite it.
         let is_new = |(key, value): &(String, Option<Bytes>)| {
             self.changes_in_flight > 0 || self.storage.get(key) != value.as_ref()
         };

@@ -5,8 +5,8 @@
 //! - *once*: between a start and the next crash, a daemon runs its event handler at most once per event.
 //! - *agree*: within 60 s of simulated time after the last fault, all daemons list the same members, all
 //!   alive, and the same services.
-//! - *kept*: an acknowledged service registration persists until a program deregisters the service, and an
-//!   acknowledged report of a TTL check until the next report.
+//! - *kept*: an acknowledged service registration persists until a program deregisters the service. An
+//!   acknowledged TTL report persists until the next report.
 
 pub(crate) mod experiments;
 pub mod keys;

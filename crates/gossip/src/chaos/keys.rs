@@ -1,5 +1,6 @@
-//! Injects faults into real voters while the [clients](Clients) of the `keys` scenario use keys, sessions and
-//! locks. One more daemon does not vote, and is exempt from faults.
+//! Injects faults into real voters (the daemons that replicate keys with Raft) while the [clients](Clients)
+//! of the `keys` scenario use keys, sessions and locks. One additional daemon does not vote, and is exempt
+//! from faults.
 //!
 //! Each client runs on its daemon's host, so a voter that is cut off still gets requests. After the last
 //! fault, every key is read once more.
@@ -34,7 +35,7 @@ pub(crate) struct Report {
     pub(crate) undecided: Option<String>,
 }
 
-/// What the client threads share.
+/// The state that the client threads share.
 struct Workload {
     clients: Mutex<Clients>,
     begun: Instant,
@@ -43,7 +44,7 @@ struct Workload {
 /// The number of ports per daemon: one each for peers, HTTP and DNS.
 pub(crate) const PORTS: usize = 3;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a daemon may take to serve keys, at the start and after the last fault.
+/// The timeout for a daemon to start serving keys, both at startup and after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -106,7 +107,8 @@ fn start_clients(options: &Options, workload: &Arc<Workload>) -> anyhow::Result<
 impl Workload {
     fn new(options: &Options) -> Self {
         let mut clients = Clients::new(Duration::from_millis(200));
-        // Any voter can seem to have failed at any time, so only sessions without checks must last.
+        // Any voter may be declared dead at any time, which ends the sessions that depend on its health. So
+        // only sessions without health checks are required to last for their TTL.
         for daemon in 0..=options.servers {
             clients.excuse(&name_of(daemon), Time::from_nanos(u64::MAX));
         }
@@ -117,7 +119,7 @@ impl Workload {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes one request. Returns why the store has not answered it, if it has not.
+    /// Makes one request. Returns `None` if the store answered it, and otherwise the reason for the failure.
     fn call(&self, at: SocketAddr, choose: impl FnOnce(&mut Clients, Time) -> Action) -> Option<String> {
         let now = || Time::since_start(self.begun.elapsed());
         let (call, sent) = {
@@ -184,7 +186,8 @@ fn data(options: &Options, daemon: usize) -> PathBuf {
     options.folder.join("data").join(name_of(daemon))
 }
 
-/// A daemon cannot start for the first time on a full disk, so with wipes only its voter's log gets faults.
+/// The target of a daemon's disk faults. A wiped daemon cannot start on a full disk, so in a run with wipes
+/// the faults affect only the voter's log.
 fn disk(options: &Options, daemon: usize) -> Disk {
     let mut data = data(options, daemon);
     if options.kinds.contains(&FaultKind::Wipe) {

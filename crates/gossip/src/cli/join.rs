@@ -1,5 +1,6 @@
-//! `ovid gossip join`. The daemon only notes a contact and keeps trying it, so the command watches the member
-//! list to learn whether the join has happened.
+//! `ovid gossip join`. The daemon responds before it has joined, and keeps retrying each contact (an address
+//! to join through) in the background. The command therefore polls the member list to learn whether the join
+//! has succeeded.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -47,7 +48,7 @@ pub(super) fn run(args: &JoinArgs) -> anyhow::Result<ExitCode> {
     for contact in &args.contacts {
         args.daemon.send("POST", Target::new(&["api", "join", contact]), Bytes::new())?;
         let addresses = resolve(contact, own_port);
-        // All hosts may use the same list of contacts.
+        // Skip this daemon's own address, which is in the list if all hosts use the same contacts.
         if !own.is_some_and(|own| own.is_at(&addresses)) {
             missing.push((contact.as_str(), addresses));
         }
@@ -65,7 +66,8 @@ pub(super) fn run(args: &JoinArgs) -> anyhow::Result<ExitCode> {
             break;
         }
     }
-    // A contact may advertise another address than the one that was given, for example behind NAT.
+    // The join also counts as successful if the daemon was alone and now has peers. A contact behind NAT, for
+    // example, advertises a different address from the one on the command line.
     let has_joined = missing.len() < wanted || (!peers.is_empty() && !before.iter().any(is_peer));
     for (contact, _) in missing {
         print_note(&format!(

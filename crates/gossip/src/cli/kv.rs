@@ -1,4 +1,4 @@
-//! `ovid gossip kv`: everyday use of the cluster's keys.
+//! `ovid gossip kv`: reads and writes the cluster's key-value store.
 
 mod files;
 
@@ -155,14 +155,14 @@ fn put(PutArgs { daemon, key, value, cas }: &PutArgs) -> anyhow::Result<Option<S
     let mut bytes = value.clone().into_vec();
     if value == "-" {
         bytes.clear();
-        // One byte too many is enough for the daemon to refuse the value.
+        // Read at most one byte over the limit, which is enough for the daemon to reject an oversized value.
         stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     }
     write(daemon, "PUT", key, *cas, bytes.into())
 }
 
 fn delete(DeleteArgs { daemon, key, recurse, cas }: &DeleteArgs) -> anyhow::Result<Option<String>> {
-    // The API reports success for a missing key, which would hide a typo.
+    // Look the key up first. The API reports success for deleting a missing key, which would hide a typo.
     let found = daemon.find(if *recurse {
         target(key).with("keys", "").with("separator", "/")
     } else {

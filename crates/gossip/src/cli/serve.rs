@@ -163,7 +163,7 @@ fn user(text: &str) -> Result<(String, String), String> {
 }
 
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
-    // This comes first, so that SIGHUP during startup neither kills the daemon nor gets lost.
+    // Install the handler first, so that SIGHUP during startup neither kills the daemon nor gets lost.
     let hangups = Signals::new([SIGHUP]).context("cannot handle SIGHUP")?;
     let Configured { host, settings, mut warnings } = args.read_files()?;
     let options = &Options::of(args, &settings, &mut warnings)?;
@@ -290,7 +290,8 @@ fn configuration(
         settings["control"] = json!(control);
     }
     if let Some(TlsFiles { certificate, key, authority }) = &options.tls {
-        // A box needs an authority, but the daemon's clients present no certificates to verify with it.
+        // The server's TLS settings require a CA certificate, although the daemon's clients present no
+        // certificates to verify against it.
         let authority = authority.as_ref().unwrap_or(certificate);
         settings["tls"] = json!({ "certificate": certificate, "key": key, "authority": authority });
     }

@@ -1,4 +1,4 @@
-//! Reads configuration files, and `ovid gossip validate`.
+//! Reads configuration files and implements `ovid gossip validate`.
 
 use std::fs;
 use std::io::Read as _;
@@ -77,7 +77,8 @@ fn add(files: &mut ServiceFiles, file: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Unlike [`read_as`], this accepts a file that has only comments, as Consul's packages install one.
+/// Unlike [`read_as`], this accepts a file that contains only comments, because Consul's packages install
+/// such a file.
 fn read_text(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let length = fs::File::open(file)?.take(HCL_BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -100,7 +101,8 @@ fn files_in(path: &Path, skipped: &mut Vec<PathBuf>) -> anyhow::Result<Vec<PathB
         let is_hidden = file.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".");
         // Checking the extension also skips the backup files that editors and package managers leave behind.
         let is_configuration = ["hcl", "json", "toml"].iter().any(|end| has_extension(&file, end));
-        // A broken link is an error, unless it is hidden as an editor's lock is.
+        // Include a broken symlink, so that reading it fails. Skip it if it is hidden, because editors use
+        // such links as lock files.
         if is_configuration && (file.is_file() || !file.exists() && !is_hidden) {
             files.push(file);
         } else if !is_hidden {

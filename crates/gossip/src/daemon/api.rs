@@ -67,7 +67,7 @@ impl Gossip {
 }
 
 impl Gossip {
-    /// Parses the service and checks that `ovid gossip register` sends.
+    /// Parses a request from `ovid gossip register`, which contains a service and its health checks.
     fn registration_of(&self, request: &HttpRequest) -> Result<(Operation, HttpResponse), HttpResponse> {
         let (service, checks): (ServiceSpec, Vec<CheckSpec>) = request.json()?;
         let runs_scripts = checks.iter().any(|check| matches!(check.probe, Probe::Script { .. }));
@@ -79,7 +79,8 @@ impl Gossip {
         Ok(done(Operation::Register { service, checks, replaces_checks: true }))
     }
 
-    /// Unlike Consul's endpoint, this one fails for an unknown service. The response may have a warning.
+    /// Parses a deregistration. Unlike Consul's endpoint, it fails for an unknown service. The response
+    /// contains a warning if a configuration file defines the service.
     fn deregistration_of(
         &self,
         index: usize,

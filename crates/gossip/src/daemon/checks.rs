@@ -248,8 +248,8 @@ impl Checks {
         })
     }
 
-    /// Gives newly registered TTL checks the state that they had before a restart. Their initial status is
-    /// not announced, provided that no output has been taken yet.
+    /// Restores the state that newly registered TTL checks had before a restart. Call this before
+    /// `next_output`, so that the restored status is announced instead of the initial status.
     pub(super) fn restore(&mut self, now: Time, reports: impl IntoIterator<Item = (String, LastReport)>) {
         for (id, LastReport { service, status, output, age }) in reports {
             let Some(entry) = self.checks.get_mut(&id).filter(|entry| entry.check.service == service) else {

@@ -73,7 +73,7 @@ pub struct Settings {
     pub allows_scripts: bool,
 }
 
-/// What the daemon knows besides its directory.
+/// The daemon state that responses need in addition to the directory.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Local<'a> {
     /// The address and the domain of the DNS port.

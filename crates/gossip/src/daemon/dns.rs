@@ -170,7 +170,8 @@ impl Dns {
         Ok(found)
     }
 
-    /// Adds the records behind a CNAME for a name in the domain. Stub resolvers do not look them up.
+    /// If the answer is a CNAME whose target is in the domain, adds the target's records. Stub resolvers do
+    /// not follow a CNAME themselves.
     fn follow_cname(
         &mut self,
         overlays: &[&Directory],
@@ -205,7 +206,7 @@ impl Dns {
         Some(lookup::named(overlays, &labels).unwrap_or(first))
     }
 
-    /// The labels of `name` without those of the domain at its end.
+    /// The labels of `name`, without the domain suffix.
     fn labels_of(&self, name: &impl ToName) -> Vec<String> {
         let own_labels = name.iter_labels().count().saturating_sub(self.domain.label_count());
         let labels = name.iter_labels().take(own_labels);

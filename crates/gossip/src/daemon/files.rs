@@ -1,9 +1,9 @@
 //! Configuration files in Consul's format: `service`, `services`, `check` and `checks`, and the settings of
 //! the [`agent`]. The syntax is [`hcl`], JSON or TOML, and field names are case-insensitive.
 //!
-//! **Invariant.** Nothing is dropped silently. What has no effect here gets a warning that names it. An
-//! unknown field of a service or check is an error, because a typo would otherwise go unnoticed. So is an
-//! unsupported check type, because the service would count as healthy without its check.
+//! **Invariant.** Nothing is dropped silently. A setting that has no effect here causes a warning that names
+//! it. An unknown field of a service or check is an error, because a typo would otherwise go unnoticed. An
+//! unsupported check type is also an error, because the service would count as healthy without its check.
 
 pub(crate) mod agent;
 mod hcl;
@@ -46,9 +46,10 @@ pub(crate) struct Configured {
 struct Reader<'r> {
     files: &'r mut ServiceFiles,
     name: &'r str,
-    /// Creates a finding at a field.
+    /// Creates a diagnostic that points to a field's position in the file.
     locate: &'r dyn Fn(&str, String) -> Finding,
-    /// Whether the caller gets no warnings and no settings, so that omissions have to be errors.
+    /// Whether anything that would be ignored is an error. Set for callers that cannot receive warnings or
+    /// agent settings.
     is_strict: bool,
     errors: Vec<Finding>,
 }
@@ -206,7 +207,7 @@ impl<'r> Reader<'r> {
         Ok(())
     }
 
-    /// As in Consul, the later of two definitions with the same id counts.
+    /// As in Consul, if two definitions have the same id, the later one wins.
     fn note_duplicate(&mut self, path: &str, kind: &str, id: &str, other_file: Option<String>) {
         let Some(other) = other_file else { return };
         let (field, what) =
@@ -218,7 +219,7 @@ impl<'r> Reader<'r> {
         }
     }
 
-    /// Reports the unknown fields of a definition, and removes those that have no effect here.
+    /// Reports a definition's unknown fields, and removes the known fields that have no effect here.
     fn review_fields(&mut self, path: &str, value: &mut Value, known: [&[&str]; 2]) {
         let Some(fields) = value.as_object_mut() else { return };
         fields.retain(|name, value| {
@@ -293,7 +294,8 @@ fn merge_blocks(fields: &Map<String, Value>) -> Map<String, Value> {
     fields.iter().map(field).collect()
 }
 
-/// Checks without an id are numbered by position, and Consul's files count `checks` first.
+/// Appends a service's `check` to its `checks`. The order matters because checks without an id are numbered
+/// by position, and Consul numbers `checks` first when it reads a file.
 fn move_check_behind_checks(service: &mut Value) {
     let Some(fields) = service.as_object_mut() else { return };
     let find = |wanted: &str| fields.keys().find(|name| normalise(name) == wanted).cloned();

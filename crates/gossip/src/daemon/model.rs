@@ -280,7 +280,8 @@ pub(super) enum ClientNotification {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Problem {
     pub(super) kind: ProblemKind,
-    /// What fails, the likely cause and the remedy. It does not change while the problem lasts.
+    /// Describes the failure, its likely cause and the remedy. The text does not change while the problem
+    /// lasts.
     pub(super) text: String,
 }
 

@@ -246,8 +246,8 @@ impl Overlay {
         self.cluster.alive() > 1 && !std::mem::replace(&mut self.has_had_peer, true)
     }
 
-    /// Tells all members that this one runs with `--voters`. Once the cluster has a log, even a candidate
-    /// that only stands by remembers that, so that it never helps to found another.
+    /// Announces that this member runs with `--voters`. Once the cluster has a Raft log, that fact is
+    /// persisted, even on a standby, so that this member never helps to bootstrap a second log.
     pub(super) fn advertise(&mut self, now: Time, voters: usize, has_log: bool) {
         if has_log && !std::mem::replace(&mut self.has_had_log, true) {
             self.to_persist.push((self.settings.voters_key(), Some(Bytes::from_static(b"true"))));
@@ -258,7 +258,8 @@ impl Overlay {
         }
     }
 
-    /// Gives up a connection to the gossip port. Returns `false` if it is not this cluster's.
+    /// Stops tracking a connection to the gossip port, so that the caller can take it over. Returns `false`
+    /// if the connection does not belong to this cluster.
     pub(super) fn release(&mut self, conn: Conn) -> bool {
         self.streams.closed(conn).is_some()
     }

@@ -1,5 +1,5 @@
-//! Shows a cluster's [`Problem`]s to the operator: in the log, on the web page, and through the directory in
-//! the metrics and the API.
+//! Reports a cluster's [`Problem`]s to the operator in the log and on the web page. They are also stored in
+//! the directory, where the metrics and the API read them.
 
 use log::{info, warn};
 use ovid_agent::time::Time;

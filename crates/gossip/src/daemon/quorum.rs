@@ -60,7 +60,7 @@ pub(super) struct Quorum {
     last_call: u64,
     /// The partly reassembled response on each link.
     partial: BTreeMap<u32, Vec<u8>>,
-    /// The links on which the own voter has missed packets.
+    /// The links on which Raft packets for the local voter have been dropped (see `Group::is_misleading`).
     filtered: BTreeSet<u32>,
     upkeep: Upkeep,
     /// The source of session ids.
@@ -232,7 +232,8 @@ impl Quorum {
                 let is_fresh = self.group.own_status().is_some_and(|own| own.is_fresh);
                 self.filtered.extend((!is_fresh).then_some(link));
             }
-            // Raft sends its log's ID only on a new link, and a voter with a damaged disk has to learn it.
+            // Force a reconnect, because earlier packets on this link were dropped. Raft sends the log id
+            // only when a link comes up, and a voter with a damaged disk needs to learn that id.
             Packet::Raft(_) if self.filtered.contains(&link) => self.links.close(link),
             Packet::Raft(_) | Packet::Request(_) | Packet::Change { .. } => {
                 self.tell_voter(Local::Packet { link, packet });
@@ -330,7 +331,7 @@ impl Quorum {
         self.client.command(now, caller, "".into(), message::Command { json, idempotency_key: None });
     }
 
-    /// Starts a query, which waits for up to `wait` as long as the reply is [`UNCHANGED`].
+    /// Starts a query. If the result is [`UNCHANGED`], the query blocks for up to `wait` until it changes.
     fn query(&mut self, now: Time, caller: Caller, query: &Query, is_stale: bool, wait: Duration) {
         let etag = (!wait.is_zero()).then(|| Response::of(&UNCHANGED, usize::MAX).etag());
         self.client.query(now, caller, message::Query::new("".into(), json_of(query), is_stale, etag), wait);

@@ -5,10 +5,11 @@
 //! that answers no probe for two seconds is declared dead.
 //!
 //! **Solution.** The daemon computes one response per turn of the event loop, and sends it to all clients
-//! that wait for it. Paths take turns, so many queries for one service do not hold up other requests.
+//! that are waiting for it. URL paths are served round-robin, so many queries for one service do not hold up
+//! other requests.
 //!
-//! **Invariant.** A response is computed after each of its requests has arrived, so clients read their own
-//! writes.
+//! **Invariant.** A request never gets a response that was computed before the request arrived, so clients
+//! read their own writes.
 //!
 //! The queue needs no limit of its own, because each HTTP port limits its open requests.
 
@@ -37,9 +38,11 @@ struct Queries {
     arrivals: u64,
 }
 
-/// The parameters that do not affect a response. Clients of the same data differ in them.
+/// The parameters that do not affect a response. Requests that differ only in these parameters share one
+/// response.
 const IGNORED: [&str; 5] = ["index", "wait", "stale", "consistent", "token"];
-/// The pause after each response. Any pause makes the host poll its sockets before the next one.
+/// The pause after each response. Even the shortest pause makes the event loop poll its sockets before the
+/// next response is computed.
 const PAUSE: Duration = Duration::from_micros(1);
 
 impl Reads {

@@ -14,13 +14,14 @@ use super::spec::{CheckSpec, HostSpec, Operation, ServiceSpec};
 use super::storage::Storage;
 use super::tags;
 
-/// What this host publishes in one cluster: its configuration, overridden by its clients' stored changes.
+/// The services, checks and tags that this host publishes in one cluster. They come from the configuration,
+/// and clients' persisted changes override them.
 #[derive(Debug, Default)]
 pub(super) struct Registered {
     pub(super) services: BTreeMap<String, ServiceSpec>,
     pub(super) checks: BTreeMap<String, CheckSpec>,
     pub(super) tags: BTreeMap<String, String>,
-    /// The configured services and checks that a client has registered differently, such as `service "web"`.
+    /// The configured services and checks that a client has overridden, such as `service "web"`.
     overridden: Vec<String>,
     /// The deletions of stored values that no longer apply.
     pub(super) obsolete: Vec<(String, Option<Bytes>)>,

@@ -1,9 +1,9 @@
 //! Reloads the configuration files.
 //!
-//! An agent reads no files and gets no signals, so a thread of `ovid gossip serve`, the *loader*, does both.
-//! The daemon connects to the loader at startup and sends a shared secret. Then it sends a number for each
-//! reload request. The loader responds with a [`Loaded`], and sends one unasked after SIGHUP. Each message is
-//! a line.
+//! An agent cannot read files or receive signals, so a thread of `ovid gossip serve`, the *loader*, does
+//! both. The daemon connects to the loader at startup and sends a shared secret. To request a reload, it
+//! sends a request number. The loader responds with a [`Loaded`], and also sends an unsolicited one after
+//! SIGHUP. Each message is one line.
 //!
 //! **Invariants.** A configuration is applied only if all of it is valid. After a reload, the daemon has the
 //! services, checks and tags that it would have after a restart.

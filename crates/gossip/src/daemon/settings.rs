@@ -37,7 +37,7 @@ pub(super) struct Settings {
     pub(super) remote_scripts: bool,
     /// The configured services, checks and tags.
     pub(super) host: HostSpec,
-    /// Where the configuration files can be read again.
+    /// The address of the loader, the thread that reloads the configuration files.
     pub(super) loader: Option<LoaderAddress>,
     /// The users of gossiperl's REST API.
     pub(super) rest_user: Option<User>,

@@ -1,7 +1,8 @@
 //! The complete specifications of this host's services and checks, and the operations that change them.
 //!
-//! The types in [`super::model`] are released, so they cannot gain fields or variants. The types here extend
-//! them. Their JSON has the added fields only if these are set, and earlier versions ignore those fields.
+//! The types in [`super::model`] are part of the released API, so they cannot gain fields or variants. The
+//! types here extend them. An added field appears in the JSON only if it is set, and earlier versions ignore
+//! it.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -32,12 +33,13 @@ pub(crate) struct CheckSpec {
     pub(crate) definition: CheckDefinition,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) thresholds: Option<Thresholds>,
-    /// Replaces the definition's probe, which is then [`NEVER_EXPIRES`].
+    /// Set for an alias check. The definition's probe is then the placeholder [`NEVER_EXPIRES`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) alias: Option<Alias>,
 }
 
-/// How many consecutive results of a kind change a check's status. A warning counts as a success.
+/// How many consecutive successes or failures it takes to change a check's status. A warning counts as a
+/// success.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Thresholds {
     pub(crate) success_before_passing: u16,
@@ -54,7 +56,7 @@ pub(crate) struct Alias {
     pub(crate) service: String,
 }
 
-/// What the configuration defines for this host. A reload replaces it.
+/// The services, checks and tags that the configuration defines for this host. A reload replaces them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostSpec {
     pub(crate) services: Vec<(ServiceSpec, Vec<CheckSpec>)>,
@@ -75,11 +77,11 @@ pub(crate) enum Operation {
     RegisterCheck(CheckSpec),
     /// Sets tags of this member, and deletes those whose value is `None`.
     ChangeTags(BTreeMap<String, Option<String>>),
-    /// A command that is no registration. Build it with `into`.
+    /// Any command other than a registration. Build it with `into`.
     Other(Command),
 }
 
-/// The probe of maintenance and alias checks, whose status does not come from a probe.
+/// The placeholder probe for maintenance and alias checks, whose status the daemon sets directly.
 pub(crate) const NEVER_EXPIRES: Probe = Probe::Ttl { ttl: Duration::from_secs(100 * 365 * 24 * 3600) };
 
 impl CheckSpec {
@@ -101,14 +103,15 @@ impl CheckSpec {
 }
 
 impl HostSpec {
-    /// All checks. Of two with the same id, the later one counts.
+    /// All checks. If two have the same id, the later one wins.
     pub(crate) fn all_checks(&self) -> impl Iterator<Item = &CheckSpec> {
         self.services.iter().flat_map(|(_, checks)| checks).chain(&self.checks)
     }
 }
 
 impl Operation {
-    /// Converts to the released type, which has no tagged addresses. `None` if more than those would be lost.
+    /// Converts to the released type, dropping tagged addresses. Returns `None` if anything else would be
+    /// lost.
     pub(crate) fn into_released(self) -> Option<Command> {
         Some(match self {
             Self::Register { service, checks, replaces_checks } => Command::Register {

@@ -1,7 +1,8 @@
 //! Changes to this member's tags at run time.
 //!
-//! A change is stored with the value that the configuration had at the time. It holds across restarts and
-//! reloads until the configuration of that tag changes, so the later of the two edits wins.
+//! Each change is stored together with the tag's configured value at that time. The change survives restarts
+//! and reloads until the configured value changes. So the most recent edit wins, whether it was made at run
+//! time or in the configuration.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,7 @@ pub(super) fn changed(tags: &Tags, changes: &BTreeMap<String, Option<String>>) -
     Ok(result)
 }
 
-/// The values that persist `changes`.
+/// The storage entries to write for `changes`.
 pub(super) fn to_store(
     overlay: &str,
     configured: &Tags,
@@ -68,7 +69,8 @@ pub(super) fn to_store(
     changes.iter().map(stored).collect()
 }
 
-/// The configured tags with the stored changes applied, and the deletions of the changes that no longer hold.
+/// Returns the configured tags with the stored changes applied. Also returns a storage deletion for each
+/// obsolete change.
 pub(super) fn current(storage: &Storage, overlay: &str, configured: &Tags) -> (Tags, Values) {
     let (mut tags, mut obsolete) = (configured.clone(), Vec::new());
     for (name, stored) in storage.under(&key(overlay, "")) {

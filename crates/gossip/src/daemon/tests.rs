@@ -1,5 +1,5 @@
-//! Tests of whole daemons. [`network`] runs several in a simulated network, and [`host`] drives a single one
-//! input by input.
+//! Tests of whole daemons. [`network`] runs several daemons in a simulated network, and [`host`] feeds inputs
+//! directly to a single daemon.
 
 mod host;
 mod network;

@@ -4,8 +4,8 @@
 //! Checked properties:
 //! - *exclusion*: no two sessions hold one lock ([`locks`]).
 //! - *ttl*: while its node is healthy, a session lives for its TTL after each acknowledged renewal.
-//! - *linearizable*: the responses fit the [`model`]. A failed write never takes effect unless its error says
-//!   that it may.
+//! - *linearizable*: the responses are consistent with the [`model`]. A failed write never takes effect
+//!   unless its error reports an unknown outcome.
 //! - *wakeup*: a blocking query returns soon after its key has changed.
 //! - *one-log*: only one log ever serves clients. After the last fault, there is one group, and all its
 //!   voters catch up.
@@ -72,21 +72,21 @@ impl Scenario for KeysScenario {
 }
 
 struct Cluster {
-    /// The value of `--voters`, and the number of hosts that have it.
+    /// The value of `--voters`. `candidates` is the number of hosts that run with this flag.
     size: usize,
     candidates: u32,
     contacts: Vec<Peer>,
     faults: BTreeSet<Fault>,
     calendars: Vec<Calendar>,
     traffic: Rc<RefCell<Traffic>>,
-    /// The operator's request in flight, and the number of those that have succeeded.
+    /// The operator's request in flight. `changes` counts the requests that have succeeded.
     change: Option<RequestId>,
     changes: u64,
     /// If this is set, only the checker of this name runs.
     only: Option<&'static str>,
 }
 
-/// Makes these generators' seeds differ from the world's.
+/// Mixed into the seed so that the scenario and the simulated world use different random streams.
 const SEED_SALT: u64 = 0x6b65_7973;
 const DRIFT_PPM_MAX: u64 = 20_000;
 
@@ -226,7 +226,8 @@ impl Service for Cluster {
         }
     }
 
-    /// The group survives the loss of one disk, provided that it has three voters and all others are intact.
+    /// Exempts a host from disk loss unless the group can survive it, which requires three voters and all
+    /// other disks intact.
     fn spares(&self, world: &World<Host>, peer: Peer) -> bool {
         let Some(Status { seats, .. }) = leader(world) else { return peer.0 < self.candidates };
         let is_intact = |other: Peer| {

@@ -49,7 +49,7 @@ const FORMAT: u32 = 1;
 /// The target size of a request. A large key or node can exceed it.
 const PART_BYTES: usize = 256 << 10;
 const TXN_OPS_MAX: usize = 128;
-/// More than the largest export of a full store.
+/// The maximum size of an input file. It exceeds the largest export of a full store.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
 pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
@@ -71,7 +71,7 @@ pub(super) fn import(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()>
             "{}: the key {key:?} has a namespace or partition, which ovid does not support: make it a prefix of the key",
             file.display()
         );
-        // The `base64` command wraps its output.
+        // Ignore line breaks, which the `base64` command inserts into its output.
         let value = value.unwrap_or_default().replace(['\r', '\n'], "");
         keys.push(Exported { key, flags: flags.unwrap_or_default(), value });
     }
@@ -117,7 +117,7 @@ pub(super) fn restore(FileArgs { daemon, file }: &FileArgs) -> anyhow::Result<()
     );
     validate(file, &keys)?;
     let summary = format!("restored keys: {}, external nodes: {}", keys.len(), nodes.len());
-    // There is always a first part, because it starts the restore.
+    // Even an empty backup needs one part, because the first part starts the restore.
     let mut all = vec![Backup::default()];
     all.extend(parts(keys, usize::MAX).into_iter().map(|keys| Backup { keys, ..Backup::default() }));
     let mut bytes = PART_BYTES;
@@ -166,11 +166,11 @@ fn validate(file: &Path, keys: &[Exported]) -> anyhow::Result<()> {
     })
 }
 
-/// Splits keys into the parts that fit into one request.
+/// Splits keys into batches that each fit into one request.
 fn parts(keys: Vec<Exported>, keys_max: usize) -> Vec<Vec<Exported>> {
     let (mut parts, mut bytes) = (Vec::<Vec<Exported>>::new(), 0);
     for exported in keys {
-        // JSON may need six bytes for one byte of a key.
+        // JSON escaping can expand each byte of a key to six bytes.
         let size = exported.key.len() * 6 + exported.value.len() + 64;
         bytes += size;
         match parts.last_mut() {

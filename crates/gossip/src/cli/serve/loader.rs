@@ -1,5 +1,5 @@
-//! The loader: the threads that read the configuration files again, after SIGHUP or when the daemon asks.
-//! [`crate::daemon::reload`] has the protocol.
+//! The loader: the threads that reload the configuration files after SIGHUP or at the daemon's request.
+//! [`crate::daemon::reload`] describes the protocol.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -18,7 +18,7 @@ use crate::daemon::files::Configured;
 use crate::daemon::files::agent::AgentSettings;
 use crate::daemon::reload::{LOADED_BYTES_MAX, Loaded, LoaderAddress};
 
-/// How long a connection may take to send the secret.
+/// The timeout for a new connection to authenticate with the shared secret.
 const SECRET_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the loader. `started_with` are the settings in effect, and `hangups` delivers SIGHUP.
@@ -62,7 +62,7 @@ fn serve(daemon: &TcpStream, mut hangups: Signals, load: &(dyn Fn(u64) -> Vec<u8
     thread::scope(|scope| {
         scope.spawn(|| hangups.forever().try_for_each(|_| respond(0)));
         let mut requests = BufReader::new(daemon).lines().map_while(|line| line.ok()?.parse().ok());
-        // The daemon reports the loss of the connection.
+        // Ignore the error, because the daemon itself reports a lost connection.
         let _ = requests.try_for_each(respond);
         signals.close();
     });

@@ -57,7 +57,7 @@ pub(super) fn advertised(text: &str) -> Result<Advertised, String> {
 }
 
 impl Options {
-    /// Adds to `warnings` where the result differs from what the files ask for.
+    /// Resolves the options. Adds a warning for each setting in the files that is not applied as written.
     pub(super) fn of(
         args: &ServeArgs,
         files: &AgentSettings,
@@ -82,7 +82,7 @@ impl Options {
         {
             bail!("gossiperl's protocol cannot advertise another port than --port");
         }
-        // Consul's own files are in `data_dir` too.
+        // Use a subfolder, because Consul keeps its own files in `data_dir`.
         let data = args.data.clone().or_else(|| Some(files.data_dir.as_ref()?.join("ovid")));
         let mut options = Self {
             name: args.name.clone().or_else(|| files.node_name.clone()),
@@ -157,7 +157,7 @@ impl Options {
     }
 }
 
-/// The addresses that the files give to the client port `kind`.
+/// The listen addresses that the files configure for the client port `kind`.
 fn listeners(files: &AgentSettings, kind: &str, default_port: Option<u16>) -> Vec<SocketAddr> {
     let ips = files.addresses(&[&format!("addresses.{kind}"), "client_addr"]).unwrap_or(LOOPBACK);
     let port = files.port(&format!("ports.{kind}"), default_port);
@@ -182,8 +182,9 @@ fn dns(files: &AgentSettings, warnings: &mut Vec<String>) -> Option<SocketAddr> 
     Some(*first)
 }
 
-/// Consul serves HTTP to other hosts without any protection, and this daemon does not. If flags are
-/// `missing` for that, it listens on loopback instead.
+/// Replaces non-loopback addresses with loopback if `missing` is set. `missing` names the flags that are
+/// still needed to serve other hosts. Unlike Consul, this daemon does not expose an unprotected API by
+/// default.
 fn on_loopback_unless_safe(
     addresses: Vec<SocketAddr>,
     missing: Option<&str>,
@@ -218,7 +219,7 @@ mod tests {
         args: ServeArgs,
     }
 
-    /// The options for these flags and this file, and the warnings.
+    /// Resolves these flags and this HCL file. Returns the options and the warnings.
     fn options(flags: &str, hcl: &str) -> (Options, String) {
         let args = Command::parse_from(format!("serve --config-dir unused {flags}").split_whitespace()).args;
         let mut files = ServiceFiles::default();

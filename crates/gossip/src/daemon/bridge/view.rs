@@ -112,7 +112,8 @@ impl View {
         problems::show(now, problem.into_iter().collect(), &mut self.directory, &mut self.page);
     }
 
-    /// gossiperl's protocol uses only UDP and ignores foreign packets, so all causes look the same.
+    /// Reports a problem if no seed has responded in time. The cause cannot be diagnosed, because gossiperl's
+    /// protocol uses only UDP and silently drops packets that it cannot decrypt.
     fn join_problem(&mut self, now: Time, settings: &gossiperl::Settings) -> Option<Problem> {
         let since = self.joining_since?;
         if !self.live_members().is_empty() {

@@ -1,4 +1,4 @@
-//! Starts the bridge, and carries its actions to the daemon's clusters and storage.
+//! Starts the gossiperl bridge, and applies its actions to the daemon's clusters and storage.
 
 use ovid_agent::time::Time;
 use ovid_agent::{NoMessage, Outbox};

@@ -3,7 +3,7 @@
 use crate::daemon::model::Status;
 use crate::daemon::spec::Thresholds;
 
-/// The latest run of equal results.
+/// The current number of consecutive successes or failures.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Streak {
     successes: u16,
@@ -14,7 +14,7 @@ impl Streak {
     /// The streak of a new check. As in Consul, its first result takes effect at once.
     pub(super) const NEW: Self = Self { successes: u16::MAX, failures: u16::MAX };
 
-    /// Counts a result. Returns the check's new status, or `None` if the result is held back.
+    /// Counts a result. Returns the check's new status, or `None` if no threshold has been reached yet.
     pub(super) fn add(&mut self, thresholds: Thresholds, current: Status, result: Status) -> Option<Status> {
         if result != Status::Critical {
             *self = Self { successes: self.successes.saturating_add(1), failures: 0 };

@@ -68,7 +68,8 @@ impl Cluster {
         for remote in theirs {
             known.push(remote.member);
             let version = self.members.get(remote.member).map(|entry| entry.items.version);
-            // A dead member is no gap, because this member does not add one that is about to be removed.
+            // Track missing data only for live members. A dead member's entry may never appear here, because
+            // entries that are about to be reaped are not added.
             if remote.is_alive() && version < Some(remote.version) {
                 self.requested(now, peer, Missing::Member(remote.member), remote.version);
             }

@@ -1,7 +1,8 @@
 //! Discovery: sends `Hello` to the local network and to the seeds. Seeds are the members that the operator
 //! has configured as entry points to the cluster.
 //!
-//! `Hello` alternates between UDP and TCP. If joining fails, the fate of the TCP attempts shows why.
+//! `Hello` alternates between UDP and TCP. If joining fails, the results of the TCP attempts reveal the
+//! cause.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -32,7 +33,7 @@ struct Contact {
     member: Option<MemberId>,
     /// Whether the address is only known from before a restart, and was not given by the operator.
     is_remembered: bool,
-    /// The number of `Hello` messages since this member was last joined through this contact.
+    /// The number of `Hello` messages sent to this contact since the last successful join through it.
     attempts: u32,
     /// Whether a `Hello` sent over TCP has not been answered yet.
     awaits_welcome: bool,
@@ -45,8 +46,9 @@ enum Finding {
     Silent,
     /// No TCP connection could be opened, for this reason.
     Unreachable(String),
-    /// The contact has closed this many connections in a row without an answer, as a daemon does if it cannot
-    /// decrypt a packet. A crash explains only one.
+    /// The contact has closed this many consecutive connections without answering, as a daemon does if it
+    /// cannot decrypt a packet. A single closed connection proves nothing, because the contact may have
+    /// crashed.
     HangsUp {
         times: u32,
     },
@@ -68,7 +70,7 @@ pub(super) struct Greeting {
 
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// A failure to join is reported from this attempt on, which is after about six seconds.
+/// The number of attempts after which a failure to join is reported. They take about six seconds.
 const REPORT_AT_ATTEMPT: u32 = 4;
 /// The number in a `Hello` that is not addressed to a seed. Each `Hello` carries a number that the reply
 /// echoes, normally the index of the seed.
@@ -168,7 +170,8 @@ impl Contacts {
             if contact.attempts < REPORT_AT_ATTEMPT || contact.member.is_some_and(&has_joined) {
                 return None;
             }
-            // The member list already shows that a known member is down.
+            // Do not report a known member as unresponsive, because the member list already shows that it is
+            // down.
             let is_news = || {
                 contact.member.is_none()
                     && (is_alone || !contact.is_remembered)

@@ -76,8 +76,9 @@ impl Cluster {
         true
     }
 
-    /// Whether a packet has the size of a `Hello`. If such a packet cannot be opened, its sender has another
-    /// key. Any other packet may just be addressed to an earlier run of this member.
+    /// Whether a packet has the size of a `Hello`. If such a packet cannot be decrypted, its sender uses a
+    /// different key. Any other packet can also fail to decrypt because it is addressed to an earlier run of
+    /// this member.
     pub(in crate::daemon) fn may_be_hello(packet: &[u8]) -> bool {
         let lengths = [0, MULTICAST].map(|greeting| SEAL_BYTES + Part::Hello { greeting }.encoded().len());
         (lengths[0]..=lengths[1]).contains(&packet.len())

@@ -21,7 +21,8 @@ pub(super) struct Faults {
     failed_dials: BTreeMap<MemberId, FailedDial>,
 }
 
-/// Data that a peer is known to have, and that this member has requested.
+/// Data that this member has requested from a peer that is known to have it. Until the data arrives, this
+/// member's table has a *gap*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Missing {
     /// The list of the entries in which the two tables differ.
@@ -32,8 +33,8 @@ pub(super) enum Missing {
 
 #[derive(Debug)]
 struct Gap {
-    /// The version of the member's items that closes the gap. Later requests do not raise it, so a member
-    /// that changes constantly does not look like one whose changes never arrive.
+    /// The gap closes when the member's items reach this version. Later requests do not raise the version,
+    /// because otherwise the gap would never close for a member whose items change constantly.
     version: u64,
     /// The peer that was asked first, and when.
     first: (MemberId, Time),
@@ -45,12 +46,13 @@ struct Gap {
 struct FailedDial {
     first_at: Time,
     why: String,
-    /// Whether another attempt has failed although the member was heard from in between. A member that has
-    /// just crashed also refuses connections, but is silent.
+    /// Whether two connection attempts have failed and a packet from the member arrived between them. This
+    /// rules out a crash: a crashed member also refuses connections, but sends no packets.
     is_confirmed: bool,
 }
 
-/// A gap is reported once it is this old and has been requested this often. Packet loss causes shorter ones.
+/// A gap is reported once it is this old and its data has been requested `GAP_REQUESTS_MIN` times. Shorter
+/// gaps are normal under packet loss.
 const GAP_AGE_MIN: Duration = Duration::from_secs(5);
 const GAP_REQUESTS_MIN: u32 = 5;
 /// A gap is forgotten if no peer has offered the data for this long.
@@ -118,7 +120,7 @@ impl Cluster {
         problems
     }
 
-    /// Whether `member` is alive, and datagrams are known to get to other members and back.
+    /// Whether `member` is alive and UDP is known to work in both directions.
     pub(super) fn has_joined(&self, member: MemberId) -> bool {
         self.has_ack && self.members.get(member).is_some_and(|entry| entry.state.is_alive())
     }

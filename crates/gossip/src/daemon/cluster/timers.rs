@@ -24,9 +24,9 @@ const FANOUT: usize = 3;
 const INDIRECT_CHECKS: usize = 3;
 /// If a timer fires more than this long after its deadline, the local process must have stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(150);
-/// A member that hears from nobody cannot tell whether the others have all failed or its own network has. The
-/// more others there are, the less likely the former is. In a cluster of up to `SMALL_CLUSTER` members it is
-/// likely enough to act on at once. Each further member adds `ISOLATION_STEP` to the wait.
+/// A member that hears from nobody cannot tell whether all other members have failed or it is isolated. The
+/// larger the cluster, the more likely isolation is. With up to `SMALL_CLUSTER` members, it declares the
+/// others dead without extra delay. Each further member adds `ISOLATION_STEP` to the delay.
 const SMALL_CLUSTER: usize = 3;
 const ISOLATION_STEP: Duration = Duration::from_secs(2);
 const ISOLATION_TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -128,7 +128,7 @@ impl Cluster {
     /// Called whenever a packet arrives from `peer`.
     pub(super) fn end_isolation(&mut self, now: Time, peer: MemberId) {
         for member in std::mem::take(&mut self.failed_while_isolated) {
-            // A packet from a new or restarted member is no sign that the others have survived.
+            // A packet from a new or restarted member is not evidence that the other members are alive.
             if self.members.get(peer).is_none() {
                 self.rumours.forget(member);
                 continue;

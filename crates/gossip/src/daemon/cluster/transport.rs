@@ -123,7 +123,7 @@ impl Transport {
             return None;
         };
         if opened.sender == self.own {
-            // A member's own `Hello` shows it that a contact is the member itself.
+            // Accept our own `Hello`, because it reveals that a seed address points to this member.
             return (opened.receiver == Receiver::Anyone).then_some(opened);
         }
         self.counters.received += 1;

@@ -72,7 +72,7 @@ impl BlockingQueries {
             let has_new_events = std::mem::replace(&mut self.events_seen, events) != events;
             for (topic, index, exchange) in &self.by_topic {
                 if *topic == Topic::Events {
-                    // This index depends on which events the request selects.
+                    // The event index depends on the request's filters, so compute it for each request.
                     if has_new_events
                         && *index != index_of(directory, topic, &self.requests[exchange].request)
                     {

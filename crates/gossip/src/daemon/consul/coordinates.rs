@@ -37,7 +37,8 @@ pub(super) fn answer(
     })
 }
 
-/// A member's coordinate. One that has arrived with an ack is more precise than the published one.
+/// A member's coordinate as JSON. Prefers the coordinate from the member's acks, which is more precise than
+/// the one that the member publishes through gossip.
 pub(super) fn of(member: &Member, local: Local<'_>) -> Value {
     let view = local.cluster.and_then(|cluster| cluster.member(MemberId(member.id)));
     let measured = view.map(|view| view.coordinate).filter(Coordinate::is_measured);

@@ -27,7 +27,8 @@ impl ServiceDefinition {
 
 /// Parses a service definition. `path` is its location in the document, used in errors.
 ///
-/// Tagged addresses are dropped, and thresholds and alias checks are errors: the result cannot hold them.
+/// The result type cannot represent tagged addresses, thresholds or alias checks. Tagged addresses are
+/// dropped, and the other two cause an error.
 pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldError> {
     let (ServiceSpec { service, .. }, checks) = service_spec(path, value)?;
     let checks = checks.into_iter().map(|check| released(path, check)).collect::<Result<_, _>>()?;
@@ -147,7 +148,7 @@ fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckSpec>, F
     Ok(checks)
 }
 
-/// The elements of a list, or the value itself if it is no list, each with its path.
+/// The elements of a list, each with its path. Any other value counts as a list of one.
 pub(in crate::daemon) fn each<'v>(path: &str, value: &'v Value) -> Vec<(String, &'v Value)> {
     match value {
         Value::Null => Vec::new(),

@@ -39,7 +39,7 @@ pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {
     })
 }
 
-/// What `consul info` prints. All values must be strings.
+/// The statistics that `consul info` prints. All values must be strings.
 fn stats(directory: &Directory) -> Value {
     let own = directory.own();
     let checks = |kind| directory.checks_of(own).filter(|check| check.kind == kind).count().to_string();

@@ -39,7 +39,7 @@ pub(super) fn list(directory: &Directory, request: &HttpRequest) -> Result<HttpR
 }
 
 /// The `X-Consul-Index` of a list of events. It is not a counter: as in Consul, it is the XOR of the two
-/// halves of the newest event's id. Watchers compute the same for each listed event, to find the last one
+/// halves of the newest event's id. Watchers compute this XOR for each listed event, to find the last event
 /// that they have handled.
 pub(super) fn index(directory: &Directory, request: &HttpRequest) -> u64 {
     listed(directory, request).last().map_or(1, |event| {

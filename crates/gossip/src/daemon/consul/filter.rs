@@ -118,7 +118,8 @@ impl Test {
     }
 }
 
-/// Whether `holds` is true for any value at `path[depth..]`. It gets `None` for a missing user-defined key.
+/// Whether `holds` is true for any value at `path[depth..]`. For a missing user-defined key, `holds` is
+/// called with `None`.
 fn any(
     value: &Value,
     path: &[String],
@@ -140,7 +141,7 @@ fn any(
     }
 }
 
-/// The value of a field that responses leave out of a service because it is empty.
+/// The default value of a service field that responses omit when it is empty.
 fn omitted(object: &Value, name: &str) -> Option<&'static Value> {
     static OMITTED: LazyLock<Value> = LazyLock::new(|| {
         let proxy = json!({

@@ -1,5 +1,6 @@
-//! External nodes: catalog entries without a daemon, which come from the voters. They are nodes, but not
-//! members, and have no liveness check. A member takes precedence over an external node of the same name.
+//! External nodes: catalog entries for hosts that run no daemon. They come from the Raft store instead of
+//! from gossip, so they are not members and have no liveness check. A member takes precedence over an
+//! external node of the same name.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

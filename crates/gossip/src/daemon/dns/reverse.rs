@@ -12,7 +12,7 @@ impl Dns {
     pub(super) fn pointer(&self, overlays: &[&Directory], name: &str) -> Option<Data> {
         let wanted = address_of(&name.to_ascii_lowercase())?;
         let of_member = |directory: &&Directory| {
-            // A failed member's address may have been given to a live one.
+            // Prefer a live member, because a failed member's address may have been reassigned.
             let members = directory.nodes().filter(|member| ip(member) == wanted);
             let member = members.min_by_key(|member| !member.state.is_alive())?;
             self.member_name(directory, &member.name)

@@ -50,9 +50,9 @@ pub(super) enum NotApplied {
 
 /// The largest Raft group. The names of its members have to fit into Raft's persistent state.
 pub(crate) const VOTERS_MAX: u8 = 7;
-/// The objects whose fields are settings of their own.
+/// The nested objects whose fields are treated as separate settings, such as `ports.http`.
 pub(super) const GROUPS: [&str; 5] = ["ports", "addresses", "tls", "tls.defaults", "tls.https"];
-/// The names whose misspellings are errors, because ignoring them would lose something.
+/// The important settings. A misspelling of one of these names is an error instead of a warning.
 const GUARDED: [&str; 13] = [
     "service",
     "services",
@@ -168,7 +168,7 @@ impl AgentSettings {
         if computed.is_empty() {
             return Ok(());
         }
-        // The entry is not quoted, because it may contain credentials.
+        // The message does not include the entry, which may contain credentials.
         let why = "an entry with cloud auto-join or a template is ignored: list hosts or a DNS SRV name";
         Err(NotApplied::Ignored(why.to_owned()))
     }
@@ -214,7 +214,8 @@ fn no_equivalent(name: &str) -> NotApplied {
     NotApplied::Ignored(format!("ignored, because {why}"))
 }
 
-/// The key for the setting `encrypt`. Consul also has keys of 16 and 24 bytes, which are hashed to 32.
+/// Parses the setting `encrypt`. Consul also accepts keys of 16 and 24 bytes, which are hashed here to get 32
+/// bytes.
 fn key(text: &str) -> Result<Key, NotApplied> {
     match STANDARD.decode(text) {
         Ok(bytes) if matches!(bytes.len(), 16 | 24) => Ok(Key::new(Sha256::digest(bytes).into())),

@@ -32,7 +32,7 @@ type Parsed<T> = Result<T, Finding>;
 const DEPTH_MAX: usize = 32;
 
 impl<'t> Document<'t> {
-    /// Parses `text`, whose lines must end in newlines alone.
+    /// Parses `text`, which must have LF line endings.
     pub(super) fn parse(text: &'t str) -> Parsed<Self> {
         let document = Self { text, value: Value::Null, offsets: BTreeMap::new(), replaced: Vec::new() };
         let mut parser = Parser { document, at: 0 };
@@ -289,7 +289,7 @@ fn number(word: &str) -> Option<Number> {
     Some(whole.ok()?.checked_mul(sign)?.into())
 }
 
-/// The form in which paths are compared. A block counts as the first element of its list.
+/// Normalises a path for comparison. `[0]` is dropped, because a single block is parsed as a list of one.
 fn canonical(path: &str) -> String {
     path.replace("[0]", "").replace('_', "").to_ascii_lowercase()
 }

@@ -310,8 +310,9 @@ impl LocalClients {
         if *name == self.channel.settings.member_name || self.members.contains_key(name) {
             return refused(409, "a daemon already uses this name");
         }
-        // A new client with a different secret may take over the name of an unreachable client, even though
-        // the old client is still listed. A restored client may have ended while the daemon was down.
+        // A new client with a different secret may take over the name of an unreachable client that is still
+        // listed. The same applies to a client restored from disk, which may have exited while the daemon was
+        // down.
         let is_gone = |client: &Client| {
             client.secret != secret && (client.is_restored || client.liveness.state == State::Unreachable)
         };

@@ -1,7 +1,8 @@
 //! Alias checks, which mirror the health of another service or member.
 //!
-//! An alias has the worst status among its target's checks, including the member-level ones. An alias of this
-//! member is resolved to the checks behind it, so a cycle of aliases neither oscillates nor stays critical.
+//! An alias has the worst status among its target's checks, including the member-level checks. If one of
+//! those checks is itself an alias on this member, its own target's checks are used instead. A cycle of
+//! aliases therefore neither oscillates nor stays critical.
 
 use std::collections::BTreeSet;
 

@@ -28,9 +28,9 @@ impl Overlay {
         }
     }
 
-    /// The port from which to multicast. A port on the wildcard address sends along the default route, so a
-    /// chosen interface needs another port. The discovery port will not do: all daemons on a host share it,
-    /// and a reply would reach only one of them.
+    /// The port from which to multicast. A port bound to the wildcard address sends along the default route,
+    /// so sending on a specific interface needs a separate port. The discovery port cannot be used, because
+    /// all daemons on a host share it and a reply would reach only one of them.
     pub(super) fn multicast_port(&self) -> PortId {
         let is_routed = self.settings.discovery_interface == 0 || !self.settings.at.ip().is_unspecified();
         if is_routed { self.ports.datagrams() } else { self.ports.greetings() }

@@ -1,4 +1,5 @@
-//! Persists the state of TTL checks, so that the last report holds across a restart until its TTL ends.
+//! Persists the state of TTL checks, so that the last reported status survives a restart and stays valid
+//! until its TTL expires.
 //!
 //! A check's state is stored whenever its TTL starts: at each report and at each registration. An expiry
 //! needs no write, because it follows from the stored time.
@@ -19,8 +20,8 @@ pub(in crate::daemon) struct StoredReport {
     service: String,
     status: Status,
     output: String,
-    /// The wall-clock time at which the TTL started. If the clock is set back, a report holds for at most one
-    /// TTL after the restart.
+    /// The wall-clock time at which the TTL started. Even if the clock is set back, a report stays valid for
+    /// at most one TTL after the restart.
     unix_ms: u64,
 }
 

@@ -23,7 +23,7 @@ use super::{Caller, Quorum, Reply};
 use crate::daemon::consul::{self, NO_VOTERS, fields::FieldError};
 use crate::daemon::overlay::Overlay;
 
-/// What a request asks for.
+/// A parsed HTTP request.
 enum Call {
     Respond(HttpResponse),
     Command(Command),
@@ -66,7 +66,7 @@ pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
 }
 
 impl Quorum {
-    /// Handles a request for which [`is_route`] holds.
+    /// Handles a request whose path matches [`is_route`].
     pub(in crate::daemon) fn request(
         &mut self,
         now: Time,
@@ -126,7 +126,8 @@ impl Quorum {
                 self.admit(now, false, "; nothing was changed")?;
                 let json = json_of(&command);
                 if json.len() > COMMAND_BYTES_MAX {
-                    // Terraform splits its state, and Vault explains the error, only after these words.
+                    // Keep the words "too large". Terraform looks for them to decide to split its state, and
+                    // Vault to explain the error.
                     let why = format!(
                         "the request is too large: the limit is {COMMAND_BYTES_MAX} bytes, with values in base64"
                     );
@@ -183,7 +184,8 @@ impl Quorum {
         let Some(then) = self.pending.remove(&exchange) else { return };
         let (read, is_stale, then) = match (then, reply) {
             (Then::ShowNodes, reply) => {
-                // The change is committed even if this fails, and the long poll will deliver it later.
+                // Ignore a failed read of the nodes. The change is already committed, and the long poll will
+                // deliver it later.
                 reply.map(|reply| self.show_nodes(&reply, overlay)).ok();
                 return out.respond(exchange, HttpResponse::json(&true));
             }
@@ -235,7 +237,8 @@ impl Quorum {
 
 /// The response to a request that the store has not answered. Consul's clients retry after status 500.
 fn failure(response: &Response) -> HttpResponse {
-    // A replica with a full disk rejects a command without knowing whether an earlier copy is in the log.
+    // The outcome is unknown: a replica with a full disk rejects a command without knowing whether an earlier
+    // attempt has reached the log.
     if response.status == 507 {
         return error(507, format!("the command may or may not be applied: {}", response.text()));
     }

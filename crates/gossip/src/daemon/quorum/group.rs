@@ -22,7 +22,7 @@ pub(super) struct Group {
     pub(super) peers: BTreeMap<u32, (String, Option<Status>)>,
     /// Why this daemon's last attempt to add the other candidates has failed.
     pub(super) forming_error: String,
-    /// The ids of the logs in the last observed split brain, when each of them had its own leader.
+    /// The ids of the competing logs in the last observed split brain. Each of these logs had its own leader.
     pub(super) rivals: BTreeSet<Option<u64>>,
 }
 
@@ -125,8 +125,8 @@ impl Group {
                 && status.seats.iter().any(|seat| seat.name == self.own)
         };
         if let Some((.., status)) = self.statuses().find(lists_own) {
-            // A joiner must not be among its own initial voters, or it could bootstrap a second log with
-            // them.
+            // Leave this daemon out of the initial membership. Otherwise it could bootstrap a second log with
+            // these voters instead of joining their log.
             let others = status.seats.iter().filter(|seat| seat.votes && seat.name != self.own);
             return Some(Step::Join(others.map(|seat| seat.name.clone()).collect()));
         }
@@ -183,7 +183,8 @@ impl Group {
         format!("a majority of the {size} voters is needed, but these {cause}")
     }
 
-    /// The trouble if no connected candidate has the store, and so none knows who the voters are.
+    /// The explanation for `trouble` when no connected candidate has a copy of the store, so that the Raft
+    /// membership is unknown.
     fn trouble_without_state(&self) -> String {
         let joined = self.candidates.len();
         let size =
@@ -225,15 +226,17 @@ impl Group {
         self.statuses().find(|(_, known, _)| *known == name).map(|(.., status)| status)
     }
 
-    /// The connected candidates with a working disk that have either no log or `log`, sorted by name.
+    /// The connected candidates that could join `log`, sorted by name. They have a working disk and do not
+    /// belong to a different log.
     pub(super) fn joinable(&self, log: Option<u64>) -> impl Iterator<Item = &String> {
         let fits = |status: &Status| status.trouble.is_none() && (status.log.is_none() || status.log == log);
         let names = self.statuses().filter(|(.., status)| fits(status)).map(|(_, name, _)| name);
         names.collect::<BTreeSet<_>>().into_iter()
     }
 
-    /// Whether `founder` has not formed its group, and other candidates have formed one. That happens if a
-    /// founder is cut off at once. Its log must not grow, or spare candidates would make it a second group.
+    /// Whether other candidates have formed a group while `founder`'s own group is still incomplete. This
+    /// happens if the founder is cut off right after it bootstraps its log. No voters may be added to that
+    /// log, or the founder and the standbys would form a second group.
     fn is_abandoned(&self, founder: &Status) -> bool {
         let knows_other = |(_, name, status): (u32, &String, &Status)| {
             status.has_state && status.log != founder.log
@@ -242,7 +245,7 @@ impl Group {
         !founder.has_state && self.statuses().any(knows_other)
     }
 
-    /// Whether any candidate has a log, even one that is down.
+    /// Whether any candidate has a log. Candidates that are down count too.
     fn has_log(&self) -> bool {
         self.candidates.values().any(|candidate| candidate.advert.has_log)
             || self.statuses().any(|(.., status)| status.log.is_some())
@@ -257,8 +260,8 @@ impl Group {
         }
     }
 
-    /// Whether rival logs still have voters, with or without a leader. Using either would let two clients
-    /// hold the same lock.
+    /// Whether a split brain persists: at least two of the competing logs still have voters, with or without
+    /// a leader. Serving requests from any of these logs could let two clients hold the same lock.
     fn is_split(&self) -> bool {
         let remains =
             |log: &&Option<u64>| self.statuses().any(|(.., status)| status.has_state && status.log == **log);

@@ -6,7 +6,7 @@ use ovid_agent::{Agent, Configure, Input, Mistake, NoMessage, Outbox, Row, Setup
 use super::packet::Local;
 use crate::daemon::Gossip;
 
-/// Wraps [`Gossip`], whose message type must stay `NoMessage` for compatibility with released programs.
+/// Wraps [`Gossip`] to give it messages. Its own message type is public API and must stay `NoMessage`.
 pub(crate) struct VotingDaemon {
     pub(crate) daemon: Gossip,
     daemon_out: Outbox<NoMessage>,

@@ -1,4 +1,5 @@
-//! The encrypted connections between daemons and candidates. They use the gossip port.
+//! Links: the encrypted connections from daemons to candidates (daemons started with `--voters`). They use
+//! the gossip port.
 //!
 //! **Invariants.**
 //! - A link is up only after its peer has proved that it has a cluster key, and only while that key is valid.
@@ -48,10 +49,10 @@ struct Link {
     ciphers: Option<[Cipher; 2]>,
     is_up: bool,
     silent_ticks: u32,
-    /// The frames that wait for room in the host's send queue, and their size.
+    /// The frames that are waiting for room in the runtime's send queue. `queued_bytes` is their total size.
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
-    /// The number of bytes sent since the host's send queue was last empty.
+    /// The number of bytes sent since the runtime's send queue was last empty.
     sent_bytes: usize,
 }
 
@@ -59,7 +60,7 @@ struct Link {
 const FIRST_TOKEN: u64 = 1 << 60;
 const LINKS_MAX: usize = 8192;
 pub(super) const SILENT_TICKS_MAX: u32 = 6;
-/// A quarter of what the host's send queue holds.
+/// The flow control window of a link: a quarter of the capacity of the runtime's send queue.
 const WINDOW_BYTES: usize = ovid_agent::QUEUE_BYTES_MAX / 4;
 
 impl Links {
@@ -210,7 +211,7 @@ impl Links {
         *self.secret.derived(&number.to_be_bytes()).bytes()
     }
 
-    /// Gives a link its connection, and sends the only frame that is not encrypted.
+    /// Attaches a connection to a link and sends `first`, which is the only unencrypted frame.
     fn connect(&mut self, number: u32, conn: Conn, first: &[u8]) {
         self.links.entry(number).and_modify(|link| link.conn = Some(conn));
         self.conns.insert(conn, number);

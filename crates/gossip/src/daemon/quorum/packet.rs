@@ -53,7 +53,8 @@ pub(crate) enum Local {
     Down {
         link: u32,
     },
-    /// Tells a fresh voter to bootstrap a new log if `voters` is only itself, or else to join their log.
+    /// Starts a voter whose disk is empty. If `voters` lists only that voter, it bootstraps a new log.
+    /// Otherwise it joins the log of the listed voters.
     Begin {
         voters: Vec<String>,
     },
@@ -93,14 +94,15 @@ pub(crate) struct Status {
     pub(crate) log: Option<u64>,
     pub(crate) term: u64,
     pub(crate) leads: bool,
-    /// Whether it has bootstrapped a log and leads it, but has not added the other voters yet.
+    /// Whether the candidate has bootstrapped a log and is its leader, but has not added the other voters
+    /// yet.
     pub(crate) needs_voters: bool,
-    /// Whether it is a voter of a formed group and has a copy of the store, which may be stale.
+    /// Whether the candidate is a voter of a formed group and has a copy of the store, which may be stale.
     pub(crate) has_state: bool,
-    /// Whether `has_state` holds and it is the leader or follows one.
+    /// Whether `has_state` is true and the candidate is the leader or follows a leader.
     pub(crate) is_ready: bool,
     pub(crate) seats: Vec<Seat>,
-    /// Why its disk has failed.
+    /// The error, if the candidate's disk has failed.
     pub(crate) trouble: Option<String>,
 }
 
@@ -156,7 +158,8 @@ impl Wire for Local {
     }
 }
 
-/// Encodes a message that has `payload_bytes` besides a few short fields, usually with one allocation.
+/// Encodes a message. `payload_bytes` is the size of its payload, which usually lets the buffer be allocated
+/// only once.
 pub(super) fn encode(message: &impl Encoded, payload_bytes: usize) -> Bytes {
     let mut bytes = Vec::with_capacity(payload_bytes + 128);
     message.put(&mut bytes);

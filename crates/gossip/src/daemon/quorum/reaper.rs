@@ -24,7 +24,8 @@ pub(super) struct Reaper {
 
 #[derive(Clone, Copy)]
 struct Seen {
-    /// Until then, failed checks do not end the session, unless it has been seen healthy.
+    /// The end of the grace period. Until then, failing checks end the session only if it has been seen
+    /// healthy before.
     grace_until: Time,
     renewals: u64,
     renewed_at: Time,
@@ -33,10 +34,11 @@ struct Seen {
 
 /// As in Consul, a session outlives its TTL by this factor, so that a late renewal still counts.
 const TTL_FACTOR: u32 = 2;
-/// The grace period for another node's new session, whose passing checks gossip may not have delivered yet.
+/// The grace period for a new session on another node. It gives gossip time to deliver that node's check
+/// results.
 pub(crate) const GOSSIP_GRACE: Duration = Duration::from_secs(3);
-/// The grace period for the sessions that a new leader finds. After a restart of the whole cluster, members
-/// have yet to rejoin and to run their checks.
+/// The grace period for the sessions that already exist when a leader is elected. After a restart of the
+/// whole cluster, members need time to rejoin and run their checks.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
 
 impl Reaper {
@@ -58,7 +60,8 @@ impl Reaper {
             }
             let health = check_health(&lease, directory);
             seen.was_healthy |= health.is_ok();
-            // A restarted leader may never hear of a failed node, whose client still counts on its TTL.
+            // A restarted leader may never learn of a node that gossip has declared dead. The node's client
+            // still relies on the TTL, so a session with only a TTL outlasts the grace period.
             let has_only_ttl = ttl_ms > 0 && lease.checks.is_empty();
             let is_overdue = !has_only_ttl && seen.grace_until <= now;
             if let Some(why) = health.err().filter(|_| seen.was_healthy || is_overdue) {

@@ -64,8 +64,8 @@ pub(super) struct Store {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Command {
-    /// Records the log's id, and ensures that the log has a record, which marks the group as formed. A
-    /// different id later means that the group was recovered and may have lost writes.
+    /// Records the log's id. This also makes the log non-empty, which marks the group as formed. If a later
+    /// `Begin` has a different id, the group was recovered from a lost quorum and may have lost writes.
     Begin(u64),
     /// A write to `/v1/kv`. The reply says whether its condition held.
     Write(Op),
@@ -81,7 +81,7 @@ pub(super) enum Command {
     /// Ends the lock delays that began at this index.
     EndDelay(u64),
     Register(Box<Registration>),
-    /// Removes a service or a check, or the whole node if both are empty.
+    /// Removes a service or a check. If neither is named, removes the whole node.
     Deregister {
         node: String,
         service: String,
@@ -129,7 +129,7 @@ pub(super) enum Read {
         separator: String,
     },
     Session(String),
-    /// The sessions of one node, or all.
+    /// The sessions of one node, or of all nodes if `None`.
     Sessions(Option<String>),
     Nodes,
 }

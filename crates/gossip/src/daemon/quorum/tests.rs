@@ -1,4 +1,4 @@
-//! The decisions of one daemon. `ovid sim keys` tests whole clusters.
+//! Unit tests of one daemon's decisions. `ovid sim keys` tests whole clusters.
 
 use super::group::{Candidate, Step};
 use super::packet::Seat;
@@ -18,7 +18,7 @@ fn voter(log: u64, term: u64, leads: bool) -> Status {
     Status { log: Some(log), term, leads, has_state: true, is_ready: true, seats, ..Status::default() }
 }
 
-/// The view of the first of these candidates. One without a status is down.
+/// Builds the group as the first candidate in `all` sees it. A candidate without a status is down.
 fn group(size: usize, all: &[(&str, Option<Status>)]) -> Group {
     let mut group = Quorum::new(all[0].0, Some(size), Key::new([0; 32])).group;
     for (link, (name, status)) in (LOCAL..).zip(all) {
@@ -99,7 +99,8 @@ fn requests_avoid_a_deposed_leader_a_lagging_voter_and_a_split_group() {
     }
 }
 
-/// What a reaper proposes at `seconds` for one session with a TTL of 10 s and the check `c`.
+/// The commands that the reaper proposes at time `seconds`, given one session with a TTL of 10 s and the
+/// check `c`.
 fn sweep(reaper: &mut Reaper, seconds: u64, renewals: u64, check: model::Status) -> Vec<Command> {
     let mut directory = Directory::new("n", "dc");
     directory.set_member(sample::member("n"));

@@ -84,7 +84,8 @@ impl Quorum {
         let own = self.group.own_status().and_then(|status| status.trouble.as_ref());
         let text = trouble.map(|why| format!("keys and sessions are unavailable: {why}"));
         let text = text.or(own.map(|why| format!("this daemon cannot vote: {why}")));
-        // The cause changes several times while a group forms, which is not worth a warning each time.
+        // Report a problem only once its text is stable. The cause changes several times while a group forms,
+        // and each change would log a warning.
         let (last, ticks) = &mut self.upkeep.problem;
         *ticks = if *last == text { *ticks + 1 } else { 0 };
         if text.is_none() || *ticks >= PROBLEM_TICKS {
@@ -97,12 +98,12 @@ impl Quorum {
         self.group.size.is_some() || !self.group.candidates.is_empty()
     }
 
-    /// The error while there is no leader. Consul's clients match on "No cluster leader".
+    /// The error message while there is no leader. Consul's clients match on "No cluster leader".
     pub(super) fn no_leader(&self) -> String {
         format!("No cluster leader: {}", self.group.trouble())
     }
 
-    /// Takes the next step in forming the group. `ticks` have passed since the last call.
+    /// Takes the next step in forming the group. `ticks` is the number of ticks since the last call.
     fn form(&mut self, now: Time, overlay: &mut Overlay, ticks: u32) {
         if let Some(voters) = self.group.size {
             // `has_log` may be wrongly false until the voter has read its disk. This is safe, because
@@ -150,7 +151,8 @@ impl Quorum {
         self.tell_voter(Local::Begin { voters });
     }
 
-    /// Dials the candidates without a link. Of two candidates, the one whose name sorts first dials.
+    /// Dials each candidate to which there is no link yet. Between two candidates, only the one whose name
+    /// sorts first dials.
     fn dial(&mut self, overlay: &Overlay) {
         for (name, candidate) in &self.group.candidates {
             let is_own_turn = self.group.size.is_none() || self.group.own < *name;
@@ -173,7 +175,8 @@ impl Quorum {
         let is_new = term != self.upkeep.reaper.as_ref().map(|(term, _)| *term);
         if is_new {
             self.upkeep.reaper = term.map(|term| (term, Reaper::default()));
-            // This precedes the clients' requests of the new term, so they see the effects of a recovery.
+            // Send `Begin` before any client request in the new term, so that those requests see the effects
+            // of a recovery.
             if let Some(log) = term.and(self.group.own_status()).and_then(|status| status.log) {
                 self.command(now, Caller::Nobody, json_of(&Command::Begin(log)));
             }

@@ -99,8 +99,8 @@ impl Agent for Voter {
                     || recovered.suspect
                     || recovered.last.max(recovered.applied.index) > Index(0)
                 {
-                    // The name is a placeholder: Raft reads the membership from disk, or gets it from the
-                    // leader if it was lost.
+                    // The name is a placeholder. Raft reads the real membership from disk, or gets it from
+                    // the leader if the copy on disk was lost.
                     self.become_member(now, &["(unknown)".to_owned()]);
                 }
             }
@@ -161,7 +161,7 @@ impl Voter {
             election: ELECTION_TIMEOUT,
             heartbeat: HEARTBEAT_INTERVAL,
             cache_bytes_max: 4 << 20,
-            // Above the 32 MiB of requests that one daemon can have in flight.
+            // This must exceed the 32 MiB of requests that one daemon can have in flight.
             pending_bytes_max: 48 << 20,
             compact_bytes: 64 << 20,
             ..Options::default()
@@ -274,7 +274,7 @@ impl Voter {
                     self.links.iter().for_each(|link| send(*link, Packet::Raft(bytes.clone())));
                 }
                 Output::Reply { to, parts } => {
-                    // The reply is `ok`, or `error`, a code and a description.
+                    // The reply is either `ok`, or `error` followed by a code and a description.
                     let reply = String::from_utf8_lossy(&parts.concat()).into_owned();
                     let error = reply.splitn(3, ' ').nth(2).unwrap_or_default().to_owned();
                     let link = u32::try_from(to.session.0).expect("the session is a link");

@@ -1,4 +1,4 @@
-//! One daemon, with the test as its host.
+//! Tests of a single daemon. Each test acts as the runtime: it supplies the inputs and executes the outputs.
 
 mod configuration;
 
@@ -288,7 +288,7 @@ fn subscriptions_of_gossiperl_clients_survive_a_restart() {
     host.sync();
     host.restart(1);
     assert!(host.client_gets_news());
-    // A client that ended while the daemon was down is dropped as usual.
+    // A client that exited while the daemon was down is dropped as usual.
     host.wait(200);
     assert_eq!(host.stored("subscriber/"), 0);
 }

@@ -154,7 +154,8 @@ fn a_member_whose_tcp_port_is_blocked_reports_an_incomplete_table() {
 
 #[test]
 fn changes_crashes_and_restarts_are_no_problems() {
-    // The first member is its own contact, and the third has stored the address of the fourth.
+    // The first member has its own address as a seed, and the third member has stored the address of the
+    // fourth.
     let mut network = Network::joined(2, 5);
     for step in 0..150 {
         // Each change is too large for a datagram.

@@ -13,7 +13,7 @@ use crate::daemon::quorum::reaper::GOSSIP_GRACE;
 
 type Check = fn(&mut Traffic, &World<Host>) -> Result<(), String>;
 
-/// A safety property of what the clients have seen.
+/// A safety property of the responses that the clients have received.
 struct Property {
     name: &'static str,
     traffic: Rc<RefCell<Traffic>>,
@@ -22,7 +22,7 @@ struct Property {
 
 struct Answered(Rc<RefCell<Traffic>>);
 
-/// Has the logs that have served clients.
+/// Checks the property *one-log*. Holds the ids of the logs that have served clients.
 #[derive(Default)]
 struct OneLog(BTreeSet<u64>);
 
@@ -46,13 +46,14 @@ pub(super) fn all(traffic: &Rc<RefCell<Traffic>>) -> Vec<Box<dyn Checker<Host>>>
     ]
 }
 
-/// Whether no host has just handled an input. That holds right after the clients have taken their responses,
-/// which is when their checks can fail.
+/// Whether the last simulation step delivered no input to any host. This is true right after the clients have
+/// collected their responses, which is when their checks can start to fail.
 fn is_quiet(world: &World<Host>) -> bool {
     world.happened().touched.is_empty()
 }
 
-/// A node is unhealthy while gossip on some candidate says that it has failed, or cannot find it.
+/// Checks the property *ttl*. A node counts as unhealthy while any candidate's member list shows it as dead
+/// or lacks it.
 fn check_ttls(traffic: &mut Traffic, world: &World<Host>) -> Result<(), String> {
     for host in world.happened().touched.iter().filter_map(|peer| world.agent(*peer)) {
         let (Some(candidate), Some(directory)) = (host.candidate(), host.daemon().directory()) else {
@@ -61,7 +62,7 @@ fn check_ttls(traffic: &mut Traffic, world: &World<Host>) -> Result<(), String> 
         if host.daemon().view().0 == world.peers().count() {
             continue;
         }
-        // Half of the grace period allows for the drift of the host's clock.
+        // Use only half of the grace period, to leave a margin for the host's clock drift.
         let is_new = world.now().since(candidate.started_at) < GOSSIP_GRACE / 2;
         for node in world.peers().map(name_of) {
             if !directory.member(&node).map_or(is_new, |member| member.state.is_alive()) {
@@ -120,7 +121,8 @@ impl Checker<Host> for OneLog {
             .find(|(_, status)| status.leads && status.is_ready)
             .ok_or_else(|| describe("there is no leader"))?;
         for (name, status) in statuses() {
-            // A founder that was cut off may keep a log that has never formed a group.
+            // A daemon that was cut off right after bootstrapping may keep its own log, provided that this
+            // log never formed a group.
             if status.has_state && status.log != leader.log {
                 return Err(describe(&format!("{name} has another log than the leader")));
             }

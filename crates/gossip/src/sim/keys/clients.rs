@@ -1,8 +1,8 @@
-//! The clients of keys and sessions, for the simulation and the chaos run. They choose requests and check
-//! the responses, and their owner carries both.
+//! The clients of keys and sessions, shared by the simulation and the chaos run. They choose requests and
+//! check the responses. The caller does the I/O.
 //!
-//! The search for a linearization is exponential in the number of writes with an unknown outcome, so the
-//! clients keep moving on to new folders.
+//! Each *folder* (a pair of keys) has its own history. The linearizability check is exponential in the number
+//! of writes with an unknown outcome, so the clients keep moving on to new folders.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -124,7 +124,7 @@ impl Clients {
         }
     }
 
-    /// The reads that reveal a lost write.
+    /// The final reads, which reveal whether a write was lost.
     pub(crate) fn last_reads(&self) -> impl Iterator<Item = Action> + use<> {
         (0..self.folders.len()).map(|folder| Action::Key(folder, Op::List))
     }
@@ -135,7 +135,7 @@ impl Clients {
         self.folders.len() - 1
     }
 
-    /// A blocking query for the change after the last read of a folder's first key.
+    /// A blocking query that waits until a folder's first key has changed since it was last read.
     pub(super) fn watch(&self, folder: usize) -> Action {
         Action::Key(folder, Op::Watch(0, self.folders[folder].seen[0].1))
     }
@@ -183,7 +183,7 @@ impl Clients {
             Reply::Response { status, body } => self.result(now, call, *status, body),
             Reply::NotSent | Reply::Lost => None,
         };
-        // A write that fails has to say so if it may still take effect.
+        // A failed write may still take effect only if its response was lost or reports an unknown outcome.
         let is_unknown = matches!(reply, Reply::Lost)
             || matches!(reply, Reply::Response { status: 500.., body } if body.contains("may or may not"));
         if is_unknown {
@@ -227,7 +227,8 @@ impl Clients {
         self.current[slot]
     }
 
-    /// Takes note of a response. Returns its result as the model writes it, or `None` if it is an error.
+    /// Records a response. Returns its result in the model's text format, or `None` if the response is an
+    /// error.
     fn result(&mut self, now: Time, call: &Call, status: u16, body: &str) -> Option<String> {
         let json: Value = serde_json::from_str(body).unwrap_or_default();
         match (&call.action, status) {
@@ -311,7 +312,7 @@ fn request_for(folder: usize, op: &Op, value: u64, wait: Duration) -> HttpReques
         Op::Release(id) => ("PUT", format!("0?release={id}")),
         Op::Txn((_, index)) => {
             let value = STANDARD.encode(value.to_string());
-            // The condition comes last, so that a conflict has to undo a write.
+            // Put the condition last, so that a conflict forces the store to roll back the first write.
             return HttpRequest::new("PUT", "/v1/txn").with_json(&json!([
                 { "KV": { "Verb": "set", "Key": format!("{folder}/1"), "Value": value } },
                 { "KV": { "Verb": "cas", "Key": format!("{folder}/0"), "Value": value, "Index": index } },

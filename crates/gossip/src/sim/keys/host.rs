@@ -23,7 +23,7 @@ pub(super) enum Host {
 pub(super) struct Candidate {
     daemon: VotingDaemon,
     voter: Voter,
-    /// The messages between the two, each with whether it is for the voter.
+    /// The messages between the daemon and its voter. The flag is true if the message is for the voter.
     queue: VecDeque<(bool, Local)>,
     pub(super) started_at: Time,
 }

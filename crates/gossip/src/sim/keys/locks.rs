@@ -1,8 +1,8 @@
 //! Checks that no two sessions hold one lock, from the clients' point of view alone.
 //!
-//! A session certainly holds a lock from the response to its `acquire` until it first tries to release the
-//! lock, as long as it is later shown to be alive. Times are positions in the order of all requests and
-//! responses.
+//! A session is known to hold a lock from the response to its `acquire` until its first attempt to release
+//! the lock, but no longer than the session is known to be alive. Times are logical: they are positions in
+//! the sequence of all requests and responses.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use super::model::SessionId;
 pub(super) struct Locks {
     /// The acknowledged acquisitions, by folder.
     acquired: BTreeMap<usize, Vec<Acquired>>,
-    /// The end of each release by its folder, session and start. It is `u64::MAX` while the release may still
-    /// take effect.
+    /// The end time of each release request, keyed by folder and session, then by start time. The end time is
+    /// `u64::MAX` while the release may still take effect.
     releases: BTreeMap<(usize, SessionId), BTreeMap<u64, u64>>,
-    /// The start of the last request that has found each session alive.
+    /// For each session, the start time of the last request that found it alive.
     alive: BTreeMap<SessionId, u64>,
 }
 

@@ -1,6 +1,7 @@
 //! The sequential specification of a *folder*: two keys that transactions change together.
 //!
-//! Every write has its own value, so an [`Entry`] identifies a key's index, and the model needs no indexes.
+//! Every write uses a unique value, so comparing one [`Entry`] with another is equivalent to comparing their
+//! indexes. The model therefore needs no indexes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,11 +27,11 @@ pub(crate) struct Entry {
 /// The result of an earlier read, with its `ModifyIndex`. A missing key has the index 0.
 pub(super) type Seen = (Option<Entry>, u64);
 
-/// An operation. The number is the key.
+/// An operation on a folder. The `usize` selects key 0 or key 1.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     Get(usize),
-    /// A blocking query that waits for an index above the second number.
+    /// A blocking query that waits until the key's index exceeds the given index.
     Watch(usize, u64),
     List,
     Put(usize),
@@ -42,8 +43,9 @@ pub(crate) enum Op {
     /// Locks key 0.
     Acquire(SessionId),
     Release(SessionId),
-    /// The end of a session. It can happen at any time, so it is invoked when the session first uses the
-    /// folder, and it returns when a client learns of it.
+    /// The end of a session. A session can end at any time, so this is modelled as one long operation. It is
+    /// invoked when the session first uses the folder, and returns when a client learns that the session has
+    /// ended.
     End {
         session: SessionId,
         deletes: bool,
@@ -74,7 +76,8 @@ impl Model for Folder {
     fn step(state: &Self, (op, value): &(Op, u64), output: Option<&RegisterOutput>) -> Option<Self> {
         let mut next = state.clone();
         match (op, output) {
-            // As long as nobody has noticed the end, it matters only for the holder. This prunes the search.
+            // If no client has noticed that a session ended, the end matters only if the session holds the
+            // lock. Ignoring the other cases prunes the search.
             (Op::End { session, .. }, None) if state.holder() != Some(session) => {}
             (_, None) => drop(next.apply(op, *value)),
             (Op::Acquire(_), Some(RegisterOutput::Value(result)))

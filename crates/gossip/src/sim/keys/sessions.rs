@@ -1,4 +1,4 @@
-//! What the clients know about their sessions, and the check that none ends early.
+//! Tracks the clients' sessions, and checks that no session expires early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::model::SessionId;
 #[derive(Default)]
 pub(super) struct Sessions {
     pub(super) all: BTreeMap<SessionId, Session>,
-    /// The sessions whose end no client has noticed.
+    /// The sessions that are alive as far as the clients know.
     pub(super) live: Vec<SessionId>,
     /// The last time at which each node counted as unhealthy.
     pub(super) unhealthy: BTreeMap<String, Time>,
@@ -27,11 +27,12 @@ pub(crate) struct Session {
     pub(super) ttl: Duration,
     pub(super) deletes: bool,
     pub(super) delays: bool,
-    /// Whether its client leaves it to expire, with its locks.
+    /// Whether the client lets the session expire without releasing its locks.
     pub(super) is_abandoned: bool,
-    /// Whether a client has tried to destroy it.
+    /// Whether a client has tried to destroy the session.
     pub(super) is_destroyed: bool,
-    /// When the request that created it was sent, and when the last acknowledged renewal was.
+    /// When the request that created the session was sent. `renewed_at` is the same for the last acknowledged
+    /// renewal.
     created_at: Time,
     pub(super) renewed_at: Time,
 }
@@ -66,7 +67,8 @@ impl Sessions {
         }
     }
 
-    /// Notes that a session is gone. Returns whether it has ended by itself and nobody had noticed.
+    /// Notes that a session is gone. Returns `true` if this was not known before and no client has tried to
+    /// destroy the session.
     pub(super) fn ended(&mut self, now: Time, id: &SessionId) -> bool {
         let Some(position) = self.live.iter().position(|live| live == id) else { return false };
         self.live.remove(position);

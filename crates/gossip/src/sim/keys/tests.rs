@@ -4,7 +4,7 @@ fn plan(servers: u32, steps: u64, faults: &[Fault]) -> Plan {
     Plan { servers, steps, faults: faults.iter().copied().collect(), ..KeysScenario.default_plan() }
 }
 
-/// Asserts that `checker` catches clients whose requests `tamper` changes, with one of a few seeds.
+/// Asserts that `checker` fails for at least one of a few seeds when `tamper` modifies the clients' requests.
 fn assert_caught(checker: &'static str, plan: &Plan, tamper: fn(HttpRequest) -> HttpRequest) {
     let is_caught = (1..=5).any(|seed| {
         let plan = Plan { seed, ..plan.clone() };

@@ -1,4 +1,4 @@
-//! Carries the clients' requests in a simulated world, and probes the cluster after the last fault.
+//! Delivers the clients' requests in a simulated world, and probes the cluster after the last fault.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(super) struct Traffic {
     calls: BTreeMap<RequestId, Call>,
     /// The requests that remain to be made after the last fault. Each is repeated until it succeeds.
     probes: VecDeque<(Peer, Probe)>,
-    /// The first probe's request.
+    /// The request in flight for the first entry of `probes`.
     probing: Option<RequestId>,
     last_error: String,
     /// The folder that is watched after the last fault, and when its change was acknowledged.
@@ -36,12 +36,13 @@ enum Probe {
 }
 
 const CALLS_MAX: usize = 32;
-/// Shorter than the time after which a daemon repeats a blocking query, so that a lost wakeup shows.
+/// How soon a blocking query must return after a change. This is shorter than the interval at which a daemon
+/// retries the query, so that a retry cannot hide a lost wakeup.
 const WAKEUP_TIME_MAX: Duration = Duration::from_secs(3);
 
 impl Traffic {
     pub(super) fn new(tamper: fn(HttpRequest) -> HttpRequest) -> Self {
-        // Blocking queries outlast the run, so only a change can end them.
+        // The wait time of blocking queries is longer than the run, so only a change can end them.
         let clients = Clients::new(Duration::from_secs(600));
         let (calls, probes, probing, last_error, watched) = Default::default();
         Self { clients, tamper, calls, probes, probing, last_error, watched }

@@ -17,7 +17,7 @@ use crate::daemon::gossiperl::message::{
 /// The maximum number of message types per client.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 
-/// What is persisted about a client with subscriptions.
+/// The persisted state of a client that has subscriptions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::daemon) struct Subscriber {
     pub(in crate::daemon) name: String,
@@ -43,7 +43,8 @@ impl LocalClients {
         std::mem::take(&mut self.has_unsaved_subscribers)
     }
 
-    /// Restores a client after a restart. If it has ended in the meantime, it times out like any other.
+    /// Restores a client after the daemon restarts. If the client has exited in the meantime, it times out as
+    /// usual.
     pub(in crate::daemon) fn restore(&mut self, now: Time, subscriber: Subscriber) {
         let Subscriber { name, secret, address, subscriptions } = subscriber;
         if self.register(now, address, self.channel.keys.newest(), &name, &secret).is_ok()

@@ -1,4 +1,4 @@
-//! `/v1/kv`, `/v1/txn`, and the parts of a restore.
+//! The endpoints `/v1/kv`, `/v1/txn` and `/api/restore`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,7 @@ use crate::daemon::consul::body;
 use crate::daemon::consul::fields::Fields;
 use crate::daemon::quorum::store::{Backup, Command, Exported, Op, Query, Read, Verb, check_entry};
 
-/// Consul's limit.
+/// The maximum number of operations in a transaction, as in Consul.
 const OPS_MAX: usize = 128;
 
 pub(super) fn kv(request: &HttpRequest) -> Result<Call, HttpResponse> {
@@ -82,9 +82,11 @@ pub(super) fn restore(request: &HttpRequest) -> Result<Call, HttpResponse> {
     }
 }
 
-/// Removes leading and repeated slashes. Consul redirects to that path, and clients rely on it.
+/// Removes leading and repeated slashes from a key. Clients rely on this, because Consul redirects them to
+/// the normalised path.
 fn collapse_slashes(key: &str, operation: &Operation) -> Result<String, HttpResponse> {
-    // With an empty variable, `app/$NAME/` would delete all of `app/`.
+    // Never normalise a recursive delete. If `$NAME` were empty, a script that deletes `app/$NAME/` would
+    // delete all of `app/`.
     if *operation == Operation::DeleteTree {
         return Err(error(400, "nothing was deleted, because the prefix has a leading or repeated slash"));
     }

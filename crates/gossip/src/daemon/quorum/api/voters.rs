@@ -19,7 +19,7 @@ pub(in crate::daemon::quorum) struct PendingChange {
     link: u32,
     exchange: Exchange,
     until: Option<Time>,
-    /// Set once the change has ended, and empty if it has succeeded.
+    /// `None` while the change is in progress. Afterwards, the error message, which is empty on success.
     pub(in crate::daemon::quorum) error: Option<String>,
 }
 

@@ -120,8 +120,9 @@ impl Store {
         Body::Done(true)
     }
 
-    /// Invalidates what clients have learned from writes that are now lost. All sessions end, and all indexes
-    /// jump past those writes, so blocking queries return and earlier check-and-set indexes are stale.
+    /// Invalidates client state after a restore or recovery has discarded writes. All sessions end, and all
+    /// indexes jump past those of the discarded writes. As a result, blocking queries return, and a
+    /// check-and-set with an earlier index fails.
     fn start_over(&mut self, cx: &mut Context<Command>) {
         for id in self.sessions.keys().cloned().collect::<Vec<_>>() {
             self.destroy(&id, None, cx);

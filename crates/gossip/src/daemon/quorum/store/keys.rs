@@ -102,10 +102,11 @@ struct Draft<'s> {
     writes: Writes,
 }
 
-/// The limit for all keys together. Every voter keeps them in memory.
+/// The maximum total size of all keys and values. Every voter keeps them in memory.
 pub(super) const QUOTA_BYTES: usize = 256 << 20;
 const KEY_OVERHEAD_BYTES: usize = 64;
-/// The limit for what a transaction with writes may read. Every voter keeps the reply for a while.
+/// The maximum size of the results of a transaction that contains writes. It is limited because every voter
+/// caches the reply for a while.
 const WRITE_RESULT_BYTES_MAX: usize = 1 << 20;
 const TOMBSTONES_MAX: usize = 4096;
 

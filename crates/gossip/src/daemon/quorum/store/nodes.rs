@@ -22,15 +22,15 @@ pub(crate) struct Node {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Registration {
     pub(crate) name: String,
-    /// Its services and checks are added to those of an existing node.
+    /// If the node already exists, these services and checks are added to it.
     pub(crate) node: Node,
     /// Whether an existing node keeps its address and metadata.
     pub(crate) keeps_node: bool,
 }
 
-/// The limit for all nodes together. Every daemon fetches them all after each change.
+/// The maximum total size of all external nodes. Every daemon fetches all of them after each change.
 const NODES_BYTES_MAX: usize = 4 << 20;
-/// A node must fit into one part of a restore.
+/// The maximum size of one node. A restore is sent in parts, and a node must fit into one part.
 const NODE_BYTES_MAX: usize = 256 << 10;
 
 impl Node {
@@ -103,7 +103,7 @@ impl Store {
     }
 }
 
-/// Checks the size of one node, and of all nodes including it.
+/// Checks a node's size and the total size of all nodes against their limits. `total` includes the node.
 pub(super) fn check_size(bytes: usize, total: usize) -> Result<(), Refusal> {
     if bytes > NODE_BYTES_MAX || total > NODES_BYTES_MAX {
         let (one, all) = (NODE_BYTES_MAX >> 10, NODES_BYTES_MAX >> 20);

@@ -22,7 +22,7 @@ pub(crate) struct Session {
     pub(crate) created: u64,
 }
 
-/// What keeps a session alive.
+/// The conditions under which a session stays alive.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Lease {
     pub(crate) node: String,
@@ -40,8 +40,8 @@ pub(crate) struct Leases {
     pub(crate) delays: BTreeMap<u64, u64>,
 }
 
-/// The time after a session's end in which its keys cannot be locked, so that the former holder can notice
-/// that it has lost them.
+/// The period after a session ends during which its keys cannot be locked. It gives the former holder time to
+/// notice that it has lost the locks.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct LockDelay {
     since: u64,
@@ -51,8 +51,9 @@ pub(super) struct LockDelay {
 }
 
 impl LockDelay {
-    /// The leader ends a delay by its own timer, because the voters' clocks may be wrong. That timer is too
-    /// coarse for a short delay, which therefore also ends at `until_ms`.
+    /// Whether the delay is still in effect. Normally only the leader's timer ends a delay, because the
+    /// voters' wall clocks may be wrong. That timer is too coarse for a delay of less than a second, so such
+    /// a delay also ends at `until_ms`.
     pub(super) fn holds_at(self, now_ms: u64) -> bool {
         self.ms >= 1000 || now_ms < self.until_ms
     }
@@ -103,7 +104,8 @@ impl Store {
         Ok(Body::Sessions(self.session_info(id).into_iter().collect()))
     }
 
-    /// Ends a session. With `renewals`, it does so only if the session's renewal count still equals it.
+    /// Ends a session. If `renewals` is given, the session ends only if its renewal count still has that
+    /// value.
     pub(super) fn destroy(&mut self, id: &str, renewals: Option<u64>, cx: &mut Context<Command>) -> Body {
         let is_due = |session: &&Session| renewals.is_none_or(|renewals| renewals == session.lease.renewals);
         let Some(&Session { lock_delay_ns, deletes, .. }) = self.sessions.get(id).filter(is_due) else {

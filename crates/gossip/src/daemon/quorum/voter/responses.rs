@@ -1,5 +1,5 @@
-//! Paces a voter's responses. They share the box's bounded inbox with Raft's messages, so only a few
-//! megabytes are sent in each turn of the event loop, and a large response is sent in parts.
+//! Flow control for a voter's responses. They share the server's bounded inbox with Raft's messages, so only
+//! a few megabytes are sent in each turn of the event loop, and a large response is sent in parts.
 
 use std::collections::VecDeque;
 
@@ -25,14 +25,14 @@ struct Queued {
 
 const PART_BYTES: usize = 1 << 20;
 const TURN_BYTES_MAX: usize = 8 << 20;
-/// The limit for one answer, and for the total size of queued answers. A listing of a full store fits.
+/// The maximum size of one answer, and of all queued answers together. It is enough to list a full store.
 pub(in crate::daemon::quorum) const ANSWER_BYTES_MAX: usize = 1 << 30;
 
 impl Responses {
     /// Returns the packet to send now, or `None` if the message is queued.
     pub(super) fn push(&mut self, link: u32, message: &Message) -> Option<Packet> {
         let whole = |bytes: Bytes| Packet::Response { offset: 0, total: bytes.len(), bytes };
-        // The replies to commands are limited to what fits into a frame.
+        // Only answers to queries may need splitting. The reply to a command always fits into one frame.
         let Message::Answer { call, key, response } = message else { return Some(whole(encode(message, 0))) };
         let len = response.body.len();
         if len <= PART_BYTES && self.turn_bytes + len <= TURN_BYTES_MAX {

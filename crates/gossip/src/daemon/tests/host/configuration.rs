@@ -35,7 +35,7 @@ impl Host {
         self.input(Input::Outside(NetworkEvent::Opened { conn: LOADER, by: Opening::Dialled(1), peer }));
     }
 
-    /// Requests a reload for which the loader finds `host`. Returns the response's status and text.
+    /// Requests a reload, with `host` as the loader's result. Returns the response's status and text.
     fn reload(&mut self, host: Result<HostSpec, String>) -> (u16, String) {
         let exchange = self.send(&HttpRequest::new("PUT", "/v1/agent/reload"));
         assert!(!self.responses.contains_key(&exchange), "the files have not been read yet");

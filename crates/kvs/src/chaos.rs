@@ -104,5 +104,6 @@ fn run_with_faults(
     Ok(Report { faults, elapsed, findings })
 }
 
-/// In a run with full disks, values are this much longer, so that the logs need new space all the time.
+/// In a run with full-disk faults, each value is padded by this many bytes, so that the logs constantly need
+/// new disk space.
 const PADDING_BYTES: usize = 7000;

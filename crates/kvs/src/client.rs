@@ -202,7 +202,8 @@ impl Client {
                 }
                 Ok(operation) => {
                     let message = match self.session {
-                        // A read needs no session, so it does not depend on the first shard.
+                        // A read needs no session, so it works even if the first shard, which opens sessions,
+                        // is down.
                         None if operation.only_reads() => {
                             let session = ClientSession { index: 0, nonce: self.rng.number() };
                             KvsMessage::Ask(Ask { session, number: 1, operation: operation.clone() })
@@ -294,7 +295,8 @@ impl Client {
                 if answer == Answer::Forgotten {
                     self.session = None;
                 }
-                // A store of version 0.1 passes on the stored response of a refused put unchanged.
+                // A store of version 0.1 answers a refused put with `Nothing` (see `quota`), so convert that
+                // answer into a refusal here.
                 let answer = super::Quota::response(&attempt.message, answer, None);
                 self.accept_or_try_next(now, answer, out);
             }

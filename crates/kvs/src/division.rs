@@ -41,7 +41,8 @@ impl Divisible for Kvs {
         Some(<dyn ErasedAgent>::of(ClientPool::new(rng)))
     }
 
-    /// Version 0.1 applies every substitute for a refused put, so this version must do the same.
+    /// The substitute for a refused put (see `quota`) is applied even if its key has moved to another shard.
+    /// Version 0.1 does so, and all replicas must agree.
     fn is_applied_anywhere(record: &[u8]) -> bool {
         KvsMessage::decode(Port::ANSWERS, record).is_ok_and(|message| is_substitute(&message))
     }

@@ -2,9 +2,10 @@
 //! makes one or more *calls* to the shards. It holds only soft state, and resends a call until a reply
 //! arrives or time runs out. Jobs do not wait for each other.
 //!
-//! **Prefixes.** A job for a prefix visits the shards in ascending order. Keys only move to later shards, and
-//! each reply says how many shards its sender has given keys to. So the job misses no key during a move, even
-//! if this box has an older configuration.
+//! **Prefixes.** A job for a prefix visits the shards in ascending order. Keys migrate only to
+//! higher-numbered shards, and each reply includes the number of shards that the sender knows of from its own
+//! migrations. The job therefore misses no key during a migration, even if this box has an older
+//! configuration.
 //!
 //! **Invariant.** A write that is answered with `false`, or with a status from 400 to 499, 501 or 507, has
 //! not been applied and never will be. After any other error, its outcome is unknown.
@@ -33,13 +34,14 @@ pub(crate) const ATTRS: &[&str] = &["http", "tokens", "origins", "tls", "timeout
 
 #[derive(Debug)]
 pub(crate) struct Gateway {
-    /// Not configured in a simulation that passes requests in by itself.
+    /// The HTTP port. It has no address in simulations that inject requests directly.
     port: ClientPort,
     jobs: BTreeMap<Exchange, Job>,
     /// The memory that the jobs hold.
     bytes: usize,
     calls: Calls,
-    /// The lowest slot is used first, which keeps the shards' tables small.
+    /// Each write in flight occupies a slot, and the shards deduplicate writes per slot. The lowest free slot
+    /// is used first, which keeps their deduplication tables small.
     free_slots: BTreeSet<u32>,
     /// The writes that wait for a slot.
     queued: VecDeque<Exchange>,
@@ -53,9 +55,10 @@ impl Gateway {
         let timeout = setup.ms_or("timeout_ms", Duration::from_secs(10))?;
         let http = HttpSettings {
             body_bytes_max: VALUE_BYTES_MAX,
-            // A connection beyond this limit would wait, instead of getting status 429.
+            // Allow more connections than jobs, so that excess requests get status 429 instead of waiting to
+            // be accepted.
             connections_max: JOBS_MAX + 1024,
-            // The gateway's own timeout, which has a more helpful message, must come first.
+            // The gateway's own timeout must fire first, because its error message is more helpful.
             time_max: WAIT_MAX + 3 * timeout,
             ..http
         };
@@ -187,10 +190,11 @@ impl Gateway {
     }
 }
 
-/// The job without a client that visits all shards when the port opens. It makes them start their indexes
-/// while all their replicas are still likely to be running.
+/// The id of an internal job that visits all shards when the port opens. It makes the shards enable Consul's
+/// indexes early, while all their replicas are still likely to be running.
 const PROBE: Exchange = Exchange(u64::MAX);
-/// The limits for jobs. They are below those of the front, which would drop calls.
+/// The limits on the number and total size of jobs. They are below the limits of the front (the shard
+/// router), which drops excess calls.
 const JOBS_MAX: usize = 8192;
 const BYTES_MAX: usize = 56 * 1024 * 1024;
 const BUSY: &str = "too many requests or too much data are in flight: try again later";

@@ -1,4 +1,4 @@
-//! The little HTTP/1.1 that chaos runs and benchmarks need to talk to a client port.
+//! A minimal HTTP/1.1 client for chaos runs and benchmarks.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

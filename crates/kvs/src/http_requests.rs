@@ -1,7 +1,8 @@
-//! How a replica handles the requests of gateways.
+//! Handles the requests that a replica receives from the gateways of the HTTP client port.
 //!
-//! The first request makes a shard start its indexes. That takes a record of feature level 2, after which
-//! earlier versions cannot read the shard's data. A store without a client port therefore stays at level 1.
+//! On the first such request, a shard starts to track Consul's indexes for its keys. This requires a log
+//! record of feature level 2, after which earlier versions cannot read the shard's data. A store without a
+//! client port gets no such requests, so it stays at level 1.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::message::{Ask, ClientSession, KvsMessage, Operation};
 use crate::protocol::{Action, Change, HttpMessage, LEVEL, Message, Reply, Request, Verdict};
 use crate::{Kvs, RequestId};
 
-/// What a replica knows before its shard has indexes.
+/// A replica's progress towards enabling indexes in its shard.
 #[derive(Debug)]
 pub(crate) struct Upgrade {
     /// The feature level of the log.
@@ -28,7 +29,7 @@ impl Upgrade {
         Self { level, is_wanted, propose_at: Time::ZERO }
     }
 
-    /// Takes the next step towards a shard with indexes, and returns what the shard is waiting for.
+    /// Takes the next step towards enabling indexes. Returns the reason why the shard is not ready yet.
     fn advance(&mut self, now: Time, out: &mut Outbox<Message>) -> &'static str {
         self.is_wanted = true;
         let (record, interval, why) = if self.level >= LEVEL {
@@ -100,7 +101,7 @@ impl Kvs {
     }
 
     pub(crate) fn on_http_refusal(&mut self, request: &Request, why: &Refusal, out: &mut Outbox<Message>) {
-        // A busy log has written nothing, and the gateway will retry.
+        // Send no reply if the log is busy: nothing was written, and the gateway will retry.
         let reply = (*why != Refusal::Busy).then(|| Reply::Failed(why.to_string()));
         self.answer_write(request.call, reply, out);
     }
@@ -120,13 +121,13 @@ impl Kvs {
 }
 
 impl RequestId {
-    /// The ID of a gateway's write. No client's session has this index.
+    /// The request id of a gateway's write. It uses a session index that no client session can have.
     fn of_call(call: u64) -> Self {
         Self { session: ClientSession { index: u64::MAX, nonce: 0 }, number: call }
     }
 }
 
-/// No client can ask for this key, because it contains a space.
+/// No text command can use this key, because it contains a space.
 pub(crate) const ANNOUNCEMENT_KEY: &str = "level 2";
 const NO_QUORUM: &str = "a majority of the replicas may be down";
 const LEVEL_TOO_LOW: &str = "the client port needs feature level 2, which a log reaches when all its \

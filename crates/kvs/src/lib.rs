@@ -97,7 +97,7 @@ pub struct Kvs {
     reads: Reads,
     has_log: bool,
     upgrade: Upgrade,
-    /// How far this shard has got in handing keys over.
+    /// This shard's progress in migrating keys to new shards.
     progress: Progress,
     quota: Quota,
     counts: Counts,
@@ -188,7 +188,8 @@ impl Kvs {
         };
         if let KvsMessage::Ask(ask) = &message {
             let known = match ask.operation.check() {
-                // Without a log no barrier completes, whereas a proposal gets a helpful error.
+                // Without a log, a read barrier would never complete. The read is then proposed instead,
+                // which fails with a helpful error.
                 Ok(()) if ask.operation.only_reads() && self.has_log => {
                     return self.reads.await_barrier(now, from, Message::Text(message), out);
                 }
@@ -215,7 +216,8 @@ impl Kvs {
         }
     }
 
-    /// Notes who waits for a request, and returns whether the request has to be proposed.
+    /// Records that `from` is waiting for a request to commit. Returns whether the request has to be
+    /// proposed.
     fn await_commit(&mut self, id: RequestId, from: Peer) -> bool {
         if self.waiting.len() >= WAITING_MAX && !self.waiting.contains_key(&id) {
             // Drop the request. The client will retry.

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const KEY_BYTES_MAX: usize = 256;
 /// The maximum value length, in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// The reason for refusing to `get` some of the values that were written through the client port.
+/// The error for a text `get` of a value that cannot be returned as one line. Only the HTTP client port can
+/// write such values.
 pub(crate) const NOT_TEXT: &str =
     "the value is binary, too long or has several lines; read it through the client port";
 

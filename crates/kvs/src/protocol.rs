@@ -23,19 +23,20 @@ pub enum Message {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HttpMessage {
     Request(Request),
-    /// `shards` is the number of shards that the sender has handed keys over to, or is doing so.
+    /// `shards` is the total number of shards after the sender's latest migration, which may still be in
+    /// progress.
     Reply {
         call: u64,
         reply: Reply,
         shards: u32,
     },
-    /// The record from which on the store gives its keys indexes.
+    /// The log record that enables Consul's indexes. The store tracks them for all later writes.
     StartIndexes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The gateway's random ID plus the request's sequence number.
+    /// The call id: the sum of the gateway's random ID and the request's sequence number.
     pub call: u64,
     /// Whether the request concerns all keys of one shard that start with `key`.
     pub is_prefix: bool,
@@ -63,14 +64,15 @@ pub enum Change {
     Delete {
         cas: Option<u64>,
     },
-    /// The substitute for a put that has no room (see `quota`).
+    /// Logged in place of a put that is refused for lack of space (see `quota`).
     Refuse,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Written(Verdict),
-    /// `next` is the key at which a listing continues. Only its first page has an `index`.
+    /// One page of results. `next` is the key at which the listing continues. Only the first page has an
+    /// `index`.
     Found {
         index: u64,
         items: Vec<Item>,

@@ -1,14 +1,14 @@
 //! Refuses puts when the store has reached its quota or its disks are full.
 //!
-//! The replica that receives a put decides, before it proposes the put. Applying a record never depends on
-//! the quota, so replicas stay identical even if their quotas or disks differ.
+//! The replica that receives a put checks the quota before it proposes the put. Applying a record never
+//! depends on the quota, so replicas stay identical even if their quotas or disks differ.
 //!
 //! **A refusal goes through the log.** The client may have sent the same request to another replica, and a
 //! copy may still arrive later, when there is room. So the replica proposes a small *substitute* for the put:
 //! a request with the same session and sequence number, which deletes a key that cannot exist. Duplicate
-//! detection then lets only the first of the two take effect. If that is the put, the client gets `ok`. If it
-//! is the substitute, the session remembers the response `Nothing`, which no put has otherwise, and every
-//! copy of the put is refused.
+//! detection then applies only whichever of the two is committed first. If the put is first, the client gets
+//! `ok`. If the substitute is first, the session caches the response `Nothing`. A put never produces that
+//! response, so it marks every copy of the put as refused.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,15 @@ use super::RequestId;
 use super::message::{Answer, Ask, KvsMessage, Operation};
 use super::state::State;
 
-/// The start of the reason in every refusal.
+/// The prefix of every refusal message.
 pub(super) const FULL: &str = "the store is full: ";
 
 #[derive(Debug)]
 pub(super) struct Quota {
     pub(super) bytes_max: Option<u64>,
     pub(super) is_disk_full: bool,
-    /// The decisions on the puts that wait for the log: the number of bytes that a put adds, or the reason
-    /// for its refusal.
+    /// The decision for each uncommitted put: the number of bytes that it adds, or the reason why it is
+    /// refused.
     pending: BTreeMap<RequestId, Result<u64, String>>,
     /// The number of bytes that all these puts add.
     pending_bytes: u64,
@@ -40,7 +40,7 @@ impl Quota {
         Self { bytes_max, is_disk_full: false, pending: BTreeMap::new(), pending_bytes: 0, refused: 0 }
     }
 
-    /// Decides on a request that is about to be proposed. Returns its substitute if it is refused.
+    /// Checks a request against the quota before it is proposed. Returns its substitute if it is refused.
     pub(super) fn admit(&mut self, id: RequestId, request: &KvsMessage, state: &State) -> Option<KvsMessage> {
         let KvsMessage::Ask(Ask { operation: Operation::Put { key, value }, .. }) = request else {
             return None;
@@ -51,7 +51,7 @@ impl Quota {
         })
     }
 
-    /// Decides on a put that adds `growth` bytes, and returns whether there is room for it.
+    /// Tries to reserve `growth` bytes for a put. Returns whether there is room.
     pub(super) fn reserve(&mut self, id: RequestId, growth: u64, state: &State) -> bool {
         let decision = self.decide(growth, state);
         let has_room = decision.is_ok();
@@ -76,7 +76,8 @@ impl Quota {
         Ok(growth)
     }
 
-    /// Forgets a request that no longer waits for the log. Returns the reason if it was refused here.
+    /// Forgets a request that is no longer waiting to be committed. If this replica refused it, returns the
+    /// reason.
     pub(super) fn settle(&mut self, id: RequestId) -> Option<String> {
         let decision = self.pending.remove(&id)?;
         self.pending_bytes -= decision.as_ref().unwrap_or(&0);
@@ -100,7 +101,8 @@ impl Quota {
     }
 }
 
-/// Returns the key of a put's substitute: the put's key, a space, which no valid key contains, and a number.
+/// Returns the key of a put's substitute, in the form `KEY NUMBER`. The space makes it invalid in text
+/// commands.
 ///
 /// A replica of version 0.1 hashes the whole key, and skips a record whose key has moved to a later shard.
 /// The number is chosen so that this key never moves, and such a replica applies the substitute too.

@@ -1,6 +1,6 @@
 //! Reads, which bypass the log. A read waits for a read barrier (Ongaro's thesis, section 6.4), unless its
-//! client accepts stale data. A watch then waits for a change, but only briefly: its gateway repeats it, so a
-//! replica that is cut off cannot hide a change.
+//! client accepts stale data. A watch (a blocking read) then waits for a change. It times out quickly and the
+//! gateway sends it again, so that a partitioned replica cannot hide a change for long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,10 +20,10 @@ pub(crate) struct Reads {
     last_token: u64,
     /// The reads that wait for a barrier, by token, each with its time of arrival.
     unconfirmed: BTreeMap<u64, (Time, Peer, Message)>,
-    /// The senders and call IDs of the watches.
+    /// The sender, call ID and expiry time of each watch.
     watches: BTreeMap<WatchId, (Peer, u64, Time)>,
     expiries: BTreeSet<(Time, WatchId)>,
-    /// The end of the current period, and the size of the large replies in it.
+    /// The end of the current rate limit window, and the total size of the large replies sent in it.
     large_replies: (Time, usize),
     pub(crate) answered: u64,
 }
@@ -70,7 +70,8 @@ impl Reads {
     /// The watches of `key` and of its prefixes.
     fn watches_of(&self, key: &str) -> Vec<WatchId> {
         let (mut found, mut bound) = (Vec::new(), ([key.as_bytes(), &[KEY_END]].concat(), u64::MAX));
-        // Every prefix of the key sorts before it. A watch in between shows how long the next one can be.
+        // Scan backwards, because every prefix of the key sorts before the key. If a watch does not match,
+        // skip to the prefix that it shares with the key. All longer prefixes have already been visited.
         while let Some((id, _)) = self.watches.range(..&bound).next_back() {
             if bound.0.starts_with(&id.0) {
                 found.push(id.clone());
@@ -84,7 +85,8 @@ impl Reads {
         found
     }
 
-    /// Whether a reply may be sent now. A link whose queue overflows is closed, so large replies are paced.
+    /// Whether a reply may be sent now. Large replies are rate-limited, because a link is closed if its send
+    /// queue overflows.
     fn admits(&mut self, now: Time, reply: &Reply) -> bool {
         let Reply::Found { items, .. } = reply else { return true };
         let bytes: usize = items.iter().map(|item| item.key.len() + item.value.len()).sum();
@@ -134,7 +136,8 @@ impl Kvs {
         self.reply(from, request.call, reply, out);
     }
 
-    /// Answers the watches that a write to a key, or to all keys with a prefix, may concern.
+    /// Answers the watches that a write may affect. The write is to `key`, or to all keys with that prefix if
+    /// `is_prefix` is set.
     pub(crate) fn wake_watches(&mut self, key: &str, is_prefix: bool, out: &mut Outbox<Message>) {
         if self.reads.watches.is_empty() {
             return;

@@ -1,5 +1,6 @@
-//! Checks that a put which was refused for lack of space never takes effect. The linearizability checker does
-//! not, because it treats every error as an unknown outcome. Simulations and chaos runs share this checker.
+//! Checks that a put which was refused for lack of space never takes effect. The linearizability checker
+//! would miss this, because it treats every error as an unknown outcome. Simulations and chaos runs share
+//! this checker.
 
 use std::collections::BTreeSet;
 

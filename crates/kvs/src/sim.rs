@@ -1,7 +1,7 @@
-//! The `kvs` and `kvs-replicated` scenarios, in which clients put, get and delete keys. Every second client
-//! uses the client port, where it also compares and swaps. `kvs` has one store with its log on a simulated
-//! disk. `kvs-replicated` has three stores with a replicated log. Both use the same store agent. A third
-//! scenario, `kvs-sharded`, reuses their checkers.
+//! The `kvs` and `kvs-replicated` scenarios, in which clients put, get and delete keys. Half of the clients
+//! use the HTTP client port, and also send compare-and-swap requests. `kvs` has one store with its log on a
+//! simulated disk. `kvs-replicated` has three stores with a replicated log. Both use the same store agent. A
+//! third scenario, `kvs-sharded`, reuses their checkers.
 //!
 //! Checked properties: the history that clients observe is linearizable, and a crash loses no committed
 //! record. After all faults have ended, every command of a running client gets a response, and every client

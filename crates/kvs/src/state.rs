@@ -217,8 +217,8 @@ impl State {
                 Answer::Done
             }
             Operation::Get { key } => self.get(key),
-            // A key with a space marks the substitute for a refused put (`quota`), but the client port can
-            // create such a key.
+            // A delete of a key with a space is the substitute for a refused put (see `quota`). It must not
+            // remove anything, because an HTTP client may have created a real key with that name.
             Operation::Delete { key } if !key.contains(' ') && self.remove(key) => Answer::Done,
             Operation::Delete { .. } => Answer::Nothing,
         }

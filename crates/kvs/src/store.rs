@@ -1,5 +1,6 @@
-//! The agents that add the client port to the store. A service with fronts serves the port in each front's
-//! [`Console`]. A store that is configured as a single agent serves it itself.
+//! The agents that add the HTTP client port to the store. If the store has fronts (shard routers), each
+//! front's [`Console`] serves the port. If the store is configured as a single agent, that agent serves the
+//! port.
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
@@ -21,7 +22,7 @@ pub struct Store {
     gateway: Option<Gateway>,
 }
 
-/// The sender of the requests of a store's own gateway.
+/// The placeholder sender for requests from the store's own gateway.
 const OWN_GATEWAY: Peer = Peer(u32::MAX);
 
 impl From<Kvs> for Store {

@@ -1,8 +1,8 @@
-//! What simulations and chaos runs send to the client port, and the model that checks the responses.
+//! The HTTP workload of simulations and chaos runs, and the model that checks the responses.
 //!
-//! Calls and replies are lines, like the text commands, so that both kinds of client share one history per
-//! key. Every value is written only once, so a compare-and-swap on an index is one on the value that was read
-//! with that index.
+//! Calls and replies are represented as lines of text, so that HTTP clients and text clients share one
+//! history per key. Every written value is unique, so the model can treat a compare-and-swap on an index as a
+//! compare-and-swap on the value that was read with that index.
 
 use std::fmt;
 
@@ -64,8 +64,8 @@ impl Model for CasRegister {
         match (call, output) {
             (Call::Register(input), _) => Register::step(state, input, output),
             (Call::Erase, _) => Some(None),
-            // A swap with an unknown outcome counts as a put that may have happened. That allows slightly too
-            // much, but keeps the search fast.
+            // Treat a swap with an unknown outcome as a put that may have happened. This accepts a few
+            // invalid histories, but keeps the search fast.
             (Call::Swap { new, .. }, None) => Some(Some(new.clone())),
             (Call::Swap { old, new }, Some(RegisterOutput::Done)) => {
                 (state == old).then(|| Some(new.clone()))
@@ -95,7 +95,7 @@ pub(crate) struct HttpUser {
 }
 
 impl HttpUser {
-    /// Picks a command. `value` must be new.
+    /// Picks a command. `value` must not have been written before.
     pub(crate) fn command(&self, key: &str, value: &str, rng: &mut Rng) -> String {
         match (rng.below(10), &self.read) {
             (0..7, Some((key, old, index))) => format!("swap {key} {value} {old} {index}"),

@@ -21,7 +21,7 @@ use self::load::{Load, Phase};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// The first one is the baseline of the ratios.
+    /// The systems to measure. Ratios are relative to the first system.
     pub(crate) systems: Vec<System>,
     pub(crate) consul: PathBuf,
     pub(crate) clients: usize,
@@ -36,7 +36,7 @@ pub(crate) struct Options {
 struct Sample {
     per_second: f64,
     p99_ms: f64,
-    /// The CPU time of all three servers for each request.
+    /// The total CPU time of the three servers per request.
     servers_us: f64,
     /// The share of one core that the load generator has used.
     generator_percent: f64,

@@ -1,6 +1,6 @@
 //! The workload. Each client is a thread that sends one command at a time to its own client agent, which
-//! forwards the command to the store. All client agents run in one box (server process). Every second client
-//! uses the client ports instead, where it also compares and swaps.
+//! forwards the command to the store. All client agents run in one box (server process). Half of the clients
+//! use the servers' HTTP client ports instead, and also send compare-and-swap requests.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -43,8 +43,8 @@ impl Clients {
         Self::start_with(grid, options, Arc::new(record), &[], 0, &Arc::default())
     }
 
-    /// Like [`Clients::start`]. `ports` are the client ports. Each value of a text command gets
-    /// `padding_bytes` more, and `refusals` sees every reply.
+    /// Like [`Clients::start`]. `ports` are the HTTP client ports. Values in text commands are padded by
+    /// `padding_bytes`, and every reply is also recorded in `refusals`.
     #[expect(clippy::needless_pass_by_value, reason = "the recorder ends when the last clone is dropped")]
     pub(super) fn start_with(
         grid: &Grid,
@@ -119,7 +119,8 @@ impl Client {
                 && self.http.is_some()
                 && let Some(key) = command.split(' ').nth(1)
             {
-                // A replica is most likely to be stale right after another one has acknowledged a write.
+                // Read the key back from the next server. A replica is most likely to be stale right after
+                // another replica has acknowledged a write.
                 self.ask(&format!("get {key}"))?;
             }
             thread::sleep(next.saturating_duration_since(Instant::now()));
@@ -204,7 +205,7 @@ impl Client {
 }
 
 impl Http {
-    /// Turns to the next server, and returns whether there is a connection to it.
+    /// Switches to the next server, and returns whether there is a connection to it.
     fn connect_next(&mut self) -> bool {
         self.ports.rotate_left(1);
         let (at, connection) = &mut self.ports[0];

@@ -27,7 +27,7 @@ pub enum Event {
     },
 }
 
-/// An [`Event`], or the invocation of a call that only the client port has.
+/// An [`Event`], or the invocation of an operation that exists only over HTTP, such as compare-and-swap.
 pub(super) enum Step {
     Event(Event),
     Called { client: usize, key: String, call: Call, at: Instant },

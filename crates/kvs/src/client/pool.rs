@@ -1,9 +1,10 @@
-//! The console of a front (the agent that routes requests to shards). A [`Client`] has one request in flight,
-//! so a single one would make every session wait for a session whose shard is down.
+//! The pool of clients that executes text commands in a front (the agent that routes requests to shards). A
+//! [`Client`] has only one request in flight. If all control sessions shared one client, a request to a shard
+//! that is down would block them all.
 //!
-//! **Invariant.** A session keeps its client while it has pending commands, so its commands take effect in
-//! order. It also keeps the client after an unknown outcome, because only that client's later requests stop
-//! the earlier one from taking effect.
+//! **Invariant.** A control session keeps its client while it has pending commands, so its commands take
+//! effect in order. It also keeps the client after a request with an unknown outcome. That request may still
+//! arrive, and the store discards it only after a later request from the same client.
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
@@ -43,7 +44,8 @@ impl ClientPool {
                 self.slots.push(Slot::new(rng));
                 self.slots.len() - 1
             }
-            // A front is not told when a session ends, so most owners are gone by now.
+            // The pool is full, so take over the least busy client. Its owner has probably disconnected, but
+            // a front is not told when a session ends.
             None => {
                 let load = |index: &usize| (self.slots[*index].client.jobs.len(), self.slots[*index].owner);
                 (0..self.slots.len()).min_by_key(load).unwrap_or_default()

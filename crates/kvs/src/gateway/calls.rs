@@ -39,7 +39,7 @@ impl Calls {
         Self { gateway, timeout, last_number: 0, pending, by_job, sweep_at: None }
     }
 
-    /// Numbers a request and sends it. `shard` matters only for a prefix.
+    /// Assigns a sequence number to a request and sends it. `shard` is used only for prefix requests.
     pub(super) fn send(
         &mut self,
         now: Time,
@@ -110,14 +110,15 @@ impl Call {
     fn send(&mut self, now: Time, out: &mut Outbox<Message>) {
         self.attempts += 1;
         self.retry_at = now + hold(&self.request) + (BACKOFF_STEP * (self.attempts + 1)).min(BACKOFF_MAX);
-        // The front routes a request with a key by that key, so the name of the route does not matter then.
+        // The route selects the shard only for a prefix request. The front (the shard router) routes any
+        // other request by its key.
         let to: Dest =
             if self.request.is_prefix { route(Port(1), self.shard as usize, 0).into() } else { "kvs".into() };
         out.send(to, self.request.clone().into());
     }
 }
 
-/// How long a replica may hold a request.
+/// How long a replica may block before it replies to `request`.
 fn hold(request: &Request) -> Duration {
     Duration::from_millis(if let Action::Watch { hold_ms, .. } = request.action { hold_ms } else { 0 })
 }

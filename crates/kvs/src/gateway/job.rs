@@ -34,7 +34,7 @@ struct Read {
     /// The index that the result has to exceed before `wait_until`.
     index: u64,
     wait_until: Time,
-    /// The index in each shard that has been read. Their sum is the index of the result.
+    /// The index reported by each shard that has been read. Their sum is the index of the result.
     indexes: Vec<u64>,
     items: BTreeMap<String, Item>,
     bytes: usize,
@@ -51,7 +51,7 @@ pub(super) enum Next {
 
 impl Job {
     pub(super) fn parse(now: Time, request: &HttpRequest) -> Result<Self, HttpResponse> {
-        // Not 404, which clients take for a missing key or session.
+        // Respond with 501, because clients interpret 404 as a missing key or session.
         if !request.path.starts_with(PATH) {
             return Err(error(501, ONLY_KEYS));
         }
@@ -87,7 +87,7 @@ impl Job {
         Ok(Self { key, is_prefix, shards: 1, slot: None, task })
     }
 
-    /// A listing that is most likely empty.
+    /// A cheap job that visits every shard: it lists a prefix that is unlikely to match any key.
     pub(super) fn probe() -> Self {
         Self::parse(Time::ZERO, &HttpRequest::new("GET", "/v1/kv/%00?keys")).expect("a valid request")
     }
@@ -119,7 +119,7 @@ impl Job {
         }
     }
 
-    /// A request that still lacks its sequence number.
+    /// Builds a request. Its sequence number is assigned when it is sent.
     pub(super) fn request(&self, action: Action) -> Request {
         Request { call: 0, is_prefix: self.is_prefix, key: self.key.clone(), action }
     }
@@ -134,7 +134,8 @@ impl Job {
                 }
                 for item in items {
                     read.bytes += item.key.len() + item.value.len() + ITEM_OVERHEAD_BYTES;
-                    // A key that has moved during the listing may appear twice. The later copy is the newer.
+                    // A key that migrates during the listing may appear twice. The copy that is read later is
+                    // newer, so it wins.
                     read.items.insert(item.key.clone(), item);
                 }
                 if read.bytes > LISTING_BYTES_MAX {
@@ -223,7 +224,7 @@ fn entry(item: Item) -> Entry {
 }
 
 const LISTING_BYTES_MAX: usize = 48 * 1024 * 1024;
-/// An allowance for an item's place in a listing.
+/// The estimated memory overhead per item in a listing.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 const ONLY_KEYS: &str = "the store serves only /v1/kv/, without sessions, locks and transactions; `ovid \
                          gossip serve --voters` has those";

@@ -30,7 +30,8 @@ fn service(shards: u32) -> Value {
     json!({"store": {"type": "kvs", "replicas": 3, "shards": shards, "boxes": BOXES, "attrs": attrs}})
 }
 
-/// Three separate entries with one log. The last one also gets the attributes `more`.
+/// Configures three separate stores that share one replicated log. The last store also gets the attributes
+/// `more`.
 fn group(mut more: Value) -> Value {
     let log = json!({"members": ["a", "b", "c"]});
     let entry = |number: usize, attrs: &Value| json!({"type": "kvs", "box": BOXES[number], "attrs": attrs});
@@ -66,7 +67,8 @@ impl Grid {
         }
     }
 
-    /// `line` is a method and a target. Unless the target starts with a slash, it is below `/v1/kv/`.
+    /// Sends a request. `line` is a method and a target. A target without a leading slash is relative to
+    /// `/v1/kv/`.
     fn send(&mut self, line: &str, body: &[u8]) -> Visitor {
         let (method, target) = line.split_once(' ').expect("a method and a target");
         let target = if target.starts_with('/') { target.to_owned() } else { format!("/v1/kv/{target}") };
@@ -92,7 +94,7 @@ impl Grid {
         self.await_response(visitor, 20 * SECOND).expect("a response")
     }
 
-    /// The status and the body.
+    /// Sends a request and returns the response's status and body.
     fn text(&mut self, line: &str, body: &str) -> String {
         let response = self.ask(line, body.as_bytes());
         format!("{} {}", response.status, String::from_utf8_lossy(&response.body))
@@ -196,7 +198,7 @@ fn a_shard_that_is_down_delays_only_its_own_keys() {
     let attrs = json!({"log": "local", "http": PORTS, "tokens": ["t"]});
     let mut grid =
         Grid::start(&json!({"store": {"type": "kvs", "shards": 3, "boxes": BOXES, "attrs": attrs}}));
-    // The first shard is the worst to lose, because it opens the sessions of text clients.
+    // Losing the first shard is the worst case, because it opens the sessions of text clients.
     grid.world.kill(0);
     let (down, up) = (key_in(0, 3), key_in(1, 3));
     let stuck = [format!("PUT {down}"), format!("GET {down}"), "GET ?keys".to_owned()]

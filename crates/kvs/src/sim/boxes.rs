@@ -216,7 +216,8 @@ impl<'a> Run<'a> {
 
     fn finish_growth(&mut self) -> Result<(), Failure> {
         let Some(mut growth) = self.growth.take() else { return Ok(()) };
-        // Each reload has its own connection, so an earlier one could otherwise undo the final one.
+        // Wait for the reloads in flight. Each has its own connection, so an earlier reload could otherwise
+        // arrive after the final reload and undo it.
         let give_up = self.world.now() + SERVED_LIMIT;
         self.run_for(CHECK_INTERVAL * 10)?;
         while growth.is_reloading(&mut self.world) {

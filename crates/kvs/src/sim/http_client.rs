@@ -1,4 +1,4 @@
-//! A simulated user's way to the client port: a real gateway, whose HTTP requests come from commands.
+//! A simulated HTTP client. It turns a user's commands into HTTP requests and passes them to a real gateway.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -18,7 +18,7 @@ pub(crate) type Store<M = KvsMessage> = Box<dyn Agent<Msg = M>>;
 
 /// A world's message type, which must be able to carry a [`KvsMessage`].
 pub trait ServiceMessage: Wire {
-    /// Whether it also carries the messages of the client port.
+    /// Whether this type can also carry the messages of the HTTP client port.
     const HAS_PORT: bool;
 
     fn of(message: KvsMessage) -> Self;

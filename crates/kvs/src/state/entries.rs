@@ -63,7 +63,8 @@ impl Entry {
         Item { key: key.to_owned(), value, flags: self.flags, created: self.created, modified: self.modified }
     }
 
-    /// The value of the entry's row. Without indexes, that is just the value, as in earlier versions.
+    /// Encodes the entry as a snapshot row. If the entry has no indexes, the row holds only the value, as in
+    /// earlier versions.
     pub(super) fn to_row(&self) -> Bytes {
         if self.modified == UNINDEXED {
             return Bytes::copy_from_slice(&self.value);
@@ -111,7 +112,8 @@ fn size(key: &str, value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + OVERHEAD_BYTES
 }
 
-/// An allowance for an entry's place in the map and for its two allocations.
+/// The estimated memory overhead per entry: its slot in the map and its two allocations.
 const OVERHEAD_BYTES: u64 = 128;
-/// The first byte of a row with flags and indexes. It is invalid in UTF-8.
+/// The first byte of a row with flags and indexes. It is invalid in UTF-8, so no plain text value starts with
+/// it.
 const INDEXED_ROW: u8 = 0xfe;

@@ -1,11 +1,12 @@
 //! Consul's indexes, and the operations of the client port that use them.
 //!
-//! The index of a change is the position of its record in the log plus an offset, which rises when keys
-//! arrive from another shard. Older rows have no indexes, so replicas can agree on them only from a common
-//! record on. Until then the store keeps the formats of earlier versions.
+//! The index of a change is the log position of its record plus an offset. The offset increases when keys
+//! arrive from another shard. Snapshots from earlier versions contain no indexes, so replicas agree on the
+//! indexes only if they all start tracking them at the same log record. Until that record, the store uses the
+//! formats of earlier versions.
 //!
-//! **Invariant.** The index of a key, or of a prefix in one shard, rises with each change and never falls,
-//! also when the key moves to another shard.
+//! **Invariant.** The index of a key, or of a prefix in one shard, increases with each change. It never
+//! decreases, even when the key migrates to another shard.
 
 use ovid_agent::Index;
 use ovid_agent::codec::encoded;
@@ -17,7 +18,8 @@ use crate::protocol::{Action, Change, Reply, Request, Verdict};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Indexes {
     offset: u64,
-    /// The index of the last removal or arrival of any key. It replaces the tombstones.
+    /// The index at which a key was last removed or imported. A missing key reports this index and a prefix
+    /// reports at least this index, so no tombstones are needed.
     floor: u64,
 }
 
@@ -28,14 +30,14 @@ impl State {
         self.indexes.is_some()
     }
 
-    /// Starts to keep indexes, and makes all later ones higher than `above`.
+    /// Enables indexes, and ensures that all future indexes are higher than `above`.
     pub(crate) fn start_indexes(&mut self, above: u64) {
         let indexes = self.indexes.get_or_insert(Indexes { offset: UNINDEXED, floor: UNINDEXED });
         indexes.offset = indexes.offset.max(above.saturating_sub(self.applied.0));
         self.indexes_changed();
     }
 
-    /// The index of a change by the last applied record.
+    /// The index for a change that the last applied record makes.
     pub(super) fn current_index(&self) -> u64 {
         self.indexes.map_or(UNINDEXED, |indexes| self.applied.0 + indexes.offset)
     }
@@ -48,7 +50,7 @@ impl State {
         }
     }
 
-    /// Sets a key. As in Consul, the same value and flags leave its index unchanged.
+    /// Sets a key. As in Consul, rewriting the same value and flags leaves the key's index unchanged.
     pub(super) fn put(&mut self, key: &str, value: &[u8], flags: u64) {
         let (old, modified) = (self.entries.get(key), self.current_index());
         if old.is_some_and(|old| *old.value == *value && old.flags == flags) {
@@ -81,11 +83,12 @@ impl State {
             _ => {}
         }
         if request.is_prefix && is_moving {
-            // A key that is deleted here could already be on its way to its new shard.
+            // Postpone a prefix delete, because a copy of a matching key may already be on its way to a new
+            // shard.
             return Some(Reply::NotReady("keys are moving to new shards".to_owned()));
         }
         if !self.has_indexes() {
-            // The record that started them was lost to log corruption.
+            // The `StartIndexes` record was lost to log corruption.
             self.start_indexes(0);
         }
         let verdict = self.change(request, change);
@@ -147,7 +150,7 @@ impl State {
     }
 }
 
-/// A page of a listing ends with the entry that reaches this size.
+/// The soft limit on the size of one page of a listing. The page's last entry may exceed it.
 const PAGE_BYTES: usize = 256 * 1024;
-/// The most that flags and indexes add to an encoded entry.
+/// The maximum number of bytes that flags and indexes add to an encoded entry.
 pub(super) const ITEM_OVERHEAD_BYTES: usize = 30;

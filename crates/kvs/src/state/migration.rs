@@ -29,7 +29,7 @@ struct Exported {
 
 struct Indexed {
     items: Vec<Item>,
-    /// No key of the sender has had a higher index.
+    /// An upper bound on every index that the sender has assigned.
     index: u64,
     writers: Writers,
 }
@@ -104,7 +104,8 @@ impl State {
     fn merge(&mut self, index: u64, theirs: &Client) {
         let last =
             theirs.last.map(|(number, done)| (number, if done { Answer::Done } else { Answer::Nothing }));
-        // A put that has taken effect at its key's new shard outranks its refusal at the old one (`quota`).
+        // The same put may have been refused at the key's old shard (see `quota`) and applied at its new
+        // shard. So for equal sequence numbers, `Done` wins.
         let rank = |last: &Option<(u64, Answer)>| {
             last.as_ref().map(|(number, answer)| (*number, *answer == Answer::Done))
         };

@@ -2,8 +2,8 @@
 //! have changed, and restores the state from rows.
 //!
 //! A key's row holds its entry, a client's row holds its session as JSON, and a gateway's row holds its last
-//! writes. One more row lists the missing records, which were lost to log corruption, one holds the shard
-//! metadata, and one exists if the store keeps indexes. The rest of the state is derived from these rows.
+//! writes. Up to three more rows hold the list of records lost to log corruption, the shard metadata, and the
+//! state of Consul's indexes. The rest of the state is derived from these rows.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
-//! Deduplicates the writes that gateways resend. Each incarnation of a gateway has a random ID, and one write
-//! in flight in each of its slots. Unlike a client's session, a slot needs no record at the first shard, so a
-//! shard accepts writes while all others are down.
+//! Deduplicates the writes that gateways resend. Each incarnation of a gateway has a random ID and a set of
+//! numbered *slots*, each with at most one write in flight. The shard remembers the last write in each slot.
+//! Unlike a client session, a slot need not be opened at the first shard, so a shard accepts writes even
+//! while all other shards are down.
 //!
-//! **Assumption.** A gateway is forgotten only after other gateways have used thousands of slots since its
-//! last write here, which takes far longer than it resends a write.
+//! **Assumption.** A gateway stops resending a write long before this shard evicts the gateway. Eviction
+//! happens only after other gateways have used thousands of slots since its last write here.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +52,7 @@ impl State {
         }
     }
 
-    /// Adds the gateways of a shard whose keys arrive here.
+    /// Merges the deduplication state of a shard whose keys migrate here.
     pub(super) fn merge_writers(&mut self, others: Writers) {
         for (gateway, other) in others.0 {
             let own = self.writers.0.entry(gateway).or_default();
@@ -80,10 +81,10 @@ fn position(slot: u32) -> usize {
 }
 
 const UNUSED: (u64, Verdict) = (0, Verdict::Applied);
-/// The limit on all slots. At 11 bytes each, they fit into one record with the largest batch of migrating
-/// keys and the sessions of the clients.
+/// The maximum total number of slots. At 11 bytes each, they fit into one log record together with the
+/// largest batch of migrating keys and the client sessions.
 const WEIGHT_MAX: usize = 16_384;
-/// What a gateway itself counts towards the limit.
+/// The overhead of each gateway, counted in slots towards `WEIGHT_MAX`.
 const WRITER_WEIGHT: usize = 2;
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ impl Cluster {
 
 fn check_ready(system: System, at: SocketAddr) -> anyhow::Result<()> {
     let mut connection = Connection::open(at, TIMEOUT)?;
-    // The store has no such route, and its log has all its voters from the start.
+    // Skip this check for the store, which lacks the endpoint and starts with all three voters.
     if system != System::Kvs {
         let (_, peers) = connection.ask("GET", "/v1/status/peers", &[])?;
         let peers: Vec<String> = serde_json::from_slice(&peers).context("the voters are not listed")?;

@@ -1,5 +1,5 @@
-//! The load generator: one thread with one connection for each client, which has one request in flight. Each
-//! key belongs to one client, so the exact value that a read has to return is always known.
+//! The load generator. A single thread drives all clients. Each client has its own connection and one request
+//! in flight. Each key belongs to one client, so the exact value that a read has to return is always known.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
@@ -108,7 +108,7 @@ impl Load {
             http_client::encode("PUT", &format!("/v1/kv/{}", name(key)), &value, &mut client.bytes);
         }
         client.sent_at = Instant::now();
-        // The socket's buffer is empty, so it takes the whole request.
+        // The socket's send buffer is empty, so the whole request fits without blocking.
         client.stream.write_all(&client.bytes).context("cannot send a request")?;
         client.bytes.clear();
         Ok(())
@@ -132,7 +132,7 @@ impl Client {
 }
 
 fn check(phase: Phase, key: usize, version: u32, status: u16, body: &[u8]) -> anyhow::Result<()> {
-    // Searching for the whole field would build a new search table for every response.
+    // Scan for quotes, because a substring search would build a new search table for every response.
     let has = |field: &str, text: &str| {
         let after = |start: usize| {
             body[start + 1..]
@@ -160,7 +160,7 @@ fn name(key: usize) -> String {
     format!("bench/{key:07}")
 }
 
-/// Bytes that do not compress, and differ for each version of each key.
+/// An incompressible value that differs for each version of each key.
 fn value(key: usize, version: u32) -> [u8; VALUE_BYTES] {
     let (mut bytes, mut state) = ([0; VALUE_BYTES], (key as u64) << 32 | u64::from(version));
     for chunk in bytes.chunks_mut(8) {

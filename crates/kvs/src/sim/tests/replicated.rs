@@ -96,7 +96,8 @@ fn a_store_that_loses_a_snapshot_row_is_caught() {
     }
 }
 
-/// Injected bug: refuses a put on a full disk at once, although another store may have proposed it.
+/// Injected bug: when the disk is full, refuses a put without going through the log, although another store
+/// may have proposed the put.
 struct Hasty(Kvs);
 
 impl Agent for Hasty {

@@ -114,7 +114,7 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
 }
 
 /// Delivery latencies in milliseconds, from the sending of a message to its arrival at a reader. `first` is
-/// the first message's latency to its slowest reader. `later` has one value per reader for each other
+/// the first message's latency to its slowest reader. `later` has one value per reader for every later
 /// message.
 struct Delays {
     first: f64,

@@ -17,8 +17,8 @@
 //!   group by name.
 //! - *revoked*: once a founder's node knows of a removal or a closed invitation, the removal holds until
 //!   someone readmits the user, and the invitation stays closed.
-//! - *delivered*: a direct message is reported as delivered only after its recipient's node has shown it, and
-//!   in the end it is.
+//! - *delivered*: a direct message is eventually reported as delivered, but never before its recipient's node
+//!   has shown it.
 //! - *agree*: all followers of a group have the same settings, and know who is online under which nickname.
 //!
 //! As an exception to *kept*, a message does not have to reach all followers if its author is not allowed to
@@ -245,7 +245,8 @@ impl<A: HasHerd + 'static> Service for People<A> {
     }
 
     /// The time allowed for convergence. It is long because a crashed user counts as online for up to a
-    /// minute, and other nodes notify only offline users of a direct conversation.
+    /// minute, and a node asks a user to join a direct conversation only while that user appears offline in
+    /// it.
     fn patience(&self) -> Duration {
         Duration::from_secs(120)
     }

@@ -54,7 +54,7 @@ pub(super) struct InviteArgs {
     /// Admit at most this many users. With a limit, users join only when your node is online
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     uses: Option<u32>,
-    /// Admit users only for this long
+    /// Let the invitation expire after this many minutes
     #[arg(long, value_name = "MINUTES", value_parser = clap::value_parser!(u32).range(1..))]
     minutes: Option<u32>,
 }
@@ -73,7 +73,7 @@ pub(super) struct SayArgs {
     node: NodeArgs,
     /// The group or user to write to
     to: String,
-    /// The text. Everything from here on is sent, except a final `--http ADDRESS`
+    /// The text. All remaining arguments belong to it, except a final `--http ADDRESS`
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     text: Vec<String>,
 }
@@ -129,7 +129,7 @@ pub(super) struct TellArgs {
 /// The timeout is long because listing all groups takes a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often, and at what interval, a command checks for the response of other nodes.
+/// How many times, and at what interval, a command polls the node while waiting for other nodes to respond.
 const POLLS: u32 = 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -147,12 +147,12 @@ pub(super) fn found(args: &FoundArgs) -> anyhow::Result<()> {
     enter(&args.node, &format!("found {}{}", if args.private { "private " } else { "" }, args.name))
 }
 
-/// Sends a command whose response ends in a group's name, and says who can read that group.
+/// Sends a command whose response ends in a group's name, then prints who can read that group.
 fn enter(node: &NodeArgs, line: &str) -> anyhow::Result<()> {
     let Answer::Done(text) = node.send(line)? else { bail!(NO_NODE) };
     show_done(Answer::Done(text.clone()))?;
     let about = format!("about {}", text.rsplit(' ').next().unwrap_or_default());
-    // Give the group a moment to admit the user, who can then write at once.
+    // Wait briefly for the group to admit the user, so that the user can write as soon as this command exits.
     poll(|| !matches!(node.send(&about), Ok(Answer::Done(text)) if text.ends_with(NOT_ADMITTED)));
     node.note(&about);
     Ok(())
@@ -174,7 +174,8 @@ pub(super) fn close(args: &CloseArgs) -> anyhow::Result<()> {
     revoke(&args.group.node, &format!("close {} {invitation}", args.group.group))
 }
 
-/// Sends a command that takes a right away, and warns if no other node can learn of it.
+/// Sends a command that revokes a permission. Warns if the node is disconnected, because the other members
+/// then cannot learn of the change yet.
 fn revoke(node: &NodeArgs, line: &str) -> anyhow::Result<()> {
     show_done(node.send(line)?)?;
     if matches!(node.send("status"), Ok(Answer::Done(line)) if line.contains(" connected=0")) {
@@ -212,14 +213,14 @@ pub(super) fn say(args: &SayArgs, verb: &str) -> anyhow::Result<()> {
         }
     });
     let Answer::Done(id) = answer? else { bail!(NO_NODE) };
-    // A group may have the same name as a user, so mark the name as a user's.
+    // A group may have the same name as a user. The prefix `@` selects the user.
     let group = if verb == "to" { format!("@{}", args.to) } else { args.to.clone() };
     report_delivery(&node, &group, &id);
     Ok(())
 }
 
-/// Says how far a new message has got. The node gets a moment to pass it on, unless it is not connected or
-/// earlier messages are waiting too.
+/// Prints the delivery state of a new message. First waits briefly for the node to forward the message,
+/// unless the node is disconnected or earlier messages are still waiting.
 fn report_delivery(node: &NodeArgs, group: &str, id: &str) {
     let is_connected = matches!(node.send("status"), Ok(Answer::Done(line)) if line.contains(" connected=1"));
     let (waiting, mut state) = (Delivery::Waiting.to_string(), None);
@@ -322,14 +323,14 @@ fn shown(LogLine { message, delivery }: &LogLine, zone: &TimeZone) -> String {
 }
 
 impl NodeArgs {
-    /// Takes `--http ADDRESS` from the end of a text, where the parser does not look for options.
+    /// Extracts a trailing `--http ADDRESS` from free text, in which clap does not look for options.
     fn with_final_option<'w>(&self, words: &'w [String]) -> anyhow::Result<(Self, &'w [String])> {
         let all: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
         let (http, words) = final_option(&all[..all.len().saturating_sub(words.len())], words)?;
         Ok((Self { http: http.or(self.http) }, words))
     }
 
-    /// The delivery states among the latest messages of a group, by message id. Older nodes report none.
+    /// The delivery states of a group's latest messages, by message id. Nodes of older versions report none.
     fn deliveries(&self, group: &str, count: usize) -> BTreeMap<String, String> {
         match self.send(&format!("delivery {group} {count}")) {
             Ok(Answer::Messages(lines)) => lines.into_iter().map(|line| (line.id, line.text)).collect(),
@@ -337,7 +338,8 @@ impl NodeArgs {
         }
     }
 
-    /// Prints the response to a command as a remark, unless the node is too old to know the command.
+    /// Prints the response to a command to standard error. Prints nothing if the node's version lacks the
+    /// command.
     fn note(&self, line: &str) {
         if let Ok(Answer::Done(text)) = self.send(line) {
             print_note(&text);
@@ -374,8 +376,8 @@ impl NodeArgs {
 const NO_NODE: &str =
     "this port does not belong to a Herd node: `ovid herd` starts one, and --http names another port";
 
-/// Splits a final `--http ADDRESS` off `words`. It stays text if the arguments `before` them have `--http` or
-/// `--`.
+/// Splits a final `--http ADDRESS` off `words`. Leaves `words` unchanged if the preceding arguments,
+/// `before`, contain `--http` or `--`.
 fn final_option<'w>(
     before: &[String],
     words: &'w [String],
@@ -390,7 +392,7 @@ fn final_option<'w>(
     };
     match address.parse() {
         Ok(address) => Ok((Some(address), text)),
-        // A mistyped address must not send the text through another node.
+        // Reject a mistyped address. Treating it as text would send the message through the default node.
         Err(_) if address.rsplit(':').next().is_some_and(|port| port.parse::<u16>().is_ok()) => {
             bail!(
                 "--http {address}: expected `IP:port`. To send these words as text, put `--` before the text"
@@ -400,7 +402,7 @@ fn final_option<'w>(
     }
 }
 
-/// Prints a remark to standard error, which scripts do not read.
+/// Prints a note to standard error, to keep it out of the output that scripts parse.
 fn print_note(text: &str) {
     let _ = writeln!(stderr(), "{}", printable(text, ""));
 }

@@ -27,8 +27,8 @@ pub(super) struct ServeArgs {
     /// Find other nodes on the local network by multicast
     #[arg(long)]
     lan: bool,
-    /// Join through this node, as `host` or `host:port`; can be repeated [default: as at the last start, if
-    /// neither start has --listen and this one has no --lan]
+    /// Join through this node, as `host` or `host:port`; can be repeated [default: the nodes from the
+    /// previous start, unless that start used --listen or this one uses --listen or --lan]
     #[arg(long, value_name = "HOST")]
     join: Vec<String>,
     /// The address to listen on for other nodes, as `address` or `address:port` [default: 127.0.0.1:7870; all
@@ -169,9 +169,10 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     run_box(&run, configuration, registry)
 }
 
-/// The nodes to join. A start without network options repeats the last `--join`, since a node on loopback
-/// could not reach the peers that it remembers. A `--join` next to `--listen` is not repeated, because the
-/// node would then listen on addresses that the user has excluded.
+/// The nodes to join. A start without network options reuses the previous `--join`. Otherwise the node would
+/// listen only on loopback and could not reach the peers that it remembers. A `--join` that comes with
+/// `--listen` is not saved, because reusing it alone would make the node listen on addresses that the user
+/// had excluded.
 fn bootstrap_nodes(args: &ServeArgs, data: &Path) -> anyhow::Result<Vec<SocketAddr>> {
     let file = data.join("join.txt");
     let last = fs::read_to_string(&file).unwrap_or_default();

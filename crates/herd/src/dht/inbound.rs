@@ -34,9 +34,9 @@ impl Dht {
         let work = rpc.work();
         let own = u64::try_from(self.key.id().short_id().0 >> 64).expect("64 bits");
         let requester = Node { short_id, address: from };
-        // Two kinds of sender get a proof (a signed response) without asking for one. A sender that expected
-        // a different node at this address learns that the expected node is gone. A sender whose address has
-        // changed learns its new address.
+        // In two cases, send a proof (a signed response) even if the sender did not ask for one. If the
+        // sender expected a different node at this address, the proof shows that the expected node is gone.
+        // If the sender's address has changed, the proof tells the sender its new address.
         let prove = prove || to != 0 && to != own || self.table.has_moved(requester);
         if prove && !self.spend_signatures(1) {
             return;

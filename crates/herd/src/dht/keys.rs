@@ -45,7 +45,7 @@ pub const PUZZLE_BITS: u32 = 12;
 
 impl NodeKey {
     /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes about
-    /// 0.1 s, so nodes store the key's [`seed`](Self::seed) instead of repeating it.
+    /// 0.1 s, so nodes store the key's [`seed`](Self::seed) instead of searching again.
     pub fn find(secret: [u8; 32]) -> Self {
         Self::find_with(Scheme::Ed25519, PUZZLE_BITS, secret)
     }

@@ -91,7 +91,8 @@ impl Lookup {
                 }
                 match candidate.state {
                     State::Queried | State::Failed => {}
-                    // Limit the queries per path, since malicious nodes could return ever closer nodes.
+                    // Limit the queries per path, since malicious nodes could keep returning closer nodes
+                    // forever.
                     State::New if *queried_here >= queried_max => candidate.state = State::Failed,
                     State::New => {
                         candidate.state = State::Queried;

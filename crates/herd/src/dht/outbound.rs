@@ -114,7 +114,7 @@ impl Dht {
         let node = Node { short_id: id.short_id(), address: pending.node.address };
         self.admit(now, id, node.address);
         let named: Vec<Node> = match &reply {
-            // Take only a limited number, since a malicious node could return many of its accomplices.
+            // Limit the number of nodes taken, since a malicious node could return many of its accomplices.
             Reply::Found { nodes, .. } => nodes.iter().take(NAMED_MAX).copied().collect(),
             _ => Vec::new(),
         };

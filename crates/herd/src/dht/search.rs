@@ -64,7 +64,8 @@ const WAITING_MAX: usize = 1_024;
 const SECOND_PATHS: usize = 8;
 /// The maximum number of values that a search reports.
 const VALUES_MAX: usize = 4_096;
-/// If an id shares this many leading bits with a node's id, the same nodes are closest to both.
+/// The length of an id prefix that is long enough for two ids with that prefix to have the same closest
+/// nodes.
 const NEIGHBOUR_BITS: u32 = 120;
 /// The maximum number of records that one search repairs.
 const REPAIRED_MAX: usize = 3;

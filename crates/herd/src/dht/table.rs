@@ -248,7 +248,7 @@ impl RoutingTable {
         wanting.filter_map(|(_, bucket)| bucket.replacements.pop()).take(count).collect()
     }
 
-    /// The indexes of the buckets that contacts and replacements together do not fill. Buckets nearer than
+    /// The indexes of the buckets that would not be full even with their replacements. Buckets nearer than
     /// the nearest full one are skipped, because no further nodes exist for them.
     pub(super) fn buckets_to_fill(&self) -> Vec<u32> {
         let full = self.buckets.iter().rposition(|bucket| !bucket.has_room(self.bucket_size)).unwrap_or(0);

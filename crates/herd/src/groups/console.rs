@@ -246,7 +246,8 @@ impl Node {
         self.latest_lines(id, count, |_, text| Some(text))
     }
 
-    /// Those of the latest `count` messages that have a delivery state, with that state as their text.
+    /// The latest `count` messages, each with its delivery state in place of its text. Omits messages that
+    /// have no delivery state.
     fn delivery_lines(&self, id: GroupId, count: usize) -> Vec<MessageLine> {
         self.latest_lines(id, count, |message, _| Some(self.delivery(id, message)?.to_string()))
     }

@@ -75,7 +75,7 @@ encoded! { struct Message { id, time_ms, after, body, signature } }
 encoded! { struct Content { kind, nick, text } }
 encoded! { enum Kind { 0 => Text, 1 => Notice, 2 => Action } }
 
-/// The maximum number of direct predecessors that a message lists. If it has more, it lists the latest ones.
+/// The maximum number of direct predecessors that a message lists. If there are more, it lists the latest.
 pub const AFTER_MAX: usize = 8;
 /// The maximum length of a text, in bytes.
 pub const TEXT_BYTES_MAX: usize = 16 * 1024;

@@ -82,7 +82,8 @@ impl Names {
         (self.owners.get(&nick.to_ascii_lowercase()) == Some(&person)).then_some(nick.as_str())
     }
 
-    /// The first of `others` who is shown with a key prefix because `owner` has their nickname.
+    /// Finds a user in `others` who has the same nickname as `owner`, and is therefore shown with a key
+    /// prefix.
     pub(super) fn namesake(
         &self,
         owner: PersonId,

@@ -111,7 +111,7 @@ pub struct Node {
     /// The DHT contacts to fall back on if the bootstrap nodes are gone, and the time from which to use them.
     peers: Vec<SocketAddr>,
     peers_from: Time,
-    /// When a datagram last arrived, if that was recently.
+    /// When the last DHT datagram arrived, or `None` if none has arrived recently.
     dht_heard_at: Option<Time>,
     relay: Relay,
     relays: Relays,
@@ -120,12 +120,15 @@ pub struct Node {
     public_topics: usize,
     /// The groups with undelivered messages, which share the node's quota at the relays.
     mailing: BTreeSet<GroupId>,
-    /// The topic of the user's machines, and the time at which this machine updates its list there.
+    /// The relay topic through which the user's machines share their group lists. `list_at` is the time at
+    /// which this machine next updates its list.
     machines: Option<Topic>,
     list_at: Option<Time>,
-    /// The groups that the user has left, which other machines' lists must not bring back.
+    /// The groups that the user has left on this machine. They are ignored in the group lists of the user's
+    /// other machines.
     abandoned: BTreeSet<GroupId>,
-    /// The groups that have a neighbour. `links` also counts the relays and their clients.
+    /// The groups in which this node has a neighbour. `links` is the number of these groups, plus the
+    /// connected relays and the clients of this node's own relay.
     linked: BTreeSet<GroupId>,
     links: usize,
     connection: Connection,

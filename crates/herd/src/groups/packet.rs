@@ -69,13 +69,15 @@ encoded! {
     }
 }
 
-/// The packets that were added after version 0.1, whose nodes ignore them. The tags continue those of
-/// [`Packet`], which is a released type and cannot grow.
+/// The packets that were added after version 0.1. Nodes of that version ignore them. They are a separate enum
+/// because adding variants to [`Packet`] would break the public API. Their tags start after those of
+/// `Packet`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Extension {
-    /// Broadcast: the messages that the author has stored and can read.
+    /// Broadcast: the messages that the signer has stored and can decrypt.
     Receipt(Signed<Vec<Run>>),
-    /// Precedes `Missed`: the hashes of the messages in it whose authors may no longer write.
+    /// Sent before a `Missed` packet, to vouch for the messages whose authors have since lost write
+    /// permission. Contains the hashes of those messages.
     Vouch(Signed<Vec<[u8; 32]>>),
 }
 

@@ -7,9 +7,9 @@
 //!
 //! **Permissions.** Only the founder appoints moderators. The founder and the moderators may set all other
 //! registers. A setting is valid only while its author is *currently* the founder or a moderator. Dismissing
-//! a moderator therefore undoes their settings, even ones that they backdate. Their removals and closed
-//! invitations must hold, so the founder signs those again along with the dismissal. Among valid settings,
-//! the latest wins. The founder and the moderators cannot be muted or removed.
+//! a moderator therefore undoes their settings, even ones that they backdate. Settings that removed a user or
+//! closed an invitation must stay in effect, so the founder re-signs them along with the dismissal. Among
+//! valid settings, the latest wins. The founder and the moderators cannot be muted or removed.
 //!
 //! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
 //! invitation. Once any moderator closes an invitation, it stays closed. Closing an invitation or dismissing
@@ -51,7 +51,8 @@ pub struct GroupPolicy {
     group: GroupRef,
     id: GroupId,
     settings: BTreeMap<(Register, PersonId), Stored>,
-    /// Each member's latest encrypted topic. It counts while that member leads the group.
+    /// The latest encrypted topic that each member has set. It is valid only while that member is the founder
+    /// or a moderator.
     topics: BTreeMap<PersonId, SealedTopic>,
     view: View,
 }

@@ -1,25 +1,29 @@
 //! Relays, which connect nodes that cannot reach each other or are never online together.
 //!
 //! **Problem.** A node behind NAT accepts no connections. Every node therefore serves as a relay ([`server`])
-//! for the nodes that join it, and keeps one connection to each node that it has joined ([`client`]).
+//! for the nodes that bootstrap from it, and keeps one connection to each of its own bootstrap nodes
+//! ([`client`]).
 //!
 //! **State.** A relay knows nothing about groups. It has *topics*, each named by a public key. A group's
 //! topic key is derived from the group's secret, and a user's *inbox* is the topic of their identity key.
 //! - **Forwarding.** The relay passes packets between the subscribers of a topic. Each subscriber has up to
 //!   six others as neighbours, with which it runs anti-entropy as it does over an overlay.
 //! - **Mail** ([`mailbox`]). A client puts encrypted *items* into a topic. The relay stores them, and sends
-//!   them to the topic's other subscribers, now and whenever one subscribes.
+//!   them to the topic's other current and future subscribers.
 //!
 //! **Invariants.**
-//! - A client proves its key by signing a fresh challenge, so a recorded session cannot be replayed. Its key
-//!   is different for each relay, so one relay cannot use a client's quota or delete its mail at another.
+//! - A client authenticates by signing a fresh challenge, so a recorded session cannot be replayed. It uses a
+//!   different key for each relay, so a malicious relay cannot use the client's quota or delete its mail at
+//!   another relay.
 //! - A subscription needs a signature by the topic's secret key. The signature does not name the relay, so a
-//!   relay can pass its client's subscriptions on to another relay, and get the same topics' ciphertext
+//!   malicious relay can forward a client's subscription to another relay and fetch that topic's ciphertext
 //!   there.
-//! - Only an item's writer can delete it. Fetching never does, so one reader cannot take mail from another.
+//! - Only an item's writer can delete it. Fetching an item does not delete it, so one reader cannot take mail
+//!   from another.
 //! - An item is acknowledged once it is on the relay's disk. It is never evicted to make room for another.
-//! - A relay is trusted for nothing but availability. Only a recipient's signed receipt marks a message as
-//!   delivered, and the author keeps the message either way. Replayed items are duplicates to the receiver.
+//! - A relay is trusted only for availability. Only a recipient's signed receipt marks a message as
+//!   delivered, and the author keeps the message even after delivery. Receivers discard replayed items as
+//!   duplicates.
 
 mod client;
 mod mailbox;
@@ -123,7 +127,7 @@ enum Reply {
 /// Why a relay does not hold an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refusal {
-    /// The client has exceeded its rate.
+    /// The client has exceeded its rate limit.
     Busy,
     /// The item exceeds a size limit, or the relay's disk has failed.
     Full,
@@ -158,7 +162,8 @@ encoded! {
     }
 }
 
-/// The relay's port, and the name that selects it on the address that it shares with the overlays.
+/// The relay's port id and name. The relay shares its address with the overlays, so clients select it by
+/// name.
 pub(super) const PORT: PortId = PortId(3);
 const PORT_NAME: [u8; 8] = *b"herdrly1";
 /// The in-process connection between a node and its own relay, through which the node reaches its clients.
@@ -167,7 +172,8 @@ pub(super) const OWN: Conn = Conn(u64::MAX);
 const PACKET_BYTES_MAX: usize = 640 << 10;
 const TOPICS_MAX: usize = 1_024;
 const NEIGHBOURS_MAX: usize = 6;
-/// A connection is closed after this long without a frame. The pings also keep a NAT's mapping alive.
+/// A connection is closed after this long without a frame. Clients prevent this with pings, which also keep
+/// NAT mappings alive.
 const SILENCE_MAX: Duration = Duration::from_secs(25);
 const PING_PERIOD: Duration = Duration::from_secs(10);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -70,7 +70,7 @@ impl Nodes {
         self.run(3);
     }
 
-    /// Gives commands that must succeed, with time for each to take effect.
+    /// Runs commands that must succeed, and waits for each to take effect.
     fn script(&mut self, commands: &[(u32, &str)]) {
         for (peer, line) in commands {
             self.done(*peer, line);
@@ -78,7 +78,7 @@ impl Nodes {
         }
     }
 
-    /// Lets `founder` create the private group `tea`, and `others` join it. Returns the invitation.
+    /// Makes `founder` create the private group `tea`, and `others` join it. Returns the invitation.
     fn tea(&mut self, founder: u32, others: &[u32]) -> String {
         self.done(founder, "found private tea");
         let invitation = self.done(founder, "invite tea");

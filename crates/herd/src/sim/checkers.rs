@@ -107,8 +107,8 @@ pub(super) struct Order {
     journal: Reader,
     /// The time at which any node first showed each message.
     first_shown: BTreeMap<(GroupId, MessageId), Time>,
-    /// For each node, the messages that it is too late to show, because the node has already shown a
-    /// successor. The value is that successor.
+    /// For each node, the messages that it must no longer show, because it has already shown a successor. The
+    /// value is that successor.
     passed: BTreeMap<Peer, BTreeMap<(GroupId, MessageId), MessageId>>,
     /// The users who were muted or removed at some point. Their messages are exempt from the check, because
     /// not every node has them.

@@ -9,8 +9,8 @@ use crate::sim::journal::Secret;
 
 #[test]
 fn correct_nodes_pass_all_checkers_under_all_faults() {
-    // Seed 127 showed a reply first when a follower refused its predecessor and stopped waiting for it.
-    // Seed 922 showed a message again after a restart.
+    // Two seeds are regression tests. With seed 127, a follower rejects a reply's predecessor and must keep
+    // waiting for it. With seed 922, a restarted node must not show a message again.
     for seed in [1, 2, 127, 922] {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
@@ -264,8 +264,8 @@ fn nodes_that_stop_announcing_their_presence_are_caught() {
     assert_eq!(scripted(host, &script), Some("agree"));
 }
 
-/// Gives three nodes commands, 3 s apart, and returns the first checker that fails. In a command,
-/// `INVITATION` stands for the latest invitation.
+/// Runs a script on three nodes, with 3 s between commands, and returns the first checker that fails. In a
+/// command, `INVITATION` stands for the latest invitation.
 fn scripted<A: HasHerd + 'static>(host: Host<A>, script: &[(u32, &str)]) -> Option<&'static str> {
     let plan = Plan { servers: 3, faults: BTreeSet::new(), ..HerdScenario.default_plan() };
     let mut people = People::new(&plan, host);

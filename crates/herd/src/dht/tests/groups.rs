@@ -68,7 +68,7 @@ fn the_directory_grows_with_the_number_of_groups_and_no_key_has_many_records() {
             network.run(Duration::from_secs(2));
         }
     }
-    // Early names move to deeper leaves when they recheck their position.
+    // The first names move to deeper leaves when their publishers recheck the tree.
     network.run(Duration::from_secs(1_500));
     let missing: Vec<String> = names.difference(&network.groups(7)).cloned().collect();
     assert_eq!(missing, Vec::<String>::new());

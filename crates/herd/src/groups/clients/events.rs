@@ -67,7 +67,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Joins a client to a group's channel, and tells an IRC client who can read it.
+    /// Joins a client to a group's channel. An IRC client also gets a notice that says who can read the
+    /// group.
     pub(super) fn show_group(&mut self, conn: Conn, id: GroupId, events: &mut Events) {
         let Some(channel) = self.channel_name(id) else { return };
         let stamp = Stamp { id: None, time_ms: self.unix_ms() };

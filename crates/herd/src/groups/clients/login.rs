@@ -1,7 +1,8 @@
-//! Lets a login on the page survive a restart of a node that has a password.
+//! Keeps web clients logged in when a password-protected node restarts.
 //!
-//! The credential is an expiry time and a tag. The tag depends on the user's secret key and the password, so
-//! nothing has to be stored, and a new password ends all logins.
+//! Each client holds a credential, which consists of an expiry time and an authentication tag. The tag is
+//! derived from the user's secret key and the password, so the node stores nothing, and changing the password
+//! invalidates all credentials.
 
 use ovid_agent::{Conn, Secret, is_same_secret};
 use ovid_irc::{Entry, Event, Events};
@@ -36,7 +37,8 @@ impl Chat<'_> {
         let claims =
             [b"ovid herd page login".as_slice(), &until_ms.to_be_bytes(), &self.state.password.as_ref()?.0]
                 .concat();
-        // Signatures are deterministic. Hashing this one prevents guessing the password with the public key.
+        // Signatures are deterministic, so the tag can be recomputed. The signature is hashed, because an
+        // attacker could otherwise use it and the public key to test password guesses offline.
         let tag = Sha256::digest(self.node.me().identity.sign(&claims));
         Some(format!("{until_ms}:{}", to_base32(&tag)))
     }

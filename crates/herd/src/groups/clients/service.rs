@@ -89,7 +89,7 @@ impl Service for Chat<'_> {
         let Some(id) = self.find_channel(channel) else { return Vec::new() };
         let member =
             |person| Member { person: self.person(person), prefixes: self.prefixes(id, person).into() };
-        // On IRC, the names of a channel are those of the users who are present.
+        // IRC's `NAMES` lists only online users, so only web clients get the offline members.
         let all = if client >= WEB_CLIENTS_FROM { self.node.members(id) } else { Vec::new() };
         let absent = all.iter().map(|member| member.person).filter(|person| !self.is_present(id, *person));
         self.people_in(id).chain(absent).map(member).collect()

@@ -1,7 +1,8 @@
-//! Tells clients whether the node is connected, and how far the user's messages have travelled.
+//! Reports the node's connection state, and the delivery state of the user's messages, to the clients.
 //!
-//! The page gets every change. An IRC client cannot mark a line that it has shown, so it gets a notice per
-//! conversation, and only about messages that are still undelivered after [`NOTICE_DELAY`].
+//! Web clients get every change. An IRC client cannot update a line that it has already shown, so it gets one
+//! notice per conversation instead. Notices cover only messages that are still undelivered after
+//! [`NOTICE_DELAY`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::Unbounded;
@@ -17,7 +18,8 @@ use crate::groups::message::{GroupId, MessageId, Stream};
 use crate::groups::node::{Connection, Delivery, StatusEvent};
 
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// How many undelivered messages are watched per group. The page sees changes of older ones when it reloads.
+/// How many undelivered messages are watched per group. A web client sees state changes of older messages
+/// only when it reloads.
 const WATCHED_MAX: usize = 200;
 
 /// The status as last reported to the clients.
@@ -37,7 +39,7 @@ pub(super) struct Status {
 struct Watched {
     id: MessageId,
     since: Time,
-    /// `None` until it has been reported.
+    /// The delivery state that was last reported to the clients, if any.
     delivery: Option<Delivery>,
 }
 
@@ -64,7 +66,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Reports the delivery of one of the user's messages from now on.
+    /// Starts watching the delivery state of one of the user's messages.
     pub(super) fn watch(&mut self, group: GroupId, id: MessageId) {
         if self.node.delivery(group, id).is_none() {
             return;
@@ -77,7 +79,7 @@ impl Chat<'_> {
         self.state.status.written.insert(group);
     }
 
-    /// Reports what has changed.
+    /// Reports changes in the connection state and the delivery states, and sends the notices that are due.
     pub(super) fn report_status(&mut self, web: &mut WebFrontEnd, events: &mut Events) {
         let mut groups = std::mem::take(&mut self.state.status.written);
         while let Some(event) = self.node.next_status() {
@@ -103,7 +105,7 @@ impl Chat<'_> {
         }
     }
 
-    /// Tells an IRC client that has just connected what the others know.
+    /// Sends a newly connected IRC client the connection state and the current delivery notices.
     pub(super) fn greet_with_status(&self, client: Conn, events: &mut Events) {
         events.send([client], Event::Remark(self.node.connection().to_string()));
         for (group, delivery) in &self.state.status.noticed {
@@ -157,7 +159,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Tells IRC clients the state of the group's least advanced message, if that has changed.
+    /// Sends IRC clients the worst delivery state among the group's overdue messages, if it differs from the
+    /// last notice.
     fn send_notice(&mut self, group: GroupId, events: &mut Events) {
         let Status { watched, noticed, notice_at, .. } = &mut self.state.status;
         let messages = watched.get(&group).into_iter().flatten();

@@ -100,7 +100,8 @@ impl Encryption {
         self.unread.is_locked(place)
     }
 
-    /// A request for the missing keys. It is the same for the same keys, so that a relay holds only one.
+    /// A request for the missing keys. The same set of keys always yields the same bytes, so a relay stores
+    /// no duplicate requests.
     pub(super) fn standing_request(&self, me: &Identity) -> Option<Bytes> {
         let wanted: Vec<KeyId> = self.unread.missing_keys().into_iter().collect();
         if wanted.is_empty() { None } else { self.keys.request(me, &wanted, [0; 32]) }
@@ -137,8 +138,8 @@ impl Encryption {
     pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
         let waits_until = at.now + KEY_TIMEOUT;
         for message in history.range(Unbounded, Unbounded) {
-            // A message waits if a predecessor lacks its key. A message older than `KEY_TIMEOUT` may already
-            // have been shown, so it does not wait again. A more recent message restarts its wait.
+            // A message waits if the key of a predecessor is missing. A message older than `KEY_TIMEOUT` may
+            // already have been shown, so it does not wait again. A more recent message restarts its wait.
             let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
             let is_behind = self.unread.is_behind(message, age < KEY_TIMEOUT);
             match self.keys.read(message.id.stream.author, &message.body) {
@@ -187,12 +188,13 @@ impl Follower {
         self.encryption.keys.encoded().into()
     }
 
-    /// The messages that are held back, for storage, if they have changed.
+    /// The ids of the held-back messages for the caller to persist, or `None` if they have not changed.
     pub(in crate::groups) fn take_held(&mut self, unix_ms: u64) -> Option<Vec<MessageId>> {
         self.encryption.unread.take_held(unix_ms)
     }
 
-    /// Call this after [`Follower::restore`], which cannot tell which of the waiting messages were shown.
+    /// Restores the list of held-back messages. Call this after [`Follower::restore`], which cannot tell
+    /// which of the waiting messages were already shown.
     pub(in crate::groups) fn restore_held(&mut self, held: Vec<MessageId>) {
         self.encryption.unread.restore_held(held);
     }

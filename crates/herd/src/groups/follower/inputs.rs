@@ -118,8 +118,8 @@ impl Follower {
 }
 
 impl Follower {
-    /// Decrypts and decodes a packet. Returns `None` if it is malformed, or is an extension and has been
-    /// handled.
+    /// Decrypts and decodes a packet. Returns `None` if it is malformed or is an `Extension`, which this
+    /// function handles itself.
     pub(super) fn read_packet(&mut self, at: Moment, me: &Me, bytes: &Bytes) -> Option<Packet> {
         let bytes = self.encryption.open_packet(bytes).unwrap_or_default();
         if let Ok(packet) = Reader::copying(&bytes).read_all() {
@@ -133,7 +133,8 @@ impl Follower {
         None
     }
 
-    /// Broadcasts the user's request to join. Anti-entropy does not spread it until someone has admitted it.
+    /// Broadcasts the user's request to join. Anti-entropy does not spread the request until the user has
+    /// been admitted.
     pub(super) fn apply(&mut self, me: &Me) {
         if let Some(setting) = self.policy.application(me.identity.id()).cloned() {
             self.send_to_all(&Packet::Settings { settings: vec![setting], wants_yours: false });
@@ -204,7 +205,7 @@ impl Follower {
         }
         let (person, calls) = (presence.from.author, presence.calls.clone());
         let change = self.people.accept(at.unix_ms, presence);
-        // The user was offline, and may have missed the receipt for their messages.
+        // This user has just come online, and may have missed this node's receipt for their messages.
         if matches!(change, Some(Change::Came(_))) && self.history.written_by(person).next().is_some() {
             self.broadcast_receipt();
         }

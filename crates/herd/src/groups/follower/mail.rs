@@ -1,8 +1,9 @@
-//! Receipts, and the mail that a follower of a private group or direct conversation leaves at its relays.
+//! Delivery receipts and store-and-forward mail for private groups and direct conversations.
 //!
-//! A *receipt* is a reader's signed list of the messages that are on its disk and that it can decrypt. The
-//! *mail* is everything that another follower needs from this one if the two are never online together: the
-//! user's settings, key requests and their answers, the messages that some member lacks, and a receipt.
+//! A *receipt* is a reader's signed list of the messages that it has stored on disk and can decrypt. *Mail*
+//! is the data that a follower stores at its relays, for other followers that are never online at the same
+//! time. It consists of the user's settings, key requests and their responses, the messages that some member
+//! lacks, and a receipt.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::Unbounded;
@@ -26,17 +27,19 @@ pub(super) struct Mail {
     /// For each reader, the local user's messages that the reader has confirmed.
     receipts: Receipts,
     has_new_receipts: bool,
-    /// The last receipt that this follower has created, and the last one that it has published.
+    /// The contents of the last receipt that this follower signed. `receipt` is the last one that it
+    /// published.
     signed: Vec<Run>,
     pub(super) receipt: Option<Signed<Vec<Run>>>,
-    /// The latest key requests that arrived by mail, with their answers, which may be empty so far.
+    /// The latest key requests that arrived by mail, as (requester, request, responses). The list of
+    /// responses is empty until the request can be answered.
     answers: VecDeque<(PersonId, Bytes, Vec<Bytes>)>,
     pub(super) has_changed: bool,
 }
 
 pub(in crate::groups) type Receipts = BTreeMap<PersonId, Vec<Run>>;
 
-/// The kinds of items, in the order in which a reader needs them.
+/// The kinds of mail items, in the order in which a reader needs them.
 #[derive(Clone, Copy)]
 enum Class {
     Settings,
@@ -47,19 +50,22 @@ enum Class {
 }
 
 const RECEIPT: &[u8] = b"ovid herd receipt";
-/// A receipt lists this many runs, those of the latest streams. An author remembers more per reader.
+/// The maximum number of runs (ranges of message numbers) in a receipt. The newest streams take priority. An
+/// author accumulates up to `CONFIRMED_RUNS_MAX` runs from each reader's receipts.
 const RECEIPT_RUNS_MAX: usize = 128;
 const CONFIRMED_RUNS_MAX: usize = 1_024;
 const READERS_MAX: usize = 1_024;
-/// How many key requests are kept, in all and per user, who may have several machines.
+/// How many key requests are kept in total. `USER_REQUESTS_MAX` allows several per user, because a user may
+/// have several machines.
 const REQUESTS_MAX: usize = 32;
 const USER_REQUESTS_MAX: usize = 3;
 const ITEM_SETTINGS_MAX: usize = 100;
-/// What a relay charges for a message beyond its size in the history, rounded up.
+/// An upper bound on the bytes of relay quota that a message uses in addition to its size in the history.
 const HELD_OVERHEAD: usize = 512;
 
 impl Follower {
-    /// The number of other users who have confirmed one of the user's messages, and of members who have not.
+    /// For one of the local user's messages, returns how many other users have confirmed it and how many
+    /// members have not.
     pub(in crate::groups) fn readers(&self, id: MessageId) -> (usize, usize) {
         let receipts = &self.mail.receipts;
         let lacks = |person: &&PersonId| {
@@ -72,7 +78,8 @@ impl Follower {
         (receipts.values().filter(|runs| covers(runs, id)).count(), lacking)
     }
 
-    /// The user's messages that some member lacks or that nobody has, newest first.
+    /// The user's undelivered messages, newest first. A message is delivered once it has at least one receipt
+    /// and all other members have confirmed it.
     pub(in crate::groups) fn undelivered(&self, me: PersonId) -> impl Iterator<Item = &Message> {
         let own = self.history.written_by(me).rev();
         own.filter(|message| !matches!(self.readers(message.id), (1.., 0)))
@@ -125,7 +132,8 @@ impl Follower {
         self.settle(at, me);
     }
 
-    /// Keeps a genuine key request. Anyone who was ever invited can send one, so outsiders give way first.
+    /// Stores a key request if it is authentic. Anyone who was ever invited can send one, so requests from
+    /// non-members are evicted first.
     fn keep_request(&mut self, request: Bytes) {
         if self.mail.answers.iter().any(|(_, known, _)| *known == request) {
             return;
@@ -143,7 +151,7 @@ impl Follower {
         self.mail.has_changed = true;
     }
 
-    /// Answers the key requests that had no answer so far. The requester may have become a member since.
+    /// Retries the unanswered key requests, since a requester may have become a member in the meantime.
     pub(in crate::groups) fn answer_requests(&mut self) {
         for (_, request, answers) in self.mail.answers.iter_mut().filter(|(.., answers)| answers.is_empty()) {
             *answers = self.encryption.answer(&self.policy, request);

@@ -1,10 +1,10 @@
 //! Anti-entropy: neighbouring nodes in a group compare their message histories and send each other the
 //! missing messages. One such comparison is a *round*.
 //!
-//! **Backdating.** A removed or muted member of a private group can sign new messages with old timestamps. So
-//! a follower accepts such a user's message only if a member who may write *vouches* for it, by signing its
-//! hash. A member vouches for the messages in its history: those that it had before it learned of the
-//! removal, and those that another member vouched for.
+//! **Backdating.** A removed or muted member of a private group can sign new messages with old timestamps. A
+//! follower therefore accepts such a user's message only if a member with write permission *vouches* for the
+//! message by signing its hash. A member vouches for every such message in their history. Each of those
+//! either arrived before the member learned of the removal, or was vouched for by another member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -213,7 +213,8 @@ impl Follower {
         self.group.is_private() && !self.policy.may_write(message.id.stream.author, at.unix_ms)
     }
 
-    /// Whether a message that was not written just now may be accepted.
+    /// Whether a message from anti-entropy or mail may be accepted. Its author must have had write permission
+    /// at its timestamp, and a member must have vouched for it if it could be backdated.
     pub(super) fn is_credible(&self, at: Moment, message: &Message) -> bool {
         self.policy.could_write(message.id.stream.author, message.time_ms)
             && (!self.needs_vouch(at, message) || self.repair.vouched.contains(&hash_of(message)))
@@ -265,8 +266,8 @@ impl Follower {
         is_all: bool,
         is_settled: bool,
     ) {
-        // A message is refused while its author's admission has not arrived. Its successors must keep
-        // waiting.
+        // A message is rejected if the setting that admits its author has not arrived yet. It may be accepted
+        // later, so its successors must keep waiting for it.
         let is_settled = is_settled
             && messages
                 .iter()

@@ -6,9 +6,10 @@ use crate::groups::clock::Moment;
 use crate::groups::message::{Content, Kind, Message};
 use crate::groups::policy::SealedTopic;
 
-/// Starts the text of a topic message.
+/// The prefix that marks a message as a topic change.
 const PREFIX: &str = "[herd topic] ";
-/// A younger message that is not in the history may still be on its way to the disk.
+/// The minimum age at which a topic message that is absent from the history counts as evicted. A newer
+/// message may be absent only because it is still being written to disk.
 const EXPIRED_MS: u64 = 60_000;
 
 impl Follower {
@@ -57,8 +58,8 @@ impl Follower {
         }
     }
 
-    /// The current topic, if the user set it and its message has left the history. The user's node then sets
-    /// it again, so that newcomers receive it.
+    /// The current topic, if the local user set it and its message has been evicted from the history. The
+    /// node then sets the topic again, so that newcomers receive it.
     pub(in crate::groups) fn expired_topic(&self, at: Moment, me: &Me) -> Option<String> {
         let SealedTopic { place, text } = self.policy.sealed_topic()?;
         let is_due = place.id.stream.author == me.identity.id()

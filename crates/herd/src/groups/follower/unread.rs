@@ -47,8 +47,8 @@ pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of waiting messages. Further locked messages are not tracked. Once their keys arrive,
 /// they can be read in the history but are not shown as new.
 const UNREAD_MAX: usize = 10_000;
-/// How many held messages are stored as such, since each change rewrites the list. After a restart, older
-/// ones can be read in the history but are not shown as new.
+/// The maximum length of the persisted list of held-back messages. It is small because each change rewrites
+/// the list. After a restart, older held-back messages can be read in the history but are not shown as new.
 const STORED_MAX: usize = 100;
 
 impl Unread {
@@ -97,8 +97,8 @@ impl Unread {
         self.behind.get(&place).is_some_and(|behind| behind.content.is_some())
     }
 
-    /// Returns the recent messages that are held back, if they have changed. A restart makes only recent
-    /// messages wait again.
+    /// Returns the ids of the recent held-back messages, or `None` if they have not changed. Messages older
+    /// than `KEY_TIMEOUT` are omitted, because they do not resume waiting after a restart.
     pub(super) fn take_held(&mut self, unix_ms: u64) -> Option<Vec<MessageId>> {
         let is_recent =
             |place: &Place| Duration::from_millis(unix_ms.saturating_sub(place.time_ms)) < KEY_TIMEOUT;
@@ -111,7 +111,8 @@ impl Unread {
         })
     }
 
-    /// After a restart, keeps the content of only the messages that were `held`. The others have been shown.
+    /// After a restart, discards the content of the waiting messages that are not in `held`, because they
+    /// have already been shown.
     pub(super) fn restore_held(&mut self, held: Vec<MessageId>) {
         let ids: BTreeSet<&MessageId> = held.iter().collect();
         for (_, behind) in self.behind.iter_mut().filter(|(place, _)| !ids.contains(&place.id)) {

@@ -50,7 +50,7 @@ impl Envelope {
         self.0.derive(purpose, &[data]).0
     }
 
-    /// The key with which holders of the secret subscribe to their topic at a relay.
+    /// The key pair for subscribing to the relay topic that belongs to this secret.
     pub(in crate::groups) fn topic_key(&self) -> Identity {
         Identity::of_seed(self.hash(b"topic", b""))
     }

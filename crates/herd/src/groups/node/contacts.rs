@@ -1,4 +1,5 @@
-//! The users whom a node has met, and the *knock* that asks one of them to follow a direct conversation.
+//! A node's contacts (the users that it has seen) and *knocks*. A knock is an item in a user's inbox at a
+//! relay that asks the user's node to follow a direct conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use crate::groups::packet::Signed;
 use crate::groups::person::{BoxKey, Identity, PersonId};
 use crate::groups::relay::Topic;
 
-/// What a user has signed about themselves.
+/// A user's encryption key and nickname, taken from data that the user signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::groups) struct Contact {
     pub box_key: BoxKey,
@@ -23,8 +24,8 @@ pub(in crate::groups) struct Contact {
 
 encoded! { struct Contact { box_key, nick } }
 
-/// How many users of public groups are remembered. The limit for others is higher, so that a crowd in a
-/// public group cannot displace them.
+/// Users from public groups are added only while there are fewer contacts than this. Other users have the
+/// higher limit `CONTACTS_MAX`, so that a large public group cannot crowd them out.
 const STRANGERS_MAX: usize = 10_000;
 const CONTACTS_MAX: usize = 50_000;
 /// The maximum number of direct conversations that other users can open with this user.
@@ -55,7 +56,8 @@ impl Node {
         }
     }
 
-    /// Remembers the members of a private group, including those who have never been online with this node.
+    /// Remembers the members of a private group, even those who have never been online at the same time as
+    /// this node.
     pub(super) fn note_members(&mut self, id: GroupId) {
         let Some(group) = self.groups.get(&id) else { return };
         let new = group
@@ -69,7 +71,8 @@ impl Node {
         }
     }
 
-    /// The other members of private groups, followed by the other users of conversations, each once.
+    /// The user's *friends*, without duplicates: the other members of private groups, then the partners in
+    /// direct conversations.
     pub(super) fn friends(&self) -> impl Iterator<Item = PersonId> {
         let me = self.me.identity.id();
         let members =
@@ -79,7 +82,8 @@ impl Node {
         members.chain(partners).filter(move |person| seen.insert(*person))
     }
 
-    /// Refuses to start a conversation by a nickname that means a stranger, if a friend has it too.
+    /// Fails if `name` resolves to a stranger although a friend has the same nickname, since the user
+    /// probably means the friend.
     pub(in crate::groups) fn check_recipient(&self, name: &str) -> Result<(), String> {
         let Some(person) = self.find_person(name).filter(|it| self.name_of(*it).eq_ignore_ascii_case(name))
         else {
@@ -125,7 +129,8 @@ impl Node {
         let (Some(contact), Some(envelope)) = (self.contacts.get(&other), group.follower.envelope()) else {
             return;
         };
-        // Each message has its own knock, because the other user may have left the conversation meanwhile.
+        // Send a new knock for each message, because the other user may have left the conversation since the
+        // last knock.
         let knock = group.follower.undelivered(me.id()).next().map(|latest| {
             let own = Contact { box_key: me.box_key(), nick: self.me.nick.clone() };
             (envelope.slot(0, &latest.id.encoded()), Signed::new(KNOCK, GroupId(other.0), me, own).encoded())

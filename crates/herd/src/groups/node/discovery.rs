@@ -33,12 +33,13 @@ const SEARCHES_PER_SECOND: u32 = 4;
 const LIFETIME: Duration = Duration::from_secs(900);
 /// The maximum number of followers that a node contacts from one search result.
 const ASKED_MAX: usize = 3;
-/// How many DHT contacts are remembered across restarts. More would slow down the retries of `--join`, which
-/// share their turns with them.
+/// How many DHT contacts are remembered across restarts. Each bootstrap attempt picks a few addresses from
+/// these contacts and the `--join` nodes, so with more contacts the `--join` nodes would be tried less often.
 const PEERS_MAX: usize = 8;
-/// How long the bootstrap nodes are tried alone.
+/// How long the node tries only its bootstrap nodes before it also tries the remembered contacts.
 const PEERS_DELAY: Duration = Duration::from_secs(2);
-/// The DHT counts as a connection for this long after a datagram. An idle node sends one every 15 s.
+/// The node counts as connected for this long after it receives a DHT datagram. An idle node sends one every
+/// 15 s.
 const DHT_SILENCE_MAX: Duration = Duration::from_secs(45);
 
 impl Node {
@@ -114,8 +115,9 @@ impl Node {
     pub(super) fn dht_datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) {
         if let Some(dht) = &mut self.dht {
             dht.handle(now, DhtInput::Datagram { from, bytes });
-            // Two NATs may pass datagrams although they block connections. So a node with relays counts
-            // only datagrams from its relays, which matters if they are too old to relay.
+            // A datagram does not prove that messages can be delivered, since NATs may pass UDP but block
+            // TCP. A node that has relays therefore counts only datagrams from those relays. These datagrams
+            // matter if a relay's node runs an older version that does not support relaying.
             if self.relays.addresses().next().is_none() || self.relays.addresses().any(|relay| relay == from)
             {
                 self.dht_heard_at = dht.has_joined().then_some(now);
@@ -123,8 +125,8 @@ impl Node {
         }
     }
 
-    /// Runs the DHT's timers. Remembers some contacts while the node has joined, and uses them while it has
-    /// not.
+    /// Runs the DHT's timers. While the node is part of the DHT, persists some of its contacts. Otherwise,
+    /// uses the persisted contacts to bootstrap.
     pub(super) fn dht_timeout(&mut self, now: Time) {
         let Some(dht) = self.dht.as_mut().filter(|dht| dht.deadline() <= now) else { return };
         dht.handle(now, DhtInput::Timeout);

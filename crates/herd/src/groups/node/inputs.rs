@@ -213,7 +213,8 @@ impl Node {
             self.status.insert(StatusEvent::Delivery(id));
         }
         if group.follower.take_mail_change() {
-            // Every member answers a message with a receipt, so larger groups collect them for longer.
+            // Every member answers a message with a receipt, so batch for longer in larger groups to limit
+            // the traffic.
             let pairs = u32::try_from(group.follower.policy().members().len() / 2).unwrap_or(u32::MAX);
             self.plan_mail(id, now + MAIL_DELAY * pairs.max(1));
         }
@@ -271,8 +272,8 @@ impl Node {
             FollowerEvent::Calls(person, calls) => self.called(now, id, person, &calls),
             FollowerEvent::Clock(from, unix_ms) => {
                 self.sample_dht_time(now);
-                // A neighbour behind a relay has a new address with each connection, and would vote many
-                // times.
+                // Ignore the clock of a neighbour behind a relay. It gets a new address with each connection,
+                // so its clock would count several times in the median.
                 if !is_relayed(from) {
                     self.compare_clocks(now, from, unix_ms);
                 }

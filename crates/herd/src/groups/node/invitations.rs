@@ -1,9 +1,10 @@
 //! Invitations to private groups: those that the user issues, and those that the user has received.
 //!
-//! An ordinary invitation is opened in the group's policy, so any member's node admits its holders. A
-//! *limited* invitation never is, because a holder could backdate their joining and nodes cannot agree on a
-//! count. Instead, the inviter's node keeps the limits and adds each holder as a member. If it learns later
-//! that the invitation had been revoked by then, it removes the holder again.
+//! An ordinary invitation is recorded as open in the group's policy, so any member's node admits its holders.
+//! A *limited* invitation, which has an expiry time or a maximum number of uses, cannot work that way: a
+//! holder could backdate the request to join, and nodes cannot agree on a use count. Instead, the inviter's
+//! node enforces the limits and adds each holder as a member. If that node later learns that the invitation
+//! had already been revoked, it removes the holder again.
 
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ pub(in crate::groups) struct Limited {
     key: PersonId,
     uses: u32,
     until_ms: u64,
-    /// The revocations that the invitation was issued after. A further one closes it.
+    /// The revocations that were known when the invitation was issued. Any further revocation closes the
+    /// invitation.
     after: Revocations,
     /// The users who were admitted recently, and when.
     admitted: Vec<(PersonId, u64)>,
@@ -42,7 +44,7 @@ pub(in crate::groups) struct Limited {
 encoded! { struct Limited { key, uses, until_ms, after, admitted } }
 
 impl Limited {
-    /// Decodes a group's stored invitations. Their first layout lacks `admitted`.
+    /// Decodes a group's stored invitations. Also accepts the older format, which lacks `admitted`.
     pub(in crate::groups) fn read_list(value: &Bytes) -> Option<Vec<Self>> {
         read(Some(value)).or_else(|| {
             let first: Vec<((PersonId, u32), (u64, Revocations))> = read(Some(value))?;
@@ -67,7 +69,8 @@ impl Node {
         self.invite_limited(now, id, InvitationLimits::default())
     }
 
-    /// Creates an invitation. If it has limits, its holders become members only when this node hears of them.
+    /// Creates an invitation. If it has limits, a holder becomes a member only once this node receives their
+    /// request to join.
     pub fn invite_limited(
         &mut self,
         now: Time,
@@ -101,7 +104,7 @@ impl Node {
         Ok(invitation)
     }
 
-    /// Closes one invitation to a group, or all. Those who have joined with them stay members.
+    /// Closes one or all of a group's invitations. Users who have already joined stay members.
     pub fn close_invitations(
         &mut self,
         now: Time,
@@ -119,7 +122,8 @@ impl Node {
         self.change_policy_exactly(now, id, changes)
     }
 
-    /// Admits the holders of this node's limited invitations, and closes the invitations that have run out.
+    /// Admits the holders of this node's limited invitations, and closes the invitations that are expired,
+    /// used up or revoked.
     pub(super) fn admit(&mut self, now: Time, id: GroupId) {
         let at = self.at(now);
         let Some(group) = self.groups.get_mut(&id).filter(|group| !group.limited.is_empty()) else { return };
@@ -157,7 +161,8 @@ impl Node {
                     }
                 }
                 if limited.uses == 0 {
-                    // The closing only informs later holders, whom nobody would admit anyway.
+                    // Ignore errors. This setting only tells later holders that the invitation is closed, and
+                    // no node would admit them anyway.
                     let _ = follower.change_policy(at, &self.me, closing(limited.key));
                 }
             }
@@ -191,7 +196,7 @@ impl Node {
         others.flat_map(|(from, received)| received.iter().map(|(_, invitation)| (*from, invitation)))
     }
 
-    /// The invitation to a group that was sent last.
+    /// The most recent invitation to this group that the user has received.
     pub(super) fn newest_invitation(&self, group: &GroupRef) -> Option<Invitation> {
         let all =
             self.invitations.iter().filter(|(from, _)| !self.is_ignored(**from)).flat_map(|(_, all)| all);

@@ -1,9 +1,10 @@
-//! Gives a user's other machines the user's groups and conversations. Each machine leaves its list at its
-//! relays, in a topic that only holders of the user's secret key can derive, and follows the groups in the
-//! other machines' lists. Leaving a group affects only one machine.
+//! Shares a user's groups and conversations among that user's machines. Each machine stores its group list at
+//! its relays, in a topic that is derived from the user's secret key. It also follows the groups in the other
+//! machines' lists. Leaving a group affects only one machine.
 //!
-//! Each machine assigns labels and nicknames in order of arrival, so the list includes them. Otherwise, the
-//! name of a private group or a friend on one machine could mean a public group or a stranger on the other.
+//! The list includes labels (local group names) and nicknames, because each machine assigns them first come,
+//! first served. Without them, a name that means a private group or a friend on one machine could mean a
+//! public group or a stranger on another.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::groups::message::GroupId;
 use crate::groups::person::{PersonId, to_base32};
 use crate::groups::relay::Topic;
 
-/// A part of a machine's list.
+/// The part of a machine's group list that is stored in one relay item.
 struct List {
     /// The nickname, if the user has chosen one.
     nick: Option<String>,
@@ -27,12 +28,13 @@ struct List {
     groups: Vec<(GroupRef, Option<Contact>)>,
 }
 
-/// Follows a [`List`] in its item, except in the items of older nodes.
+/// The local names, which are encoded after the [`List`] in the same item. Older versions omit them.
 #[derive(Default)]
 struct LocalNames {
     /// The label of each group in the list.
     labels: Vec<String>,
-    /// The users of conversations and private groups who are shown without a key suffix.
+    /// The nicknames that are reserved on this machine for conversation partners and members of private
+    /// groups.
     nicks: Vec<(PersonId, String)>,
 }
 
@@ -49,7 +51,7 @@ impl Node {
         Envelope::of_secret(self.me.identity.seed())
     }
 
-    /// Leaves this machine's list at the relays.
+    /// Stores this machine's group list at the relays.
     pub(super) fn hold_list(&mut self, now: Time, topic: Topic) {
         let (me, envelope) = (self.me.identity.id(), self.machines_envelope());
         let groups = self.by_topic.values().filter_map(|id| self.groups.get(id)).map(|group| {
@@ -59,7 +61,8 @@ impl Node {
             )
         });
         let mut groups: Vec<_> = groups.collect();
-        // If the other machine has to change a label, it must not take that of a private group.
+        // List private groups first, so that they keep their labels if the other machine has to rename a
+        // group to resolve a conflict.
         groups.sort_by_key(|(group, _)| !group.is_sealed());
         let nick = self.has_own_nick.then(|| self.me.nick.clone());
         let nicks =

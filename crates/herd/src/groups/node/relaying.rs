@@ -18,20 +18,22 @@ use crate::groups::person::to_base32;
 use crate::groups::relay::{OWN, PORT, RELAYS_MAX, RelayEvent, Relays, Topic};
 use crate::groups::stored::read;
 
-/// How many private groups and conversations, and how many public groups, a node uses its relays for.
+/// The maximum number of relay subscriptions for private groups and direct conversations. Public groups have
+/// a separate limit.
 const SEALED_TOPICS_MAX: usize = 800;
 const PUBLIC_TOPICS_MAX: usize = 200;
-/// How much of its quota at a relay a node uses for messages, in all and per group. The rest is for settings,
-/// keys and receipts.
+/// How much of its quota at a relay a node uses for messages, in total and per group. The rest is for
+/// settings, keys and receipts.
 const HELD_BYTES_MAX: usize = 3 << 20;
 const GROUP_HELD_BYTES_MAX: usize = 512 << 10;
 /// How long changes are collected before the mail is updated.
 pub(super) const MAIL_DELAY: Duration = Duration::from_millis(50);
-/// The length prefix of a frame.
+/// The size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 
 impl Node {
-    /// Starts the relay, and connects to the nodes of `join`. Without any, it uses those of the last start.
+    /// Starts this node's own relay, and connects to the relays of the bootstrap nodes in `join`. If `join`
+    /// is empty, reuses the relays from the previous start.
     pub(super) fn start_relaying(&mut self, now: Time, former: &BTreeMap<String, Bytes>, secret: [u8; 32]) {
         let items = under(former, "mail/").filter_map(|(_, item)| read(Some(item)));
         self.relay.start(self.settings.at, self.tls_links, items);
@@ -52,7 +54,8 @@ impl Node {
         self.machines = Some(self.relays.subscribe(self.machines_envelope().topic_key()));
     }
 
-    /// Subscribes to a group's topic, unless the node has too many of that kind.
+    /// Subscribes to a group's relay topic, unless the node has reached its subscription limit for that kind
+    /// of group.
     pub(super) fn subscribe(&mut self, now: Time, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let envelope = group.follower.envelope();
@@ -108,7 +111,7 @@ impl Node {
         true
     }
 
-    /// Passes on the outputs of the relay and of the links to relays, until there are none.
+    /// Drains and dispatches the outputs of this node's own relay and of its links to relays.
     pub(in crate::groups) fn settle_relays(&mut self, now: Time) {
         loop {
             for item in self.relay.take_new() {
@@ -130,7 +133,8 @@ impl Node {
         !self.relays.has_requests()
     }
 
-    /// Carries out a request itself if it concerns the connection to the node's own relay.
+    /// Queues a network request, or executes it in-process if it concerns the connection to the node's own
+    /// relay.
     fn relay_request(&mut self, now: Time, request: NetworkRequest, is_from_client: bool) {
         match request {
             NetworkRequest::Connect { token, .. } if Relays::is_own(token) => {
@@ -227,7 +231,8 @@ impl Node {
             self.defer(now, Deferred::Receipt(id, receipt));
         }
         let bytes_max = self.share_quota(now, id);
-        // The knock goes first, so that a message that is held can also be found.
+        // Store the knock before the messages, since the recipient needs the knock to learn of the
+        // conversation.
         self.hold_knock(now, id);
         let Some(group) = self.groups.get(&id) else { return };
         if let (Some(topic), Some(envelope)) = (group.topic, group.follower.envelope()) {

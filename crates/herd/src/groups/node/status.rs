@@ -1,4 +1,4 @@
-//! What a node tells its user about its connections, its groups and the fate of the user's messages.
+//! The status that a node reports to its user: connectivity, group membership and message delivery.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ pub struct Connection {
     pub relays: usize,
 }
 
-/// How far one of the user's messages has got.
+/// The delivery state of one of the user's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Delivery {
@@ -26,11 +26,12 @@ pub enum Delivery {
     Waiting,
     /// A relay says that it has stored the message.
     Held,
-    /// `to` users have signed a receipt for the message, out of `of` who should receive it.
+    /// `to` is the number of users who have signed a receipt for the message, and `of` is the number of
+    /// intended recipients.
     Delivered { to: usize, of: usize },
 }
 
-/// Says that a state may have changed.
+/// Signals that the connection state, or a delivery state in a group, may have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum StatusEvent {
@@ -46,7 +47,7 @@ pub struct Membership {
     pub is_online: bool,
 }
 
-/// Ends the description of a private group that has not admitted the user yet.
+/// Appended to the description of a private group that has not admitted the user yet.
 pub(crate) const NOT_ADMITTED: &str = ". You are not a member yet: wait until the inviter's node is online";
 
 impl Node {
@@ -63,8 +64,8 @@ impl Node {
         self.relays.addresses().collect()
     }
 
-    /// The state of one of the user's messages. Public groups have no receipts, so a message there has a
-    /// state only until the node meets another follower.
+    /// The delivery state of one of the user's messages. Public groups have no receipts, so their messages
+    /// have a state only until the node connects to another follower.
     pub fn delivery(&self, id: GroupId, message: MessageId) -> Option<Delivery> {
         let (group, me) = (self.groups.get(&id)?, self.me.identity.id());
         let (follower, author) = (&group.follower, message.stream.author);
@@ -124,11 +125,12 @@ impl Node {
         format!("{label} is private: only its members can read it{inviter}{standing}")
     }
 
-    /// Reports a change of the connection.
+    /// Recomputes the connection state, and emits an event if it has changed.
     pub(super) fn update_connection(&mut self) {
         let relays = self.relays.connected();
         let links = relays + self.relay.clients() + self.linked.len();
-        // A broken link is noticed long before the DHT gives up on the same node.
+        // When the last link breaks, disregard earlier DHT datagrams too, because the DHT takes much longer
+        // to detect that the same peer is gone.
         if std::mem::replace(&mut self.links, links) > 0 && links == 0 {
             self.dht_heard_at = None;
         }

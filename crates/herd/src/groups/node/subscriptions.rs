@@ -26,7 +26,8 @@ use crate::groups::stored::read;
 
 impl Node {
     /// Follows a group by name or by invitation. This is idempotent. If the user has received an invitation
-    /// to a private group of that name, the name means that group, and if there are several, it is refused.
+    /// to a private group of that name, the name refers to that group. Fails if the user has invitations to
+    /// several different groups of that name.
     pub fn follow(&mut self, now: Time, text: &str) -> Result<GroupId, CommandError> {
         let text = text.trim();
         if text.starts_with(INVITATION_PREFIX) {
@@ -75,7 +76,8 @@ impl Node {
 
     fn follow_invitation(&mut self, now: Time, invitation: &Invitation) -> Result<GroupId, CommandError> {
         let id = self.add_new(now, invitation.group().clone(), &invitation.nodes)?;
-        // A member needs no invitation, and a closed one would replace the one that admitted them.
+        // Ignore the invitation if the user is already a member. It would replace the invitation that
+        // admitted the user, and it may be closed.
         if self.groups.get(&id).is_some_and(|group| group.role(self.me.identity.id()) != Role::Outsider) {
             return Ok(id);
         }
@@ -135,8 +137,9 @@ impl Node {
         self.set_abandoned(id, false);
         self.announce_in(now, id);
         self.events.push_back(NodeEvent::Followed(id));
-        // Members encrypt group keys for the key in the founder's membership setting. Do not rely on an
-        // earlier setting: it may have been lost with a disk before any other node had accepted it.
+        // Publish the founder's membership setting, which holds the public key that members need to send the
+        // founder group keys. Do not rely on an earlier setting: the disk may have been lost before any other
+        // node accepted that setting.
         if is_founder {
             self.introduce(now, id, None)?;
         }

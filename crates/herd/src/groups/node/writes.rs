@@ -20,9 +20,9 @@ use crate::groups::policy::{PolicyChange, PolicyError, Role};
 use crate::groups::presence::CALLS_MAX;
 use crate::groups::relay::ItemKey;
 
-/// A claim that the node may make only once its pending changes are on disk.
+/// An acknowledgement that the node may send only once its pending changes are on disk.
 pub(super) enum Deferred {
-    /// The node's relay holds an item.
+    /// Confirms that this node's relay has stored an item.
     Mail(ItemKey),
     Receipt(GroupId, Signed<Vec<Run>>),
 }
@@ -84,7 +84,8 @@ impl Node {
         }
     }
 
-    /// Makes or drops the claims that were waiting for the record with this token.
+    /// Sends the acknowledgements that were waiting for the record with this token, or cancels them if the
+    /// record was not stored.
     fn settle_deferred(&mut self, now: Time, token: u64, is_stored: bool) {
         let later = self.deferred.split_off(&(token + 1));
         for claim in std::mem::replace(&mut self.deferred, later).into_values() {
@@ -201,8 +202,8 @@ impl Node {
             self.send(now, id, messages);
             return Ok(());
         }
-        // An outsider can be removed in advance. But if a member has the same nickname, the user probably
-        // means that member, who would keep reading.
+        // A non-member can normally be removed pre-emptively. Reject the change if a member has the same
+        // nickname, though: the user probably means that member, who would keep their access.
         let policy = group.follower.policy();
         if let PolicyChange::Removed { person, yes: true }
         | PolicyChange::Muted { person, .. }
@@ -218,7 +219,8 @@ impl Node {
         Ok(())
     }
 
-    /// Makes several changes together, without the changes that each would imply.
+    /// Applies several policy changes as one batch, without adding the further changes that they normally
+    /// imply.
     pub(in crate::groups) fn change_policy_exactly(
         &mut self,
         now: Time,
@@ -235,7 +237,7 @@ impl Node {
         Ok(())
     }
 
-    /// Sets the user's topics again whose messages have left the history.
+    /// Resends each topic that the user has set, if its message has been evicted from the history.
     pub(super) fn renew_topics(&mut self, now: Time) {
         let at = self.at(now);
         let topics =
@@ -321,7 +323,8 @@ impl Node {
     }
 }
 
-/// How far a burst of messages may run ahead of the clock and still push the timestamps in other groups.
+/// During a burst, timestamps may run ahead of the clock. Up to this lead, they are kept increasing across
+/// all groups.
 const BURST_MS: u64 = 1_000;
 /// The retry delay when the log is busy.
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);

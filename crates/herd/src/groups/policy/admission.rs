@@ -10,13 +10,14 @@ use crate::groups::person::{BoxKey, PersonId};
 #[derive(Clone, Debug)]
 pub(in crate::groups) struct Revocations {
     pub latest_ms: u64,
-    /// Compared too, because a removal that arrives late can be older than `latest_ms`.
+    /// The removed users. `latest_ms` alone would miss a removal that arrives late with an older timestamp.
     removed: Vec<Mark>,
 }
 
 encoded! { struct Revocations { latest_ms, removed } }
 
-/// Closing this key closes all limited invitations, whose keys only their inviters know.
+/// A reserved invitation key. Closing it closes all limited invitations, which cannot be listed individually
+/// because only their inviters know their keys.
 const ALL_LIMITED: PersonId = PersonId([0; 32]);
 
 impl Revocations {
@@ -37,7 +38,7 @@ impl GroupPolicy {
         Revocations { latest_ms, removed: self.view.epoch.removed.clone() }
     }
 
-    /// The time of each revocation, with the invitation that it closes unless it closes all.
+    /// For each revocation, the invitation that it closes (`None` for all invitations) and its time.
     pub(in crate::groups) fn revocation_times(&self) -> Vec<(Option<PersonId>, u64)> {
         let times = self.settings().filter_map(|setting| match setting.ruling {
             PolicyChange::Removed { yes: true, .. } => Some((None, setting.time_ms)),
@@ -79,7 +80,8 @@ impl GroupPolicy {
         holders.into_iter().filter_map(|setting| self.admission(setting.author)).collect()
     }
 
-    /// The change that makes a user a member, if their encryption key is known from them or from a moderator.
+    /// The change that makes a user a member. Returns `None` unless a setting by that user or by a moderator
+    /// provides the user's encryption key.
     pub(super) fn admission(&self, person: PersonId) -> Option<PolicyChange> {
         let register = Register::Member(person);
         let own = self.settings.get(&(register, person)).map(|stored| &stored.setting);
@@ -91,7 +93,8 @@ impl GroupPolicy {
         }
     }
 
-    /// The keys and nicknames that members have signed themselves. A moderator could give a false key.
+    /// The keys and nicknames from the settings that members signed for themselves. Settings that a moderator
+    /// signed for a member are skipped, because the moderator could supply a false key.
     pub(in crate::groups) fn introductions(&self) -> impl Iterator<Item = (PersonId, BoxKey, &str)> {
         self.settings().filter_map(|setting| match &setting.ruling {
             PolicyChange::Member { person, box_key, nick, .. } if *person == setting.author => {

@@ -51,8 +51,8 @@ impl GroupPolicy {
         self.set_exactly(me, now_ms, self.with_implied_changes(change))
     }
 
-    /// Like [`set`](Self::set), but adds only what keeps other members in the group. The caller must have
-    /// [checked](Self::check) the changes.
+    /// Like [`set`](Self::set), but adds no implied changes, except those that preserve other users'
+    /// memberships. The caller must have [checked](Self::check) the changes.
     pub(in crate::groups) fn set_exactly(
         &self,
         me: &Identity,
@@ -187,9 +187,10 @@ impl GroupPolicy {
         }
     }
 
-    /// The changes that dismiss a moderator. The invitations that the moderator opened or closed end up
-    /// closed, so that a later appointment cannot revive them. Without `keeps_removals`, the moderator's
-    /// removals are undone, and only those closings are kept without which an invitation would open again.
+    /// The changes that dismiss a moderator. With `keeps_removals`, the moderator's removals stay in effect,
+    /// and every invitation that the moderator opened or closed is closed, so that reappointing them cannot
+    /// reopen it. Without `keeps_removals`, the removals are undone, and such an invitation is closed only if
+    /// another user opened it, since the dismissal would otherwise reopen it.
     pub(in crate::groups) fn dismissal(
         &self,
         moderator: PersonId,
@@ -211,7 +212,8 @@ impl GroupPolicy {
             PolicyChange::Removed { person, yes: true } if keeps_removals && self.is_removed(person) => {
                 Some(setting.ruling.clone())
             }
-            // The dismissal undoes this readmission, and a later appointment must not revive it.
+            // The dismissal undoes this readmission. Remove the user again, so that reappointing the
+            // moderator does not restore the readmission.
             PolicyChange::Removed { person, yes: false } if is_removed_by_other(person) => {
                 Some(PolicyChange::Removed { person, yes: true })
             }

@@ -1,8 +1,8 @@
 //! A node's connections to its relays.
 //!
-//! The node declares which items it wants held in a topic ([`Relays::hold`]), and this module puts and
-//! deletes the difference. Each relay lists what it holds when the node logs in, so nothing about that is
-//! stored here, and mail that a relay has lost is put again.
+//! The node declares which items the relays should hold in a topic ([`Relays::hold`]). This module then
+//! uploads the missing items and deletes the obsolete ones. Each relay lists the node's items at login, so
+//! the node does not have to persist that list, and uploads any lost items again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv6Addr, SocketAddr};
@@ -36,15 +36,16 @@ struct Link {
     address: SocketAddr,
     key: Identity,
     state: State,
-    /// When to dial, to give up the handshake, or to ping, depending on the state.
+    /// When to dial, abort the handshake or ping, depending on the state.
     due_at: Time,
     heard_at: Time,
     backoff: Duration,
     neighbours: BTreeMap<Topic, BTreeSet<u64>>,
-    /// The items that the relay holds (`None`), or that it has not acknowledged yet, with their size.
+    /// This node's items at the relay. The value is the item's size until the relay acknowledges it, and
+    /// `None` afterwards.
     items: BTreeMap<(Topic, Slot), Option<usize>>,
     unacknowledged_bytes: usize,
-    /// The topics with items that could not be put, and the time of the next attempt.
+    /// The topics with items that could not be uploaded, and the time of the next attempt.
     postponed: BTreeSet<Topic>,
     retry_at: Option<Time>,
 }
@@ -58,7 +59,8 @@ enum State {
     Up(Conn, [u8; 32]),
 }
 
-/// Another subscriber appears as a neighbour with a made-up address: see [`is_relayed`].
+/// An event in a relay topic. Other subscribers appear as neighbours with synthetic addresses: see
+/// [`is_relayed`].
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::groups) enum RelayEvent {
     LinkUp(SocketAddr),
@@ -79,12 +81,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const UNACKNOWLEDGED_BYTES_MAX: usize = 1 << 20;
 const RETRY_BUSY: Duration = Duration::from_secs(1);
 const RETRY_FULL: Duration = Duration::from_secs(30);
-/// The first dial token.
+/// The first of the tokens that identify connection attempts to relays.
 const TOKENS_FROM: u64 = 1 << 62;
-/// The first segment of the discard prefix (RFC 6666), which no real node has.
+/// The first segment of the IPv6 discard prefix (RFC 6666). No real node has such an address.
 const RELAYED: u16 = 0x100;
 
-/// Whether this is the made-up address of a neighbour behind a relay.
+/// Whether this is the synthetic address of a neighbour behind a relay.
 pub(in crate::groups) fn is_relayed(address: SocketAddr) -> bool {
     session_of(address).is_some()
 }
@@ -165,8 +167,9 @@ impl Relays {
         }
     }
 
-    /// Makes `wanted` this node's items in a topic. `seal` encrypts the items that have to be sent. The own
-    /// relay is skipped unless `includes_own` is set, since it is online only when this node is.
+    /// Replaces this node's items in a topic with `wanted`. `seal` encrypts the items that have to be sent.
+    /// This node's own relay goes offline together with the node, so it is skipped unless `includes_own` is
+    /// set.
     pub(in crate::groups) fn hold(
         &mut self,
         now: Time,
@@ -231,12 +234,14 @@ impl Relays {
         }
     }
 
-    /// Whether this is the token of the dial to the node's own relay, which the node completes itself.
+    /// Whether this token identifies the connection attempt to the node's own relay. The node completes that
+    /// attempt in-process.
     pub(in crate::groups) fn is_own(token: u64) -> bool {
         token == TOKENS_FROM
     }
 
-    /// Handles the result of a dial. Returns `false` if the token belongs to someone else.
+    /// Handles the result of a connection attempt. Returns `false` if the token does not belong to a relay
+    /// link.
     pub(in crate::groups) fn dialled(&mut self, now: Time, token: u64, conn: Option<Conn>) -> bool {
         let place = token.checked_sub(TOKENS_FROM).and_then(|place| usize::try_from(place).ok());
         let Some(place) = place.filter(|place| *place < self.links.len()) else { return false };

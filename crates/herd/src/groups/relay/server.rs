@@ -1,8 +1,9 @@
-//! The relay that a node runs for the nodes that join it.
+//! The relay that a node runs for the nodes that bootstrap from it.
 //!
-//! **Rate.** Each key and each network address has a budget, which is kept as the time until which it has
-//! been spent (the generic cell rate algorithm). A client over its budget has its items refused, its packets
-//! dropped and its mail delayed. If it keeps sending other requests, it is disconnected.
+//! **Rate limits.** Each key and each network address has a budget, enforced by the generic cell rate
+//! algorithm: every request advances a timestamp by its cost, and that timestamp may run only a limited time
+//! ahead of the clock. If a client exceeds its budget, the relay refuses its items, drops its packets and
+//! delays its mail. If the client keeps sending other requests, the relay disconnects it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -32,7 +33,7 @@ pub(in crate::groups) struct Relay {
     /// The subscribers of each topic, oldest first.
     topics: BTreeMap<Topic, Vec<Conn>>,
     mailbox: Mailbox,
-    /// The items that are not on disk yet. `new` has those that the node has not asked for.
+    /// The items that are not on disk yet. `new` holds those that `take_new` has not returned yet.
     unsynced: BTreeSet<ItemKey>,
     new: Vec<ItemKey>,
     spent_until: BTreeMap<Account, Time>,
@@ -45,7 +46,7 @@ pub(in crate::groups) struct Relay {
 struct Session {
     source: Source,
     nonce: [u8; 32],
-    /// The client's key, once it has been proved.
+    /// The client's key, once the client has authenticated.
     key: Option<PersonId>,
     closes_at: Time,
     topics: BTreeSet<Topic>,
@@ -56,12 +57,14 @@ struct Session {
 
 const SESSIONS_MAX: usize = 512;
 pub(super) const SOURCE_SESSIONS_MAX: usize = 64;
-/// The cost of a request and of each byte received or sent for it: 1,000 requests or 1 MB per second and key.
+/// The cost of a request, and of each byte received or sent for it. These costs allow each key 1,000 requests
+/// or 1 MB per second.
 const REQUEST_COST: Duration = Duration::from_millis(1);
 const BYTE_COST: Duration = Duration::from_micros(1);
 /// An address has the budget of this many keys.
 const SOURCE_KEYS: u32 = 4;
-/// How far ahead a client may spend its budget on packets and mail, and on all requests.
+/// How much budget a client may spend in advance on packets and mail. `DEBT_MAX` is the limit for all
+/// requests.
 const BURST: Duration = Duration::from_secs(10);
 const DEBT_MAX: Duration = Duration::from_secs(20);
 const TICK: Duration = Duration::from_secs(1);
@@ -112,7 +115,8 @@ impl Relay {
         self.requests.pop_front()
     }
 
-    /// The new items. The node must call [`Relay::synced`] for each once its pending changes are on disk.
+    /// Takes the new items. Once the node's pending changes are on disk, it must call [`Relay::synced`] for
+    /// each item.
     pub(in crate::groups) fn take_new(&mut self) -> Vec<ItemKey> {
         std::mem::take(&mut self.new)
     }
@@ -285,7 +289,8 @@ impl Relay {
             return Ok(());
         }
         let receivers = self.others(topic, conn);
-        // However many subscribers there are, an item must fit into an unspent budget.
+        // Cap the cost, so that a client with a full budget can store an item no matter how many subscribers
+        // there are.
         let cost = cost(item.body.len() * receivers.len()).min(BURST / 2);
         if !self.spend(now, conn, cost, BURST) {
             return Err(Refusal::Busy);
@@ -355,8 +360,9 @@ impl Relay {
         self.send_neighbours(topic, place);
     }
 
-    /// Updates the subscribers around the place where one was added or removed. Subscribers are neighbours
-    /// if they are close in the list, so the relation is symmetric and connects them all.
+    /// Sends new neighbour lists to the subscribers near the index `changed`, at which a subscriber was added
+    /// or removed. Subscribers are neighbours if they are close in the list, so the neighbour graph is
+    /// symmetric and connected.
     fn send_neighbours(&mut self, topic: Topic, changed: usize) {
         let Some(subscribers) = self.topics.get(&topic) else { return };
         let around = |place: usize| {

@@ -16,7 +16,7 @@ struct Bench {
     stored: Stored,
     seconds: u64,
     conns: u64,
-    /// The frames that the relay has sent. `None` closes the connection.
+    /// The frames that the relay has sent. `None` means that it closed the connection.
     sent: Vec<(Conn, Option<Reply>)>,
 }
 

@@ -1,9 +1,9 @@
-//! Nodes behind NAT, and nodes that are offline. Node 0 is the relay.
+//! Tests delivery to nodes that are behind NAT or offline. Node 0 is the relay.
 
 use super::*;
 use crate::groups::person::seed_letters;
 
-/// Creates nodes of which all but the first advertise an address that nobody can connect to.
+/// Creates nodes. All except node 0 advertise an unreachable address, as if they were behind NAT.
 fn homes(count: u32) -> Nodes {
     let attrs = (1..count).map(|peer| (peer, json!({ "advertise": format!("192.168.{peer}.10:7870") })));
     Nodes::with_attrs(vec![NOON; count as usize], false, attrs.collect())
@@ -17,7 +17,7 @@ impl Nodes {
         lines.into_iter().map(|line| line.text).collect()
     }
 
-    /// Lets `next` come online only after `last` has gone.
+    /// Stops `last` and then starts `next`, so that the two are not online at the same time.
     fn take_turns(&mut self, last: u32, next: u32) {
         self.world.crash(Peer(last));
         self.restart(next);

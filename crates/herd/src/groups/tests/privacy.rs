@@ -1,4 +1,4 @@
-//! Who can read a private group.
+//! Tests who can read a private group.
 
 use std::sync::{Arc, Mutex};
 
@@ -102,7 +102,9 @@ fn a_message_that_waits_for_a_key_is_shown_once_across_restarts() {
     nodes.tea(0, &[1]);
     nodes.script(&[(0, "remove tea n1"), (0, "say tea meanwhile"), (0, "readmit tea n1")]);
     nodes.script(&[(0, "say tea welcome")]);
-    // The first restart interrupts the wait. At the second, the clock is behind, so the message seems recent.
+    // At the first restart, "welcome" is still waiting for its predecessor's key, so it must be shown
+    // afterwards. After the second restart it must not be shown again, although the slow clock makes it seem
+    // recent.
     for expected in [&["welcome"][..], &[]] {
         nodes.world.crash(Peer(1));
         let (mut again, shown) = (nodes.make(Peer(1), false), Arc::new(Mutex::new(Vec::new())));
@@ -146,7 +148,7 @@ fn a_name_means_the_private_group_to_which_the_user_was_invited() {
     assert!(nodes.done(2, "about tea").starts_with("tea is public"));
     assert_eq!((nodes.log(0, "tea"), nodes.log(2, "tea")), (vec!["n1 1234".to_owned()], vec![]));
 
-    // A second group of that name must not capture the user.
+    // An invitation to a second group of the same name must not trick the user into joining that group.
     nodes.script(&[(1, "leave tea"), (2, "leave tea")]);
     let other = nodes.tea(2, &[]);
     nodes.script(&[(2, &format!("to n1 {other}"))]);
@@ -233,7 +235,7 @@ fn nobody_joins_with_a_limited_invitation_while_the_inviter_is_offline() {
     assert_eq!((nodes.log(2, "tea").len() + nodes.log(3, "tea").len(), nodes.members(0).len()), (1, 3));
 }
 
-/// A follower of Ann's private group, which can be told to break the rules.
+/// A follower of Ann's private group. Tests can make it violate the protocol.
 struct User {
     follower: Follower,
     me: Me,
@@ -313,7 +315,8 @@ fn a_removed_or_muted_member_cannot_backdate_but_their_real_messages_spread() {
         ann.rule(10, change);
         ann.rule(10, PolicyChange::Invitation { key: Identity::of_seed([8; 32]).id(), is_open: false });
         ann.meet(&mut ben, 11);
-        // Eve's second identity uses the closed invitation, and only her own node believes in it.
+        // Eve's second identity, Fay, joins with the closed invitation. Only Eve's node accepts her as a
+        // member.
         eve.meet(&mut fay, 4);
         fay.say(5, "never a member");
         eve.say(5, "backdated");

@@ -24,7 +24,8 @@ impl Delivered {
         Self { journal: Reader::new(journal), ids, shown: BTreeSet::new() }
     }
 
-    /// Fails if a message is reported as delivered too early, or if `is_end` is set and one is not.
+    /// Fails if a message is reported as delivered before its recipient has shown it. If `is_end` is set,
+    /// also fails if a message is still undelivered.
     fn compare<A: HasHerd>(&self, world: &World<A>, is_end: bool) -> Result<(), String> {
         for (id, followers) in followers(world) {
             for (peer, group) in &followers {

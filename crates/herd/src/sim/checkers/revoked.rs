@@ -14,13 +14,15 @@ use crate::groups::policy::{GroupPolicy, PolicyChange, Role};
 use crate::sim::HasHerd;
 use crate::sim::journal::{Entry, Journal, Reader};
 
-/// Checks that no revocation that a founder's node has seen is undone without a later readmission. Other
-/// nodes may see a moderator's revocation that the founder has overruled by dismissing the moderator first.
+/// Checks that once the founder's node has seen a revocation, only a later readmission undoes it. Other nodes
+/// are not checked, because they may briefly accept a revocation by a moderator whom the founder has already
+/// dismissed.
 pub(in crate::sim) struct Revoked {
     journal: Reader,
     /// The removed users and closed invitations that each founder has seen, with the time of the setting.
     seen: BTreeMap<(Peer, GroupId), BTreeMap<PersonId, u64>>,
-    /// The founders who have forgotten a group, and may learn of revocations before their own dismissals.
+    /// The founders whose node has lost a group's state. They are exempt, because they may receive a
+    /// moderator's revocation before they relearn that they dismissed that moderator.
     forgetful: BTreeSet<(Peer, GroupId)>,
 }
 

@@ -77,7 +77,8 @@ impl Client {
             return self.error(rules, 407, &[targets[TARGETS_MAX]], "Too many recipients");
         }
         if kind == Kind::Tags && rules.supports.iter().any(|token| token == "CLIENTTAGDENY=*") {
-            // A client that ignores `CLIENTTAGDENY` repeats its typing notification every few seconds.
+            // Report the error only once for typing notifications, because a client that ignores
+            // `CLIENTTAGDENY` sends one every few seconds.
             let is_typing = matches!(&tags[..], [(key, _)] if key == "+typing" || key == "+draft/typing");
             if !(is_typing && std::mem::replace(&mut self.was_refused_typing, true)) {
                 let why = "This server does not relay reactions, typing notifications or other client tags";

@@ -1,6 +1,6 @@
 //! The types of the optional [`Service`](crate::Service) methods for logins, invitations, blocking and
-//! delivery. They are separate from [`Request`](crate::Request) and [`Event`](crate::Event), which are
-//! released as exhaustive enums.
+//! delivery. They are separate from [`Request`](crate::Request) and [`Event`](crate::Event), because adding
+//! variants to those exhaustive enums would break the public API.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ pub enum Action {
     Found {
         channel: String,
     },
-    /// Creates an invitation that the user passes on. The result is the numeric 341, with the invitation in
-    /// place of the nickname.
+    /// Creates an invitation for the user to share. The result is the numeric 341 (`RPL_INVITING`), with the
+    /// invitation in place of the nickname.
     NewInvitation {
         channel: String,
     },
@@ -40,12 +40,13 @@ pub enum Action {
 pub enum Registration {
     #[default]
     Open,
-    /// Those who have an invitation code. `Request::Register` carries it in place of the e-mail address.
+    /// Only users with an invitation code. `Request::Register` carries the code in place of the e-mail
+    /// address.
     Invitation,
     Closed,
 }
 
-/// How far one of the user's own messages has travelled.
+/// The delivery state of one of the user's own messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -59,13 +60,14 @@ pub enum Delivery {
     Delivered,
 }
 
-/// What a client shows besides its conversations.
+/// The information that a client shows next to its conversations, such as invitations and blocked users.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Overview {
-    /// Whether a peer-to-peer node is connected to other nodes, and a sentence that says so.
+    /// Whether a peer-to-peer node is connected to other nodes, and a description of that state for the user.
     pub connection: Option<(bool, String)>,
-    /// The steps by which a newcomer reaches a friend. Commands are enclosed in backticks.
+    /// Step-by-step instructions that tell a new user how to chat with a friend. Commands are enclosed in
+    /// backticks.
     pub guide: Vec<String>,
     /// The open invitations, each with its channel and the inviter's nickname.
     pub invitations: Vec<(Arc<str>, Arc<str>)>,

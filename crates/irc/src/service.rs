@@ -92,18 +92,18 @@ pub trait Service {
         Registration::Open
     }
 
-    /// A secret with which a web client that has just logged in can do so again after a restart of the
-    /// server ([`Action::Resume`]).
+    /// Issues a secret to a web client that has just logged in. The client uses it to log in again after the
+    /// server restarts ([`Action::Resume`]).
     fn credential(&self, _client: Conn) -> Option<Secret> {
         None
     }
 
-    /// What the client shows besides its conversations.
+    /// The information that the client shows next to its conversations.
     fn overview(&self, _client: Conn) -> Overview {
         Overview::default()
     }
 
-    /// How far a message of the client's user has travelled, if the service tracks that.
+    /// The delivery state of a message that the client's user sent, if the service tracks delivery.
     fn delivery(&self, _client: Conn, _message: &Said) -> Option<Delivery> {
         None
     }

@@ -27,8 +27,9 @@
 //!   being read.
 //! - Only the holder of a token can use its session. [`HttpSettings::admit`] rejects requests from other
 //!   sites.
-//! - Sessions are not stored. The cookie also holds the service's [credential](Service::credential), with
-//!   which the page starts a new session when the server has lost the old one.
+//! - Sessions are not persisted. Besides the token, the cookie holds the service's
+//!   [credential](Service::credential), with which the browser starts a new session if the server has lost
+//!   the old one.
 
 mod jobs;
 mod login;
@@ -177,7 +178,8 @@ impl WebFrontEnd {
         self.broadcast(&HttpResponse::event("overview", "{}"));
     }
 
-    /// Tells all sessions the [`Service::delivery`] of a message. Use this only if they belong to one user.
+    /// Sends the [`Service::delivery`] of a message to all sessions. Use this only if all sessions belong to
+    /// the same user.
     pub fn delivery_changed(&mut self, id: &str, delivery: Option<Delivery>) {
         let data = serde_json::json!({ "id": id, "delivery": delivery });
         self.broadcast(&HttpResponse::event("delivery", &data.to_string()));
@@ -249,7 +251,8 @@ impl WebFrontEnd {
         let Some(session) = session else {
             let why = "this needs a session: POST /v1/session, then send its bearer token or its cookie";
             let response = HttpResponse::error(401, why).with_header("www-authenticate", "Bearer");
-            // Without its session, the cookie could still resume the login.
+            // On logout, delete the cookie even if its session is gone, because its credential could still
+            // resume the login.
             let logs_out = request.method == "DELETE" && &*request.path == "/v1/session";
             return Err(if logs_out { self.tokens.cookie(request).delete(response) } else { response });
         };

@@ -101,7 +101,7 @@ impl Job {
                 let own = own(client, nick, service);
                 let begin = session::event_id(client, 0);
                 let session = serde_json::json!({ "token": token, "own": own, "events": begin });
-                // Resuming keeps the credential, so that it does not extend the login.
+                // Reuse the old credential when resuming, since a new one would extend the login's lifetime.
                 let credential = resumed.clone().or_else(|| service.credential(client));
                 cookie.set(HttpResponse::json(&session).with_status(201), token, credential.as_ref())
             }
@@ -166,7 +166,7 @@ pub(super) fn messages<'a>(events: impl IntoIterator<Item = &'a Event>) -> Vec<M
     said.collect()
 }
 
-/// Like [`messages`], and adds how far each of the user's own messages has travelled.
+/// Like [`messages`], but adds the delivery state to each of the user's own messages.
 fn with_delivery<'a>(
     client: Conn,
     events: impl IntoIterator<Item = &'a Event>,

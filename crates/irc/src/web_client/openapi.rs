@@ -106,7 +106,7 @@ fn overview() {}
 #[utoipa::path(post, path = "/v1/channels", request_body = NewChannel, responses((status = 200, body = ChannelView), (status = 409, description = "The name is taken", body = ErrorView)))]
 fn found() {}
 
-/// Create an invitation to a private channel that you pass on yourself, if the service supports it.
+/// Create a shareable invitation to a private channel, if the service supports it.
 #[utoipa::path(post, path = "/v1/channels/{channel}/invitations", params(("channel" = String, Path)), responses((status = 200, body = NewInvitationView)))]
 fn new_invitation() {}
 

@@ -82,7 +82,7 @@ pub(super) enum NewKind {
 /// The last message that you have read.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct ReadMark {
-    /// The message's id. The chat requires it.
+    /// The message's id. Required by `ovid chat`.
     pub(super) id: Option<String>,
     pub(super) time_ms: u64,
 }

@@ -37,15 +37,15 @@ impl Tokens {
         Self { secret, tls }
     }
 
-    /// The number of the first session. It differs after each restart, so that a stream cannot continue from
-    /// the event id of an earlier session.
+    /// The number of the first session. It differs after each restart, so that an event id from before the
+    /// restart is not mistaken for one of a new session.
     pub(super) fn first_session(&self) -> Conn {
         let digest = self.mac(b"ovid page sessions", &[]).finalize().into_bytes();
         let number = digest.iter().take(7).fold(0, |number, byte| number << 8 | u64::from(*byte));
         Conn(WEB_CLIENTS_FROM.0 + number)
     }
 
-    /// Identifies a credential. Unlike credentials, digests can be compared in variable time.
+    /// Hashes a credential. Unlike credentials, digests need no constant-time comparison.
     pub(super) fn digest(&self, credential: &Secret) -> [u8; 32] {
         self.mac(b"ovid page login", &credential.0).finalize().into_bytes().into()
     }

@@ -32,12 +32,14 @@ pub(super) struct ServiceView {
     pub(super) own: Option<PersonView>,
 }
 
-/// What a client shows besides its conversations. The events `overview` and `invited` announce changes.
+/// The information that a client shows next to its conversations. The events `overview` and `invited`
+/// announce changes.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct OverviewView {
     /// Present only on a peer-to-peer node.
     connection: Option<ConnectionView>,
-    /// The steps by which a newcomer reaches a friend. Commands are enclosed in backticks.
+    /// Step-by-step instructions that tell a new user how to chat with a friend. Commands are enclosed in
+    /// backticks.
     guide: Vec<String>,
     /// Your open invitations. Join the channel to accept one, or leave the channel to decline it.
     invitations: Vec<InvitationView>,
@@ -45,7 +47,7 @@ pub(super) struct OverviewView {
     blocked: Option<Vec<String>>,
     /// Whether you can create private channels.
     founds: bool,
-    /// Whether you can create invitations to pass on yourself.
+    /// Whether you can create shareable invitations.
     writes_invitations: bool,
 }
 
@@ -78,7 +80,8 @@ pub(super) struct MessageView {
     pub(super) kind: &'static str,
     /// The text, which may have several lines.
     pub(super) text: String,
-    /// How far your own message has travelled, if the service tracks that. The event `delivery` updates it.
+    /// The delivery state of your own message, if the service tracks delivery. The event `delivery` updates
+    /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) delivery: Option<Delivery>,
 }
@@ -91,7 +94,7 @@ pub(super) struct ChannelView {
     pub(super) size: usize,
     /// Whether you are a member.
     pub(super) joined: bool,
-    /// Whether the channel is private. Anyone can join and read the other channels.
+    /// Whether the channel is private. If it is not, anyone can join and read it.
     pub(super) by_invitation: bool,
     /// The members. Present only in responses about a single channel.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -12,9 +12,9 @@
 //! - *Sessions.* A client may use a different server for each request and still gets the session guarantees:
 //!   see [`client`].
 //! - *Retirement.* A retiring server accepts one last write, the retirement write. It stops once the primary
-//!   has committed that write and another server has all the writes that it has. A retiring primary names its
-//!   successor in the retirement write. The successor receives that write after all earlier commits, so there
-//!   are never two primaries.
+//!   has committed that write and another server has a copy of its whole write log. A retiring primary names
+//!   its successor in the retirement write. The successor receives that write after all earlier commits, so
+//!   there are never two primaries.
 //!
 //! **Durability.** Every change to a server's state is a record in its on-disk log, and takes effect only
 //! once the record is durable. A server therefore never propagates a write that it could lose in a
@@ -120,7 +120,7 @@ impl Agent for Server {
                 let retired = self.writes.has_retired(self.id);
                 for (&server, connection) in &self.connections {
                     // Servers normally do not initiate anti-entropy with a retired server, because it may
-                    // have stopped. So that it is not left out, a retired server that is still running
+                    // have stopped. A retired server that is still running could then be left out, so it
                     // initiates anti-entropy with all connected servers, even retired ones.
                     if connection.is_up() && (retired || !self.writes.has_retired(server)) {
                         out.send(format!("server-{server}"), self.have(*connection));
@@ -338,9 +338,9 @@ impl Server {
         }
     }
 
-    /// Picks the next primary: a connected server that has not retired and whose creation write this server
-    /// has. The chosen server cannot have stopped without this server's knowledge, because stopping requires
-    /// a committed retirement write, and only this server commits writes.
+    /// Picks the next primary: a connected server that has not retired and whose creation write is in the
+    /// local log. The chosen server cannot have stopped without this server's knowledge, because stopping
+    /// requires a committed retirement write, and only this server commits writes.
     fn heir(&self) -> Option<u32> {
         let connected = self.connections.iter().filter(|(_, connection)| connection.is_up());
         let mut servers = connected.map(|(&server, _)| server);

@@ -114,7 +114,7 @@ pub struct Chain {
     ticks: u32,
 }
 
-/// The point in processing the next update at which the master has told the server to crash.
+/// A crash that the master has ordered. It happens at this point in the processing of the next update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Crash {
     AfterReceiving,

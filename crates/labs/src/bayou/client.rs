@@ -7,9 +7,9 @@
 //! - *Monotonic writes* and *writes follow reads:* on every server, a write is ordered after all writes that
 //!   the client has issued or read.
 //!
-//! The client tracks the writes it has issued or read, and sends them as a version vector with each request.
-//! A server answers a read only once it has those writes. It accepts a new write immediately, but orders that
-//! write after those writes.
+//! The client tracks the writes it has issued or read, and sends these dependencies as a version vector with
+//! each request. A server answers a read only once it has all dependencies. It accepts a new write
+//! immediately, but orders it after the dependencies.
 //!
 //! If the server does not answer a `get` within one second, the client returns `ERR_DEP` (missing
 //! dependency). A write also times out if its server does not respond. Such a write may still have taken

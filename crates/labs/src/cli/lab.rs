@@ -89,7 +89,8 @@ fn list(files: &[File]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Hands over to Python, where the grader's code decides which tests students may see.
+/// Runs the Python script that writes the handout, because the grader's code decides which tests students may
+/// see.
 fn init(args: &InitArgs, files: &[File]) -> anyhow::Result<ExitCode> {
     let option = |name: &str, value: &OsStr| OsString::from_iter([OsStr::new(name), value]);
     let mut arguments = Vec::new();

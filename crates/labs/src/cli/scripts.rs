@@ -36,7 +36,8 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     fs::create_dir_all(folder)?;
     let draft = folder.join(format!(".draft-{}", std::process::id()));
     fs::write(&draft, bytes)?;
-    // Whatever the umask, because the grader runs submissions and the master under other user accounts.
+    // Set the mode regardless of the umask, because the grader runs submissions and the master under other
+    // user accounts.
     let mode = if bytes.starts_with(b"#!") { 0o755 } else { 0o644 };
     fs::set_permissions(&draft, fs::Permissions::from_mode(mode))?;
     fs::rename(&draft, path)?;

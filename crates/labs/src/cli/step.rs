@@ -15,7 +15,7 @@ use ovid_stepper::Program;
 
 #[derive(Debug, Args)]
 pub struct StepArgs {
-    /// Decides random numbers and thread scheduling
+    /// The seed for random numbers and thread scheduling
     #[arg(long)]
     seed: u64,
     /// The process id that the server sees
@@ -24,7 +24,7 @@ pub struct StepArgs {
     /// Discard unsynced writes when the server ends
     #[arg(long)]
     power_loss: bool,
-    /// The server
+    /// The server's executable
     program: PathBuf,
     /// The server's arguments
     arguments: Vec<OsString>,
@@ -42,5 +42,6 @@ pub(super) fn run(args: &StepArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A server that spins costs this much in every test before the grader falls back to real time.
+/// How long a server may run without a call that the stepper handles. The limit is short because a
+/// busy-waiting server wastes this much time in every test before the grader falls back to real time.
 const STALL_LIMIT: Duration = Duration::from_secs(3);

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// A change to the playlist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// The song.
     pub song: String,
     /// The new URL, or `None` to delete the song.
     pub url: Option<String>,
@@ -17,7 +16,6 @@ pub struct Change {
 /// A change on which a server has voted yes without yet knowing the outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Open {
-    /// The change.
     pub change: Change,
     /// Whether the server knows that all have voted yes.
     pub committable: bool,

@@ -26,9 +26,9 @@
 //! - Each object has a checksum that also covers its name. A restore never skips damaged or missing data.
 //! - An upload or deletion may be interrupted after any object. Every restorable point in time stays
 //!   restorable until it expires.
-//! - A leader adds to a history only while the destination still has the objects that it wrote last.
-//!   Otherwise the destination was emptied or replaced, for example by a mount, and the leader selects a
-//!   history again.
+//! - A leader adds to a history only while the destination still has the objects that the leader wrote last.
+//!   If they are missing, the destination was emptied or replaced, for example by a mount, and the leader
+//!   selects a history again.
 //! - A leader deletes objects only from histories whose folder name carries its own log's `<identity>`.
 
 mod bucket;

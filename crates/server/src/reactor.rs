@@ -154,7 +154,8 @@ pub struct Reactor {
     batched_links: Vec<ConnId>,
     buffer: Vec<u8>,
     peer_probe: PeerProbe,
-    /// The paced connections whose peer has no room, each with the time of the next attempt.
+    /// The paced connections (see `pacing`) that are waiting for room in the peer's receive window, each with
+    /// the time of its next write attempt.
     paced_retries: BTreeMap<ConnId, Time>,
     end_requested: Option<End>,
 }
@@ -307,8 +308,9 @@ impl Reactor {
         self.flush_batches(server);
     }
 
-    /// Sends the data that has waited for the end of the turn. Links go first, so that replication does not
-    /// wait for the writes to many clients. Those writes can in turn make agents send messages.
+    /// Sends the data that was batched during this turn. Links go first, so that replication does not wait
+    /// for the writes to many clients. Writing to clients can make agents send more messages, so the links
+    /// are flushed again afterwards.
     fn flush_batches(&mut self, server: &mut Server) {
         self.flush_links(server);
         self.flush_outside(server);

@@ -286,13 +286,14 @@ impl Server {
     }
 
     /// Whether `conn` is [paced](ovid_agent::NetworkRequest::pace). Each part of its send queue then holds
-    /// the bytes of one request.
+    /// the bytes of one `NetworkRequest::Frames`.
     pub(crate) fn is_paced(&self, conn: ConnId) -> bool {
         let connection = with_core!(&self.core, core => core.connections.get(conn));
         connection.is_some_and(|connection| matches!(connection.pacing, connections::Pacing::On { .. }))
     }
 
-    /// Reports whether the peer of a paced connection may lack bytes that the host has sent.
+    /// Reports whether the peer of a paced connection is behind, which means that it may not have received
+    /// all the bytes that the host has sent.
     pub(crate) fn report_peer(&mut self, conn: ConnId, is_peer_behind: bool) {
         if let Some(connection) = with_core!(&mut self.core, core => core.connections.get_mut(conn)) {
             connection.pacing = connections::Pacing::On { is_peer_behind };

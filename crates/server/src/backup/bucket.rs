@@ -17,14 +17,15 @@ use crate::config::BackupDestination;
 /// Blocking access to the objects of one log. Object names are relative to the log's folder.
 pub struct Bucket {
     store: Box<dyn Store>,
-    /// For a folder: its configured path, and where symbolic links led when it was opened.
+    /// If the backup is in a folder: the configured path, and the path that it resolved to when the bucket
+    /// was opened.
     folder: Option<(PathBuf, PathBuf)>,
     /// Fault injection: how many more writes and deletions will succeed.
     #[cfg(test)]
     pub(super) changes_left: std::cell::Cell<usize>,
 }
 
-/// A kind of storage. The methods of [`Bucket`] describe the operations.
+/// A storage backend: S3 or a folder. The operations are documented on the methods of [`Bucket`].
 pub(super) trait Store: Send + Sync {
     fn put(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()>;
     /// Returns one result for each name.

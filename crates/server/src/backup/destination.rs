@@ -1,5 +1,5 @@
-//! Notices when the destination of a backup is emptied or replaced. Writes alone do not reveal this: they
-//! also succeed in the empty folder that remains when a share is not mounted.
+//! Detects that the destination of a backup has been emptied or replaced. Writes alone do not reveal this: if
+//! a network share is not mounted, they succeed in its empty mount point.
 
 use anyhow::ensure;
 use thiserror::Error;
@@ -7,12 +7,12 @@ use thiserror::Error;
 use super::protobuf::Message;
 use super::{Bucket, Moment, objects};
 
-/// The upload has forgotten its history, and selects one again in its next step.
+/// The destination was emptied or replaced. After this error, the upload's next step selects a history again.
 #[derive(Debug, Error)]
 #[error("the destination was emptied or replaced, for example by a mount: uploading what it lacks")]
 pub(crate) struct DestinationChanged;
 
-/// Objects that the destination must have if it is still the one that the upload began with.
+/// Objects that the upload has written or listed. If one of them is missing, the destination has changed.
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
     /// The objects written since the last check, preceded by one object that passed that check. This older
@@ -22,7 +22,7 @@ pub(super) struct Witnesses {
 }
 
 impl Witnesses {
-    /// Starts over with objects that a listing has just shown.
+    /// Replaces all witnesses with `names`, which the caller has just found in a listing.
     pub(super) fn reset(&mut self, names: impl IntoIterator<Item = String>) {
         self.names = names.into_iter().collect();
     }
@@ -36,7 +36,8 @@ impl Witnesses {
         Ok(bytes)
     }
 
-    /// Replaces the objects `deleted`, which the upload is about to delete, with an older object.
+    /// Stops checking for the objects in `deleted`, which the upload is about to delete, and checks for the
+    /// object `older` instead.
     pub(super) fn replace(&mut self, deleted: &[String], older: Option<String>) {
         self.names.retain(|name| !deleted.contains(name));
         self.names.splice(..0, older);

@@ -1,5 +1,6 @@
 //! The part of the Protocol Buffers wire format that backup objects use: varints and length-delimited fields.
-//! A library would add a second major version of `syn` to the build of every service, for six small messages.
+//! There are only six small messages, and a protobuf library would add a second major version of `syn` to the
+//! build of every service.
 
 use bytes::{Buf as _, Bytes};
 use ovid_agent::wire::{put_number, take_number};
@@ -50,7 +51,7 @@ macro_rules! message {
 }
 pub(super) use message;
 
-/// A field as it was read.
+/// The raw value of a field, by wire type.
 pub(super) enum Value {
     Number(u64),
     Bytes(Bytes),
@@ -58,7 +59,7 @@ pub(super) enum Value {
     Fixed,
 }
 
-/// The type of a field. A single number or string is omitted if it is zero or empty.
+/// A type that a field can have. A non-repeated number or string is not written if it is zero or empty.
 pub(super) trait Field {
     fn write(&self, tag: u64, out: &mut Vec<u8>);
     fn read(&mut self, value: Value) -> Option<()>;

@@ -280,7 +280,7 @@ fn a_destination_that_was_emptied_or_replaced_is_filled_again() {
     log.commit("first");
     let mut upload = log.lead();
     log.upload(&mut upload, &share);
-    // The log is idle during the first change. The share is outdated when it returns.
+    // The share is unmounted while the log is idle. When it is mounted again, it lacks the latest records.
     for (bucket, record) in [(&empty, None), (&share, Some("third"))] {
         log.now.0 += 1;
         if let Some(record) = record {

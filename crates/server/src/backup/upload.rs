@@ -181,7 +181,8 @@ impl Upload {
         position: Position,
     ) -> anyhow::Result<CurrentHistory> {
         let fresh = self.rng.number();
-        // A replicated log has its own identity, so its stored identity only marks that a backup has run.
+        // A replicated log takes its identity from its Raft state. For such a log, the identity stored here
+        // only records that a backup has run before.
         let stored = source.on_disk(move |disk| Ok(disk.backup_identity(fresh)))?;
         let had_backup = *self.had_backup.get_or_insert(stored.as_ref().is_ok_and(|stored| *stored != fresh));
         let identity = if self.settings.log_type.is_replicated {

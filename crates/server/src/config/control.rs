@@ -18,8 +18,8 @@ impl BoxSettings {
         Some(SocketAddr::new(ip, control.port()))
     }
 
-    /// Where the box at `on` opens its control port if the default address is taken. `None` if the settings
-    /// name another address, or none.
+    /// The fallback address for the control port of the box at `on`, used if the default address is taken.
+    /// `None` if the settings specify a non-default address or disable the control port.
     #[doc(hidden)]
     pub fn spare_control_of(&self, on: BoxAddress) -> Option<SocketAddr> {
         (self.control == Some(default_of(on))).then(|| spare_of(on))
@@ -27,8 +27,8 @@ impl BoxSettings {
 }
 
 impl Configuration {
-    /// Whether the default control port of the box at `on` would get in the way of a port that the file names
-    /// for the same machine: a box, a box's setting, or an address among an agent's attributes.
+    /// Whether the configuration needs the default control address of the box at `on` for something else on
+    /// the same machine: a box's own address, a control or HTTP port, or an address in an agent's attributes.
     #[doc(hidden)]
     pub fn needs_default_control_port(&self, on: BoxAddress) -> bool {
         let control = default_of(on);
@@ -41,7 +41,8 @@ impl Configuration {
             [control, settings.http.as_ref().map(|http| http.at)]
         });
         let agents = self.agents.values().filter(|entry| is_near(entry.on));
-        // A box on loopback has always had this port, so addresses in the file may well refer to it.
+        // A box on loopback keeps its default control port, as in all earlier versions. A matching address in
+        // the file may therefore be a reference to that control port rather than a conflict.
         loopback_of(on).is_none()
             && (ports.flatten().chain(self.boxes().into_iter().map(BoxAddress::socket)).any(clashes)
                 || agents.flat_map(|entry| entry.attrs.0.values()).any(|value| mentions(value, &clashes)))
@@ -54,9 +55,9 @@ pub(super) fn default_of(on: BoxAddress) -> SocketAddr {
     on.port().checked_add(CONTROL_PORT_ABOVE).map_or_else(|| spare_of(on), |port| SocketAddr::new(ip, port))
 }
 
-/// An address in 127.128.0.0/9 that depends on the box's address, so that boxes on one machine get different
-/// ones. It uses the box's own port number: since the box holds that port, no other program can have bound it
-/// on the wildcard address.
+/// The fallback address of a control port. Its IP address is in 127.128.0.0/9 and is a hash of the box's
+/// address, so that boxes on one machine do not collide. Its port number is the box's own: since the box
+/// holds that port, no other program can have bound it on the wildcard address.
 fn spare_of(on: BoxAddress) -> SocketAddr {
     let [b, c, d, ..] = scramble(fnv(&on.to_string())).to_be_bytes();
     SocketAddr::new(Ipv4Addr::new(127, b | 128, c, d.clamp(1, 254)).into(), on.port())
@@ -104,7 +105,8 @@ pub(super) fn conflicts(
     for on in boxes {
         let settings = configuration.settings_of(on);
         let http = settings.http.as_ref().map(|http| http.reached_at(on));
-        // The default of a box that is not on loopback gives way: see `needs_default_control_port`.
+        // If a box is not on loopback, its default control port cannot conflict, because the box would switch
+        // to the fallback address. See `needs_default_control_port`.
         let control = settings.control_of(on).filter(|at| loopback_of(on).is_some() || *at != default_of(on));
         for (setting, at) in [("control", control), ("http", http)] {
             let Some(at) = at else { continue };

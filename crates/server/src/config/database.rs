@@ -15,7 +15,8 @@ use postgres::config::{Host, SslMode};
 pub(crate) struct Settings {
     /// The driver's settings for each host, in the order of the URL.
     pub(crate) hosts: Vec<Config>,
-    /// The TLS modes to try on a host, for as long as it refuses the connection.
+    /// The TLS modes to try on each host, in order. The next mode is tried if the database rejects the
+    /// connection.
     pub(crate) modes: &'static [SslMode],
     pub(crate) verification: Verification,
     pub(crate) passfile: Option<String>,
@@ -52,7 +53,8 @@ struct Query {
     sslrootcert: Option<String>,
     passfile: Option<String>,
     target_session_attrs: Option<String>,
-    /// The driver's parameters that select a host, and all its others. Each ends with `&`.
+    /// The driver's parameters: `addresses` has those that select a host, and `others` has the rest. Each
+    /// parameter ends with `&`.
     addresses: String,
     others: String,
 }
@@ -80,7 +82,8 @@ pub(crate) fn settings(database: &Database) -> Result<Settings, String> {
             ("require" | "verify-full", Some(file)) => {
                 (&[SslMode::Require], Verification::Authority(file.into()))
             }
-            // Anyone can get a certificate from the system's authorities for some host.
+            // `verify-ca` does not check the host name, and anyone can get a certificate for a host of their
+            // own from the system's authorities. This combination would therefore authenticate nobody.
             ("verify-ca", Some("system")) => {
                 return Err("sslrootcert=system needs sslmode=verify-full".into());
             }
@@ -133,7 +136,7 @@ impl Query {
                         if is_listed("hostaddr port") { &mut query.addresses } else { &mut query.others };
                     list.extend([parameter.as_str(), "&"]);
                 }
-                // The name may be the rest of a password.
+                // Do not quote the parameter's name: it may be the rest of a password with an unescaped `&`.
                 _ if follows_password && !is_listed(OTHER_LIBPQ_PARAMETERS) => {
                     return Err(
                         "a parameter after password is not supported; write & in a password as %26".into()
@@ -147,8 +150,8 @@ impl Query {
     }
 }
 
-/// Splits the URL into the driver's settings for one host each, because the password and the choice between
-/// the hosts may depend on the host.
+/// Builds separate driver settings for each host in the URL, because each host may have its own password and
+/// is checked for suitability on its own.
 fn hosts(base: &str, query: &Query) -> Result<Vec<Config>, &'static str> {
     let parse = |url: String| url.parse::<Config>().map_err(|_| Database::FORM);
     let all = parse(format!("{base}?{}{}", query.addresses, query.others))?;

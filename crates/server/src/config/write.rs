@@ -62,7 +62,8 @@ fn attrs(on: BoxAddress, settings: &BoxSettings) -> Value {
         "duplicate": settings.duplicate.to_string(),
         "delay_ms": u64::try_from(settings.delay.as_millis()).unwrap_or(u64::MAX),
     });
-    // Boxes of earlier versions refuse a configuration that names one control address for several machines.
+    // Omit the default control address. Boxes on different machines can have the same default, and earlier
+    // versions reject a configuration that lists one control address for several boxes.
     if settings.control != Some(control::default_of(on)) {
         attrs["control"] = settings.control.map_or(Value::Bool(false), |at| Value::String(at.to_string()));
     }

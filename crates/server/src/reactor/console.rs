@@ -44,7 +44,6 @@ impl Console {
         Ok(Self { conn, input, output })
     }
 
-    /// The connection id of the console.
     pub(super) fn conn(&self) -> ConnId {
         self.conn
     }

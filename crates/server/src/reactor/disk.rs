@@ -1,7 +1,7 @@
 //! The disk threads, which read and write the agents' logs. Up to a limit, each log has its own thread, so
 //! that one shard does not wait for another shard's sync. The kernel merges the cache flushes of concurrent
-//! syncs. Rows are committed in the background ([`LogStore::submit`]), because every log that a server runs
-//! can rebuild them from its entries.
+//! syncs. Rows are committed in the background ([`LogStore::submit`]). This is safe because every log can
+//! rebuild its rows from its entries after a crash.
 //!
 //! The requests from one iteration of the event loop are sent to each thread as one batch, through a bounded
 //! channel. The loop never blocks on a channel, so a thread that is waiting to deliver a response cannot

@@ -1,6 +1,6 @@
-//! Batches the frames between boxes. The messages that a turn produces for one peer are sent with one write,
-//! whichever logs or other agents they come from. A lab's server sends at once, because its master expects a
-//! message to be on its way when the command returns.
+//! Batches the frames between boxes. All messages for one peer from one iteration of the event loop are sent
+//! in a single write, even if they come from different agents. A lab server does not batch, because its
+//! master expects a message to be on its way when the command returns.
 
 use super::Reactor;
 use crate::server::{ConnId, Server};

@@ -89,7 +89,7 @@ impl Reactor {
         });
     }
 
-    /// Registers the socket that `open` creates, or tells the server why there is none.
+    /// Registers the socket that `open` creates. If that fails, reports the error to the server.
     fn add_socket(
         &mut self,
         conn: ConnId,

@@ -1,17 +1,18 @@
-//! Opportunistic TLS (RFC 7435), for peers without certificates, some of which run a version without TLS. It
-//! protects against passive eavesdroppers only. It applies to the ports and connections for which agents ask
-//! for TLS, and only suits protocols in which the dialling side speaks first.
+//! Opportunistic TLS (RFC 7435) encrypts connections between peers that have no certificates, and can fall
+//! back to plaintext for a peer that runs a version without TLS. It protects against passive eavesdroppers
+//! only. It applies wherever an agent requests TLS for a port or connection, and works only for protocols in
+//! which the dialling side speaks first.
 //!
 //! **Accepting.** The first bytes show whether the peer starts a TLS handshake.
 //!
-//! **Dialling.** Every connection starts with TLS, so an upgraded peer needs no announcement. A peer without
-//! TLS does not understand the `ClientHello`, and closes the connection without a reply. The reactor then
-//! dials again under the same connection id, so the agent sees one dial with one timeout.
+//! **Dialling.** Every connection tries TLS first, so a peer need not announce that it supports TLS. A peer
+//! without TLS does not understand the `ClientHello`, and closes the connection without a reply. The reactor
+//! then dials again under the same connection id, so the agent sees one dial with one timeout.
 //!
 //! **Invariants.**
 //! - A dial falls back to plaintext only if the peer has closed [`TLS_ATTEMPTS`] connections in a row without
 //!   sending a byte. A timeout or an error in the handshake fails the dial.
-//! - No byte of an agent is sent or delivered in plaintext before a warning has named the peer.
+//! - A warning that names the peer is logged before any agent data is sent or delivered in plaintext.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

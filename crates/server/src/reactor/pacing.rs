@@ -1,11 +1,12 @@
 //! Writes to [paced](ovid_agent::NetworkRequest::pace) connections, whose peers need whole frames in each
 //! read.
 //!
-//! A read returns the segments that have arrived, so no segment may end inside a frame. The kernel cuts at
-//! arbitrary places in two cases. It merges writes that wait for the congestion window, which `MSG_EOR`
-//! prevents. And when the receive window is nearly closed, it probes with as many bytes as still fit. So a
-//! write is held back until the receive window has room for it. No event reports that the window has opened,
-//! so it is polled with exponential backoff.
+//! A read returns whichever TCP segments have arrived, so no segment may end inside a frame. There are two
+//! cases in which the kernel ends a segment at an arbitrary byte. First, it merges writes that are waiting
+//! for the congestion window; `MSG_EOR` prevents this. Second, when the receive window is nearly closed, it
+//! sends a probe with as many bytes as still fit. To prevent this, a write is held back until the receive
+//! window has room for it. No event reports that the window has opened, so the window is polled with
+//! exponential backoff.
 
 use std::time::Duration;
 
@@ -32,19 +33,19 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    /// Whether a part of `part_bytes` may be written while the window has `room_bytes` left. A peer announces
-    /// a larger window only if it has at least doubled (RFC 9293, section 3.8.6.2.2), so waiting for a large
-    /// share of it could take forever.
+    /// Whether a part of `part_bytes` may be written while the window has `room_bytes` left. A peer
+    /// advertises a larger window only once the window has at least doubled (RFC 9293, section 3.8.6.2.2), so
+    /// waiting for more than half of the largest window could take forever.
     fn fits(&self, part_bytes: usize, room_bytes: usize) -> bool {
         room_bytes >= part_bytes.min(self.window_bytes_max / 2).min(PART_BYTES_MAX)
     }
 
-    /// Whether the peer may lack bytes that were written. Even acknowledged bytes may never be read: a window
-    /// that has shrunk shows that they are piling up in the peer's kernel.
+    /// Whether some of the bytes written may not have reached the peer's program. Even acknowledged bytes may
+    /// never be read: a window that has shrunk shows that they are piling up in the peer's kernel.
     fn is_peer_behind(&self, window: Option<SendWindow>) -> bool {
         match window {
             Some(window) => window.unacknowledged_bytes > 0 || window.bytes < self.window_bytes_max / 2,
-            // If the kernel has reported a window before, the connection has been reset since.
+            // If the kernel used to report a window and no longer does, the connection has been reset.
             None => self.window_bytes_max > 0,
         }
     }
@@ -115,7 +116,7 @@ impl Reactor {
     }
 }
 
-/// A longer part needs several segments anyway, so it waits only for this much room.
+/// The most room in the receive window that a write waits for. A longer write needs several segments anyway.
 const PART_BYTES_MAX: usize = 2560;
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);

@@ -207,8 +207,8 @@ impl Socket {
         Ok(if dialled { Progress::Dialled } else { Progress::Accepted })
     }
 
-    /// Advances the negotiation without consuming the peer's first bytes. A peer that closes before sending
-    /// any is reported as a reset, whichever way it closed.
+    /// Peeks at the peer's first bytes to find out whether it speaks TLS. If the peer closes without sending
+    /// anything, reports a connection reset, even if the close was graceful.
     fn peek_front(&mut self) -> io::Result<()> {
         self.push();
         let mut front = [0; FRONT_BYTES];

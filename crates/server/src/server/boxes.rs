@@ -114,8 +114,8 @@ pub(super) struct BoxRole {
     secret: Option<Secret>,
     calendar: Calendar,
     frames_dropped: u64,
-    /// Frames dropped because their destination agent had not started yet, or because the link to its box was
-    /// missing for a reason that `NOT_REACHED` covers. Not included in `frames_dropped`.
+    /// Frames dropped for one of the expected reasons, `NOT_STARTED` and `NOT_REACHED`. Not included in
+    /// `frames_dropped`.
     frames_early: u64,
     /// The number of range scans requested by agents whose log stores no rows.
     scans_without_rows: u64,

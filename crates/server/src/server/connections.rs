@@ -76,11 +76,12 @@ pub(super) struct Connection {
 /// Whether a connection is [paced](ovid_agent::NetworkRequest::pace).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pacing {
-    /// The connection's framing does not allow it.
+    /// The connection's framing does not support pacing.
     Unsupported,
     Off,
     On {
-        /// Whether the host has last reported that the peer may lack bytes that have left the queue.
+        /// Whether, according to the host's last report, the peer may not have received all the bytes that
+        /// have left the queue.
         is_peer_behind: bool,
     },
 }
@@ -439,7 +440,7 @@ impl Connection {
         }
     }
 
-    /// Whether the connection is open and paced, and its peer may lack some of the agent's bytes.
+    /// Whether the connection is open and paced, and its peer may not have received all of the agent's bytes.
     pub(super) fn is_backlogged(&self) -> bool {
         let Pacing::On { is_peer_behind } = self.pacing else { return false };
         self.stage == Stage::Open && (is_peer_behind || !self.queue.is_empty())

@@ -69,7 +69,8 @@ pub(super) struct Link {
     reader: Option<Reader>,
 }
 
-/// The traffic at and since the last heartbeat tick, which decides whether a ping can be skipped.
+/// What a link has sent at the last heartbeat tick and since then. Decides whether the next ping can be
+/// skipped.
 #[derive(Debug, Default)]
 struct Pings {
     sent_since_tick: bool,
@@ -134,7 +135,6 @@ impl Reader {
         }
     }
 
-    /// Sets the peer.
     fn identify(&mut self, sender: ServerId) {
         if let Self::Lines { peer, msg_prefix, .. } = self {
             *peer = sender;

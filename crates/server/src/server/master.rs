@@ -152,7 +152,8 @@ impl Masters {
     ) {
         let Some(master) = self.by_conn.get_mut(&conn).filter(|master| !master.leaving) else { return };
         master.last_received = now;
-        // Any web page can make a browser post to a loopback port. The lines of the body would be commands.
+        // Reject HTTP. Any web page can make a browser send a POST request to a loopback port, and the lines
+        // of its body would be executed as commands.
         if master.bytes_received == 0 && !master.console && bytes.starts_with(b"POST /") {
             note_bad_line(&mut master.bad_lines, conn, "an HTTP request");
             return master.leave("error this port does not speak HTTP".to_owned());

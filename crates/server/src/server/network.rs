@@ -259,7 +259,8 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Tells the agent of a paced connection if the peer may lack some of its bytes.
+    /// If the peer of a paced connection may not have received all the bytes sent to it, notifies the agent
+    /// with an empty `Frames` event.
     fn announce_backlog(&mut self, conn: ConnId, now: Time) {
         if let Some(connection) = self.connections.get(conn).filter(|connection| connection.is_backlogged()) {
             let event = NetworkEvent::Frames { conn: conn_of(conn), frames: LengthFrames::default() };

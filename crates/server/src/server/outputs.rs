@@ -51,10 +51,10 @@ pub enum Action {
         /// moved into the folder.
         former: Option<String>,
     },
-    /// Write to a log, after all earlier writes. Call `store_stored` when the write is durable,
-    /// or `log_failed`. Writes are numbered from 1 each time the log is opened. A [`Write::Apply`] may be
-    /// confirmed before its rows are durable, provided that the host keeps the entries that produced them,
-    /// and makes the rows durable before it answers a read of them.
+    /// Write to a log, after all earlier writes. Call `store_stored` when the write is durable, or
+    /// `log_failed`. Writes are numbered from 1 each time the log is opened. The host may confirm a
+    /// [`Write::Apply`] before its rows are durable. It must then keep the entries that produced those rows,
+    /// and make the rows durable before reading them.
     Write { log: LogId, write: Write },
     /// Read from a log, after all earlier writes. Call `store_found` if the request has a result.
     Read { log: LogId, read: Read },
@@ -133,7 +133,6 @@ impl Outputs {
         ListenerId(self.new_conn().0)
     }
 
-    /// Adds an action.
     pub fn act(&mut self, action: Action) {
         self.actions.push_back(action);
     }

@@ -1,8 +1,9 @@
 //! Backup objects as files in a folder, under the same names as in S3, so that a backup can be copied between
 //! a folder and a bucket.
 //!
-//! An object is written to `<name>#<number>`, synced, and renamed. Listings skip such files, so a crash never
-//! exposes half an object. Two writers of one object, such as an old and a new leader, get different numbers.
+//! An object is written to the temporary file `<name>#<number>`, synced, and renamed. Listings skip temporary
+//! files, so a crash never exposes half an object. Two writers of one object, such as an old and a new
+//! leader, get different numbers.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write as _};
@@ -47,7 +48,7 @@ impl Folder {
         Err(io::Error::other(format!("too many unfinished copies of {name}: delete the files {name}#*")))
     }
 
-    /// Removes an object, and the folders that this leaves empty.
+    /// Removes an object, and any parent folders that become empty.
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.0.join(name);
         if unless_missing(fs::remove_file(&path))?.is_some() {

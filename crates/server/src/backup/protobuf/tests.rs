@@ -1,4 +1,4 @@
-//! Compares the encoding with that of prost, with which earlier versions wrote backups.
+//! Compares the encoding with that of `prost`, the library that earlier versions used to write backups.
 
 use bytes::Bytes;
 use proptest::collection::vec;

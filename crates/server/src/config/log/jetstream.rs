@@ -118,7 +118,7 @@ impl JetStreamChoice {
     }
 }
 
-/// Gives each log without a `members` list all agents that use its stream as members. Also checks that no two
+/// If a log has no `members` list, makes all agents that use its stream its members. Also checks that no two
 /// logs share a stream.
 pub(super) fn complete(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
     let choices: BTreeMap<AgentId, JetStreamChoice> = configuration

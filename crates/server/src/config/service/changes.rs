@@ -73,7 +73,7 @@ impl Configuration {
         self.agents.iter().any(|(id, entry)| id.as_str() == agent && entry.log == LogChoice::Local)
     }
 
-    /// Returns one line for each service that has a shard from which no voter is in `reports`.
+    /// Returns one line for each service in which some shard has none of its voters in `reports`.
     pub fn unseen_shards(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
         let is_seen =
             |(id, entry): &(&AgentId, &Entry)| !entry.is_standby(id) && reports.contains_key(id.as_str());

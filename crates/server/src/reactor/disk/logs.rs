@@ -64,7 +64,8 @@ impl Logs {
         }
     }
 
-    /// Checks the space of all logs if `is_periodic` is set, and otherwise of those that have written much.
+    /// Checks the free disk space. A periodic check covers all logs. Any other check covers only the logs
+    /// whose disk usage has changed significantly.
     fn check_space(&mut self, is_periodic: bool, responses: &mut Vec<Response>) {
         let mut failed = Vec::new();
         for (log, store) in

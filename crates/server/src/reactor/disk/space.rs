@@ -1,5 +1,5 @@
-//! Decides which reports on disk space reach the event loop, and when a log that has run out of space is
-//! opened again.
+//! Decides which disk space reports are sent to the event loop, and when to reopen a log that has run out of
+//! space.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use ovid_store::{StoreError, has_room_to_open};
 use super::Response;
 use crate::server::LogId;
 
-/// How often a thread checks the space of all its logs. Times in this module are counted in such checks.
+/// How often a disk thread checks the free space for all its logs. This interval is the unit of all times and
+/// delays in this module.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -21,14 +22,15 @@ pub(super) struct SpaceWatch {
     reported: BTreeMap<LogId, (DiskSpace, bool)>,
     /// The logs that have failed for lack of space, each with its folder and the earliest time to reopen it.
     starved: BTreeMap<LogId, (PathBuf, u64)>,
-    /// For each folder, the time of its last such failure and the delay that followed.
+    /// For each folder, the time at which its log last ran out of space, and the delay before reopening it.
     delays: BTreeMap<PathBuf, (u64, u64)>,
     checks: u64,
 }
 
 impl SpaceWatch {
-    /// Returns the response for the result of a check, unless there is nothing new in it. Once a disk has
-    /// been full, every result is passed on, because a replicated log relays them over links that may fail.
+    /// Converts the result of a space check into a response, or returns `None` if little has changed. Once a
+    /// disk has been full, every result is reported: a replicated log forwards these reports to other
+    /// members, and a single report could be lost with a link.
     pub(super) fn report(&mut self, log: LogId, path: &Path, space: DiskSpace) -> Option<Response> {
         let (last, has_been_full) = self.reported.entry(log).or_default();
         let (path, free_bytes) = (path.display(), space.free_bytes);

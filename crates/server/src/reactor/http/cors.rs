@@ -20,7 +20,7 @@ pub(super) struct CorsHeaders {
 }
 
 impl Cors {
-    /// Returns `None` if no origin is listed by name.
+    /// Returns `None` if `origins` has no valid entry other than `*`.
     pub(super) fn new(origins: &[String]) -> Option<Self> {
         let named = origins.iter().map(|origin| origin.trim_end_matches('/')).filter(|origin| *origin != "*");
         let named: Vec<_> = named.filter_map(|origin| HeaderValue::from_str(origin).ok()).collect();
@@ -44,7 +44,8 @@ impl Cors {
 }
 
 impl CorsHeaders {
-    /// Replaces the agent's headers of the same names, but adds to its `Vary`.
+    /// Adds these headers to `response`. They replace any headers of the same name that the agent has set,
+    /// except for `Vary`, which is appended to.
     pub(super) fn add_to(self, response: &mut HeaderMap) {
         response.append(VARY, HeaderValue::from_static(VARIES_WITH));
         response.extend(self.headers);

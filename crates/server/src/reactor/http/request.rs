@@ -171,7 +171,8 @@ fn read_head(head: &Parts) -> Result<HttpRequest, HttpResponse> {
     // Agents see HEAD as GET. The server omits the response body.
     let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
     let mut request = HttpRequest::new(method.as_str(), target);
-    // The decoded path cannot tell `%252F` from `%2F`, nor show bytes that are not UTF-8.
+    // Pass on the raw path too if decoding loses information: `%252F` and `%2F` decode to the same text, and
+    // bytes that are not UTF-8 are replaced.
     if head.uri.path().contains("%25") || request.path.contains(char::REPLACEMENT_CHARACTER) {
         request = request.with_header(":path", head.uri.path());
     }

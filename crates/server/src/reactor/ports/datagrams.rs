@@ -61,8 +61,8 @@ impl Datagrams {
 
     /// Reads the next datagram into `buffer`. Returns its length and its sender.
     pub(super) fn receive(&mut self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
-        // Keep reading after an error: each datagram that was sent to a closed port causes one on this
-        // socket.
+        // Keep reading after an error: this socket reports one error for each datagram that it has sent to a
+        // closed port.
         for _ in 0..DATAGRAMS_PER_TURN {
             match self.socket.recv_from(buffer) {
                 Ok(received) => return Some(received),

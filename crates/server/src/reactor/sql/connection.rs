@@ -57,7 +57,7 @@ impl SqlConnection {
     }
 }
 
-/// Keeps only the main message of a database error, because its details may quote rows, which contain user
+/// Keeps only the main message of a database error, because the error's details may quote rows with user
 /// data.
 pub(super) fn without_details(error: anyhow::Error) -> anyhow::Error {
     let refusal = error.downcast_ref().and_then(postgres::Error::as_db_error);

@@ -1,4 +1,5 @@
-//! TLS 1.3 between peers that have no authority in common. It encrypts, but authenticates nobody.
+//! TLS 1.3 between peers that have no certificate authority in common. It provides encryption without
+//! authentication.
 
 use std::io;
 use std::net::IpAddr;

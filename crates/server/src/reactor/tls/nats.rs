@@ -1,4 +1,4 @@
-//! TLS towards NATS servers.
+//! TLS for connections to NATS servers.
 //!
 //! By default, a NATS server sends one plaintext `INFO` line and then expects the TLS handshake. With
 //! `handshake_first`, it is silent until the handshake is done. The client serves both kinds of server by
@@ -21,8 +21,9 @@ use crate::reactor::http::client_tls;
 impl Session {
     /// Creates the client side of a session with the NATS server `host`, which has resolved to `ip`.
     ///
-    /// The server's certificate must be signed by the CA in the file `authority`, or else by the box's CA, or
-    /// else by a CA of the system. The box's own certificate, if any, is presented on request.
+    /// The server's certificate must be signed by the CA in the file `authority`. If no file is given, the
+    /// box's CA is used, or the system's root certificates if the box has no CA. The box's own certificate,
+    /// if any, is presented on request.
     pub(in crate::reactor) fn dial_nats(
         host: IpAddr,
         ip: IpAddr,

@@ -24,7 +24,7 @@ impl Trust {
         Ok(Self(Arc::new(config)))
     }
 
-    /// Like [`Trust::load`], but accepts a certificate from this authority whichever host it names.
+    /// Like [`Trust::load`], but does not check the host name in a server's certificate.
     #[cfg_attr(not(feature = "full"), expect(dead_code, reason = "only Postgres needs it"))]
     pub(in crate::reactor) fn load_for_any_host(authority: &Path) -> anyhow::Result<Self> {
         let mut config = Arc::unwrap_or_clone(Self::load(authority)?.0);

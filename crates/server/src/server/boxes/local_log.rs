@@ -293,7 +293,8 @@ impl LocalLog {
         matches!(self.stage, Stage::Open) && self.rows.as_ref().is_some_and(is_behind)
     }
 
-    /// Compacts the log up to `wanted` because the disk asks for it, as far as the rows cover it.
+    /// Frees disk space when the host asks for compaction up to `wanted`. If the stored rows are up to date
+    /// and cover `wanted`, compacts all the records that they cover. Otherwise does nothing.
     pub(super) fn compact_for_space(&mut self, wanted: Index, out: &mut Outputs) {
         let rows = self.rows.as_ref().filter(|rows| rows.delivered_bytes == 0 && rows.writing.is_none());
         if let Some(rows) = rows.filter(|rows| (Index(1)..=rows.delivered).contains(&wanted))

@@ -52,7 +52,7 @@ impl Log {
 #[derive(Debug, Default)]
 pub(super) struct Logs {
     by_agent: BTreeMap<Peer, Log>,
-    /// The last report on the disk of each agent's log.
+    /// The latest disk space report for each agent's log.
     pub(super) space: BTreeMap<Peer, DiskSpace>,
     ids_used: u64,
 }

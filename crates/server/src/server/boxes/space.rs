@@ -1,5 +1,5 @@
-//! Disk space: passes the host's reports to the agents and to the status, and restarts an agent whose log
-//! has run out of space once there is room again.
+//! Handles the host's disk space reports: passes them to the agents and shows them in the status. If an
+//! agent's log has run out of space, restarts the agent once there is room again.
 
 use log::warn;
 use ovid_agent::time::Time;
@@ -15,8 +15,8 @@ impl Core<BoxRole> {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
         let was_full = self.role.logs.space.insert(agent, space).is_some_and(|before| before.is_full);
         let Some(local) = self.role.logs.local(agent) else { return self.tell_space(agent, space, now) };
-        // Deletions free space only once they have reached the rows, so on a full disk the rows are written
-        // without waiting for more changes.
+        // Deleting data frees space only once the changed rows are written. So if space is short, write them
+        // now instead of waiting for more changes.
         if (space.is_full || space.compact_upto > Index(0)) && local.has_unwritten_rows() {
             self.write_rows(agent);
         } else {
@@ -27,7 +27,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Tells an agent that has just started if its disk was found full while its log was being read.
+    /// Call after an agent has started. If its disk was reported full while its log was being replayed,
+    /// passes that report to the agent.
     pub(super) fn deliver_space(&mut self, agent: Peer, now: Time) {
         if let Some(space) = self.role.logs.space.get(&agent).copied().filter(|space| space.is_full) {
             self.tell_space(agent, space, now);
@@ -41,8 +42,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A failed log does not know which of its last writes have reached the disk, so its agent recovers as it
-    /// would after a crash.
+    /// Restarts the agent of a log that ran out of space. A failed log does not know which of its last writes
+    /// have reached the disk, so the agent must recover as it would after a crash.
     pub(in crate::server) fn store_has_room(&mut self, log: LogId, now: Time) {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
         warn!("server: reopening a log whose disk has room again agent={}", self.role.agent_name(agent));

@@ -50,14 +50,16 @@ impl Roster {
         Self { own: own_number, members, places: BTreeMap::new() }
     }
 
-    /// Adds a DNS result: the host name that the placeholder address `host` stands for resolves to `at`.
+    /// Adds a DNS result: a host name resolves to `at`. `host` is the placeholder IP address that stands for
+    /// the name.
     #[must_use]
     pub fn with_place(mut self, host: IpAddr, at: &[IpAddr]) -> Self {
         self.locate(host, at);
         self
     }
 
-    /// Notes that the host name that the placeholder address `host` stands for now resolves to `at`.
+    /// Notes that a host name now resolves to `at`. `host` is the placeholder IP address that stands for the
+    /// name.
     pub(in crate::server) fn locate(&mut self, host: IpAddr, at: &[IpAddr]) {
         self.places.insert(host, at.to_vec());
     }
@@ -86,7 +88,6 @@ impl Roster {
         Some(id)
     }
 
-    /// Removes a box.
     pub(in crate::server) fn remove(&mut self, id: ServerId) {
         if let Members::Boxes { removed, .. } = &mut self.members {
             removed[id.index()] = true;

@@ -27,9 +27,9 @@ pub struct Client<C> {
 /// What the owner of a [`Client`] has to do.
 pub enum Event<C> {
     Send(Message),
-    /// A command has ended. With status 504, its outcome is unknown.
+    /// The result of a command. Status 504 means that its outcome is unknown.
     Replied(C, Response),
-    /// A query has ended.
+    /// The result of a query.
     Answered(C, Response),
 }
 
@@ -39,7 +39,7 @@ pub struct Timing {
     pub timeout: Duration,
     /// How long to wait before a request is first resent.
     pub backoff: Duration,
-    /// How long a replica holds one query of a long poll.
+    /// How long a replica may hold back an unchanged answer. A long poll that waits longer repeats its query.
     pub hold: Duration,
     /// How long replicas remember an idempotency key.
     pub idempotency: Duration,
@@ -73,7 +73,8 @@ impl<C: Copy + Ord> Client<C> {
         self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
     }
 
-    /// Starts a query. The query blocks for up to `wait` while the answer's `ETag` equals the query's.
+    /// Starts a query. For a long poll, `wait` is how long to wait for an answer whose entity tag (`ETag`)
+    /// differs from the one in `query`.
     pub fn query(&mut self, now: Time, caller: C, query: Query, wait: Duration) {
         self.queries.add(now, caller, query, wait, &mut self.events);
         self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
@@ -109,8 +110,8 @@ impl<C: Copy + Ord> Client<C> {
         self.queries.resend(now, &mut self.events);
     }
 
-    /// Ends the commands and the linearizable queries with status 504, and the stale queries too if
-    /// `even_stale` is set.
+    /// Fails all pending commands and linearizable queries with status 504. If `even_stale` is set, also
+    /// fails the queries that allow stale reads.
     pub fn give_up(&mut self, why: &str, even_stale: bool) {
         self.batches.give_up(why, &mut self.events);
         self.queries.give_up(why, even_stale, &mut self.events);
@@ -155,8 +156,8 @@ impl Retry {
     }
 }
 
-/// The limits for batches and queries in flight. They are lower than the limits of the log's front, which
-/// drops requests when it is full.
+/// The limits for batches and queries in flight. They are lower than the limits of the front (the proxy that
+/// routes requests to the shards), because a full front drops requests.
 pub(crate) const PENDING_MAX: usize = 8192;
 const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);

@@ -31,7 +31,8 @@ pub enum Operation {
         flags: u64,
         condition: Option<Condition>,
     },
-    /// With `cas`, deletes the key only if that is its `ModifyIndex`. A missing key counts as deleted.
+    /// If `cas` is set, deletes the key only if its `ModifyIndex` equals `cas`. A missing key counts as
+    /// deleted.
     Delete {
         cas: Option<u64>,
     },
@@ -95,7 +96,7 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 /// Parses a request whose path starts with [`PATH`].
 pub fn parse(request: &HttpRequest) -> Result<KvRequest, HttpResponse> {
     let key = key_of(request)?;
-    // As in Consul, the value of these parameters does not matter.
+    // As in Consul, these parameters are flags: only their presence matters.
     let has = |name| request.param(name).is_some();
     let operation = match &*request.method {
         "GET" if has("keys") => {

@@ -1,11 +1,11 @@
-//! The service that `ovid bench log` compares with the hand-written ledger.
+//! A minimal service. `ovid bench log` compares it with the ledger, which is written directly as an agent.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Context, StateMachine};
 
-/// Counts the events of one name.
+/// The number of events with a given name.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counter(u64);
 

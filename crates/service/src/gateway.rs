@@ -1,5 +1,5 @@
-//! The client port of a service. The gateway runs inside the service's front, which routes its messages to
-//! the shards. It holds only soft state.
+//! The gateway serves a service's clients. It runs inside the service's front, the proxy that routes the
+//! gateway's messages to the shards. The gateway holds only soft state.
 //!
 //! **Invariant.** A command that is answered with a status from 400 to 499 has not been applied and never
 //! will be. After any other error, its outcome is unknown.

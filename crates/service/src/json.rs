@@ -1,11 +1,12 @@
-//! Serialization that refuses what could not be deserialized again. JSON has no NaN and no infinity, which
-//! `serde_json` writes as `null`, and its parser limits nesting to 128 levels.
+//! JSON serialization that rejects values that could not be deserialized again. There are two cases:
+//! `serde_json` writes NaN and infinity as `null`, and it cannot parse more than 128 levels of nesting.
 
 use serde::Serialize;
 use serde::ser::{self, Error as _};
 use serde_json::{Error, Result, Value};
 
-/// The nesting limit for a command. It leaves room for the state that stores a part of the command.
+/// The nesting limit for a command. It is below the parser's limit, because a state may store part of a
+/// command several levels deep.
 pub(crate) const COMMAND_DEPTH_MAX: usize = 64;
 pub(crate) const DEPTH_MAX: usize = 120;
 
@@ -14,7 +15,8 @@ pub(crate) fn to_string(value: &impl Serialize) -> Result<String> {
     serde_json::to_string(value)
 }
 
-/// The value that a client would parse. `serde_json::to_value` would widen an `f32` instead.
+/// Converts `value` to the JSON value that a client would parse from its text. `serde_json::to_value` gives a
+/// different result, because it widens `f32` to `f64`.
 pub(crate) fn to_value(value: &impl Serialize) -> Result<Value> {
     serde_json::from_str(&serde_json::to_string(value)?)
 }
@@ -24,7 +26,7 @@ pub(crate) fn check(value: &impl Serialize, depth_max: usize) -> Result<()> {
     value.serialize(Check(depth_max))
 }
 
-/// A serializer without output. It holds the number of levels that are left.
+/// A serializer that only validates. It holds the remaining nesting depth.
 #[derive(Clone, Copy)]
 struct Check(usize);
 

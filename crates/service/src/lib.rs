@@ -4,10 +4,10 @@
 //! client ── HTTP ──► gateway ──► front ──► replica ──► log ──► `apply` on every replica
 //! ```
 //!
-//! Every box runs a `gateway` inside the service's [front](ovid_log::front). Its [`client`] batches commands
-//! and retries them until a shard responds. Each member of a shard is a [`Replica`], which proposes the
-//! batches and applies the committed ones to its `state`. A [`Simulation`] runs the same agents under fault
-//! injection.
+//! Every box runs a `gateway` inside the service's [front](ovid_log::front), the proxy that routes requests
+//! to the shards. The gateway's [`client`] batches commands and retries them until a shard responds. Each
+//! member of a shard is a [`Replica`], which proposes the batches and applies the committed ones to its
+//! `state`. A [`Simulation`] runs the same agents under fault injection.
 
 pub mod client;
 pub mod consul_kv;

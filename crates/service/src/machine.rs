@@ -1,4 +1,4 @@
-//! The interface that a builder implements.
+//! The interface that the author of a service implements.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -33,25 +33,27 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
     /// Executes a command. Every replica calls this for every command, in the same order, so the result must
     /// depend only on the arguments: use no clock, random numbers, I/O or hash order.
     ///
-    /// A panic halts the shard until it is restarted with a fixed program.
+    /// A panic halts the shard until you fix the bug and restart its replicas.
     fn apply(&mut self, command: Self::Command, cx: &mut Context<Self::Command>) -> Self::Reply;
 
     /// Answers a query.
     fn query(&self, query: Self::Query) -> Self::Reply;
 
-    /// Names the part of the state that a query reads. A long poll of that query runs again at once only
-    /// after a command has [changed](Context::changed) a part whose name is a prefix of this one, or starts
-    /// with it. With the default, the empty name, it runs again after every command.
+    /// Names the part of the state that a query reads, so that unrelated commands do not wake its long polls.
+    /// A command wakes a long poll if it marks a part as [changed](Context::changed) and either of the two
+    /// names is a prefix of the other. The default is the empty name, with which every command wakes the
+    /// poll.
     fn watches(query: &Self::Query) -> String {
         let _ = query;
         String::new()
     }
 
-    /// Converts the JSON of a state that the earlier version `from` has stored into the JSON of this version.
-    /// An error halts the replica and leaves the stored data unchanged.
+    /// Converts the JSON of a stored state from the earlier version `from` to this version. An error halts
+    /// the replica and leaves the stored data unchanged.
     ///
-    /// Replicas migrate at different positions in the log, or not at all if they replay all of it. The result
-    /// must therefore equal the state that this version computes from the same commands.
+    /// Replicas migrate at different positions in the log, and a replica that replays the whole log does not
+    /// migrate at all. The result must therefore equal the state that this version computes from the same
+    /// commands.
     fn migrate(from: u8, state: Value) -> Result<Value, String> {
         let _ = from;
         Ok(state)
@@ -75,19 +77,22 @@ impl<C> Context<C> {
         Self { now_ms, version, scheduled: Vec::new(), changed: Vec::new() }
     }
 
-    /// The agreed time of this command, in milliseconds since the Unix epoch. It never decreases for a key.
+    /// The time of this command, in milliseconds since the Unix epoch. All replicas agree on it, and it never
+    /// decreases between commands for the same key.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
     /// The highest [`VERSION`](StateMachine::VERSION) that all replicas supported when this command was
-    /// proposed. Change the effect of an existing command only if this has reached the new version.
+    /// proposed. If version N changes the effect of an existing command, keep the old behaviour while this
+    /// method returns less than N.
     pub fn version(&self) -> u8 {
         self.version
     }
 
-    /// Applies `command` to this state once, after `delay` (at least 1 ms) and before any later command. Its
-    /// reply is discarded. It survives crashes and resharding, and cannot be cancelled.
+    /// Schedules `command` to be applied to this state once, after `delay` (at least 1 ms). It runs before
+    /// any command with a later time, and its reply is discarded. A scheduled command survives crashes and
+    /// resharding, and cannot be cancelled.
     pub fn schedule(&mut self, delay: Duration, command: C) {
         let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX).max(1);
         self.scheduled.push((self.now_ms.saturating_add(delay_ms), command));
@@ -141,7 +146,7 @@ pub(crate) fn key_of<S: StateMachine>(command: &str) -> Result<Arc<str>, String>
     catch(|| S::KEY.map_or("", |key| key(&command)).into())
 }
 
-/// Runs the builder's code, and returns the message of a panic as an error.
+/// Runs the service's own code. If that code panics, returns the panic message as an error.
 pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| ovid_sim::panic_text(&*panic))
 }

@@ -20,7 +20,8 @@ pub enum Message {
         stamp: Stamp,
     },
     Query(Query),
-    /// One response per command of a batch, or none if the responses were lost in a move to another shard.
+    /// One response per command of a batch. The list is empty if the responses were dropped when the key
+    /// moved to another shard.
     Replies {
         call: u64,
         responses: Vec<Response>,
@@ -55,12 +56,13 @@ pub struct Command {
     pub idempotency_key: Option<Arc<str>>,
 }
 
-/// What a replica adds to a record when it proposes it.
+/// The metadata that a replica adds to a record before proposing it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
     pub(crate) unix_ms: u64,
     pub(crate) version: u8,
-    /// The incarnation of the proposing replica, and its peer ID for the front that awaits the response.
+    /// `replica` identifies the incarnation of the proposing replica. `front` is the peer ID by which that
+    /// replica knows the front that awaits the response.
     pub(crate) replica: u64,
     pub(crate) front: u32,
 }
@@ -71,12 +73,13 @@ pub struct Query {
     pub(crate) key: Arc<str>,
     pub(crate) json: String,
     pub is_stale: bool,
-    /// The replica holds the answer back for up to `wait_ms`, as long as it has this entity tag.
+    /// While the answer has this entity tag, the replica holds it back, for at most `wait_ms`.
     pub(crate) etag: Option<u64>,
     pub(crate) wait_ms: u64,
 }
 
-/// An HTTP status code, with a reply as JSON if it is 200 and an error message otherwise.
+/// An HTTP status code and a body. With status 200 the body is the reply as JSON; otherwise it is an error
+/// message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     pub status: u32,
@@ -151,7 +154,7 @@ impl Batch {
 }
 
 impl Query {
-    /// A query that has not been sent. A long poll waits as long as the answer has the entity tag `etag`.
+    /// Creates a query. A long poll waits as long as the answer has the entity tag `etag`.
     pub fn new(key: Arc<str>, json: String, is_stale: bool, etag: Option<u64>) -> Self {
         Self { call: 0, key, json, is_stale, etag, wait_ms: 0 }
     }
@@ -193,5 +196,6 @@ impl Response {
 
 /// The limit for a request body.
 pub(crate) const REQUEST_BYTES_MAX: usize = 512 * 1024;
-/// The limit for all replies to a batch together, and by default for the answer to a query.
+/// The size limit for all replies to one batch together. It is also the default limit for the answer to a
+/// query.
 pub(crate) const REPLY_BYTES_MAX: usize = 2 * 1024 * 1024;

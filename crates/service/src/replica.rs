@@ -1,8 +1,8 @@
 //! The agent that runs a state machine as one member of a shard.
 //!
-//! **Commands.** A replica stamps a batch with its clock and proposes it. Every replica applies the committed
-//! batch, and the one that proposed it responds. If the log rejects a batch, the replica stays silent: an
-//! earlier copy may still commit, so the gateway has to retry in any case.
+//! **Commands.** A replica adds its wall-clock time to a batch and proposes the batch. Every replica applies
+//! the committed batch, and the one that proposed it responds. If the log rejects a batch, the replica sends
+//! no error, because an earlier copy of the batch may still commit. The gateway retries instead.
 //!
 //! **Queries** write nothing to the log (`reads`). **Scheduled commands** run before the next batch for their
 //! key, or when the leader proposes a tick for the key (`ticks`).
@@ -45,7 +45,7 @@ pub struct Replica<S> {
     progress: Option<Progress>,
     is_disk_full: bool,
     has_failed: bool,
-    /// How far the agreed time was ahead of this server's clock at the last record.
+    /// How far this server's clock was behind the replicas' agreed time when the last record was applied.
     clock_behind_ms: u64,
     halted: Option<String>,
     journal: Option<Journal>,
@@ -90,7 +90,8 @@ impl<S: StateMachine> Configure for Replica<S> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Raises the limit for the answer to a query, for a host that can carry longer messages than a box.
+    /// Raises the size limit for the answer to a query. Use this if the replica's host allows longer messages
+    /// than a box does.
     #[doc(hidden)]
     #[must_use]
     pub fn with_answer_bytes_max(mut self, bytes_max: usize) -> Self {
@@ -171,7 +172,8 @@ impl<S: StateMachine> Replica<S> {
         input: Input<'_, Message>,
         out: &mut Outbox<Message>,
     ) -> Result<(), String> {
-        // A move between shards also changes the state only together with a record.
+        // Invalidate the cached answer. This also covers keys that move between shards, because a move
+        // changes the state only when a record commits.
         if matches!(input, Input::Committed { .. } | Input::Restore { .. }) {
             self.reads.shared = None;
         }
@@ -184,7 +186,7 @@ impl<S: StateMachine> Replica<S> {
                 self.reads.start(now, from, query, &self.state, out);
             }
             Input::Barrier { token } => self.reads.on_barrier(now, token, &self.state, out),
-            // An empty record takes the place of a record of the log or the shard.
+            // An empty record is a placeholder for an internal record of the log or of the sharding layer.
             Input::Start | Input::Committed { record: [], .. } => self.ticks.check_soon(now),
             Input::Committed { index, record } => {
                 self.apply(now, index, record, out)?;
@@ -315,8 +317,9 @@ impl<S: StateMachine> Divisible for Replica<S> {
     }
 
     fn export(&self, keys: &[&str]) -> Vec<u8> {
-        // `keys_from` keeps a key that cannot be exported out of every batch. If the export still fails, the
-        // new shard halts at the empty parcel, so the keys are not lost.
+        // This should not fail, because `keys_from` reports a key that cannot be exported as too large to
+        // move. If it does fail, the parcel is empty. That halts the receiving shard, so the keys are not
+        // lost.
         self.state.export(keys).unwrap_or_default()
     }
 

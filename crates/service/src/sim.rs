@@ -1,5 +1,5 @@
-//! Deterministic simulation of a service. The state machine is its own specification (`model`), so a builder
-//! supplies only commands.
+//! Deterministic simulation of a service. The state machine serves as its own specification (see `model`), so
+//! the service's author only has to supply a generator of commands.
 
 mod clients;
 mod cluster;
@@ -31,16 +31,17 @@ use crate::{Replica, StateMachine};
 ///
 /// It runs the service's configuration with crashes, partitions, lost disks, clock jumps and resharding. It
 /// checks that the service is linearizable and deterministic, that its state survives serialization, that
-/// every request is eventually answered, and that the builder's invariants hold.
+/// every request is eventually answered, and that your invariants hold.
 pub struct Simulation<S: StateMachine> {
     name: &'static str,
     configuration: String,
     workload: Workload<S>,
-    /// Whether some run's history has been applied again, later, with the same results.
+    /// Set once the commands of some run have been replayed after a real delay and have given the same
+    /// results. This is the check that `apply` does not read the system clock.
     ignores_clock: AtomicBool,
 }
 
-/// The builder's generators and invariants.
+/// The generators and invariants that the service's author has supplied.
 struct Workload<S: StateMachine> {
     commands: Generator<S::Command>,
     queries: Option<Generator<S::Query>>,
@@ -116,7 +117,7 @@ impl<S: StateMachine> Simulation<S> {
     /// Runs the seeds from 1 to `runs`, in a `#[test]`.
     ///
     /// # Panics
-    /// At the first violation, with the command that replays the shrunk run.
+    /// Panics at the first violation. The message includes the command line that replays the shrunk run.
     pub fn test(&self, runs: u64) {
         for seed in 1..=runs {
             let plan = Plan { seed, ..self.default_plan() };
@@ -175,8 +176,9 @@ impl<S: StateMachine> Scenario for Simulation<S> {
             }
         };
         let mut outcome = run_service(&mut cluster, plan, trace);
-        // Simulated replicas apply a command within microseconds of real time, so a clock with a resolution
-        // of seconds shows them all the same value.
+        // Check that `apply` does not read the system clock. Simulated replicas all apply a command within
+        // microseconds of real time, so they would still agree if they read the clock in whole seconds. So
+        // wait a second, and apply the commands again.
         if outcome.violation.is_none() && cluster.has_history() && !self.ignores_clock.load(Ordering::Relaxed)
         {
             std::thread::sleep(Duration::from_secs(1));

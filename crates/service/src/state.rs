@@ -1,8 +1,9 @@
-//! The replicated state of one shard: the builder's state for each key, the scheduled commands, and what is
-//! needed to execute each command only once. Only committed records change it.
+//! The replicated state of one shard: the state machine of each key, the scheduled commands, and the data for
+//! deduplicating commands. Only committed records change this state.
 //!
 //! **Invariants.**
-//! - A key that has timers or remembered replies also has an entry in `states`, so that it moves with them.
+//! - A key that has timers or remembered replies also has an entry in `states`, so that resharding finds the
+//!   key and moves them too.
 //! - A record changes the state and the timers of only its own key. A key that is frozen for a move
 //!   therefore stays as it was exported.
 
@@ -32,7 +33,8 @@ use crate::table::TableStore;
 use crate::tracked::Tracked;
 
 pub(crate) struct State<S> {
-    /// Declared before `states`, so that dropping the whole state does not collect its rows as garbage.
+    /// Must be dropped before `states`. Otherwise each dropped table would needlessly list all its rows for
+    /// deletion.
     tables: TableStore,
     states: Tracked<Arc<str>, S>,
     default: S,
@@ -47,9 +49,9 @@ pub(crate) struct State<S> {
     /// The size of the largest state in any snapshot of this incarnation, excluding its tables.
     largest_bytes: usize,
     applied: u64,
-    /// The names of the changed parts, since the owner last took them.
+    /// The names of the parts that commands have changed since the replica last drained this list.
     pub(crate) changed: Vec<String>,
-    /// The calls of `apply` since the owner last took them. Only a simulation records them.
+    /// The calls of `apply` since the replica last drained this list. Only a simulation records them.
     pub(crate) executions: Option<Vec<Execution>>,
 }
 

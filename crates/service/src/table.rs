@@ -1,8 +1,9 @@
-//! A map inside a state, whose entries are separate rows of the snapshot.
+//! Tables: maps inside a state that store each entry as a separate row of the snapshot.
 //!
-//! Normally a table serializes as a map. While a replica saves or loads a state, it lends its [`TableStore`]
-//! to the thread, because serde has no other way to pass context. A table then serializes as just its ID, and
-//! exchanges its entries with the store. IDs are random, so no client can make another number look like one.
+//! Normally a table serializes as a map. While a replica saves or loads a state, it puts its [`TableStore`]
+//! in a thread-local variable, because serde has no other way to pass context. A table then serializes as
+//! just its ID, and its entries are saved to or loaded from the store. IDs are random, so a client cannot
+//! plant a number in the state that would be mistaken for a table ID.
 
 use std::borrow::Borrow;
 use std::cell::{Cell, OnceCell};
@@ -27,7 +28,8 @@ use crate::tracked::Tracked;
 /// Read it like a [`BTreeMap`]. The keys must be strings or integers.
 pub struct Table<K: Serialize, V> {
     entries: Tracked<K, V>,
-    /// Set once the table has rows: its ID, and where to report the rows when the table is dropped.
+    /// Set once the table has rows in the snapshot. Holds the table's ID, and the list to which the table
+    /// adds its rows for deletion when it is dropped.
     stored: OnceCell<(u64, Weak<Garbage>)>,
 }
 
@@ -114,7 +116,8 @@ impl<K: Serialize, V> Drop for Table<K, V> {
 
 impl<K: Serialize + Ord, V: Serialize> Serialize for Table<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // The store is taken for the duration, so that tables nested in the entries serialize as maps.
+        // Take the store out of the thread-local variable during this call, so that tables nested in the
+        // entries serialize as plain maps.
         let Some(mut store) = LENT.take() else { return (**self).serialize(serializer) };
         let id = store.save(self);
         LENT.set(Some(store));
@@ -133,14 +136,14 @@ impl<'de, K: Serialize + DeserializeOwned + Ord, V: DeserializeOwned> Deserializ
 
 /// A table's ID and the JSON of one of its keys.
 pub(crate) type EntryKey = (u64, Bytes);
-/// The rows that belong to no table any longer.
+/// The rows that no longer belong to any table and must be deleted.
 type Garbage = Mutex<Vec<EntryKey>>;
 
 /// The rows of all tables of a replica, on their way to or from the snapshot.
 #[derive(Default)]
 pub(crate) struct TableStore {
     last_id: u64,
-    /// The IDs of the tables in the state that is being saved or loaded. Stored lists are sorted.
+    /// The IDs of the tables in the state that is being saved or loaded. During a load, the list is sorted.
     ids: Vec<u64>,
     changes: BTreeMap<EntryKey, Option<Bytes>>,
     /// The keys and values of the restored rows that no state has claimed yet.
@@ -161,7 +164,7 @@ impl TableStore {
     /// Serializes a state without the entries of its tables. Also returns the IDs of the tables.
     pub(crate) fn save_state(&mut self, state: &impl Serialize) -> serde_json::Result<(Vec<u8>, Vec<u64>)> {
         let json = self.lend(|| json::to_string(state).map(String::into_bytes));
-        // The check and the serialization have each visited every table.
+        // Each ID is listed twice, because `json::to_string` validates the state before it serializes it.
         let mut ids = std::mem::take(&mut self.ids);
         ids.sort_unstable();
         ids.dedup();
@@ -178,7 +181,8 @@ impl TableStore {
         self.restored.entry(id).or_default().push((key, value));
     }
 
-    /// Deserializes a state whose tables, `ids`, have been passed to [`Self::restore_row`].
+    /// Deserializes a state. `ids` lists its tables, whose rows must already have been passed to
+    /// [`Self::restore_row`].
     pub(crate) fn load_state<S: DeserializeOwned>(
         &mut self,
         json: &[u8],

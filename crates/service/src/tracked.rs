@@ -28,7 +28,7 @@ impl<K: Ord + Clone, V> Tracked<K, V> {
         self.map.insert(key, value)
     }
 
-    /// Inserts an entry that is already stored.
+    /// Inserts an entry from the snapshot, without marking it as changed.
     pub(crate) fn load(&mut self, key: K, value: V) {
         self.map.insert(key, value);
     }

@@ -14,7 +14,7 @@ pub(super) struct Batches<C> {
     session: u64,
     timing: Timing,
     last_number: u64,
-    /// Batches with higher numbers have not been sent, so they can still grow.
+    /// The number of the last batch that was sent. Commands can still be added to later batches.
     last_sent: u64,
     flush_at: Option<Time>,
     pending: BTreeMap<u64, Pending<C>>,
@@ -99,10 +99,10 @@ impl<C> Batches<C> {
         }
     }
 
-    /// Resends or gives up the batches that have had no response.
+    /// Resends unanswered batches, and fails those that have timed out.
     pub(super) fn sweep(&mut self, now: Time, out: &mut Vec<Event<C>>) {
         let (mut expired, mut due) = (Vec::new(), Vec::new());
-        // Replicas drop the batches that follow a lost one, so those are resent together with it.
+        // If a batch is lost, replicas drop the later batches for its key, so resend those too.
         let mut lost = BTreeMap::new();
         for (number, Pending { key, retry, .. }) in &mut self.pending {
             if retry.give_up_at <= now {

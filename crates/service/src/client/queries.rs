@@ -47,7 +47,8 @@ impl<C: Copy + Ord> Queries<C> {
         wait: Duration,
         out: &mut Vec<Event<C>>,
     ) {
-        // Without an entity tag, the first answer is the one that has to change.
+        // A query without an entity tag is answered at once. A long poll then waits for that first answer to
+        // change.
         let hold = if query.etag.is_some() { wait.min(self.timing.hold) } else { Duration::ZERO };
         self.last_call = self.last_call.wrapping_add(1);
         query.call = self.last_call;
@@ -76,7 +77,7 @@ impl<C: Copy + Ord> Queries<C> {
         }
     }
 
-    /// Resends or gives up the queries that have had no answer.
+    /// Resends unanswered queries, and fails those that have timed out.
     pub(super) fn sweep(&mut self, now: Time, out: &mut Vec<Event<C>>) {
         let mut expired = Vec::new();
         for (call, Pending { query, retry, .. }) in &mut self.pending {

@@ -1,4 +1,4 @@
-//! The `OpenAPI` document of a service, generated from the builder's types.
+//! The `OpenAPI` document of a service, generated from its command, query and reply types.
 
 use ovid_agent::HttpResponse;
 use schemars::generate::SchemaSettings;

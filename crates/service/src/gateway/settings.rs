@@ -21,9 +21,10 @@ impl Settings {
         let timeout = setup.ms_or("timeout_ms", Duration::from_secs(10))?;
         let http = HttpSettings {
             body_bytes_max: REQUEST_BYTES_MAX,
-            // A connection beyond this limit would wait, instead of getting status 429.
+            // Allow more connections than pending requests, so that excess requests get status 429 instead of
+            // waiting to be accepted.
             connections_max: PENDING_MAX + 1024,
-            // The gateway's own timeout, which has a more helpful message, must come first.
+            // The gateway's own timeout must expire before this one, because it gives a more helpful error.
             time_max: WAIT_MAX + timeout + Duration::from_secs(5),
             ..port
         };

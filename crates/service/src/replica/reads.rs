@@ -1,5 +1,6 @@
-//! Queries. A linearizable query waits for a read barrier. A long poll then waits until its answer changes,
-//! but only briefly: the gateway repeats the query, so a replica that is cut off cannot hide a change.
+//! Answers queries. A linearizable query waits for a read barrier. A long poll then waits for its answer to
+//! change. The replica holds a long poll only briefly, after which the gateway repeats the query. A
+//! partitioned replica therefore cannot hide a change from the client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ pub(super) struct Reads {
     /// The watched parts that have changed, by key. They are checked together at `check_at`, so that a busy
     /// key does not run every poll's query for every command.
     changed: BTreeMap<Arc<str>, BTreeSet<String>>,
-    /// The last long answer, with its query. Many clients often want the same one at the same moment.
+    /// A cache of the last large answer, with its query. Many clients often send the same query at the same
+    /// time.
     pub(super) shared: Option<(Query, Response)>,
     pub(super) answer_bytes_max: Option<usize>,
     check_at: Option<Time>,
@@ -200,7 +202,7 @@ impl Reads {
     }
 }
 
-/// Further queries are dropped, and their gateways retry them.
+/// The maximum number of waiting queries. Further queries are dropped, and their gateways retry them.
 const PENDING_MAX: usize = 65_536;
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 const SHARED_BYTES_MIN: usize = 64 * 1024;

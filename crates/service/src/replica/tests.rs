@@ -9,7 +9,8 @@ use super::*;
 use crate::Context;
 use crate::message::Command;
 
-/// A command names a key, and sets its state to `BYTES` bytes, which are also the reply.
+/// A state machine whose command is just a key. It sets that key's state to `BYTES` bytes, and replies with
+/// those bytes.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Padding<const BYTES: usize>(String);
 

@@ -56,8 +56,8 @@ impl Ticks {
             self.proposed.clear();
             self.retry_at = now + RETRY_TIMEOUT;
         }
-        // Replies are forgotten only when a record is applied. On an idle shard, expired ones could keep a
-        // key too large to move forever.
+        // During resharding, also propose a tick for a key with an expired reply. Expired replies are removed
+        // only when a record is applied, so on an idle shard the key could otherwise stay too large to move.
         let expired = state.key_with_expired_reply(stamp.unix_ms).filter(|_| is_resharding);
         for (due_ms, key) in
             expired.map(|key| (0, key)).into_iter().chain(state.schedule()).take(IN_FLIGHT_MAX)

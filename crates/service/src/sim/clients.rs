@@ -37,8 +37,8 @@ struct Call {
     request: HttpRequest,
     is_query: bool,
     retries: bool,
-    /// The correct replies: for a command the one of its execution, and for a query the model's answers since
-    /// the call began.
+    /// The acceptable replies. For a command, this is the reply from its execution. For a query, it is every
+    /// answer that the model has had since the call began.
     replies: Vec<Value>,
 }
 
@@ -88,7 +88,7 @@ impl Clients {
         }
     }
 
-    /// Tries a call again if `reply` was its last attempt and has failed.
+    /// Retries a call that still needs a response after `reply`, unless another attempt is in flight.
     pub(super) fn retry(&mut self, reply: &HttpReply, world: &mut World<Node>, rng: &mut Rng) {
         let Some(call) = self.attempts.remove(&reply.to.id) else { return };
         if !self.calls[call].retries {
@@ -127,7 +127,8 @@ impl Clients {
         };
         let (call, body) = (&self.calls[number], String::from_utf8_lossy(&response.body));
         match response.status {
-            // A query's other attempts may return later states, which are no longer recorded.
+            // Another attempt has already answered this query. Its acceptable replies have not been updated
+            // since, so this response cannot be checked.
             200 if call.is_query && !self.unanswered.contains(&number) => Ok(()),
             200 if response.read().is_ok_and(|reply: Value| call.replies.contains(&reply)) => {
                 self.unanswered.remove(&number);
@@ -153,7 +154,7 @@ impl Clients {
 
     fn add_command(&mut self, key: Arc<str>, command: String, retries: bool) {
         let number = self.calls.len();
-        // Equal commands are told apart by trailing white space, which spells the call's number in binary.
+        // To tell equal commands apart, append the call's number in binary, encoded as white space.
         let body = format!("{command}{}", format!("{number:b}").replace('0', " ").replace('1', "\t"));
         let mut request = HttpRequest::new("POST", "/command").with_body(body.clone());
         if retries {

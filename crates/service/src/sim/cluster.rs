@@ -216,7 +216,8 @@ impl<S: StateMachine> Service for Cluster<S> {
             self.grow(world, front);
         }
         let mut observer = self.observer.borrow_mut();
-        // This is after the last request, so the leaders must apply some commands on their own.
+        // This time is later than the last request, so some scheduled commands can be triggered only by the
+        // leaders' ticks.
         observer.end_ms = self.calendars[0].unix_ms(world.now()) + 2000;
         observer.clients.probe(world, &mut self.retries);
     }

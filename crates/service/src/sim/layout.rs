@@ -1,4 +1,4 @@
-//! Derives the agents of a run from the builder's configuration.
+//! Derives the agents of a run from the service's configuration.
 
 use ovid_agent::rng::Rng;
 use ovid_server::config::{self, AgentId, Document, Entry, Finding, Format};
@@ -11,7 +11,7 @@ use crate::StateMachine;
 pub(super) struct Layout {
     /// The agents of all shards, including those that the run adds. An agent's position is its peer ID.
     pub(super) agents: Vec<(AgentId, Entry)>,
-    /// The number of shards in the builder's configuration, and after resharding.
+    /// The number of shards before and after resharding.
     pub(super) shards: (usize, usize),
 }
 
@@ -82,7 +82,7 @@ fn agents<S: StateMachine>(
                 .insert(format!("box.{number}"), json!({"type": "box", "box": on, "attrs": {"plain": true}}));
         }
     }
-    // The positions of errors would refer to the generated text.
+    // Omit line and column from the errors: they refer to the generated text, not to the user's file.
     let configuration =
         config::read(&Value::Object(entries).to_string(), Format::Json, &simulation.registry()).map_err(
             |findings| join(&findings, |finding| format!("{}: {}", finding.field.join("."), finding.what)),

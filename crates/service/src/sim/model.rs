@@ -1,8 +1,8 @@
 //! The sequential specification: one copy of the state per key, which is never snapshotted or moved.
 //!
-//! A command takes effect at the moment when any replica first applies it. The model applies it at the same
-//! moment. If each client's reply matches the model at some moment between request and response (`clients`),
-//! those moments are a linearization. The check therefore needs no search, and always reaches a verdict.
+//! A command takes effect when the first replica applies it, and the model applies it at the same moment. The
+//! `clients` module checks that each reply matches the model at some moment between request and response.
+//! Those moments are the linearization points, so the check needs no search and always reaches a verdict.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -76,7 +76,8 @@ impl<S: StateMachine> Observer<S> {
     }
 }
 
-/// Reports the observer's failures that have this name, because each checker has just one name.
+/// The checker for one property: it reports those of the observer's failures that match `name`. A checker can
+/// have only one name, so each property needs its own.
 struct Property<S: StateMachine> {
     name: &'static str,
     observer: Rc<RefCell<Observer<S>>>,
@@ -89,7 +90,7 @@ impl<S: StateMachine> Checker<Node> for Property<S> {
 
     fn check(&mut self, world: &World<Node>) -> Result<(), String> {
         let mut observer = self.observer.borrow_mut();
-        // This checker is the first.
+        // The determinism checker runs first, so it updates the observer for all checkers.
         if self.name == DETERMINISTIC && observer.failure.is_none() {
             observer.failure = observer.observe(world).err();
         }

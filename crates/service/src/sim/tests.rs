@@ -11,14 +11,15 @@ use crate::{Context, Table};
 const THREE: &str =
     r#"{"s": {"type": "test", "replicas": 3, "boxes": ["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"]}}"#;
 
-/// Accounts with transfers and holds that expire. `BUG` selects a mistake that a builder could make.
+/// A bank whose accounts support transfers and expiring holds. `BUG` selects a mistake that the author of a
+/// service could make.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Bank<const IS_KEYED: bool, const BUG: u8> {
     balances: Table<u64, i64>,
     #[serde(skip)]
     unsaved: u64,
     extra: u64,
-    /// This type and the next need care in comparisons through JSON.
+    /// These two fields test the comparison of states: equal values of these types can have different JSON.
     unordered: Unordered,
     narrow: f32,
 }
@@ -105,7 +106,7 @@ fn bank<const IS_KEYED: bool, const BUG: u8>(configuration: &str) -> Simulation<
         .invariant("balanced", |step| step.after.balances.values().sum::<i64>() == 0)
 }
 
-/// `.ci/long` sets the variable.
+/// The number of runs. `.ci/long` overrides `default` through an environment variable.
 fn runs(default: u64) -> u64 {
     std::env::var("OVID_SERVICE_RUNS").map_or(default, |runs| runs.parse().unwrap())
 }
@@ -169,7 +170,7 @@ fn a_nondeterministic_apply_is_reported_with_its_command() {
     let violations = [
         first_violation(&bank::<true, FINE_CLOCK>(THREE)),
         first_violation(&bank::<true, HASH_ORDER>(THREE)),
-        // The first seed must suffice, however fast the run is.
+        // Reading a coarse clock must be detected with the first seed, however fast the run is.
         {
             let simulation = bank::<true, COARSE_CLOCK>(THREE);
             simulation

@@ -1,4 +1,5 @@
-//! The replies to commands with an idempotency key, which let a client retry at any box.
+//! Remembers the replies to commands that have an idempotency key, so that a client can safely retry at any
+//! box.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,8 +45,9 @@ impl Remembered {
         self.replies.range(first..).take_while(move |(at, _)| at.key == *key)
     }
 
-    /// Returns the response to a command that must not be applied: it is a retry, or there is no room to
-    /// remember its reply. Evicting a reply instead would silently allow a second execution.
+    /// Returns a response if the command must not be applied, either because it is a retry or because there
+    /// is no room to remember its reply. Evicting an older reply to make room would allow that reply's
+    /// command to run twice.
     pub(super) fn intercept(
         &self,
         key: &Arc<str>,
@@ -125,5 +127,6 @@ pub(super) fn size(at: &ReplyKey, reply: &Reply) -> usize {
 }
 
 const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// More than a batch can add, so that expiry keeps up, but too few to stall the event loop.
+/// The maximum number of expired replies removed per record. It is more than a batch can add, so that expiry
+/// keeps up, but small enough not to stall the event loop.
 const EXPIRED_PER_RECORD: usize = 1024;

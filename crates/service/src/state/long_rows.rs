@@ -1,7 +1,7 @@
 //! Splits long values over several rows, because a snapshot travels in frames that hold whole rows.
 //!
-//! A continuation row has the key of the first row, followed by its number. No other key extends a key, so
-//! the pieces of a value are restored one after the other.
+//! The key of a continuation row is the first row's key followed by a sequence number. Apart from this, no
+//! key is a prefix of another, so the pieces of a value are adjacent and are restored consecutively.
 
 use std::collections::BTreeMap;
 

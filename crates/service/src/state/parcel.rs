@@ -15,7 +15,8 @@ use super::sessions::Session;
 use crate::json;
 use crate::machine::StateMachine;
 
-/// A parcel is stored in the log of the new shard, so its encoding must never change.
+/// The data of the keys that move together. A parcel is stored in the log of the new shard, so its encoding
+/// must never change.
 struct Parcel {
     version: u8,
     now_ms: u64,
@@ -65,7 +66,8 @@ impl<S: StateMachine> State<S> {
                 replies: self.remembered.of(key).map(|(at, reply)| (at.clone(), reply.clone())).collect(),
             });
         }
-        // A key without a state may also be moving.
+        // Also export the batches of keys that have no stored state. Such keys are not listed in `keys`, but
+        // may be moving too.
         let sessions =
             self.sessions.export(|key| keys.binary_search(&key).is_ok() || !self.states.contains_key(key));
         Ok(Parcel { version: S::VERSION, now_ms: self.now_ms, sessions, keys: moved }.encoded())
@@ -105,5 +107,6 @@ impl<S: StateMachine> State<S> {
     }
 }
 
-/// The largest key that can move. Together with the sessions, it must fit into a record of 1 MiB.
+/// The maximum size of a key's data for the key to be movable. Together with the sessions, the data must fit
+/// into a record of 1 MiB.
 pub(crate) const MOVED_BYTES_MAX: usize = 512 * 1024;

@@ -11,7 +11,8 @@ use super::{State, later_version};
 use crate::machine::{StateMachine, catch};
 use crate::tracked::Tracked;
 
-/// The tags. Rows are restored in ascending order, and a state needs the rows of its tables.
+/// The row tags. Rows are restored in key order, and `TABLE` must come before `STATE` because loading a state
+/// needs the rows of its tables.
 const TABLE: u8 = 1;
 const STATE: u8 = 2;
 const TIMER: u8 = 3;

@@ -59,8 +59,8 @@ impl Sessions {
             .insert(batch.number, Applied { key: Arc::clone(&batch.key), responses });
     }
 
-    /// Copies the sessions for another shard, with the batches for the keys that `may_move`. Responses beyond
-    /// [`EXPORT_BYTES_MAX`] are left out, but their batches still count as applied.
+    /// Copies the sessions for another shard, keeping only the batches whose key satisfies `may_move`.
+    /// Responses beyond [`EXPORT_BYTES_MAX`] are left out, but their batches still count as applied.
     pub(super) fn export(&self, may_move: impl Fn(&str) -> bool) -> BTreeMap<u64, Session> {
         let (mut sessions, mut bytes) = (self.0.clone(), 0);
         for session in sessions.values_mut() {
@@ -88,7 +88,7 @@ impl Sessions {
         }
     }
 
-    /// Returns a session. A new one may evict the least recently used one.
+    /// Returns a session, creating it if needed. Creating a session may evict the least recently used one.
     fn open(&mut self, id: u64) -> &mut Session {
         if self.0.len() >= SESSIONS_MAX
             && !self.0.contains_key(&id)
@@ -109,7 +109,7 @@ impl Session {
     }
 }
 
-/// A session is evicted only after this many other incarnations of gateways have sent commands, which takes
-/// far longer than a gateway resends a batch.
+/// A session is evicted only after this many other gateway incarnations have sent commands. By then, its
+/// gateway has long stopped resending batches.
 const SESSIONS_MAX: usize = 1024;
 const EXPORT_BYTES_MAX: usize = 300 * 1024;

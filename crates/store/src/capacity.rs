@@ -1,12 +1,14 @@
-//! How a log divides the space of its disk. All limits derive from the size of the file system and from its
-//! free space, so they need no configuration and adapt to the other users of the disk.
+//! The disk space policy of a log. All limits derive from the size of the file system and from its free
+//! space, so they need no configuration and adapt to the other users of the disk.
 //!
-//! As the disk fills up:
-//! 1. The log entries may use a quarter of the space above the *margin*, so they are compacted ever earlier.
-//! 2. With less than the margin free, the disk counts as full, and services refuse new data. The margin takes
-//!    the writes that were already under way.
+//! The log tries to leave some space free, called the *margin*. As the disk fills up:
+//! 1. The log is compacted earlier and earlier, because its entries may use only a quarter of the space that
+//!    is available beyond the margin.
+//! 2. Once the free space falls below the margin, the disk counts as full, and services refuse new data. The
+//!    margin absorbs the writes that are already in flight.
 //! 3. If another program uses up the margin, the log draws on its *reserve*, a preallocated file.
-//! 4. If the reserve is used up too, the log fails. It can be opened again when [`has_room_to_open`].
+//! 4. If the reserve is used up too, the log fails. It can be reopened once [`has_room_to_open`] returns
+//!    `true`.
 
 use std::path::Path;
 
@@ -36,7 +38,8 @@ impl Capacity {
         (self.free_bytes.saturating_add(log_bytes).saturating_sub(self.margin_bytes()) / 4).max(LOG_BYTES_MIN)
     }
 
-    /// The largest useful segment. Only whole segments are deleted, so a log must consist of several.
+    /// The size limit of a segment on this disk. Compaction deletes only whole segments, so several of them
+    /// must fit into the log's space.
     pub(super) fn segment_bytes_max(self) -> u64 {
         self.log_bytes_max(0) / 4
     }
@@ -59,5 +62,6 @@ pub fn has_room_to_open(path: &Path) -> bool {
 }
 
 pub(super) const MIB: u64 = 1024 * 1024;
-/// Even on a full disk, a log keeps this much, so that a member that lags a little needs no snapshot.
+/// Even on a full disk, a log may keep this many bytes of entries, so that a slightly lagging member can
+/// catch up without a snapshot.
 const LOG_BYTES_MIN: u64 = MIB;

@@ -15,7 +15,8 @@
 //! damaged item from a torn write.
 //!
 //! **Version.** The upper five bits of a segment header's flags hold the format version of the whole folder,
-//! minus one. A later format must start a segment whose header is framed as above before it changes any file.
+//! minus one. Before a future version changes any file to a new format, it must start a segment with a header
+//! in the format above, so that older versions can read the new version number.
 
 use ovid_agent::wire::{NUMBER_BYTES_MAX, NumberError, put_number, take_number};
 use ovid_agent::{Index, Term};

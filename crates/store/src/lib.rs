@@ -7,7 +7,7 @@
 //! - The *hard state*, or just *state*, is a few bytes in which a Raft member keeps its term and vote.
 //! - The *rows* are a key-value database that holds the snapshot of the applied entries.
 //!
-//! The module `capacity` describes how a log keeps within the space of its disk.
+//! The module `capacity` describes how a log limits its disk usage.
 //!
 //! In the legacy format, an agent's log was a single file of records ([`encode`], [`scan`]).
 //! [`LogStore::open_importing_old_log`] imports such a file. The simulator keeps its logs in memory in that
@@ -24,7 +24,8 @@
 //!   inspection. The records before and after it remain readable.
 //! - Truncated entries never reappear. A truncation is written to the log as a marker, and every item in the
 //!   log has a sequence number, so a lost marker is detected.
-//! - A log that has an intact item of a later format is not opened, and so is never "repaired".
+//! - If a log contains an intact item in a newer format, opening it fails. Such an item is therefore never
+//!   mistaken for damage and "repaired".
 //! - Reading arbitrary bytes never panics.
 //!
 //! One kind of loss is undetectable: if whole records at the end of the log are missing or zeroed,

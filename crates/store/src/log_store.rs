@@ -266,11 +266,12 @@ impl<F: Files> LogStore<F> {
         self.conclude(done)
     }
 
-    /// Like [`LogStore::write`], but commits the rows of a [`Write::Apply`] on another thread, and
-    /// [`LogStore::sync`] does not wait for them. After a crash, the store may therefore hold earlier rows,
-    /// together with all entries after them. The caller must be able to rebuild its rows from those entries.
+    /// Like [`LogStore::write`], but commits the rows of a [`Write::Apply`] on a background thread, and
+    /// [`LogStore::sync`] does not wait for them. After a crash, the store may therefore hold an older
+    /// version of the rows, together with all the entries that this version does not cover. The caller must
+    /// be able to rebuild its rows from those entries.
     ///
-    /// A later call to `sync` or [`LogStore::check_space`] reports an error of that thread.
+    /// If the background commit fails, a later call to `sync` or [`LogStore::check_space`] returns the error.
     #[doc(hidden)]
     pub fn submit(&mut self, write: Write) -> Result<(), StoreError> {
         self.admit(&write)?;
@@ -329,9 +330,9 @@ impl<F: Files> LogStore<F> {
 
     /// Stops all writing, and returns the error to report.
     fn fail(&mut self, error: StoreError) -> StoreError {
-        // An error of the background commit takes precedence in two cases. A full disk allows the log to be
-        // reopened, so it must not hide a failed sync of the rows. An invalid write may be just a consequence
-        // of the failed commit.
+        // If the background commit has failed too, its error replaces two kinds of error. A disk-full error
+        // would allow the log to be reopened, which is unsafe after a failed sync of the rows. An invalid
+        // write may be just a consequence of the failed commit.
         let is_secondary = error.is_disk_full() || matches!(error, StoreError::InvalidWrite { .. });
         let error = match self.rows.abandon() {
             Err(of_rows) if is_secondary => of_rows.at(&self.path),

@@ -1,7 +1,7 @@
 //! The reserve: a preallocated file without contents, which holds disk space for a log.
 //!
-//! The space is released in small steps, and only when a write has just failed for lack of it. A program that
-//! keeps filling the disk therefore has little chance to take it.
+//! The reserve is released in small steps, and only when a write has just failed for lack of space. Another
+//! program that keeps filling the disk therefore has little chance to take the released space.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -26,7 +26,7 @@ pub(super) fn fill(folder: &Path, bytes: u64) -> bool {
         return false;
     }
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(path);
-    // Any other error means that this file system can hold no reserve, which does not make it full.
+    // Any other error means that the file system does not support a reserve, not that it is full.
     let lacks_space = file.and_then(|file| allocate(&file, possible)).is_err_and(|error| is_no_space(&error));
     possible == bytes && !lacks_space
 }

@@ -414,7 +414,7 @@ fn unsealed(row: Result<Pair, redb::StorageError>) -> io::Result<Row> {
 
 type Table<'txn> = redb::Table<'txn, &'static [u8], &'static [u8]>;
 
-/// Writes rows, and returns the number of bytes by which deleted and shortened rows have shrunk.
+/// Writes rows, and returns the number of bytes freed by deleting or shortening rows.
 fn put(table: &mut Table<'_>, rows: &[Row]) -> io::Result<u64> {
     let mut freed_bytes = 0;
     for row in rows {

@@ -285,7 +285,7 @@ impl Files for Memory {
     fn sync(&self, file: &usize) -> io::Result<()> {
         let stall = self.inner().stall.take_if(|(stalled, _)| stalled == file);
         if let Some((_, messages)) = stall {
-            // The timeout ends a test whose own thread is waiting for this sync.
+            // The timeout prevents a deadlock if the test's own thread is waiting for this sync.
             let next = || messages.recv_timeout(Duration::from_secs(60)).map_err(io::Error::other)?;
             next().and_then(|()| next())?;
         }

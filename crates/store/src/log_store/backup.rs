@@ -42,8 +42,8 @@ impl<F: Files> LogStore<F> {
         bytes_max: usize,
     ) -> Result<Option<Found>, StoreError> {
         self.check_not_failed()?;
-        // If a commit has failed, its error is returned by the next sync or space check, whose caller tells
-        // the log's agent.
+        // If a background commit has failed, leave its error for the next sync or space check to return, so
+        // that the log's agent is notified.
         let Some(mut rows) = self.rows.try_flush() else {
             let reason = "its rows could not be written".to_owned();
             return Err(StoreError::Failed { path: self.path.clone(), reason });

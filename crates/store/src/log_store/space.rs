@@ -1,4 +1,4 @@
-//! Keeps a log within the space of its disk, by the rules in the module `capacity`.
+//! Limits a log's disk usage according to the policy in the module `capacity`.
 
 use bytes::Bytes;
 use ovid_agent::{DiskSpace, Index, Row, Write};
@@ -9,17 +9,19 @@ use crate::capacity::MIB;
 #[derive(Debug)]
 pub(super) struct Space {
     is_full: bool,
-    /// Whether the last check found so much free space that the rows may lag behind the log. Uncommitted rows
-    /// need space that no check has accounted for, and they delay compaction.
+    /// Whether the last check found enough free space to commit rows in the background. That is risky on a
+    /// nearly full disk: uncommitted rows need space that no check has accounted for, and they delay
+    /// compaction.
     pub(super) is_roomy: bool,
     /// The space that the disk can spare for segments, as of the last check.
     pub(super) log_bytes_max: u64,
     /// The approximate number of bytes written since the last check.
     unchecked_bytes: usize,
-    /// The last entry that the agent has allowed to be deleted. A backup may still hold it, and the
-    /// durable rows may not cover it yet.
+    /// The index up to which the agent has allowed compaction. Some of these entries may have to stay,
+    /// because a backup needs them or the durable rows do not cover them yet.
     released: Index,
-    /// The last released entry that the durable rows covered at the time of a compaction.
+    /// The highest index up to which compaction has been attempted. It lags behind `released` until the
+    /// durable rows catch up.
     compacted: Index,
 }
 
@@ -77,7 +79,8 @@ impl<F: Files> LogStore<F> {
         if self.space.released > Index(0) {
             self.compact(self.space.released)?;
         }
-        // Moving rows needs some space itself, and must not cause the log to fail.
+        // Shrinking the rows file temporarily needs extra space. Do it only if the reserve can supply some,
+        // so that it does not make the log fail.
         if before.is_full(self.space.is_full) && self.files.keep_reserve(MIB) {
             self.rows.flush()?.shrink()?;
         }
@@ -95,7 +98,7 @@ impl<F: Files> LogStore<F> {
         Ok(Some(DiskSpace::new(self.space.is_full, after.free_bytes, self.log.excess(bytes_max))))
     }
 
-    /// Advances the background commits, and catches up on the compaction that has waited for them.
+    /// Advances the background commits, and runs any compaction that was waiting for them.
     pub(super) fn poll_rows(&mut self) -> Result<(), FileError> {
         self.rows.poll()?;
         if self.space.released.min(self.rows.durable_index()) > self.space.compacted {
@@ -113,7 +116,8 @@ impl<F: Files> LogStore<F> {
         let before = self.log.bytes();
         self.log.compact(self.compactable(upto))?;
         if self.log.bytes() < before {
-            // Refill the reserve before another program takes the space.
+            // Make a space check due, so that the reserve is refilled before another program takes the freed
+            // space.
             self.space.unchecked_bytes = CHECK_BYTES;
         }
         Ok(())
@@ -125,5 +129,5 @@ const CHECK_BYTES: usize = 256 * 1024;
 /// With less free space than this, rows are committed synchronously.
 const ROOMY_BYTES: u64 = 512 * MIB;
 const WRITE_OVERHEAD_BYTES: usize = 32;
-/// On a roomy disk, a log may always grow to this size, however small its rows are.
+/// If the disk has enough space, a log may always grow to this size, however small its rows are.
 const USEFUL_BYTES_MIN: u64 = 64 * MIB;

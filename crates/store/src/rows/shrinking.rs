@@ -1,5 +1,5 @@
 //! Returns the space of deleted rows to the file system. The database normally keeps that space for later
-//! rows. Shrinking it reads the whole file, so it is done only when the disk is full.
+//! rows. Shrinking the database requires reading its whole file, so this is done only when the disk is full.
 
 use redb::{CompactionError, CompactionMode};
 
@@ -15,7 +15,7 @@ pub(super) struct Slack {
 }
 
 impl Slack {
-    /// The state after a start and after a snapshot has replaced the rows.
+    /// The unused space is unknown at startup, and after an installed snapshot has replaced the rows.
     pub(super) const UNKNOWN: Self = Self { freed_bytes: u64::MAX, is_receiving: false };
 }
 

@@ -1,7 +1,7 @@
 //! Commits changed rows on a background thread, so that the log's syncs do not wait for them.
 //!
 //! At most one transaction runs at a time. Changes that arrive meanwhile are queued, and the next transaction
-//! commits them together. A thread exists only while it commits, so an idle log has none.
+//! commits them together. Each transaction starts its own thread, so an idle log has no thread.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,7 +35,7 @@ struct Transaction {
 #[derive(Debug, Default)]
 struct Changes {
     applied: Applied,
-    /// In the order of their writes, so the last change of a key wins.
+    /// The changed rows in write order, so that the last change to a key wins.
     rows: Vec<Row>,
     footprint_bytes: usize,
 }
@@ -91,7 +91,7 @@ impl<F: Files> RowWriter<F> {
         self.failure.take().map_or_else(|| Ok(lock(&self.rows)), Err)
     }
 
-    /// Like [`Self::flush`], but leaves an error for the next call to return.
+    /// Like [`Self::flush`], but on failure returns `None` and keeps the error for a later call to report.
     pub(crate) fn try_flush(&mut self) -> Option<MutexGuard<'_, Rows<F>>> {
         self.commit_all();
         self.failure.is_none().then(|| lock(&self.rows))
@@ -110,7 +110,7 @@ impl<F: Files> RowWriter<F> {
         let commit = move || lock(&rows).apply(&changes.applied, &changes.rows);
         match thread::Builder::new().name("rows".into()).spawn(commit.clone()) {
             Ok(thread) => self.running = Some(Transaction { before, after, thread }),
-            // The process has reached its limit of threads.
+            // No thread could be started, so commit on this thread.
             Err(_) => self.failure = commit().err(),
         }
     }

@@ -40,8 +40,8 @@ impl<F: Files> Segments<F> {
         if self.last().len > bytes_max { self.begin_segment(false, 0) } else { Ok(()) }
     }
 
-    /// Each segment is twice as large as the previous one. Once the log is being compacted, a segment is at
-    /// most a quarter of it, because the space of a segment is freed only as a whole.
+    /// Each segment is twice as large as the previous one. Once compaction has begun, a segment is limited to
+    /// a quarter of the log's size, because compaction can free only whole segments.
     pub(super) fn next_segment_bytes(&self) -> u64 {
         let Sizes { first, max } = self.sizes;
         let doubled = self.all.back().map_or(first, |last| last.len.saturating_mul(2));

@@ -1,4 +1,4 @@
-//! Tests how a log keeps within the space of its disk.
+//! Tests how a log limits its disk usage.
 
 use super::*;
 use crate::capacity::MIB;

@@ -160,7 +160,7 @@ impl Front {
         if let Some(before) = self.calls.remove(number).filter(|before| before.key == call.key) {
             self.counts.repeated += 1;
             self.failed(call.since, &before);
-            // Keys only ever move to higher-numbered shards.
+            // Keys only ever move to higher-numbered shards, so the higher number is the more recent owner.
             call.shard = call.shard.max(before.shard);
             (call.refusals, call.refusal) = (before.refusals, before.refusal);
         }

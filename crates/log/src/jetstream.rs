@@ -81,8 +81,8 @@ pub struct JetStream {
     problem: Option<(Problem, Time)>,
     /// The time at which the current unbroken series of `Problem::Permanent` reports began.
     permanent_since: Time,
-    /// Set while the servers reject this member's messages for lack of space, with the time of the first
-    /// rejection. Unlike `problem`, it outlasts a reconnect.
+    /// Set while the servers reject this member's messages for lack of space. Holds the error and the time of
+    /// the first rejection. Unlike `problem`, it is not cleared by a reconnect.
     full: Option<(Problem, Time)>,
     /// The earliest time for the next warning about a problem.
     warn_at: Time,
@@ -191,7 +191,8 @@ impl JetStream {
         self.settle_watch();
         self.settle_trimming();
         if !self.proposals.is_waiting() && !self.trimming.is_publishing() {
-            // No message is left whose success would show that the stream has room again.
+            // Only a successful publish can show that the stream has room again. Nothing is left to publish,
+            // so clear the error instead of refusing proposals for ever.
             self.full = None;
         }
         self.request_rows();
@@ -364,8 +365,8 @@ impl ReplicatedLog for JetStream {
     fn deadline(&self) -> Option<Time> {
         match self.phase {
             Phase::New | Phase::Failed(_) => None,
-            // Request an immediate timeout. It publishes all proposals of this event loop iteration as one
-            // message.
+            // Request an immediate timeout, whose handler publishes all proposals of this event loop
+            // iteration as one message.
             _ if self.is_ready() && self.proposals.can_publish() => Some(self.now),
             _ => Some(self.tick_at),
         }

@@ -89,15 +89,15 @@ pub trait Divisible: Agent {
         None
     }
 
-    /// Whether a record is applied even if its key has moved away. The service still gets [`Refusal::Busy`]
-    /// first, so it does not respond.
+    /// Whether the service should apply this record even if its key has moved to another shard. The service
+    /// still gets [`Refusal::Busy`] first, so it does not respond to the client.
     #[doc(hidden)]
     fn is_applied_anywhere(_record: &[u8]) -> bool {
         false
     }
 
-    /// If `message` answers a read that did not go through the log, returns the read's key and ID. The shard
-    /// redirects the read instead if the key has moved in the meantime.
+    /// If `message` is the response to a read that bypassed the log, returns the read's key and ID. If the
+    /// key has moved in the meantime, the shard sends a redirect instead of the response.
     #[doc(hidden)]
     fn answered_read(_message: &Self::Msg) -> Option<Routed<&str>> {
         None

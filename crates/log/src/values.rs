@@ -1,9 +1,9 @@
 //! Named values that an agent persists across restarts. Each change is a log record, and the current values
 //! make up the agent's snapshot.
 //!
-//! **Version.** The value `format` holds the format version in decimal digits, and is absent in version 1. An
-//! agent keeps values whose names it does not know. So a later version sets `format` if it adds a name or a
-//! field that earlier versions must not ignore.
+//! **Versioning.** The value named `format` holds the format version as a decimal number, and is absent in
+//! version 1. An agent preserves values with unknown names, but otherwise ignores them. A later version must
+//! therefore set `format` if it adds a name or a field that earlier versions must not ignore.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,8 @@ impl ReplayCheck {
         self.halted.is_none()
     }
 
-    /// The result for [`Agent::halted`](ovid_agent::Agent::halted).
+    /// The reason why the check failed, if it did. The agent returns this from
+    /// [`Agent::halted`](ovid_agent::Agent::halted).
     pub fn halted(&self) -> Option<&str> {
         self.halted.as_deref()
     }

@@ -35,7 +35,8 @@ pub(super) struct Reading {
     pub(super) may_recreate: bool,
     /// Set while the consumer looks for a snapshot instead of applying messages.
     pub(super) search: Option<Search>,
-    /// The first and last message of the stream when a search last found nothing.
+    /// The stream's first and last sequence numbers at the time of the last unsuccessful search for a
+    /// snapshot. The same range is not searched again.
     pub(super) searched: (Index, Index),
     /// The time at which the connection was opened.
     opened_at: Time,
@@ -100,7 +101,8 @@ impl JetStream {
             return;
         }
         if let Err(problem) = self.monitors.verdict() {
-            // The monitoring port of another server may be reachable.
+            // If the connected server's monitoring port keeps failing to answer, switch to another server,
+            // whose port may be reachable.
             let is_unknown = matches!(problem, Problem::Transient(_)) && !self.monitors.knows_server();
             if is_unknown && self.clock.since(self.reading.opened_at) >= MONITOR_TIMEOUT {
                 self.try_another_server();
@@ -187,7 +189,8 @@ impl JetStream {
                 Ok(_) => self.on_progress(),
                 Err(error) => self.retry(&error),
             },
-            // All other requests after the consumer's creation are publishes, or have been superseded.
+            // Any other request that was sent after the consumer was created is either a publish or has been
+            // superseded.
             (Stage::Consuming(consumer), response) if consumer.request < to => match response {
                 Ok(response) => {
                     self.reading.last_known = self.reading.last_known.max(api::stored_at(&response));
@@ -262,8 +265,8 @@ impl JetStream {
         });
     }
 
-    /// Asks a peer for the messages between the last applied one and `next`, which the stream lacks. Returns
-    /// `false` if no peer has any of them.
+    /// Asks a peer for the messages that the stream lacks: those between the last applied message and `next`.
+    /// Returns `false` if no peer has any of them.
     fn fetch_gap(&mut self, next: Index) -> bool {
         self.stop_consumer();
         self.abandon_snapshot();
@@ -310,8 +313,8 @@ impl JetStream {
         if state::is_newer(payload) {
             return self.fail_as_outdated(sequence);
         }
-        // A piece of a snapshot, or a message that no member published, still occupies its sequence number,
-        // but its payload is discarded.
+        // Snapshot pieces and messages from non-members are applied as empty messages, because they still
+        // occupy a sequence number.
         let is_own = payload.len() <= MESSAGE_BYTES_MAX && state::decode::<Publication>(payload).is_ok();
         let payload: &[u8] = if is_own { payload } else { &[] };
         match sequence.cmp(&self.state.position) {
@@ -326,7 +329,8 @@ impl JetStream {
                 {
                     self.on_piece(&piece);
                     if !self.trimming.lacks_snapshot() {
-                        // The audit has found a snapshot. A new consumer skips the other applied messages.
+                        // The consumer was rereading applied messages only to find a snapshot, and has found
+                        // one. Replace it with a consumer that starts at the last applied message.
                         return self.stop_consumer();
                     }
                 }

@@ -224,7 +224,8 @@ impl JetStream {
         }
     }
 
-    /// Deletes the entries up to `wanted` because the disk asks for it, as far as the snapshot covers them.
+    /// Frees disk space by deleting the entries up to `wanted`. Keeps the entries that the snapshot does not
+    /// cover yet.
     pub(super) fn compact_for_space(&mut self, wanted: Index) {
         let upto = wanted.min(self.disk.kept);
         if self.phase == Phase::Running && upto > Index(0) && upto >= self.disk.first {

@@ -1,9 +1,10 @@
 //! Snapshots in the stream: their format, and how a member restores one.
 //!
 //! A snapshot is a sequence of parts, each with some of the service's rows. A part is split into pieces that
-//! fit into one message each. Pieces are not part of the log: they occupy a sequence number, and every member
-//! applies them as empty messages. Versions of ovid that do not know pieces do the same, so members of both
-//! versions derive the same state. [`trimming`](super::trimming) writes the snapshots.
+//! fit into one message each. Pieces carry no log records: each occupies a sequence number, and every member
+//! applies it as an empty message. Older versions of ovid, which do not recognise pieces, also apply them as
+//! empty messages, so old and new members derive the same state. [`trimming`](super::trimming) writes the
+//! snapshots.
 
 use bytes::{Bytes, BytesMut};
 use ovid_agent::codec::{Encoded, Fixed, Reader, Rest, encoded};
@@ -39,8 +40,9 @@ encoded! {
 }
 encoded! { struct Part { rows, last } }
 
-/// Follows the snapshot that began last. The writer and the readers of a snapshot both use this rule, so if
-/// the writer has seen all its pieces accepted, every reader will accept them too.
+/// Accepts only the pieces of the most recently started snapshot, in order. The writer and the readers of a
+/// snapshot all use this rule. So if the writer has read back and accepted all its pieces, every reader will
+/// accept them too.
 #[derive(Debug, Default)]
 pub(super) struct Sequencer {
     /// The ID of the snapshot, and the number of its next piece.
@@ -53,7 +55,7 @@ pub(super) struct Search {
     first: Index,
     last: Index,
     sequencer: Sequencer,
-    /// The number of the next part, and its pieces so far.
+    /// The number of the part that is being reassembled. `bytes` holds the pieces received so far.
     part: u64,
     bytes: BytesMut,
 }
@@ -73,7 +75,8 @@ impl Piece {
 }
 
 impl Sequencer {
-    /// Whether `piece` continues the current snapshot or begins another. Late and duplicate pieces do not.
+    /// Returns whether `piece` is the next piece of the current snapshot or the first piece of another
+    /// snapshot. Late and duplicate pieces are rejected.
     pub(super) fn accepts(&mut self, piece: &Piece) -> bool {
         let expected = self.next.filter(|(id, _)| *id == piece.id).map_or(0, |(_, number)| number);
         if piece.number == expected {

@@ -177,8 +177,8 @@ pub(super) fn decode<T: Encoded>(bytes: &Bytes) -> Result<T, WireError> {
     reader.read_all()
 }
 
-/// Whether `bytes` has a newer format version. Other undecodable messages are skipped, but skipping such a
-/// message would lose its records.
+/// Whether `bytes` has a newer format version than this build supports. Unlike other undecodable messages,
+/// such a message must not be skipped, because its records would be lost.
 pub(super) fn is_newer(bytes: &[u8]) -> bool {
     bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first).is_some_and(|form| *form > FORMAT_VERSION)
 }

@@ -5,14 +5,15 @@
 //! stream of a service that never overwrites anything is therefore never trimmed.
 //!
 //! **Invariant.** Messages are purged only after all pieces of the snapshot have been read back, so the
-//! stream alone can always restore the service. There is one exception, because a full stream has no room for
-//! a snapshot: it is purged first, provided that this member has the snapshot on its disk and a majority of
-//! the members has applied the messages.
+//! service can always be restored from the stream alone. The one exception is a full stream, which has no
+//! room for a snapshot. A full stream is purged before the snapshot is published, provided that this member
+//! has the snapshot on its disk and a majority of the members has applied the messages.
 //!
-//! **Repair.** A crash at that point, or an operator's purge, leaves a stream that no snapshot covers. The
-//! leader then publishes a snapshot regardless of size. To notice this case, a member that has missed
-//! messages, as after a restart, reads a purged stream from its beginning until it has seen a complete
-//! snapshot.
+//! **Repair.** If a member crashes after such an early purge, or if an operator purges the stream, no
+//! snapshot in the stream covers the purged messages. The leader then publishes a snapshot regardless of the
+//! stream's size. Members detect this case with an *audit*: they reread a purged stream from its beginning
+//! until they have seen a complete snapshot. A member needs an audit if it may have missed a snapshot, for
+//! example after a restart.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ pub(super) struct Trimming {
     stage: Stage,
     purge: Option<Purge>,
     sequencer: Sequencer,
-    /// The estimated size of the stream, including the message `counted`, which arrived at `grew_at`.
+    /// The estimated size of the stream. `counted` is the last message included in the estimate, and
+    /// `grew_at` is its arrival time.
     stream_bytes: u64,
     counted: Index,
     grew_at: Time,
@@ -41,9 +43,9 @@ pub(super) struct Trimming {
     measure_at: Time,
     /// Whether the stream's configuration allows purging.
     is_allowed: bool,
-    /// The number of messages that the stream has lost at its beginning, and the number that the best known
-    /// snapshot in the stream covers. A stream that drops messages by its size limit counts as having lost
-    /// none.
+    /// The number of messages that have been purged from the start of the stream. It is 0 if the stream is
+    /// configured to discard old messages at its size limit. `covered` is the highest sequence number that a
+    /// snapshot in the stream is known to cover.
     purged: u64,
     covered: u64,
     /// Whether this member has seen enough of the stream to know `covered`.
@@ -80,19 +82,19 @@ struct Publishing {
     has_purged: bool,
 }
 
-/// The pending removal of all messages before `index`. That message itself stays, because a new consumer
-/// compares it with the member's copy.
+/// A pending purge of all messages before `index`. The message at `index` is kept, because a member that
+/// creates a consumer compares its last applied message with the stream's copy.
 #[derive(Debug)]
 struct Purge {
     index: Index,
-    /// How long to wait for connected members that have not applied the messages yet.
+    /// The purge waits at most until this time for connected members to apply the messages.
     wait_until: Time,
     request: Option<u64>,
     send_at: Time,
 }
 
 impl Trimming {
-    /// Takes the stream's size from its info.
+    /// Updates the stream's size and purge state from the stream info.
     pub(super) fn on_info(&mut self, info: &api::StreamInfo) {
         (self.stream_bytes, self.counted, self.is_allowed) = (info.bytes, info.last, info.allows_purge());
         self.measure_bytes = self.measure_bytes.min(with_headroom(info.bytes));
@@ -105,7 +107,8 @@ impl Trimming {
         self.covered < self.purged
     }
 
-    /// Prepares to read the stream from its beginning, and returns `true`, if that is necessary.
+    /// Starts an audit if one is needed. Returns `true` if the caller must therefore read the stream from its
+    /// beginning.
     pub(super) fn begin_audit(&mut self) -> bool {
         let is_needed = !self.is_audited && self.lacks_snapshot();
         if is_needed {
@@ -163,7 +166,8 @@ impl JetStream {
         self.send_purge();
     }
 
-    /// Stops writing the current snapshot, if any. Its pieces are purged with the next snapshot.
+    /// Stops writing the current snapshot, if any. The pieces already published stay in the stream until the
+    /// purge that follows the next snapshot.
     pub(super) fn abandon_snapshot(&mut self) {
         if let Some(token) = self.trimming.token() {
             self.out.push(LogOutput::Read(Read::EndRows { token }));
@@ -209,7 +213,8 @@ impl JetStream {
         }
         let Stage::Publishing(publishing) = &mut self.trimming.stage else { return };
         if piece.id != publishing.id {
-            // Readers now follow the other snapshot, unless this one has yet to begin.
+            // Another snapshot has started, so readers will reject the remaining pieces of ours. Ours can
+            // continue only if its first piece is still to come.
             if publishing.number > 0 {
                 self.abandon_snapshot();
             }
@@ -228,7 +233,8 @@ impl JetStream {
         }
     }
 
-    /// Trimming is the leader's task. But a full stream cannot elect a leader, so other members step in.
+    /// Whether this member may trim the stream. Normally only the leader does. But no leader can be elected
+    /// while the stream is full, so any member may trim a stream that stays full.
     fn may_trim(&self) -> bool {
         self.trimming.is_allowed && (self.leads() || self.is_full_for(2 * GRACE_PERIOD))
     }
@@ -304,16 +310,17 @@ impl JetStream {
     }
 
     fn plan_purge(&mut self, index: Index, wait: Duration) {
-        // Servers may take a request to purge before message 0 or 1 as a request to purge everything.
+        // Skip the purge if `index` is 0 or 1, because the servers may interpret those values as "purge
+        // everything".
         let purge = Purge { index, wait_until: self.clock + wait, request: None, send_at: self.clock };
         self.trimming.purge = (index.0 > 1).then_some(purge);
     }
 
     fn send_purge(&mut self) {
         let Some(Purge { index, wait_until, send_at, .. }) = self.trimming.purge else { return };
-        // If messages are purged before a member has read them, it has to fetch them from its peers, which is
-        // slower than reading the stream. But a stream that has stopped growing may be full, and then waiting
-        // would block all writes.
+        // Wait for lagging members, which would otherwise have to fetch the purged messages from their peers.
+        // That is slower than reading the stream. But do not wait if the stream has stopped growing: it may
+        // be full, and then waiting would block all writes.
         let waits = self.clock < wait_until.min(self.trimming.grew_at + QUIET_PERIOD)
             && self.positions().any(|(_, position)| position < index);
         if waits || self.clock < send_at {
@@ -331,15 +338,18 @@ pub(super) fn size_of_rows(rows: &[Row]) -> usize {
     rows.iter().map(|row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD_BYTES).sum()
 }
 
-/// Measuring only after the stream has grown by half keeps its cost proportional to the bytes written.
+/// Returns the stream size at which to measure the rows again. Waiting for 50% growth keeps the cost of
+/// measuring proportional to the bytes written.
 fn with_headroom(stream_bytes: u64) -> u64 {
     stream_bytes.saturating_add(stream_bytes / 2)
 }
 
-/// A smaller stream is trimmed only if it is full, or if `compact_bytes` is smaller still.
+/// The size at which trimming starts, unless `compact_bytes` is lower. A full stream may be trimmed at any
+/// size.
 const STREAM_BYTES_MIN: u64 = 4 * 1024 * 1024;
 const ROW_OVERHEAD_BYTES: usize = 4;
 const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_WAIT: Duration = Duration::from_secs(10);
-/// Shorter than the grace period, so that trimming frees a full stream before proposals are refused.
+/// How long a stream must be full, or must not have grown, before it is purged early. This is shorter than
+/// `GRACE_PERIOD`, so that a full stream has room again before proposals are refused.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
-//! Watches the stream while it is in use, because an operator can change its configuration at any time. Also
-//! raises the size limit of an existing stream to the setting `max_bytes`. It never lowers the limit, because
-//! that could drop messages which an operator has made room for.
+//! Polls the stream's configuration, because an operator can change it at any time. Also raises the size
+//! limit of an existing stream to the setting `max_bytes`. The limit is never lowered: an operator may have
+//! raised it on purpose, and lowering it could drop messages.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::replicated::LogOutput;
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     poll_at: Time,
-    /// The ID of the latest request for the stream info or for an update. Both responses hold the info.
+    /// The ID of the latest request that reads or updates the stream's configuration. In both cases, the
+    /// response contains the stream info.
     request: Option<u64>,
     is_update: bool,
     has_warned: bool,

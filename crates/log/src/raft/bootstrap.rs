@@ -18,8 +18,8 @@
 //! The bootstrap rule is stricter if a configuration file determines the log's voters (see
 //! [goal](super::goal)).
 //!
-//! Logs created by version 0.1 have no ID. The leader assigns one through a log entry as soon as all members
-//! support log IDs.
+//! Logs created by the first release of ovid have no ID. The leader assigns one through a log entry as soon
+//! as all members support log IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -302,7 +302,8 @@ impl Raft {
             is_unused && theirs.has_founder(self.id, own.disk) && (has_other_disk || theirs.log < own.log);
         let has_nothing = self.repair.is_some() && self.log.last() == Index(0);
         if was_replaced || has_nothing {
-            // This member's current log does not depend on it, so it can safely switch to the peer's log.
+            // This member has no entries, and no other member relies on it, so it can safely switch to the
+            // peer's log.
             self.identity.own.log = theirs.log;
             self.identity.own.founders.clone_from(&theirs.founders);
             return self.persist();
@@ -347,8 +348,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Assigns an ID to a log created by version 0.1, once this member is the leader and all other members
-    /// support log IDs.
+    /// Assigns an ID to a log that was created without one, once this member is the leader and all other
+    /// members support log IDs.
     pub(super) fn assign_log_id(&mut self) {
         let is_ready = self
             .leadership

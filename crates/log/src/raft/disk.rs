@@ -162,12 +162,12 @@ pub(super) struct HardState {
     pub(super) repairing: bool,
     /// The known cluster memberships, oldest first, each with the index of the entry that set it.
     pub(super) members: Vec<(Index, Membership)>,
-    /// The IDs of the log, of this disk, and of the members that bootstrapped the log. Version 0.1 did not
-    /// store them.
+    /// The IDs of the log, of this disk, and of the members that bootstrapped the log. The first release did
+    /// not store them.
     pub(super) founding: Option<Founding>,
 }
 
-/// The format of version 0.1, without the log's identity.
+/// The format of the first release, without the log's identity.
 const FORMAT_WITHOUT_IDENTITY: u64 = 1;
 const FORMAT_VERSION: u64 = 2;
 

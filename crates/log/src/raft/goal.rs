@@ -12,8 +12,9 @@
 //! - Only the leader changes the voters. It uses joint consensus, and first waits until all voters in its
 //!   goal have caught up.
 //! - If a member's goal excludes it from the voters and it hears from no leader, it asks whether it is still
-//!   needed. If it is not, the leader replies with a committed index at which the membership excludes that
-//!   member. A member without newer entries has not been added back since then, so it discards its data.
+//!   needed. If not, the leader replies with its term and a committed index at which the membership excludes
+//!   that member. If the member has no newer entry, it has not been added back since, so it discards its
+//!   data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -55,7 +55,8 @@ impl Raft {
             self.restore_meta(meta);
         }
         self.examine_log(recovered, &mut plan)?;
-        // The disk has verified the state's checksum, so a state that cannot be decoded is not damaged.
+        // The storage layer has verified the checksum. So if the hard state cannot be decoded, its format is
+        // unknown, and it must not be treated as damaged.
         let state = recovered.state.as_ref().map(HardState::decode).transpose();
         let state =
             state.map_err(|error| unknown_data::error(format_args!("the term and vote ({error})")))?;

@@ -98,8 +98,8 @@ struct Parameters {
     voters: u32,
     /// Whether the set of voters changes.
     changes: bool,
-    /// Whether `log remove` commands are sent. They are not if disks can be damaged, because too few intact
-    /// voters might remain.
+    /// Whether `log remove` commands are sent. They are disabled in runs that damage disks, because too few
+    /// intact voters might remain.
     removals: bool,
     options: Options,
     carrier: Carrier,

@@ -1,11 +1,12 @@
-//! Disk space: compaction at the disk's request, and the decision that the log lacks space.
+//! Handles the host's disk space reports: compacts the log on request, and decides whether the log as a whole
+//! is out of space.
 //!
 //! A follower cannot refuse the leader's entries, so new data must be refused before it is proposed. Every
-//! member therefore tells the others whether its disk is full, and the log lacks space if the members that
-//! have room do not form a quorum. One full disk among three does not stop the service. That member fails
-//! when its reserve is used up, and the others continue.
+//! member therefore tells the others whether its disk is full. The log is out of space if the members with
+//! free space do not form a quorum, so one full disk among three does not stop the service. The member with
+//! the full disk keeps writing until its reserved space is used up. It then fails, and the others continue.
 //!
-//! The reports only guide admission. A lost or stale report never affects safety.
+//! The reports are used only for admission control. A lost or stale report never affects safety.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ pub(super) const SPACE_REPORT: u64 = 0;
 
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// The last report on this member's disk.
+    /// The host's latest disk space report.
     own: DiskSpace,
     /// Whether this member's disk has ever been full. Until then, there is nothing to tell the others.
     has_been_full: bool,
@@ -44,7 +45,8 @@ impl Raft {
     pub(super) fn on_space(&mut self, space: DiskSpace) {
         self.space.own = space;
         self.space.has_been_full |= space.is_full;
-        // The host repeats its reports, which makes up for lost messages.
+        // The host repeats its disk space reports, so a message that is lost here is sent again with the next
+        // report.
         for member in self.up.clone() {
             self.report_space_to(member);
         }
@@ -70,15 +72,16 @@ impl Raft {
         (own.is_full || !full.is_empty()) && !self.members.latest().has_quorum(has_room)
     }
 
-    /// Compacts as much of the log as the disk has asked for and the snapshot covers.
+    /// Compacts the log up to the index that the disk space report requests. Keeps the entries that the
+    /// snapshot does not cover, and those that `slowest_follower` still needs.
     pub(super) fn compact_for_space(&mut self) {
         let upto = self.space.own.compact_upto.min(self.applying.rows.kept());
         self.compact(self.slowest_follower().map_or(upto, |matched| upto.min(matched)));
     }
 
-    /// Returns the match index of the slowest follower whose entries are worth keeping. Without them it would
-    /// need a snapshot, and so room for a second copy of the rows. A leader whose own disk is full waits only
-    /// for the followers that are receiving entries.
+    /// Returns the match index of the slowest responsive follower. Compacting beyond that index would force
+    /// the follower to install a snapshot, which takes disk space for a second copy of the rows. If the
+    /// leader's own disk is full, only followers in the state `Flow::Replicate` are considered.
     fn slowest_follower(&self) -> Option<Index> {
         let followers = self.leadership.iter().flat_map(|leadership| leadership.progress.values());
         let responsive = followers.filter(|it| self.now.since(it.last_contact) < self.options.election * 2);

@@ -2,12 +2,13 @@
 //!
 //! **Rule.** Each member announces in its `Hello` the level that its service supports. Once all voters and
 //! learners are connected and support a level above the log's, the leader proposes a record that raises the
-//! level. The level is then stored as a row, and never falls. A member that meets a level above its own
-//! halts.
+//! level. The level is then stored as a snapshot row, and never decreases. A member halts if the log's level
+//! is higher than the member supports.
 //!
-//! **Released members** announce nothing, which counts as level 1, so they never receive that record or row.
-//! Commit d053322 supports only level 0. It needs no announcement either: a log gets its ID only when no
-//! member runs that commit, so a log without an ID has level 0.
+//! **Compatibility.** Members that run version 0.1.0 announce no level, which counts as level 1. The level
+//! cannot rise while they are members, so they never receive the level's record or row. The first release of
+//! 0.1.0 (commit d053322) supports only level 0, and is detected in another way: a log gets its ID only when
+//! no member runs that release, so a log without an ID has level 0.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,8 +42,8 @@ impl Level {
         if predates_ids && self.applied == FIRST { 0 } else { self.applied }
     }
 
-    /// Embeds the supported level in this member's incarnation number. Released members reject a `Hello` with
-    /// an additional field, but accept any incarnation.
+    /// Embeds the supported level in this member's incarnation number. Version 0.1.0 would reject a `Hello`
+    /// with an additional field, but accepts any incarnation.
     pub(super) fn announce_in(&self, life: u64) -> u64 {
         if self.supported == FIRST {
             return life;
@@ -63,8 +64,8 @@ impl Level {
         self.announced.remove(&member);
     }
 
-    /// Returns the record that the leader `own` should propose now, if the level can rise. It rises at most
-    /// to `wanted`.
+    /// Returns the record that raises the level, if the leader should propose one now. `own` is the leader's
+    /// ID, and `wanted` is an upper bound on the new level.
     pub(super) fn raise(
         &mut self,
         now: Time,
@@ -92,7 +93,8 @@ impl Level {
         self.rise_to(level).map(|()| true)
     }
 
-    /// Takes the level's row out of a chunk of a snapshot.
+    /// Restores the level from a snapshot chunk, and removes the level's row so that the service does not see
+    /// it.
     pub(super) fn restore(&mut self, rows: &mut Vec<Row>, first: bool) -> Result<(), String> {
         if first {
             (self.applied, self.is_changed) = (FIRST, false);
@@ -124,7 +126,7 @@ impl Level {
 pub(super) const MARK: &[u8] = b"\xffovid feature level";
 /// The level of a new log.
 const FIRST: u8 = 1;
-/// The first bytes of an incarnation number that announces a level. One in 16 million random numbers starts
-/// with them.
+/// The prefix that marks an incarnation number as announcing a level. A random incarnation has this prefix
+/// with a probability of 1 in 16 million.
 const ANNOUNCEMENT: [u8; 3] = *b"\xfeLV";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

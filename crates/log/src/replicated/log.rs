@@ -59,11 +59,12 @@ pub trait ReplicatedLog {
     /// changes.
     fn set_goal(&mut self, _goal: &Goal) {}
 
-    /// Handles a report on this server's disk. The log should compact itself as the report asks.
+    /// Handles a disk space report for this server. The log should compact its entries up to the report's
+    /// `compact_upto`.
     fn handle_space(&mut self, _now: Time, _space: DiskSpace, _out: &mut LogOutbox<Self::Msg>) {}
 
-    /// Whether full disks leave too few members that can store more data. A log that returns `None` knows
-    /// nothing about the other members' disks, and this server's disk decides.
+    /// Whether too few members have enough free disk space for the log to accept more data. Returns `None` if
+    /// the log does not track the other members' disks. In that case, only this server's disk is considered.
     fn lacks_space(&self) -> Option<bool> {
         None
     }
@@ -73,12 +74,12 @@ pub trait ReplicatedLog {
         None
     }
 
-    /// Whether the log may have members of the first release, which did not give logs an ID.
+    /// Whether some members may still run the first release of ovid, which had no log IDs.
     fn predates_ids(&self) -> bool {
         false
     }
 
-    /// Returns the reason if the log has met data that it does not understand. See
+    /// If the log has halted on data that it does not understand, returns the reason. See
     /// [`Agent::halted`](ovid_agent::Agent::halted).
     fn halted(&self) -> Option<&str> {
         None
@@ -372,7 +373,7 @@ pub struct Status {
     pub kept: Index,
     /// On a leader, the match index of each other member.
     pub progress: Vec<(MemberId, Index)>,
-    /// The disk error, if the disk has failed.
+    /// The error that keeps this member from working, such as a failed disk or an unusable JetStream stream.
     pub trouble: Option<String>,
 }
 

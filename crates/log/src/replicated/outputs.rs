@@ -68,7 +68,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             LogOutput::Read(read) => out.read(read),
             LogOutput::Committed { index, record } => match self.level.apply(&record) {
                 Ok(false) => self.pass_to_service(now, Input::Committed { index, record: &record }, out),
-                // The service still gets this index, because it expects consecutive indexes.
+                // The record raised the feature level. The service gets an empty record in its place, because
+                // it expects consecutive indexes.
                 Ok(true) => self.pass_to_service(now, Input::Committed { index, record: &[] }, out),
                 Err(why) => self.halted = Some(why),
             },

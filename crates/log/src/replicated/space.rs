@@ -1,4 +1,4 @@
-//! Passes the host's reports on the disk to the log, and tells the service when the log lacks space.
+//! Passes the host's disk space reports to the log, and tells the service when the log is out of space.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, DiskSpace, Index, Outbox};
@@ -7,9 +7,9 @@ use super::{Phase, Replicated, ReplicatedLog};
 
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// The last report on this server's disk.
+    /// The host's latest disk space report.
     own: DiskSpace,
-    /// Whether the log has yet to see that report.
+    /// Whether `own` still has to be passed to the log.
     is_new: bool,
     /// Whether the service was last told that the log lacks space.
     is_reported_full: bool,
@@ -22,7 +22,8 @@ impl Space {
 }
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
-    /// Hosts follow each report with a timeout, so that the log can act on it at once.
+    /// Passes a new disk space report to the log, if there is one. Hosts send a timeout input after each
+    /// report, so that this runs without delay.
     pub(super) fn pass_space_to_log(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         if std::mem::take(&mut self.space.is_new) {
             self.log.handle_space(now, self.space.own, &mut self.log_out);

@@ -87,8 +87,9 @@ pub(super) enum Record {
         batch: u64,
     },
     Import(Parcel),
-    /// Like `Advance`, and names the first key after the batch, or `None` for the last batch. A later version
-    /// of the service that replays the log may have frozen other keys, because it computes other sizes.
+    /// Like `Advance`, but also records the first key after the batch (`None` for the last batch). A later
+    /// version of the service may compute different key sizes. When it replays the log, it would otherwise
+    /// end the batch at a different key.
     AdvanceTo {
         batch: u64,
         end: Option<String>,

@@ -67,7 +67,8 @@ impl Ownership {
         self.last.as_ref()?.first.as_ref().map(|_| self.batches)
     }
 
-    /// Returns the key at which the move is waiting, because the key is too large. The batch is then empty.
+    /// Returns the key that blocks the move because its data is too large, if any. The frozen batch is then
+    /// empty.
     pub(super) fn oversized(&self) -> Option<&str> {
         let last = self.last.as_ref()?;
         last.first.as_deref().filter(|_| last.first == last.end)

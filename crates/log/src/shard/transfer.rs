@@ -28,8 +28,8 @@ impl<A: Divisible> Shard<A> {
             let unconfirmed = unsent.by_ref().take(UNCONFIRMED_MAX).collect();
             Transfer { batch, unconfirmed, unsent, retransmit_at: now + RETRANSMIT_TIMEOUT }
         });
-        // At an oversized key the batch is empty. Leave it to the retransmission timer, so that the move does
-        // not spin.
+        // If an oversized key blocks the move, the batch is empty. Send it only when the retransmission timer
+        // expires, to avoid a busy loop of empty batches.
         if self.ownership.oversized().is_none() {
             self.send_unconfirmed(out);
         }

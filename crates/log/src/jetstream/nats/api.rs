@@ -85,7 +85,7 @@ pub(in crate::jetstream) fn response(message: &NatsMessage) -> Result<Value, Api
         Some(10_059) => ApiError::NoStream,
         Some(10_074) => ApiError::NoCluster,
         Some(10_002 | 10_023) => ApiError::Full(description),
-        // This code covers any failure to store a message.
+        // NATS uses this error code for any failure to store a message, so check the description too.
         Some(10_077) if description.starts_with("maximum") => ApiError::Full(description),
         _ => ApiError::Other(description),
     })
@@ -104,7 +104,7 @@ pub(in crate::jetstream) struct StreamInfo {
     pub(in crate::jetstream) last: Index,
     pub(in crate::jetstream) bytes: u64,
     pub(in crate::jetstream) message_bytes_max: usize,
-    /// The names of the running servers that store the stream. Empty if they form no cluster.
+    /// The names of the running servers that store the stream. Empty if NATS is not clustered.
     pub(in crate::jetstream) servers: Vec<String>,
     config: Value,
 }

@@ -270,7 +270,8 @@ impl Connection {
                 self.permanent_error(&format!("its `max_payload` is below {PAYLOAD_BYTES_MIN}"))
             })?;
         self.server_id = info["server_id"].as_str().filter(|_| info["jetstream"] == true).map(str::to_owned);
-        // Only clients of protocol 1 get further `INFO` messages, such as the notice of lame duck mode.
+        // Request protocol version 1. Otherwise the server sends no further `INFO` messages, such as the
+        // notice that it is shutting down (lame duck mode).
         let mut options = json!({
             "name": self.name, "lang": "rust", "version": env!("CARGO_PKG_VERSION"), "protocol": 1,
             "verbose": false, "pedantic": false, "tls_required": tls, "headers": true, "no_responders": true,

@@ -2,8 +2,8 @@
 //! the server version, so the `sync_interval` setting is read from `/varz` on each monitoring port. The
 //! endpoint is polled, because a server may restart with a different setting.
 //!
-//! The check is worthless if the ports belong to other servers, so the connected server and the servers that
-//! store the stream must be among those that answer.
+//! The check would be worthless if the monitoring ports belonged to unrelated servers. So the list must
+//! include the port of the connected server, and of each server that stores the stream.
 
 use std::time::Duration;
 
@@ -31,9 +31,10 @@ struct Monitor {
     token: u64,
     /// The time of the next poll, or `None` while a request is in flight.
     poll_at: Option<Time>,
-    /// Whether the server syncs. An error explains why this is unknown.
+    /// Whether the server fsyncs before it acknowledges, or the reason why that is unknown.
     syncs: Result<bool, String>,
-    /// The server that answered the last poll. Also `None` while that answer may be outdated.
+    /// The server that answered the last poll. `None` if there was no answer, or if the answer may be
+    /// outdated.
     server: Option<Identity>,
 }
 
@@ -64,13 +65,15 @@ impl Monitors {
         }
     }
 
-    /// Whether a monitoring port belongs to the connected server, or no such port is required.
+    /// Whether one of the monitoring ports is known to belong to the connected server. Also true if no ports
+    /// are configured, or if that server does not run JetStream.
     pub(in crate::jetstream) fn knows_server(&self) -> bool {
         self.all.is_empty()
             || self.connected.as_ref().is_none_or(|id| self.servers().any(|server| server.id == *id))
     }
 
-    /// Fails if one of the servers with these names is certain to have no monitoring port in the list.
+    /// Checks that each server in `names` has a monitoring port in the list. The check passes as long as any
+    /// port is unidentified, because that port may belong to the missing server.
     pub(in crate::jetstream) fn check_replicas(&self, names: &[String]) -> Result<(), Problem> {
         match names.iter().find(|name| self.servers().all(|server| server.name != **name)) {
             Some(name) if !self.all.is_empty() && self.silent().is_none() => {
@@ -109,7 +112,8 @@ impl Monitors {
             _ => Err("no response"),
         };
         let server = page.as_ref().ok().and_then(identity);
-        // A port that is down says nothing about the server that is still connected.
+        // If the connected server's monitoring port stops answering, keep the identity that it last reported.
+        // The open connection shows that the server has not restarted.
         if server.is_some()
             || self.all[place].server.as_ref().map(|server| &server.id) != self.connected.as_ref()
         {
@@ -126,8 +130,8 @@ impl Monitors {
         true
     }
 
-    /// Succeeds if a majority of the servers is known to sync, no server is known not to sync, and the
-    /// connected server is among them.
+    /// Succeeds if a majority of the monitored servers is known to fsync, none is known to skip the fsync,
+    /// and the connected server is one of the monitored servers.
     pub(in crate::jetstream) fn verdict(&self) -> Result<(), Problem> {
         if let Some(Monitor { url, .. }) = self.all.iter().find(|monitor| monitor.syncs == Ok(false)) {
             return Err(Problem::Permanent(format!(
@@ -189,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers the poll of one monitor as a server that syncs.
+    /// Answers one monitor's poll with the response of a server that fsyncs.
     fn answer(monitors: &mut Monitors, place: usize, id: &str, name: &str) {
         let config = json!({"config": {"sync_always": true}});
         let page = json!({"server_id": id, "server_name": name, "version": "2.11.0", "jetstream": config});

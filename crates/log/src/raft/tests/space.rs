@@ -1,4 +1,4 @@
-//! Full disks, and compaction at the disk's request.
+//! Full disks, and compaction to free disk space.
 
 use ovid_agent::{DiskSpace, Index};
 

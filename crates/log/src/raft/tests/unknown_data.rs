@@ -1,4 +1,4 @@
-//! Intact data of a later version halts a member.
+//! A member halts when it reads data that is intact but has the format of a later version.
 
 use bytes::Bytes;
 use ovid_agent::{Applied, Index};

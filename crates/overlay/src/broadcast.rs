@@ -24,9 +24,9 @@
 //!   [`BroadcastOptions::gap_timeout`] are skipped and counted.
 //! - After a partition heals, the same repair fetches the other side's messages, provided that they are still
 //!   cached. A node that has caught up tells its neighbours, so that they can catch up too.
-//! - A new node does not receive messages sent before its first link came up. It recognizes them by the age
-//!   that watermarks and cached messages carry. It receives all later messages, even from sources that it
-//!   discovers only afterwards.
+//! - A new node does not receive messages that were sent before its first link came up. To identify those
+//!   messages, watermarks and cached messages include their age. The node receives all later messages, even
+//!   from sources that it discovers only afterwards.
 //! - A message is never delivered to its own source.
 //!
 //! All queues are bounded. Nodes are trusted not to impersonate each other: a forged message can stop
@@ -249,8 +249,8 @@ impl<I: Id> Broadcast<I> {
         }
         let context = self.context(now, from);
         let new = self.streams.offer(context, &id, (now, payload), &self.options);
-        // Plumtree forwards only `fresh` messages. The neighbours have to request any other message, so send
-        // them a watermark.
+        // Plumtree forwards only `fresh` messages. The neighbours will not get this one unless they request
+        // it, so tell them about it with a watermark.
         if new && !fresh {
             self.note_progress(now, id.source);
         }

@@ -235,8 +235,8 @@ impl Service for Counters {
     }
 }
 
-/// Safety: an agent's own count never exceeds the increments that it received, and its copy of another
-/// agent's count never exceeds the highest value that this count has had at its owner.
+/// Safety: an agent's own count never exceeds the increments that it received. Its copy of another agent's
+/// count never exceeds the highest value that the other agent has reached.
 #[derive(Default)]
 struct Overcount {
     added: BTreeMap<Peer, u64>,

@@ -10,7 +10,7 @@
 //!
 //! A [`Node`] combines the membership protocol with one layer. It is generic over the node id, which is a
 //! number in the simulator and an address on real sockets. Simulated and real nodes therefore run the same
-//! code, and the simulator does not have to handle addresses. Real nodes cannot use numbers too: messages
+//! code, and the simulator does not have to handle addresses. Numbers would not work for real nodes: messages
 //! keep introducing new nodes, so a map from addresses to numbers would grow without bound.
 //!
 //! A [`LinkedNode`] is a node that uses addresses as ids and an agent's network connections as links. Each

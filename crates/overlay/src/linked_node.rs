@@ -27,8 +27,8 @@ pub struct LinkedNode<L: Layer<BoxAddress>> {
     events: VecDeque<NodeEvent>,
 }
 
-/// The index of a node within its agent, which may contain several nodes, each with a different place. The
-/// place determines the node's port id and its dial tokens (the ids of its connection attempts).
+/// The index of a node within its agent. An agent may contain several nodes. The index determines the node's
+/// port id and its dial tokens (the ids of its connection attempts).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(pub u32);
 

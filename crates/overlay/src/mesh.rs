@@ -142,7 +142,7 @@ pub(super) enum Received<M> {
 /// The handshake timeout for outgoing connections. A successful connect does not show that the peer is
 /// running, because the kernel accepts connections even for a frozen process.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time that an incoming connection has to state its purpose.
+/// The handshake timeout for incoming connections.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits on incoming connections that are not links: their number, and the total size of their partial
 /// messages. When a limit is exceeded, the oldest connection is closed.
@@ -477,8 +477,8 @@ impl<M: Wire> Net<BoxAddress, M> for Mesh<M> {
 
     fn post(&mut self, peer: BoxAddress, message: Message<BoxAddress, M>) {
         if let Message::Control(control) = message {
-            // Ignore a failure, because one-shot messages are best-effort. This one is dropped if too many
-            // are waiting.
+            // The message is dropped if too many one-shot messages are waiting. Ignore that failure, because
+            // their delivery is best-effort.
             let _ = self.send_one_shot(peer, &OneShot::Control(&control));
         }
     }

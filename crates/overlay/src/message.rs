@@ -32,7 +32,8 @@ pub enum Control<I> {
     JoinReply,
     /// Asks to become a neighbour. A high-priority request is always accepted.
     Neighbour {
-        /// Whether the request has high priority, which it does if the sender has no neighbours.
+        /// Whether the request has high priority. It does if the sender has no neighbours, or is reconnecting
+        /// two parts of a split overlay.
         high: bool,
     },
     /// The reply to `Neighbour`. In ovid's own wire protocol, it also acknowledges `Join` and `JoinReply`.

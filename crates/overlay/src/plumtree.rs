@@ -28,7 +28,7 @@
 //!   [`PlumtreeOptions::shaper_hold`] of zero lets all sources change it, as in the paper.
 //! - If a link is pruned because another link delivered a message first, that other link is protected from
 //!   pruning for a while.
-//! - Several messages that go missing at the same time make only one link eager.
+//! - If several messages go missing at the same time, only one link is made eager.
 //! - A link is replaced with one on a shorter path only if several consecutive messages took too long a path
 //!   ([`PlumtreeOptions::optimisation_patience`]). The paper replaces the link immediately, so each source
 //!   keeps optimising the tree for itself. With 3,000 nodes, the paper's rule raised the mean hop count of

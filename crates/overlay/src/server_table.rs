@@ -29,9 +29,8 @@
 //! - Each server's timeout is based on the interval that it announced itself, so it is harmless if servers
 //!   disagree on how many servers there are.
 //!
-//! Entries are small, so they are flooded instead of using the broadcast tree. The news of a crash therefore
-//! does not have to wait for the repair of a tree that the same crash has just broken, or for a gap in
-//! another server's message stream.
+//! Entries are small, so they are flooded instead of being sent along the broadcast tree. A crash report is
+//! therefore not delayed when the crash itself has broken the tree, or when an earlier broadcast is missing.
 
 mod entry;
 

@@ -8,10 +8,10 @@
 //! Periodically a node sends its island name in a `PROBE` to a known node that is not a neighbour. If the
 //! receiver is in another island, it makes the sender its neighbour, which merges the two islands.
 //!
-//! Two islands can have the same root in their names: an island keeps its name for a while after its root has
-//! died or become unreachable, and meanwhile that root may restart and name a new island. The beats tell such
-//! names apart. Within one island they are almost equal, whereas a restarted root starts its beat at a random
-//! value.
+//! Two islands can have the same root in their names. An island keeps its name for a while after its root has
+//! died or become unreachable, and meanwhile that node may restart and become the root of a new island. The
+//! beat distinguishes the two names: all nodes of one island have nearly the same beat, whereas a restarted
+//! root starts from a random value.
 //!
 //! A wrong name does little harm: however many probes a node receives, it sends at most one merge request per
 //! keep-alive period.

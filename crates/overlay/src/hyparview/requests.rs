@@ -127,8 +127,9 @@ impl<I: Id> HyParView<I> {
         }
         self.counts.accepted = self.counts.accepted.wrapping_add(1);
         if kind.fills() && self.active.len() >= self.options.active_size {
-            // While this request was pending, the active view filled up with high-priority requests and
-            // joins, which cannot be declined. So drop the peer again.
+            // While this request was pending, joins and high-priority requests, which cannot be declined,
+            // took the remaining slots in the active view. So disconnect from the peer, although it has
+            // accepted.
             self.send(peer, Control::Disconnect);
             self.links[index].stage = Stage::Closing;
             self.links[index].deadline = now + self.options.timeout;

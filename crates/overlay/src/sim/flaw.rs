@@ -28,7 +28,7 @@ pub(super) enum Flaw {
     Picky,
     /// The server sends no broadcasts.
     Mute,
-    /// The server sends no broadcasts.
+    /// The server fails to deliver periodic broadcast number 2 from each source.
     Skips,
     /// The server announces a wrong server number.
     Pretends,

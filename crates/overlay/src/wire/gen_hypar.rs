@@ -1,10 +1,10 @@
 //! The wire format of `gen_hypar`, an Erlang implementation of `HyParView`, so that its nodes and ours can
 //! form one overlay.
 //!
-//! Both implementations follow the `HyParView` paper. The frames cannot express our extensions, so these are
-//! omitted: replies to `JOIN` and `JOINREPLY`, shuffle numbers, and the island names and probes that detect a
-//! split overlay. Node ids are IPv4 addresses. A `gen_hypar` shuffle also lists its origin as the first id,
-//! whereas our `Shuffle` has the origin only in a separate field.
+//! Both implementations follow the `HyParView` paper. The `gen_hypar` frames cannot express our extensions:
+//! replies to `JOIN` and `JOINREPLY`, shuffle numbers, and the island names and probes that detect a split
+//! overlay. These extensions are therefore omitted. Node ids are IPv4 addresses. A `gen_hypar` shuffle also
+//! lists its origin as the first id, whereas our `Shuffle` has the origin only in a separate field.
 //!
 //! Only the dialling side identifies itself. An outgoing link is therefore up as soon as it is connected, and
 //! an incoming link is up once its first frame, which identifies the peer, has arrived.

@@ -91,8 +91,8 @@ impl Experiment for Partition {
         row("islands 60 s after healing", "1", "islands", CUT_SECONDS + WATCHED_SECONDS, 1);
         row("flood reliability afterwards, %", "100", "reached", 0, 2);
         row("links between the halves afterwards, %", "-", "between", 0, 2);
-        // A run that never reconnected has no sample, but must still miss the goal, so it counts as
-        // infinitely slow.
+        // A run that never reconnected has no sample. Count it as infinitely slow, so that the goal is
+        // reported as missed.
         let slowest =
             if together == runs { samples.max("together", 0) } else { (runs > 0).then_some(f64::INFINITY) };
         let plot = Plot {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
-/// A plot.
 #[derive(Clone, Debug)]
 pub struct Plot {
     /// The file name, without an extension.
@@ -14,7 +13,6 @@ pub struct Plot {
     pub series: Vec<Series>,
 }
 
-/// An axis.
 #[derive(Clone, Debug)]
 pub struct Axis {
     pub(crate) label: &'static str,

@@ -69,8 +69,9 @@ pub fn run(command: &BackupCommand, registry: &Registry) -> anyhow::Result<ExitC
 }
 
 impl LogsArgs {
-    /// Lists the backups of the selected logs. The shards of a service are adjacent in the result.
-    /// `group_tag` is given for a nodes file, whose backup is named after it.
+    /// Lists the backups of the selected logs. The shards of a service are adjacent in the result. If the
+    /// configuration comes from a chat's nodes file, `group_tag` is that file's `groupTag`, which is also the
+    /// name of the backup.
     fn logs<'a>(
         &self,
         configuration: &'a Configuration,
@@ -102,7 +103,8 @@ impl LogsArgs {
         let mut names: Vec<String> = logs.keys().map(|(name, ..)| name.clone()).collect();
         names.dedup();
         match &self.log {
-            // The configuration of a restored copy does not name the original's backup.
+            // The configuration names no backup, as when it describes a copy of another grid. `--log` then
+            // supplies the name of the backup to read, instead of selecting a log.
             Some(name)
                 if names.len() == 1
                     && configuration.agents.iter().all(|(id, it)| it.backup(id).is_none()) =>

@@ -26,8 +26,8 @@ pub fn box_address(at: SocketAddr) -> BoxAddress {
     BoxAddress::new((ip, port).into())
 }
 
-/// The address at which other hosts reach a daemon that listens on `bind`. For a wildcard address, it is the
-/// first that exists of:
+/// The address at which other hosts reach a daemon that listens on `bind`. If `bind` is a wildcard address,
+/// the result is the first available address in this list:
 /// 1. the source address of the route to one of `contacts`;
 /// 2. the source address of the default route;
 /// 3. the address of a network interface that is up;
@@ -44,7 +44,8 @@ pub fn own_ip(bind: IpAddr, contacts: impl IntoIterator<Item = IpAddr>) -> IpAdd
     }
     let usable = |interface: &Interface| {
         let ip = interface.ip();
-        // Other hosts cannot use a link-local IPv6 address without the name of one of their own interfaces.
+        // A link-local IPv6 address cannot be advertised, because each host would have to add its own zone id
+        // (interface name) to it.
         let is_scoped = ip.is_ipv6() && interface.is_link_local();
         interface.is_oper_up() && !ip.is_loopback() && ip.is_ipv4() == bind.is_ipv4() && !is_scoped
     };
@@ -68,8 +69,9 @@ pub fn own_ip(bind: IpAddr, contacts: impl IntoIterator<Item = IpAddr>) -> IpAdd
     first.ip()
 }
 
-/// The index of the network interface on which a daemon that advertises `ip` should multicast. It is 0, which
-/// selects the default route, if that route has this address or if no interface has it.
+/// The index of the network interface on which a daemon that advertises `ip` should multicast. Returns 0,
+/// which selects the default route, if `ip` is a loopback address, is the default route's source address, or
+/// belongs to no interface.
 pub fn multicast_interface(ip: IpAddr) -> u32 {
     let any = if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     if ip.is_loopback() || default_source_ip(any) == Some(ip) {
@@ -90,7 +92,8 @@ fn default_source_ip(bind: IpAddr) -> Option<IpAddr> {
     source_ip(bind, target.parse().expect("an address"))
 }
 
-/// The source address of the route to `target`, unless there is no route or it stays on loopback.
+/// The source address of the route to `target`. Returns `None` if there is no route or the route uses
+/// loopback.
 fn source_ip(bind: IpAddr, target: IpAddr) -> Option<IpAddr> {
     // Connecting a UDP socket selects a source address without sending a packet.
     let socket = UdpSocket::bind((bind, 0)).ok()?;

@@ -61,7 +61,7 @@ enum Command {
     Attach(attach::AttachArgs),
 }
 
-/// Runs a subcommand. A program without the built-in agent types has no `examples`.
+/// Runs a subcommand. `examples` is `None` in a program that lacks the built-in agent types.
 pub fn run(args: GridArgs, registry: &Registry, examples: Option<&Examples>) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::Init(args) => {

@@ -38,8 +38,8 @@ pub fn configuration_of(
             findings.iter().map(|finding| format!("{}: {}", finding.field.join("."), finding.what)).collect();
         anyhow!("{} cannot be used: {}", file.display(), what.join("; "))
     })?;
-    // If a server's host name resolves to loopback, put its control port where it would be if the file had
-    // the loopback address itself.
+    // If a server's host name resolves to a loopback address, use the default control port of that address,
+    // as if the file listed the address instead of the name.
     let is_open = |(on, _): &(&BoxAddress, &BoxSettings)| {
         hosts::name_of(on.ip()).is_some_and(|name| !hosts::is_localhost(&name))
     };

@@ -36,8 +36,8 @@ impl ShardFacts {
         Some(Self { reader: entry.is_replicated().then(RecordReader::default), contents, is_installed: true })
     }
 
-    /// Updates the facts with a write that the restore makes. Data that cannot be decoded adds no facts. It
-    /// is still restored, and a server that does not understand it halts.
+    /// Updates the facts with a write that the restore makes. Data that cannot be decoded is ignored here but
+    /// is still restored. A server halts if it cannot decode that data either.
     pub(super) fn observe(&mut self, write: &Write) {
         match write {
             Write::Receive { part, rows } => {
@@ -72,7 +72,7 @@ impl ShardFacts {
         }
     }
 
-    /// The number of shards that the service had, if this is its first shard.
+    /// The number of shards that the service had. Valid only for the facts of the service's first shard.
     pub(super) fn shard_count(self) -> usize {
         match self.contents {
             Contents::Keys(history) => match MoveHistory::check(&[history]) {

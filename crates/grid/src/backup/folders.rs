@@ -21,8 +21,8 @@ pub(super) struct LogFolder {
     unfinished: PathBuf,
 }
 
-/// Fails if the box at the address `on` would be unable to back up its logs, or if the restore of one of
-/// those logs is unfinished.
+/// Fails if the box at address `on` would be unable to back up its logs, or if one of those logs is only
+/// partly restored.
 pub(crate) fn check_start(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
     for (id, entry) in configuration.agents_on(on) {
         if let Some(backup) = entry.backup(id) {

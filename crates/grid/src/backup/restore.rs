@@ -177,8 +177,9 @@ impl MomentArgs {
         Ok(plans)
     }
 
-    /// Plans all shards of a service. If a shard has no backup for `at`, the first shard's log tells whether
-    /// it existed at that time.
+    /// Plans the restore of all shards of a service. Fails if a shard has no backup for the time `at`. The
+    /// first shard's log is then read, so that the error can say if the missing shard did not exist at that
+    /// time.
     fn plan_service<'a>(&self, shards: &'a [Log<'a>], at: Moment) -> anyhow::Result<Vec<Plan<'a>>> {
         let mut plans: Vec<Plan<'a>> = Vec::new();
         for log in shards {

@@ -49,7 +49,8 @@ pub(super) fn run(args: &AttachArgs, registry: &Registry) -> anyhow::Result<Exit
     let waiting =
         pipe::Waiting { linger, timeout, relays_responses: relays_responses(&configuration, &agent) };
     let failures = pipe::run_session(stream, input, &mut text::stdout(), waiting)?;
-    // A box that dies closes the connection just like one that has sent all responses.
+    // The connection closes in the same way whether the box has sent all responses or has died. So check that
+    // the box is still running and has not restarted.
     let on = configuration.agents[&agent].on;
     ensure!(
         Control::connect_with_status(&configuration, on)
@@ -73,8 +74,9 @@ struct Attached {
     uptime_ms: u64,
 }
 
-/// Whether `agent` is the terminal of a store's client, which answers every line. The box does not know that
-/// such lines are responses, so it cannot tell whether one is missing.
+/// Whether `agent` is a terminal (`tty`) that is connected to a key-value store's `client` agent. That client
+/// responds to every line, but the terminal relays the responses as unsolicited lines, so the box cannot tell
+/// whether a response is missing.
 fn relays_responses(configuration: &Configuration, agent: &AgentId) -> bool {
     let answers_here = |id: &AgentId| {
         configuration.agents.get(id).is_some_and(|app| {

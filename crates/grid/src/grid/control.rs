@@ -81,7 +81,7 @@ pub struct AgentStatus {
     /// `false` while the agent's log is being replayed.
     #[serde(default)]
     started: Option<bool>,
-    /// The error of the agent's local log.
+    /// The error message, if the agent's local log has failed.
     #[serde(default)]
     trouble: Option<String>,
 }
@@ -151,8 +151,9 @@ impl Control {
         Self::connect_with_status(configuration, on).map(|(control, _)| control)
     }
 
-    /// Like [`Self::connect`], and also returns the status that identified the box. Another box may be
-    /// listening at the same control address, and must never get this box's commands.
+    /// Like [`Self::connect`], and also returns the box's status. The status is requested to verify the box's
+    /// identity: a different box may be listening at the control address, and must never get this box's
+    /// commands.
     pub(super) fn connect_with_status(
         configuration: &Configuration,
         on: BoxAddress,
@@ -163,8 +164,9 @@ impl Control {
             let mut control = Self::dial(on, address)?;
             control.status().map(|status| (control, status))
         };
-        // The spare address goes first, because if the box uses it, the default belongs to another program.
-        // Only Linux has more than one IPv4 loopback address.
+        // A box falls back to a spare loopback address if its default control address is taken. Try the spare
+        // first, because in that case the default would reach another program. The spare is tried only on
+        // Linux, since other systems have just one IPv4 loopback address.
         let spare = settings.spare_control_of(on).filter(|_| cfg!(target_os = "linux"));
         let found = match spare.map(identify) {
             None | Some(Err(ControlError::Unreachable(..))) => identify(address),
@@ -260,7 +262,7 @@ impl Control {
     }
 }
 
-/// Whether the box's address does not belong to this machine.
+/// Whether the box's address belongs to another machine.
 pub(super) fn is_elsewhere(on: BoxAddress) -> bool {
     !is_local_host(on.ip())
 }

@@ -1,7 +1,7 @@
 //! Locates the data folder of a box (a server process that hosts agents).
 //!
-//! Data belongs to a box's identity, not to its address. A box that has a new address or has been given a
-//! name adopts its agents' logs from its old folder, and leaves the logs of other boxes alone.
+//! Data belongs to a box's identity, not to its address. When a box changes its address or is given a name,
+//! it moves its agents' logs from its old folder to its new one. It leaves the logs of other boxes alone.
 //!
 //! A named box keeps its logs in a folder with that name. An unnamed box uses a folder named after its
 //! address. A file in the folder records the owner. Older releases always named folders after addresses and
@@ -74,7 +74,7 @@ pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress
     folder.check_no_local_log_is_left(data, configuration)?;
     migration::migrate_local_logs(&folder.path, configuration, on)?;
     if let Err(error) = folder.write_owner() {
-        // Only warn: if the disk is full, the agents' logs will report that when they are written.
+        // A warning is enough. If the disk is full, the agents' logs report the error on their next write.
         warn!(
             "server: cannot write the owner of the data folder path={} why=\"{error:#}\"",
             folder.path.display()
@@ -99,9 +99,9 @@ impl DataFolder {
         )
     }
 
-    /// Fails if a service would start without the records of a local (unreplicated) log that is still in the
-    /// folder of this box's former address or name. The log is not moved automatically, because several boxes
-    /// of the service might claim it.
+    /// Fails if a service's local (unreplicated) log is still in the folder of this box's former address or
+    /// name, because the service would start without those records. The log is not moved automatically,
+    /// because several boxes of the service might claim it.
     fn check_no_local_log_is_left(&self, data: &Path, configuration: &Configuration) -> anyhow::Result<()> {
         let folder_of = |on| data.join(configuration.settings_of(on).folder_of(on));
         let in_use: Vec<PathBuf> = configuration.boxes().into_iter().map(folder_of).collect();
@@ -126,8 +126,8 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Looks for `log` in this box's former folders and moves it into the current one. If there is none,
-    /// warns about similar logs that might belong to this box.
+    /// Looks for `log` in this box's former folders and moves it into the current one. If the log is not
+    /// found, warns about similar logs that might belong to this box.
     fn adopt(&self, log: &str, data: &Path) -> anyhow::Result<()> {
         let found = self.others_with(log, data);
         let former = data.join(file_name_of(&self.on.to_string()));

@@ -54,8 +54,8 @@ pub(crate) fn read_with_group_tag(
         Err(error) => error,
     };
     let FileError::Mistakes { findings, .. } = &as_grid else { return Err(as_grid.into()) };
-    // Retry as a nodes file only if an error complains about a list: in a grid's configuration each entry is
-    // an object, but a nodes file has a list of servers.
+    // Retry as a nodes file only if one of the errors reports an unexpected list. In a grid's configuration
+    // each entry is an object, whereas a nodes file has a list of servers.
     let is_list = |finding: &Finding| finding.field.len() < 2 && finding.what.ends_with("found a list");
     if !findings.iter().any(is_list) {
         return Err(as_grid.into());

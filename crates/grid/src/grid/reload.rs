@@ -60,13 +60,14 @@ fn wait(configuration: &Configuration) -> anyhow::Result<bool> {
     }
 }
 
-/// Sends the configuration to every reachable box. Returns one result line per box, and whether every box
-/// that should be running was reloaded, apart from those that only their own machine can reach.
+/// Sends the configuration to every reachable box. Returns one result line per box, and whether the reload
+/// succeeded on all boxes. New boxes that are not running yet do not count as failures, nor do remote boxes
+/// whose control port is on loopback.
 fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     let (mut lines, mut all_ok) = (Vec::new(), true);
     let responses = control::status_of_all(configuration);
     // The running boxes still have the old configuration, so their status lists only the old boxes. That list
-    // tells a newly added box from one that should be running but is down.
+    // distinguishes a newly added box from one that should be running but is down.
     let known: BTreeSet<BoxAddress> = responses
         .iter()
         .filter_map(|(_, response)| response.as_ref().ok())
@@ -87,9 +88,9 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
         });
         lines.push(match answer {
             Ok(answer) => format!("{on} {answer}"),
-            // The box accepted the configuration when `refusal` asked, so its state must have changed since.
-            // Stop here, because the remaining boxes may be unaware of that change and would accept the
-            // configuration.
+            // The box accepted the configuration in the dry run above (`refusal`), so its state must have
+            // changed since then. Stop here, because the remaining boxes may be unaware of that change and
+            // would accept the configuration.
             Err(error @ ControlError::Refused(_)) if !configuration.services().is_empty() => {
                 lines.push(format!("{on} {error}"));
                 return (lines, false);

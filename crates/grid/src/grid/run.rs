@@ -49,7 +49,7 @@ pub struct RunArgs {
     /// Exit when standard input, a pipe from the parent process, is closed
     #[arg(long, hide = true)]
     pub die_with_parent: bool,
-    /// If set, agents can use TLS although the box has no certificate.
+    /// If set, agents can use TLS even if no certificate is configured for the box.
     #[arg(skip)]
     pub opportunistic_tls: Option<Plaintext>,
 }
@@ -133,7 +133,8 @@ pub fn run_box(
     ovid_server::cli::run_server(&mut reactor, &mut server)
 }
 
-/// Opens the control port and returns its address. A box also starts if its default address is taken.
+/// Opens the control port and returns its address. If the default address is taken, falls back to a spare
+/// address. If that fails too, the box runs without a control port.
 fn open_control_port(
     reactor: &mut Reactor,
     args: &RunArgs,

@@ -35,8 +35,8 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
     Ok(ExitCode::FAILURE)
 }
 
-/// Lists the grid's problems. A box that cannot be queried from here is judged by its links to the boxes that
-/// can.
+/// Lists the grid's problems. If a box cannot be queried from this machine, its health is inferred from what
+/// the other boxes report about their links to it.
 fn problems(
     configuration: &Configuration,
     responses: &[(BoxAddress, Result<Status, ControlError>)],
@@ -121,8 +121,9 @@ mod tests {
     use super::super::control::fake;
     use super::*;
 
-    /// The problems of a grid whose first box runs the agent `a` and sees the second box, which is on another
-    /// machine, in the state `peer`. `fields` replaces fields of the agent's status.
+    /// The problems reported for a grid of two boxes. The first box runs the agent `a`, and `fields`
+    /// overrides parts of that agent's status. The second box is on another machine, and `peer` is its state
+    /// as seen by the first.
     fn problems_with(peer: &str, fields: &Value) -> Vec<String> {
         let (here, there) = ("10.0.0.1:1", "10.0.0.2:1");
         let text = json!({"a": {"type": "dummy", "box": here}, "b": {"type": "dummy", "box": there}});

@@ -117,8 +117,8 @@ fn is_local(on: BoxAddress) -> bool {
 /// The processes of all boxes, and the progress of their shutdown.
 struct Fleet {
     processes: Vec<Process>,
-    /// The number of output streams that are still open. Each box has two. They can stay open after the box
-    /// has exited, if it has child processes.
+    /// The number of output streams that are still open. Each box has two. A box's child processes can keep
+    /// them open after the box has exited.
     streams: usize,
     stop: Stop,
     /// Whether any box exited unexpectedly, exited with an error, or had to be killed.

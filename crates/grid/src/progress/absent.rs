@@ -1,4 +1,4 @@
-//! Replaces `progress.rs` in a build without the feature `full`, which shows no progress bars.
+//! Replaces `progress.rs` in a build without the feature `full`. That build shows no progress bars.
 
 #[derive(Debug)]
 pub struct ProgressBar;

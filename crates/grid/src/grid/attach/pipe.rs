@@ -24,13 +24,13 @@ pub(super) struct Waiting {
     pub(super) linger: Duration,
     /// The idle time after which missing responses are an error.
     pub(super) timeout: Duration,
-    /// Whether each line that is not blank is answered by an unsolicited line.
+    /// Whether the agent relays responses as unsolicited lines, one for each non-blank line of input.
     pub(super) relays_responses: bool,
 }
 
 enum SessionEvent {
     Line(Vec<u8>),
-    /// The input has ended after this many lines that are not blank, or cannot be read.
+    /// The input has ended. Holds the number of non-blank lines that were sent, or the read error.
     InputEnded(io::Result<u64>),
     Closed(io::Result<()>),
 }
@@ -38,7 +38,8 @@ enum SessionEvent {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Sending,
-    /// The input has ended. Output is awaited until this many lines have arrived and the box is silent.
+    /// The input has ended. The session waits until it has received this many lines in total, and then until
+    /// the box has been silent for `linger`.
     Lingering(u64),
     /// The sending half is closed.
     Closing,
@@ -97,7 +98,7 @@ fn start_threads(
     let to_box = stream.get_ref().try_clone().context("cannot use the connection")?;
     let input_sender = sender.clone();
     thread::Builder::new().name("input".to_owned()).spawn(move || {
-        // If the connection is closed, the other thread reports it.
+        // A closed connection is reported by the thread that reads from the box.
         if let Some(ended) = copy_input(input, to_box) {
             let _ = input_sender.send(SessionEvent::InputEnded(ended));
         }

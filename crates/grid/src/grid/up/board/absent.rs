@@ -1,4 +1,4 @@
-//! Replaces `live_table.rs` in a build without the feature `full`, which prints one line per change.
+//! Replaces `live_table.rs` in a build without the feature `full`. That build prints one line per change.
 
 use std::io;
 

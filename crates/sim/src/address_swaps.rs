@@ -49,8 +49,8 @@ pub struct AddressSwaps {
 const SEED_SALT: u64 = 0x6164_6472_6573_7365;
 
 impl AddressSwaps {
-    /// Schedules swaps among the first `servers` peers. Swaps occur only if the plan includes crashes, and
-    /// then in two out of three runs.
+    /// Schedules swaps among the first `servers` peers. Swaps are enabled only if the plan includes crashes,
+    /// and even then only in two out of three runs.
     pub fn of(plan: &Plan, servers: u32) -> Self {
         let mut rng = Rng::new(plan.seed ^ SEED_SALT);
         let percent = [0, 1, 5][rng.index(3)];

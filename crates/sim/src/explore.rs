@@ -9,9 +9,9 @@
 //! invariants must also hold while a message is in flight.
 //!
 //! **Assumptions.** Clocks are not synchronised, so a timeout may fire at any point. A crash loses everything
-//! that is not yet on disk. If the plan's carrier (its kind of network) is `stream`, links are ordered, all
-//! other agents detect a crash before the crashed agent restarts, and any of its messages still in flight at
-//! that point are lost.
+//! that is not yet on disk. If the plan's carrier (its kind of network) is `stream`, links are ordered, and a
+//! crashed agent restarts only after all other agents have detected the crash. When an agent detects a crash,
+//! the messages still in flight to it from the crashed agent are lost.
 //!
 //! **State equality.** Agents are compared by their `Debug` output, with times taken relative to the agent's
 //! own clock. States are stored as 64-bit fingerprints. With ten million states, the probability of a

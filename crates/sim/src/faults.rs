@@ -26,8 +26,8 @@ pub struct Severity {
 
 impl Severity {
     /// Derives a severity from the plan's seed. The seed determines whether a fault starts in 2%, 5% or 20%
-    /// of the steps, and whether faults last at most 0.1 s or 1 s. Up to a third of the agents may be down at
-    /// a time, and one always may.
+    /// of the steps, and whether faults last at most 0.1 s or 1 s. The limit on agents that are down at the
+    /// same time is a third of all agents, but at least one.
     ///
     /// Some runs therefore have almost no faults, while others are rarely free of them. Each type of run
     /// finds bugs that the other type misses.
@@ -173,8 +173,8 @@ impl Faults {
         }
     }
 
-    /// Fills most disks at once, as replicas of the same data do. No agent is spared, because a full disk
-    /// loses nothing.
+    /// Fills most disks at once, because replicas of the same data tend to run out of space together. No
+    /// agent is exempt, because a full disk loses no data.
     fn fill_disks<A: Agent>(&mut self, world: &mut World<A>, peers: &[Peer], rng: &mut Rng, until: Time) {
         for &peer in peers {
             if rng.chance(Probability::percent(70)) && world.set_disk_full(peer, true) {

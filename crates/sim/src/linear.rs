@@ -5,9 +5,9 @@
 //! The search algorithm is from Wing and Gong ("Testing and Verifying Concurrent Objects", 1993), with Lowe's
 //! memoization ("Testing for Linearizability", 2017).
 //!
-//! Each step of the search *linearizes* one call, which appends it to the sequential order. The candidates
-//! are the calls invoked before the earliest response of any call that is not linearized yet. Each
-//! combination of linearized calls and resulting state is explored only once.
+//! Each step of the search *linearizes* one call, that is, appends it to the sequential order. The step finds
+//! the earliest response among the remaining calls, and may choose any remaining call that was invoked before
+//! that response. Each combination of linearized calls and resulting state is explored only once.
 //!
 //! A *pending* call, which has no response, may have taken effect at any time after its invocation, or never.
 //!
@@ -142,9 +142,9 @@ impl<M: Model> History<M> {
             Some(true) => return Verdict::Linearizable,
             Some(false) => {}
         }
-        // If a prefix is not linearizable, no longer prefix is, so bisection finds the shortest such prefix.
-        // If the search of a prefix exceeds the work limit, that prefix counts as linearizable. The verdict
-        // may then name a later response, which is still a valid witness.
+        // Every extension of a non-linearizable prefix is also non-linearizable, so bisection finds the
+        // shortest such prefix. If the search of a prefix exceeds the work limit, that prefix counts as
+        // linearizable. The verdict may then name a later response, which is still a valid witness.
         let (mut good, mut bad) = (0, self.events.len());
         while bad - good > 1 {
             let middle = good.midpoint(bad);
@@ -155,9 +155,9 @@ impl<M: Model> History<M> {
         }
     }
 
-    /// A linearization of the history up to, but excluding, the response to `call`. After
-    /// [`Verdict::NotLinearizable`], this is a valid order for the longest prefix that has one. Returns
-    /// `None` if the search finds no such order within `work_max` attempts.
+    /// A linearization of the history up to, but excluding, the response to `call`. If `call` comes from
+    /// [`Verdict::NotLinearizable`], the result covers the longest linearizable prefix. Returns `None` if the
+    /// search finds no linearization within `work_max` attempts.
     pub fn order_before(&self, call: CallId, work_max: u64) -> Option<Vec<CallId>> {
         let len =
             self.events.iter().position(|event| matches!(event, Event::Answered(other) if *other == call))?;
@@ -333,9 +333,9 @@ impl<'a, M: Model> Search<'a, M> {
     fn linearize(&mut self, call: CallId) -> Option<Undo<M::State>> {
         let state = self.step(&self.state, call)?;
         let is_completed = self.completed[call.0];
-        // Prune two cases. (1) This call is pending and changes nothing. (2) The previous call was pending,
-        // and this call would lead to the same state if that one were left out. A pending call could have
-        // taken effect at any time, and pruning bounds the number of positions to try for it.
+        // A pending call could have taken effect at any time, so prune the orders in which it makes no
+        // difference. There are two cases. (1) This call is pending and changes nothing. (2) The previous
+        // call was pending, and this call would lead to the same state without it.
         if !is_completed && state == self.state {
             return None;
         }

@@ -89,8 +89,8 @@ pub enum Fault {
 
 /// The parameters of one run. The same plan always produces the same run.
 ///
-/// The random choices in each step do not depend on `steps`. A plan with fewer steps therefore runs a prefix
-/// of the longer plan, followed by healing.
+/// The random choices in each step do not depend on `steps`. Reducing `steps` therefore gives a prefix of the
+/// original run, after which all faults are healed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The number of servers or agents.

@@ -1,6 +1,6 @@
 //! Shrinks a failing plan (the parameters of a simulated run) to make it easier to debug: first fewer steps,
-//! then fewer kinds of faults, then fewer servers. Where single requests or faults can be left out,
-//! [`shrink_list`] finds the ones that matter.
+//! then fewer kinds of faults, then fewer servers. If a run is given as a list of requests or faults,
+//! [`shrink_list`] removes the items that are not needed to reproduce the failure.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -44,11 +44,12 @@ pub fn shrink(
     }
 }
 
-/// Removes items from a failing list by delta debugging (Zeller and Hildebrandt, 2002): it leaves out all of
-/// them, then halves, quarters and so on, down to single items.
+/// Shrinks a failing list by delta debugging (Zeller and Hildebrandt, 2002). It first tries to remove all
+/// items, then each half, each quarter and so on, down to single items.
 ///
-/// `first_failing` gets up to `width` shorter lists, which it may run in parallel. It returns the index of
-/// the first one that still fails, or breaks to end the search. The result does not depend on `width`.
+/// `first_failing` receives up to `width` candidate lists, which it may test in parallel. It returns the
+/// index of the first candidate that still fails, or `ControlFlow::Break` to end the search. The result does
+/// not depend on `width`.
 pub fn shrink_list<T: Clone>(
     mut items: Vec<T>,
     width: usize,

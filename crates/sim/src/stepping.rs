@@ -44,8 +44,8 @@ pub(crate) type VisibleState = Vec<(&'static str, String)>;
 #[derive(Debug)]
 pub struct SteppedRun {
     pub outcome: Outcome,
-    /// The trace. It also includes, as notes, the inputs that ordinary traces omit, such as timeouts,
-    /// provided that they had an effect.
+    /// The trace. Inputs that an ordinary trace omits, such as timeouts, appear as notes if they had an
+    /// effect.
     pub events: Vec<Event>,
     /// The data for stepping, or `None` if the scenario simulates the server code instead of using a `World`.
     pub steps: Option<Steps>,

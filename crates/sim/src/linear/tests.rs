@@ -86,7 +86,7 @@ fn a_stale_read_is_found() {
 
 #[test]
 fn reads_that_go_back_in_time_are_found() {
-    // The write overlaps both reads, but once one read has returned its value, later reads must return it
+    // The write overlaps both reads, but once one read has returned the new value, later reads must return it
     // too.
     let back = history(&[done(put("a"), 1, Done, 10), done(Get, 2, value("a"), 3), done(Get, 4, Nothing, 5)]);
     assert_eq!(unexplained(&back), Some(Get));

@@ -55,7 +55,7 @@ impl<A: Agent> World<A> {
         }
         link.requested[end] = true;
         if link.closing_end.is_some() {
-            // The link is still closing, and can reconnect only after that.
+            // The link is still closing, and cannot reconnect until it has closed.
             self.start_connect_timeout(id);
         } else if !link.connecting && !link.has_connect_timeout {
             self.begin_to_connect(id);

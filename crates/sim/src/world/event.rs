@@ -78,7 +78,7 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// An agent gets a report on the space of its `Store`.
+    /// An agent gets a report on the free disk space of its `Store`.
     Space {
         peer: Peer,
     },

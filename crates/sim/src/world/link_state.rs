@@ -164,9 +164,9 @@ impl<A: Agent> World<A> {
             self.links.get_mut(id).connecting = false;
             return self.connecting_failed(id);
         }
-        // An end that has not detected its peer's crash learns of it now, because the new connection replaces
-        // the old one. The notified agent may close the link or request it again. In the second case, this
-        // attempt satisfies the request.
+        // If one end has not yet detected its peer's crash, it is notified now, because the new connection
+        // replaces the old one. That agent may react by closing the link or by requesting it again. A new
+        // request is satisfied by this connection attempt.
         let generation = self.cut(id, Why::Broken);
         for peer in ends {
             self.start(peer);

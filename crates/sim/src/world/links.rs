@@ -146,8 +146,8 @@ impl Links {
     }
 
     /// The epoch for the next link that an agent opens. Such links are removed when they go down, so they
-    /// cannot keep their own counter. They share a global one, which also makes the epochs increase for each
-    /// pair of agents.
+    /// cannot keep their own counters. They share a global counter, which still guarantees increasing epochs
+    /// for each pair of agents.
     pub(super) fn next_epoch(&mut self) -> Epoch {
         self.epoch.0 += 1;
         self.epoch

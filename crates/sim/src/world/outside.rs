@@ -12,9 +12,10 @@
 //! [`FailureModel`](crate::FailureModel). Partitions only separate agents from each other, never from the
 //! caller's endpoints.
 //!
-//! The world's *carrier* is the kind of network between its agents. With either carrier, external
-//! datagrams are lost, duplicated and reordered according to the same [`Settings`](super::Settings) as
-//! messages on the `datagram` carrier. Connections require the `stream` carrier, but HTTP does not.
+//! The world's *carrier* is the kind of network between its agents: `stream` or `datagram`. Connections
+//! require the `stream` carrier, while HTTP and external datagrams work with both. The
+//! [`Settings`](super::Settings) for loss, duplication and reordering apply to external datagrams on either
+//! carrier.
 //!
 //! All of an agent's outputs are applied before any agent handles another input. Notifications are therefore
 //! queued as [`PendingEvent`]s until the next event.
@@ -155,7 +156,7 @@ impl<A: Agent> World<A> {
             }
             NetworkRequest::Respond { to, response } => self.respond(peer, to, response),
             NetworkRequest::HttpBody { to, bytes, last } => self.continue_response(peer, to, bytes, last),
-            // The request to pace a connection.
+            // An empty `Frames` encodes `NetworkRequest::pace`, which this simulator ignores.
             NetworkRequest::Frames { bytes, .. } if bytes.is_empty() => {}
             NetworkRequest::Frames { conn, bytes } => self.send_frames(peer, conn, bytes),
             NetworkRequest::HangUp { conn } => self.hang_up(peer, conn),

@@ -1,8 +1,8 @@
 //! Full disks, for agents that run a log protocol such as Raft themselves.
 //!
-//! A full disk still accepts writes, as a real one does while its reserve lasts. Its agent gets regular
-//! reports, which ask it to compact nearly all of its log. A reserve that is used up is a failed disk
-//! ([`World::fail_store`]).
+//! A full disk still accepts writes. This models a real log, which draws on its *reserve* (a preallocated
+//! file) when the disk is full. The agent gets periodic disk space reports, which ask it to compact nearly
+//! all of its log. To model an exhausted reserve, make the disk fail with [`World::fail_store`].
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use ovid_trace::What;
 
 use super::{Agent, Event, World, mark};
 
-/// The space on an agent's machine. It is not affected by crashes.
+/// The state of an agent's disk space. It persists across crashes.
 #[derive(Debug, Default)]
 pub(super) struct Space {
     is_full: bool,
-    /// The number of reports that are still to come. It counts down only while the disk has room.
+    /// The number of disk space reports that remain to be sent. It counts down only while the disk is not
+    /// full.
     reports_left: u32,
 }
 
 impl<A: Agent> World<A> {
-    /// Makes an agent's disk (see [`World::give_store`]) full, or gives it room again. Returns whether that
-    /// changed anything.
+    /// Fills or frees an agent's disk (see [`World::give_store`]). Returns whether the disk's state changed.
     pub fn set_disk_full(&mut self, peer: Peer, is_full: bool) -> bool {
         if self.written(peer).is_none() || self.node(peer).space.is_full == is_full {
             return false;
@@ -40,7 +40,7 @@ impl<A: Agent> World<A> {
     pub(super) fn report_space(&mut self, peer: Peer) {
         let node = self.node_mut(peer);
         let (is_full, is_running) = (node.space.is_full, node.started && !node.paused);
-        // A paused agent misses the report, so it does not count.
+        // Do not count a report that the agent misses because it is paused.
         node.space.reports_left -= u32::from(!is_full && !node.paused);
         if node.space.reports_left > 0 {
             self.push(self.now + REPORT_INTERVAL, Event::Space { peer });
@@ -58,7 +58,8 @@ impl<A: Agent> World<A> {
 }
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of reports after space has been freed. The number is limited so that the world can become idle.
+/// The number of reports sent after space has been freed. Reports then stop, so that the world can become
+/// idle.
 const REPORTS: u32 = 40;
-/// The number of entries for which even a full disk has room.
+/// The number of log entries that an agent may keep while its disk is full.
 const ENTRIES_KEPT: u64 = 3;

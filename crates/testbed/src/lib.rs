@@ -1,6 +1,6 @@
 //! Test and benchmark infrastructure shared by all systems: process groups and statistics
-//! ([`bench`](mod@bench)), fault injection into real servers ([`chaos`]), simulation of whole servers
-//! ([`sim`]), their commands ([`cli`]), and the server of their local web pages ([`pages`]).
+//! ([`bench`](mod@bench)), fault injection into real servers ([`chaos`]) and simulation of whole servers
+//! ([`sim`]). [`cli`] has the commands for these tools, and [`pages`] serves their local web pages.
 
 #[cfg(feature = "full")]
 pub mod bench;

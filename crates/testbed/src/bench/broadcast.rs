@@ -31,8 +31,8 @@ use super::{Setup, nats, require};
 const RUN_SECONDS: f64 = 1.0;
 const STATUS_INTERVAL: Duration = Duration::from_millis(2);
 const FIRST_DELIVERIES: u64 = 30_000;
-/// The load generator may be the bottleneck if its headroom is below this. The headroom is its rate when
-/// writing to a sink, divided by its rate when writing to the servers.
+/// If the load generator's headroom is below this factor, the generator may be the bottleneck. The headroom
+/// is its rate when writing to a sink, divided by its rate when writing to the servers.
 const HEADROOM_MIN: f64 = 2.0;
 
 /// The benchmark's options.

@@ -182,8 +182,8 @@ impl Grid {
     }
 
     /// Polls the servers `ids` in rounds until each has reported exactly `expected` as alive. An untimed
-    /// final round confirms that no answer has reverted. Returns two durations, both measured up to the end
-    /// of the last timed round: one from `start`, and one from the beginning of the previous round.
+    /// final round confirms that no answer has reverted. Returns the detection time, measured from `start`,
+    /// and its resolution, which is the time spanned by the last two timed rounds.
     fn await_view(
         &mut self,
         ids: &[usize],

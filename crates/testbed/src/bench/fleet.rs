@@ -185,8 +185,8 @@ impl Fleet {
         error.context(format!("server {id} of {} ({}){end}{others}{output}", self.n, self.system.name()))
     }
 
-    /// Describes the servers other than `id` that have exited or are suspended. They may be the real cause of
-    /// its failure, if it was waiting for them.
+    /// Describes the servers other than `id` that have exited or are suspended. Server `id` may have failed
+    /// only because it was waiting for them.
     fn describe_other_failures(&self, id: usize) -> String {
         let state = |other: usize| {
             let server = self.servers[other].as_ref()?;

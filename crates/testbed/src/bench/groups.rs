@@ -1,6 +1,6 @@
 //! Tracks the process groups that this program starts, so that none outlives it. On a signal, the handler
-//! kills all groups, removes the temporary folders and exits. It cannot miss a group, because it takes the
-//! same lock that is held while a group is started and registered.
+//! kills all groups, removes the temporary folders and exits. Each group is started and registered under a
+//! lock that the handler also takes, so the handler cannot miss a group.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};

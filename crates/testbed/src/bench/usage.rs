@@ -1,9 +1,9 @@
 //! Measures the resources that the servers use, summed over all threads of all processes in their process
 //! groups.
 //!
-//! CPU time comes from `/proc/<pid>/task/*/schedstat`, in nanoseconds, because the ticks in
-//! `/proc/<pid>/stat` are far too coarse for servers that wake for only microseconds at a time. But only the
-//! ticks include threads that have exited, such as those that commit rows, so the larger figure is used.
+//! CPU time is the larger of two readings. `/proc/<pid>/task/*/schedstat` counts nanoseconds, but omits
+//! threads that have exited, such as those that commit rows. `/proc/<pid>/stat` includes those threads, but
+//! counts clock ticks, which are far too coarse for servers that wake for only microseconds at a time.
 
 use std::fs;
 use std::path::{Path, PathBuf};

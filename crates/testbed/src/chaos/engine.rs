@@ -1,6 +1,6 @@
-//! Supports chaos runs that keep their replicated logs on JetStream. The three nats-servers are killed and
-//! frozen on their own schedule, concurrently with the faults injected into ovid's servers. The disks under
-//! the logs are filled in the same way.
+//! Injects faults into the storage of a chaos run's replicated logs. If the logs are on JetStream, its three
+//! nats-servers are killed and frozen. With `--faults full`, the disks of ovid's servers are filled. Each of
+//! these has its own schedule, which runs concurrently with the faults injected into ovid's servers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -34,19 +34,20 @@ impl Engine {
         Self { program: Some(program), ..Self::default() }
     }
 
-    /// Adds full disks to the faults of the run.
+    /// Enables full-disk faults.
     pub(crate) fn fill_disks(&mut self) {
         self.full_disks = Some(FullDisks::default());
     }
 
-    /// If the run has full disks, gives each of `servers` a small one. Call this before they start. Returns
-    /// whether the run has full disks.
+    /// If full-disk faults are enabled, mounts a small file system for each of `servers` and returns true.
+    /// Call this before the servers start.
     pub fn mount_disks(&mut self, servers: &Servers, options: &Options) -> anyhow::Result<bool> {
         let mounted = self.full_disks.as_mut().map(|disks| disks.mount(servers, options));
         Ok(mounted.transpose()?.is_some())
     }
 
-    /// Saves the data on the small disks, if the run has any, and returns how often they were filled.
+    /// Unmounts the file systems that `mount_disks` created, keeping a copy of their data. Returns the number
+    /// of full-disk faults, or `None` if they are not enabled.
     pub(crate) fn unmount_disks(&mut self) -> anyhow::Result<Option<u64>> {
         self.full_disks.take().map(FullDisks::unmount).transpose()
     }
@@ -87,7 +88,8 @@ impl Engine {
             drop(working);
             let panicked = |_| anyhow!("the fault injection thread panicked");
             injector.join().map_err(panicked)??;
-            // A server that has exited explains why it has not recovered, so that error comes first.
+            // Report the error from `work` first. If a server has exited, `filler` reports only the symptom:
+            // that the server has not recovered from its full disk.
             let result = result?;
             filler.map_or(Ok(()), |filler| filler.join().map_err(panicked)?).map(|()| result)
         });

@@ -95,7 +95,7 @@ pub struct FaultSchedule {
 }
 
 impl FaultSchedule {
-    /// Creates the schedule for `servers` servers from `seed`. Without `kinds`, no fault is ever due.
+    /// Creates the schedule for `servers` servers from `seed`. If `kinds` is empty, no fault is ever due.
     pub fn new(seed: u64, servers: usize, kinds: &[FaultKind]) -> Self {
         Self { rng: Rng::new(seed), servers, kinds: kinds.to_vec() }
     }

@@ -1,6 +1,7 @@
-//! Full disks. Each server's data is on its own small in-memory file system, which another writer fills from
-//! time to time. These faults have their own schedule, so servers are also killed, restarted and wiped while
-//! their disks are full. This works only inside the namespaces of [`enter`](super::network::enter).
+//! Full-disk faults. Each server keeps its data on its own small in-memory file system, which this module
+//! fills from time to time. These faults have their own schedule, so a server may also be killed, restarted
+//! or wiped while its disk is full. Mounting the file systems works only inside the namespaces that
+//! [`enter`](super::network::enter) creates.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -20,9 +21,11 @@ use super::{Options, Progress, create_folder};
 #[derive(Debug, Default)]
 pub(super) struct FullDisks {
     disks: Vec<Disk>,
-    /// For each disk, its server's number in the network, if there is a network.
+    /// For each disk, its server's number in the `Network`, or `None` if the server has no network namespace
+    /// of its own.
     hosts: Vec<Option<usize>>,
-    /// The files that fill disks now. They have no names, so they survive a wipe.
+    /// The files that currently occupy the disks' free space. They are unlinked, so wiping a data folder does
+    /// not remove them.
     fillers: Vec<File>,
     /// The number of faults so far.
     count: u64,
@@ -32,7 +35,8 @@ pub(super) struct FullDisks {
 pub(super) struct Fill {
     /// The disks to fill, each with its name.
     disks: Vec<(usize, String)>,
-    /// Whether the logs also lose their reserves, so that they fail the next time they need space.
+    /// Whether to also delete each log's reserve (a preallocated file), so that the log fails the next time
+    /// it needs space.
     takes_reserves: bool,
 }
 
@@ -51,7 +55,7 @@ impl fmt::Display for Fill {
 impl FullDisks {
     /// Mounts a file system on each data folder, with room for the data that the run can produce.
     pub(super) fn mount(&mut self, servers: &Servers, options: &Options) -> anyhow::Result<()> {
-        // Without partitions, nothing else sets up the network of the new namespace.
+        // Loopback is down in a new namespace, and in a run without partitions nothing else brings it up.
         run("ip", &["link", "set", "lo", "up"])?;
         let requests =
             (options.duration.as_secs() * options.clients as u64).saturating_mul(options.rate.into());
@@ -66,7 +70,8 @@ impl FullDisks {
         Ok(())
     }
 
-    /// Fills and frees disks until `has_ended`. Then waits until every server has recovered by itself.
+    /// Fills and frees disks until `has_ended` returns true. Then waits until every server has recovered by
+    /// itself.
     pub(super) fn inject_until(
         &mut self,
         has_ended: impl Fn() -> bool,
@@ -117,7 +122,7 @@ impl Injector for FullDisks {
             let data = &self.disks[*disk].data;
             let path = data.join("filler");
             let filler = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
-            // A wipe may have removed it already.
+            // Ignore errors, because a concurrent wipe may have removed the file already.
             let _ = fs::remove_file(path);
             grow(&filler);
             if fill.takes_reserves {
@@ -134,15 +139,16 @@ impl Injector for FullDisks {
         Ok(())
     }
 
-    /// There are no processes to check. Instead, like a runaway program, the fillers take whatever space the
-    /// servers have freed.
+    /// This injector has no processes to check. It uses the periodic call to grow the filler files into any
+    /// space that the servers have freed, as a runaway program would.
     fn check_processes(&self) -> anyhow::Result<()> {
         self.fillers.iter().for_each(grow);
         Ok(())
     }
 }
 
-/// Allocates all free space to `filler`. This fails if a server writes meanwhile, so it is tried a few times.
+/// Allocates all free space to `filler`. Makes several attempts, because a server's concurrent write can make
+/// the allocation fail.
 fn grow(filler: &File) {
     for _ in 0..5 {
         let free_bytes = fstatvfs(filler).map_or(0, |stat| stat.f_bavail * stat.f_frsize);
@@ -160,7 +166,8 @@ fn remove_reserves(folder: &Path) {
     }
 }
 
-/// Fails with the server's status if one of its logs has failed or counts its disk as full.
+/// Fails if one of the server's logs has failed or still reports a full disk. The error holds the server's
+/// status.
 fn check_recovered(disk: &Disk, host: Option<usize>) -> Result<(), String> {
     let status = disk.status(host).map_err(|error| error.to_string())?;
     let is_sound = status.contains(r#""disk_full":0"#)
@@ -176,7 +183,7 @@ fn text(path: &Path) -> anyhow::Result<&str> {
 const DISK_KIB_MIN: u64 = 32 * 1024;
 const DISK_KIB_MAX: u64 = 1024 * 1024;
 const KIB_PER_REQUEST: u64 = 2;
-/// The range of the time for which disks are full, and of the pause in between.
+/// The bounds on the duration of a fault, and on the pause between two faults.
 const PHASE_MIN: Duration = Duration::from_millis(500);
 const PHASE_MAX: Duration = Duration::from_secs(6);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -72,7 +72,8 @@ impl Servers {
         self
     }
 
-    /// The disks, each with its server's number in the network, if there is a network.
+    /// The disks, each with its server's number in the `Network`. The number is `None` if the server has no
+    /// network namespace of its own.
     pub(super) fn disks(&self) -> impl Iterator<Item = (&Disk, Option<usize>)> {
         let first = self.network_links.as_ref().map(|links| links.first);
         self.disks.iter().enumerate().map(move |(server, disk)| (disk, first.map(|first| first + server)))
@@ -192,8 +193,9 @@ impl Injector for Servers {
 }
 
 impl Disk {
-    /// Returns the server's status, a line of JSON. `host` is the server's number in the network, if it has
-    /// its own namespace. Its control port may then listen only on the loopback address there.
+    /// Returns the server's status, a line of JSON. If the server has its own network namespace, `host` is
+    /// its number in the `Network`. A failed connection is then retried from inside that namespace, because
+    /// the control port might listen only on loopback.
     pub(super) fn status(&self, host: Option<usize>) -> anyhow::Result<String> {
         let connect = |to| anyhow::Ok(TcpStream::connect_timeout(&to, STATUS_TIMEOUT)?);
         let stream = connect(self.control).or_else(|error| {

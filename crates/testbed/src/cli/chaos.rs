@@ -118,7 +118,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// `fills` is the number of full disk faults, if the run has them.
+    /// `fills` is the number of full-disk faults, or `None` if they are not enabled.
     fn json(&self, options: &Options, fills: Option<u64>) -> Value {
         let mut faults: Map<String, Value> =
             self.faults.iter().map(|(kind, count)| (kind.name().to_owned(), json!(count))).collect();
@@ -157,7 +157,7 @@ pub fn possible_faults(args: &ChaosArgs) -> Vec<FaultKind> {
     kinds
 }
 
-/// Returns the faults of a run, and whether full disks are among them.
+/// Returns the kinds of faults to inject, and whether full-disk faults are enabled too.
 fn chosen_faults<T: Target>(args: &ChaosArgs) -> anyhow::Result<(Vec<FaultKind>, bool)> {
     let mut kinds = match &args.faults {
         Some(names) => names.iter().filter_map(|name| name.kind()).collect(),

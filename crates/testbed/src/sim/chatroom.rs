@@ -3,9 +3,9 @@
 //! message logs. After all faults are healed, two liveness properties must hold:
 //!
 //! - *alive*: within 8 s of simulated time, every server reports exactly the running servers as alive, and
-//!   keeps doing so. The limit allows for these delays: after an outage, a blocked stream resumes within the
-//!   outage's length (at most 3 s), an unanswered dial is abandoned after 3 s, a refused dial is retried
-//!   within 1 s, and a silent server is suspected after 0.8 s.
+//!   keeps doing so. The limit allows for four delays. A blocked stream may take as long to resume as its
+//!   outage lasted (at most 3 s). An unanswered dial is abandoned after 3 s, a refused dial is retried within
+//!   1 s, and a silent server is suspected after 0.8 s.
 //! - *reach*: each server then sends one broadcast, which must reach every message log within 5 s.
 //!
 //! For servers on an overlay, the two limits are 30 s and 15 s.

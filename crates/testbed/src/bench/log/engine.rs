@@ -325,7 +325,7 @@ mod tests {
         assert_eq!(version_in("etcd Version: 3.5.1\nGit SHA: e8732fb5f\n"), Some("3.5.1"));
         assert_eq!(version_in("nats-server: v2.15.1\n"), Some("2.15.1"));
         assert_eq!(version_in("what?"), None);
-        // A missing program only leaves the title without a version. `describe` reports the error later.
+        // If the program is missing, the title just omits the version. `describe` reports the error later.
         assert_eq!(Engine::Nats(PathBuf::from("/nowhere/nats")).title(), "nats");
     }
 

@@ -59,8 +59,8 @@ pub(super) fn role(place: &Place) -> Option<LogState> {
     let own = field(bytes_field(&status, STATUS_HEADER)?, HEADER_MEMBER)?;
     Some(LogState {
         is_leader: field(&status, STATUS_LEADER) == Some(own),
-        // Omit the term. etcd may report a term that is newer than the term of the leader that it reports, so
-        // during an election two servers could appear to lead in the same term.
+        // Omit the term. During an election, etcd may report the new term together with the old leader, so
+        // two servers could appear to lead in the same term.
         term: None,
         applied: field(&status, STATUS_APPLIED)?,
     })

@@ -93,8 +93,8 @@ fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Res
     for id in (0..cluster.size()).filter(|&id| id != leader) {
         attempts.add(id, cluster.client(id)?, true)?;
     }
-    // Send records to the frozen leader only if the engine reports each record's log index, as only ovid's
-    // own engines do. The indexes are needed to check what that leader acknowledges after it resumes.
+    // Send records to the frozen leader only if the engine reports each record's log index. The indexes are
+    // needed to check the records that this leader acknowledges after it resumes.
     let reports_indexes = matches!(cluster.engine(), Engine::Ours | Engine::Rows);
     if fault == Fault::Freeze && reports_indexes {
         attempts.add(leader, cluster.client(leader)?, false)?;

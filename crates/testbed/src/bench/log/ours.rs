@@ -122,7 +122,7 @@ impl LineWire {
         Self { agent: Some(name(id)), ..Self::default() }
     }
 
-    /// A session with the counter's front on box `id`.
+    /// A session with the counter's front (the proxy that forwards requests to its shards) on box `id`.
     pub(super) fn of_counter(id: usize, keys: u32) -> Self {
         Self { agent: Some(format!("counter@{}", id + 1)), keys: Some(keys), ..Self::default() }
     }
@@ -168,7 +168,8 @@ impl Wire for LineWire {
     }
 
     fn collect_indexes(&mut self) {
-        // Different keys can have the same count, so counts serve as indexes only with a single key.
+        // The counter responds with a key's new count instead of a log index. Counts can stand in for indexes
+        // only if there is a single key, because different keys can have the same count.
         self.indexes = self.keys.is_none_or(|keys| keys == 1).then(Vec::new);
     }
 

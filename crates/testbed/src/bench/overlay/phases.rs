@@ -102,8 +102,8 @@ pub(super) struct Failure {
     pub(super) survivors: f64,
     /// The number of connected components among the survivors right after the kill.
     pub(super) islands: f64,
-    /// The time from the first kill until the broadcasts sent right after the kills had each reached all
-    /// survivors that were still connected to their sender.
+    /// The time from the first kill until each survivor's broadcast had reached that survivor's connected
+    /// component. These broadcasts are sent right after the kills.
     pub(super) connected_ms: f64,
     /// The time from the first kill until those broadcasts had reached all survivors.
     pub(super) all_ms: f64,

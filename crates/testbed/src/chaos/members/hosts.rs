@@ -25,8 +25,7 @@ struct Host {
 
 /// The number of ports per member: one each for peers, HTTP and DNS.
 const PORTS: usize = 3;
-/// The number of spare addresses. It is small, so that a host that changes its address soon gets one that
-/// another host used before.
+/// The number of spare addresses. It is kept small so that a released address is soon reused by another host.
 pub const FREE: usize = 5;
 
 impl Hosts {

@@ -5,7 +5,8 @@ use clap::builder::PossibleValue;
 
 use crate::chaos::faults::FaultKind;
 
-/// A fault on the command line. Full disks are no [`FaultKind`], because they have their own schedule.
+/// A fault named on the command line. `Full` is not a [`FaultKind`], because full-disk faults have their own
+/// schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultName {
     Kind(FaultKind),

@@ -84,8 +84,8 @@ fn default_page_plan(scenario: &dyn Scenario) -> Plan {
     let takes_loss = |carrier: Carrier| scenario.faults(carrier).contains(&Fault::Loss);
     let datagrams = scenario.carriers().contains(&Carrier::Datagram) && takes_loss(Carrier::Datagram);
     let carrier = if datagrams { Carrier::Datagram } else { default.carrier };
-    // Scenarios that default to more than five servers give some servers special roles, so three would be too
-    // few.
+    // If a scenario defaults to more than five servers, some of them have special roles, so three would be
+    // too few.
     let servers = if default.servers > 5 { 5 } else { default.servers.min(3) };
     Plan { servers, steps: STEPS, faults: BTreeSet::new(), carrier, ..default }
 }

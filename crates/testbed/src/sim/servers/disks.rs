@@ -1,9 +1,9 @@
 //! The disks of simulated machines. As on a real server, pending requests form a batch that runs in the
 //! background. The writes of a batch are durable once it completes.
 //!
-//! A crash loses the pending requests, except that with torn writes enabled, a prefix of them may survive.
-//! A real server commits rows in the background, so a crash also loses the last rows that were written,
-//! unless they have been read since.
+//! A crash loses the pending requests, except that with torn writes enabled, a prefix of them may survive. A
+//! crash also loses the latest write of rows, even if its batch has completed, because a real server commits
+//! rows in the background. Reading any rows makes that write durable.
 //!
 //! Disk corruption and disk errors are not simulated here. They are simulated only in the `World` of
 //! `ovid_sim`, which runs agents without their servers.
@@ -48,7 +48,8 @@ struct Store {
     name: String,
     written: Lsn,
     snapshots: BTreeMap<u64, RowSnapshot>,
-    /// The last `Apply` and the compactions that wait for it. They are confirmed, but not durable.
+    /// The last `Write::Apply`, and the compactions that must wait until it is durable. These writes have
+    /// been acknowledged, but a crash still loses them.
     lagging: Vec<Write>,
 }
 
@@ -169,8 +170,8 @@ impl Store {
         self.lagging.drain(..).try_for_each(|write| contents.write(&write))
     }
 
-    /// Executes a read. Returns `None` if the read has no response: either it is `EndRows`, which releases a
-    /// snapshot, or it requests a part of a snapshot without having requested part 0 first.
+    /// Executes a read. Two kinds of reads have no response and return `None`: `EndRows`, which releases a
+    /// snapshot, and a request for a later part of a snapshot whose part 0 was never requested.
     fn read(&mut self, contents: &mut Contents, read: &Read) -> Result<Option<Found>, String> {
         if !matches!(read, Read::Entries { .. }) {
             self.flush(contents)?;

@@ -299,7 +299,7 @@ mod tests {
         let harmless = page(vec![note(1, "a", "hello")], "title");
         let attacked = page(vec![note(1, "a", attack)], attack);
         assert_eq!(tags(&harmless), tags(&attacked));
-        // The input is preserved, as text.
+        // The hostile input must still appear unchanged in the page's JSON data.
         let data = attacked
             .split_once("id=\"trace\">")
             .and_then(|(_, rest)| rest.split_once("</script>"))

@@ -251,8 +251,8 @@ fn merge(mut sections: Vec<Section>) -> Result<(Vec<Event>, Vec<String>), ReadEr
 }
 
 /// Adds the crash events that killed processes could not record. If a server's trace ends without a stop or
-/// crash event, a crash is added at the time when a peer first lost its link to the server or the server
-/// restarted, whichever came first. If neither happened, nothing is added.
+/// crash event, the crash is dated at the earliest evidence for it: a peer losing its link to the server, or
+/// the server's restart. Without such evidence, no crash is added.
 fn add_missed_crashes(sections: &mut [Section]) -> Vec<String> {
     let mut remarks = Vec::new();
     for number in 0..sections.len() {

@@ -204,7 +204,7 @@ fn example_configurations_are_valid() {
         let next = scratch.run("", &["grid", "init", &file, "--example", example]);
         let checked = scratch.run("", &["grid", "check", &file]);
         assert!(checked.contains(" boxes, "), "{checked}");
-        // The agent in the printed next step exists.
+        // The output suggests an `ovid grid attach` command. The agent in that command has to exist.
         let attach =
             next.lines().find_map(|line| line.trim().strip_prefix("ovid grid attach ")).expect("a next step");
         let agent = attach.split_whitespace().nth(1).expect("an agent");

@@ -46,7 +46,7 @@ fn the_guide_matches_the_examples() {
         ["counter/main.rs", "counter/scenario.rs", "counter/broken.rs", "notes/main.rs", "notes/scenario.rs"];
     let files = files.map(|name| text(&format!("examples/{name}")));
     let (guide, mut simulation) = (blocks(GUIDE, "rust"), blocks("docs/build/simulation.md", "rust"));
-    // Skip the unindented blocks on this page, which come from the API documentation.
+    // Skip the unindented blocks of the simulation page, which come from the API documentation.
     simulation.retain(|block| block.starts_with(' '));
     assert!(guide.len() >= 8 && simulation.len() >= 3, "{guide:#?} {simulation:#?}");
     for block in guide.iter().chain(&simulation) {

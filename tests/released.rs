@@ -1,4 +1,4 @@
-//! Programs written for the released commits d053322 and e5f38d5 keep compiling.
+//! Tests that programs written for the released commits d053322 and e5f38d5 still compile.
 //!
 //! The files in `released/` name each public item with its fields, variants and methods, except generic
 //! methods. `d053322.in` has the names that e5f38d5 replaced. Both were generated from rustdoc's JSON output
@@ -61,8 +61,8 @@ impl Application for Silent {
 include!("released/d053322.in");
 include!("released/e5f38d5.in");
 
-// These accept the root package's `Registry` through a wrapper or a type parameter, so their types are
-// checked too.
+// These functions accept the root package's `Registry` through a wrapper or a type parameter, so check their
+// signatures as well as their names.
 const _: fn(&str, Format, &Registry) -> Result<Configuration, Vec<Finding>> = config::read;
 const _: fn(Settings, BoxSetup, Time) -> Server = Server::of_box;
 const _: fn(Settings, BoxSetup, &config::AgentId, Time) -> Server = Server::of_lab_agent;

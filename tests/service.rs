@@ -21,7 +21,7 @@ struct Locks {
     program: PathBuf,
     folder: TempDir,
     configuration: Value,
-    /// The first link port, followed by the HTTP ports.
+    /// The first of six consecutive ports: three link ports, then three HTTP ports.
     ports: u16,
     control: u16,
     /// The options and the URL scheme for curl.
@@ -254,7 +254,8 @@ fn resharding_waits_at_a_key_that_is_too_large_and_keeps_serving_it() {
     let mut locks = Locks::new(&json!({"idempotency_ms": 1}));
     locks.start();
     let key = (0..99).map(|number| format!("key-{number}")).find(|key| Key::of(key).shard(2) == 1).unwrap();
-    // The command fits the limit for requests, but its state and scheduled release exceed the one for moves.
+    // The command is within the size limit for requests, but the resulting state and its scheduled release
+    // exceed the limit for moving a key to another shard.
     let owner = "x".repeat(512 * 1024 - 60);
     fs::write(locks.folder.path().join("large.json"), acquire(&key, &owner, LONG).to_string()).unwrap();
     locks.call(0, "/command", &["-o", "/dev/null", "-w", "null\n%{http_code}", "-d", "@large.json"]);

@@ -21,7 +21,7 @@ fn command(store: &Path, flags: &str, node: &str) -> Command {
     command
 }
 
-/// Returns `None` if the machine has no virtual time.
+/// Returns `None` if this machine does not support virtual time.
 fn test(store: &Path, flags: &str, node: &str) -> Option<Finished> {
     let done = command(store, flags, node).run();
     if done.stderr.contains("virtual time is not available here") {
@@ -86,7 +86,8 @@ fn ids_from_files_clocks_and_process_ids_stay_unique_across_restarts() {
 
 #[test]
 fn a_run_that_differs_is_not_called_repeatable() {
-    // With one job, the two runs cannot fall in the same tick of the file system's clock.
+    // The node's ids include a file's modification time. With one job the two runs are sequential, so their
+    // timestamps differ.
     let Some(done) = test_ids("--jobs 1", "leak") else { return };
     assert_prints(&done, 0, &["NOT REPEATABLE", "line 4 of transcript.txt", "generate_ok"]);
     assert!(!done.stdout.contains("To repeat it"), "{done}");

@@ -220,8 +220,8 @@ fn a_server_becomes_a_neighbour_only_after_its_answer() {
     let mut alone = Alone::with_contact(Some(ERLANG));
     let contact = alone.connected(ERLANG);
     alone.take_sent(contact);
-    // The shuffle ends here and is answered. The active view has room, so its origin also gets a neighbour
-    // request.
+    // The shuffle's TTL is 0, so this server answers it. The active view has room, so the server also sends a
+    // neighbour request to the shuffle's origin.
     let shuffle = HyparFrame::Shuffle { origin: id(OTHER), ttl: 0, ids: vec![id(OTHER)] };
     alone.receive(contact, &frame(&shuffle));
     let question = first_bytes(&HyparFrame::Neighbour { asker: id(ME), high: false });
@@ -229,7 +229,7 @@ fn a_server_becomes_a_neighbour_only_after_its_answer() {
     let asked = conns.into_iter().find(|conn| alone.sent.get(conn) == Some(&question));
     let conn = asked.expect("it is asked");
     assert!(alone.ask("peers").ends_with(&format!("peers {ERLANG}\n")), "not before it has agreed");
-    // The reply and an empty message have the same encoding.
+    // An acceptance followed by an empty message. The two have the same encoding.
     alone.receive(conn, b"\0\0\0\x01\x01\0\0\0\x01\x01");
     let output = alone.ask("peers");
     assert!(
@@ -291,7 +291,8 @@ fn simultaneous_dials_leave_one_link_with_one_request() {
     let theirs = alone.accept(&first_bytes(&HyparFrame::Join(id(ERLANG))));
     assert!(alone.closed.contains(&theirs) && !alone.closed.contains(&ours));
     assert_eq!(alone.take_sent(ours), first_bytes(&HyparFrame::Join(id(ME))));
-    // A peer with a larger address keeps its dial. The request on the closed connection is not repeated.
+    // If the peer has the larger address, its dial is kept instead. The request on the closed connection is
+    // not repeated.
     let larger = "192.168.0.1:5000";
     let mut alone = Alone::with_contact(Some(larger));
     let ours = alone.dialled(larger);
@@ -316,8 +317,8 @@ fn with_pending_request(other: &str) -> (Alone, ConnId, ConnId) {
     (alone, contact, asked.expect("it is asked"))
 }
 
-/// An Erlang node that gets an acceptance before it reads our request would add us as a neighbour twice, and
-/// crash when it loses one of them.
+/// If an Erlang node received our acceptance before reading our own request, it would add us as a neighbour
+/// twice, and crash when it lost one of the two links.
 #[test]
 fn a_server_with_a_pending_request_refuses_the_request_of_the_same_peer() {
     for other in [OTHER, "200.0.0.1:5000"] {

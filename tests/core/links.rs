@@ -304,7 +304,7 @@ fn connections_that_send_no_name_are_closed_after_a_while() {
     assert!(!world.is_closed(silent));
     world.run_ms(200);
     assert!(world.is_closed(silent));
-    // If a thousand arrive at once, the oldest are closed.
+    // If a thousand unidentified connections arrive at once, the oldest are closed.
     let crowd: Vec<_> = (0..1000).map(|_| world.connect(0, PortKind::Links)).collect();
     world.run_ms(10);
     let open = crowd.iter().filter(|conn| !world.is_closed(**conn)).count();
@@ -469,7 +469,7 @@ fn many_due_dials_do_not_hide_a_silent_peer() {
     world.run_ms(5);
     world.assert_all_see(&[0, 6999]);
     world.pause(0);
-    // Each turn of the event loop takes 20 ms here, so dials stay due for longer than the silence timeout.
+    // Each turn of the event loop takes 20 ms here, so the backlog of dials outlasts the silence timeout.
     for _ in 0..50 {
         world.skip(Duration::from_millis(19));
         world.run_ms(1);

@@ -137,7 +137,8 @@ proptest! {
             host.server.received(conn, read, host.now);
             rest = after;
         }
-        // Each frame gets its own answer, whatever else was in the read. "bye" would close the connection.
+        // Each frame is echoed, however the stream was split into reads. The comparison stops at the first
+        // text that is a command, such as "bye", which closes the connection.
         let texts: Vec<String> = texts.into_iter().take_while(|text| text != "bye" && text != "flood" && text != "block").collect();
         let answers: Vec<u8> = texts.iter().flat_map(|text| frame(text)).collect();
         prop_assert!(host.sent(conn).starts_with(&answers));

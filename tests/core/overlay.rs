@@ -118,9 +118,9 @@ fn messages_reach_all_servers_in_the_order_of_their_senders() {
 }
 
 /// One-shot messages use separate connections, and neighbours change, so there can briefly be more
-/// connections than neighbours. No such difference may persist. The test checks every millisecond, because
-/// one-shot messages are sent at the same point in each second here, so checking once per second would always
-/// see one.
+/// connections than neighbours. No such difference may persist. The test checks every millisecond: one-shot
+/// messages are sent at the same point in each second here, so a check once per second would always find an
+/// extra connection.
 #[test]
 fn connections_match_the_active_views() {
     const LASTS_MS_MAX: u32 = 50;
@@ -246,9 +246,9 @@ fn gossip(seq: u64, text: &str) -> Vec<u8> {
     message_frame(&Message::Payload(ServiceMessage::Broadcast(BroadcastMessage::Tree(gossip))))
 }
 
-/// The active view has room for one neighbour, so the second replaces the first. Watchers see the first as
-/// down once it has failed to close its link within the request timeout. At the same moment a gap in the
-/// broadcasts is skipped, so the message after the gap is delivered in the same turn.
+/// The active view has room for one neighbour, so the second neighbour evicts the first. The first never
+/// closes its link, so watchers see it go down when the request timeout expires. At the same moment the
+/// server stops waiting for the missing broadcast 2, so broadcast 3 is delivered in the same turn.
 #[test]
 fn watchers_get_link_events_and_broadcasts_in_order() {
     let mut now = Time::ZERO;
@@ -318,7 +318,7 @@ fn programs_that_join_after_each_lost_link_cause_no_storm() {
     let mut world = World::of_overlay(24, 12);
     let watchers: Vec<Visitor> = (0..24).map(|id| world.watcher(id)).collect();
     let mut lost = 0;
-    // The first joins trigger the others.
+    // These joins evict neighbours, and the watchers answer each lost link with another join.
     for id in 0..24 {
         world.ask(id, &format!("join 127.0.0.1:{}", 3_000 + (id + 12) % 24));
     }

@@ -1,4 +1,4 @@
-//! Tests that a changed configuration of a box leaves no trace of the old one.
+//! Tests that reloading a box's configuration leaves nothing of the old configuration behind.
 
 use std::time::Duration;
 
@@ -98,7 +98,7 @@ fn pending_requests_are_answered_when_their_agent_is_removed() {
 fn messages_of_a_restarted_agent_do_not_arrive_after_its_restart() {
     let mut host = SingleBox::new(&pair(1, ""));
     let (a, b) = (host.session("a"), host.session("b"));
-    // More than is delivered in one turn.
+    // Send more messages than the box delivers in one turn of its event loop.
     host.ask(a, &"x\n".repeat(6000));
     host.reload(&pair(2, ""));
     for _ in 0..4 {
@@ -184,7 +184,7 @@ fn a_box_that_is_configured_again_is_reconnected() {
     world.ask(0, &format!("reload {}", read(&alone).to_line()));
     assert_eq!(lines(&mut world, session), ["down: removed", "routes: "]);
     world.ask(0, &format!("reload {}", read(&both).to_line()));
-    // The other box dials, up to a second after it was rejected.
+    // The other box was rejected, and takes up to a second to dial again.
     world.run_ms(1500);
     assert_eq!(lines(&mut world, session), ["routes: to", "up"]);
 }

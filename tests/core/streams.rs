@@ -66,7 +66,7 @@ fn in_a_one_way_partition_only_the_server_that_receives_nothing_suspects_the_oth
 #[test]
 fn unacknowledged_data_fills_the_senders_buffers() {
     let mut world = World::linked(2, 3);
-    // Data from server 0 arrives, but it receives nothing, not even acknowledgements.
+    // Server 0 can still send, but it receives nothing, not even acknowledgements.
     let cut = world.part(&[1], &[0]);
     let master = world.connect(0, PortKind::Masters);
     world.send(master, format!("broadcast {}\n", "x".repeat(1000)).repeat(400).as_bytes());
@@ -89,7 +89,8 @@ fn an_unanswered_dial_is_retried_until_it_succeeds() {
     assert!(world.connections(1).count() <= 1, "a server dials one connection at a time");
     assert_eq!(world.ask(1, "alive"), "alive 1");
     world.heal(cut);
-    // The attempts of one dial are at most 2 s apart. After 3 s the server gives up and starts a new dial.
+    // A pending dial is retransmitted at least every 2 s. After 3 s the server gives up and starts a new
+    // dial.
     world.run_ms(2100);
     world.assert_all_see(&[0, 1]);
 }
@@ -149,7 +150,8 @@ fn an_idle_grid_has_few_inputs_per_second() {
     let mut world = World::linked(5, 8);
     let before = world.inputs();
     world.run_ms(60_000);
-    // 20 pings about every 200 ms make 6,000 per minute. One ping in four is split across two reads.
+    // Each of the 5 servers pings 4 peers about every 200 ms, which makes 6,000 pings per minute. One ping in
+    // four is split across two reads.
     let inputs = world.inputs() - before;
     assert!((5_000..12_000).contains(&inputs), "{inputs} inputs in a minute");
     world.assert_all_see(&[0, 1, 2, 3, 4]);

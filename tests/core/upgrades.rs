@@ -160,7 +160,7 @@ fn a_member_halts_at_an_unknown_record_and_catches_up_after_its_upgrade() {
                 ask(&mut world, old, "count"),
                 format!("error agent s{old} has halted: record 1 is unknown")
             );
-            // A restart does not get past the record.
+            // After a restart, the agent halts at the same record.
             run(&mut world, old, 1);
         }
         assert_eq!(ask(&mut world, new, "old"), "level=1 count=2");

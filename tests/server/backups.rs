@@ -125,7 +125,7 @@ fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
     start(&mut boxes, &MEMBERS);
     let mut front = boxes.attach(0, "store@1");
     (0..10).for_each(|key| assert_eq!(front.ask(&format!("put k{key} {key}")), "ok"));
-    // A new service begins with one shard.
+    // A new service starts with one shard. The reload splits it into the two that are configured.
     boxes.reload_and_wait();
     wait_for_all_shards(&boxes);
     lose(&mut boxes, &MEMBERS);
@@ -219,7 +219,7 @@ fn a_restore_to_a_time_before_resharding_names_the_number_of_shards() {
     assert_refused(&verify, "store.s2 in copies: the log has no complete backup");
 }
 
-/// A symbolic link plays the mount.
+/// A symbolic link stands in for the mounted share.
 #[test]
 fn the_backup_follows_a_share_that_is_mounted_late_or_replaced() {
     let attrs = r#"{"log": "local", "backup": {"to": "mnt/shop", "every_ms": 50}}"#;

@@ -1,4 +1,4 @@
-//! Tests `ovid chaos`: it finds lost data, and leaves nothing behind.
+//! Tests that `ovid chaos` detects data loss and cleans up after itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};

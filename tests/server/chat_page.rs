@@ -145,7 +145,7 @@ fn a_draft_outlasts_a_session_only_for_the_same_user() {
     see(&mut page, "#name", "bob");
     page.evaluate("document.querySelector('#text').value = 'secret'");
     for (nick, is_new, draft) in [("ann", false, "secret"), ("eve", true, "")] {
-        // The session ends without the page's button, as it does after a ban.
+        // End the session without using the page's logout button, as a ban would.
         page.load_after(|page| {
             drop(page.evaluate("void fetch('v1/session', { method: 'DELETE', keepalive: true })"));
         });

@@ -11,7 +11,7 @@ use crate::support::{Master, wait_until};
 
 /// The size of each small file system, which is enough for a few log segments.
 const DISK_BYTES: u64 = 24 * 1024 * 1024;
-/// The free space that [`fill`] leaves. A log also has its reserve.
+/// The free space that [`fill`] leaves. Each log has its reserve file in addition.
 const LEFT_BYTES: u64 = 1024 * 1024;
 /// The free space below which such a file system counts as full.
 const MARGIN_BYTES: u64 = 4 * 1024 * 1024;
@@ -20,8 +20,8 @@ const LINE_BYTES: usize = 4000;
 /// More lines than fit on a disk.
 const LINES_MAX: u64 = 4000;
 
-/// Boxes with the configuration `text`, of which those in `small` have their own small file systems. If this
-/// user cannot mount any, the test is skipped.
+/// Boxes with the configuration `text`. The boxes in `small` each get a small file system. Returns `None`,
+/// which skips the test, if this user cannot mount file systems.
 fn on_small_disks(text: &str, small: &[u16]) -> Option<Boxes> {
     on_disks_of(DISK_BYTES, text, small)
 }
@@ -133,7 +133,7 @@ fn a_leader_with_a_full_disk(attrs: &str) {
     assert_eq!(lines.acknowledged.len(), before + 10);
     lines.check(&boxes, &[1, 2]);
 
-    // A full disk is not damage, and once there is free space no record is missing.
+    // A full disk does not count as corruption, and no record is missing once space has been freed.
     boxes.kill(0);
     let verified = boxes.log("verify", 0, "s0.store");
     assert!(verified.is_ok(), "{verified}");

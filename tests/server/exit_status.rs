@@ -1,5 +1,4 @@
-//! Tests that the commands of `ovid grid` reach their boxes, and exit with 0 only if they have had their
-//! effect.
+//! Tests that the commands of `ovid grid` reach their boxes, and exit with 0 only if they took effect.
 
 use std::fs;
 use std::io::Write as _;

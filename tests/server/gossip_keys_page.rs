@@ -53,7 +53,7 @@ fn create_and_edit(page: &mut Browser) {
     expect_value(page, "<img src=x>\n€");
     call(page, "PUT", path, "'theirs'");
     expect_value(page, "theirs");
-    // These are shortcuts in the cluster's section.
+    // `/` and `1` are keyboard shortcuts in the cluster section, but must not act as shortcuts here.
     type_into(page, "#key-value", "mine");
     page.press("/");
     page.press("1");

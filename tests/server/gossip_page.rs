@@ -177,7 +177,8 @@ fn user_text_is_escaped() {
 fn the_page_says_when_the_connection_is_lost_and_when_it_is_back() {
     let Some((daemon, mut browser)) = open(&["anna"]) else { return };
     wait_until("the page is live", || browser.text("#connection") == "live");
-    // A page that loads slowly reports a lost connection too, and then its return.
+    // A page that loads slowly also reports a lost connection, and then a reconnection. Wait for that to
+    // pass.
     wait_until("there is no indicator", || browser.text("#lost").is_empty());
     daemon.call(|host, _| host.is_silent = true).expect("it runs");
     wait_until("the loss is noticed", || {

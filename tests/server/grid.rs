@@ -20,7 +20,7 @@ pub(crate) struct TestGrid {
 }
 
 impl TestGrid {
-    /// A grid of `n` servers on free ports. Starts none.
+    /// A grid of `n` servers on free ports. The servers are not started.
     pub(crate) fn new(n: u16, flags: &[&str]) -> Self {
         let (link_base, master_base) = free_ports(n);
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();

@@ -1,6 +1,7 @@
-//! Tests the encryption of links between Herd nodes. One node advertises the address of a recording proxy,
-//! and the other an address at which nothing listens, so each test has one direction of dialling.
-//! The dialler also joins through the proxy, so that its connection to the relay is recorded too.
+//! Tests the encryption of links between Herd nodes. The listening node advertises the address of a recording
+//! proxy. The dialling node advertises an address at which nothing listens, so connections succeed in only
+//! one direction. The dialler also joins through the proxy, so that its connection to the relay is recorded
+//! too.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -64,7 +65,7 @@ fn require_tls_does_not_answer_in_plaintext() {
 fn a_failed_handshake_causes_no_fallback_to_plaintext() {
     let plans: [fn(usize) -> Treat; 4] = [
         |number| if number < 1 { Treat::Reply(b"") } else { Treat::Forward },
-        // The start of a TLS record, and a fatal alert.
+        // The next two plans reply with a truncated TLS record and with a fatal alert.
         |number| if number < 2 { Treat::Reply(&[22, 3]) } else { Treat::Forward },
         |number| if number < 2 { Treat::Reply(&[21, 3, 3, 0, 2, 2, 40]) } else { Treat::Forward },
         |number| if number < 2 { Treat::Ignore } else { Treat::Forward },
@@ -80,7 +81,7 @@ enum Kind {
     Default,
     /// With `--require-tls`.
     Strict,
-    /// An agent on a box without TLS, which behaves like a node of e5f38d5.
+    /// An agent on a box without TLS, which behaves like a node built from the released commit e5f38d5.
     Plaintext,
 }
 

@@ -97,9 +97,9 @@ fn records_survive_kills_an_emptied_disk_and_a_purged_and_a_deleted_stream() {
     }
     boxes.kill(1);
     fs::remove_dir_all(boxes.data_of(1)).expect("it has data");
-    // After a leadership transfer and a read, no message is in flight that the purge could remove before any
-    // member has it. Retry, because all replies may have arrived before the restart, in which case the member
-    // is still connecting.
+    // The leadership transfer and the read ensure that no message is in flight, so the purge cannot remove a
+    // message that no member has received. The transfer is retried because the member may still be
+    // reconnecting, if all the replies above arrived before nats-server was restarted.
     wait_until("m0 leads", || first.ask("log transfer m0") == "ok");
     let count = first.ask("count");
     nats.administer("STREAM.PURGE.s");
@@ -247,7 +247,8 @@ fn the_monitors_of_another_server_are_refused_and_a_lame_duck_is_left() {
     await_status(&boxes, 0, "a", "belongs to the connected NATS server");
     await_status(&boxes, 0, "b", "leader=b");
     nats.process.as_ref().expect("it runs").signal(Signal::USR2);
-    // Only a member that has left finds the port closed.
+    // SIGUSR2 puts nats-server into lame duck mode, which closes its port to new clients. This status
+    // therefore shows that the member has disconnected and is trying to reconnect.
     await_status(&boxes, 0, "b", "cannot reach");
 }
 

@@ -49,8 +49,8 @@ fn messages_arrive_once_and_in_order_although_the_leader_is_killed() {
     bob.receive_upto(&mut received, 50);
     ann.send_all((51..=200).map(|number| post("bob", number)));
     boxes.kill(first);
-    // The client does not know which of these messages were accepted. Another server does, and accepts only
-    // the rest.
+    // The client does not know which of these messages were accepted, so it resends all of them to another
+    // server, which skips the duplicates.
     log_in(&boxes, rest[1], "ann", &[]).post_all("bob", 51..=250);
     bob.receive_upto(&mut received, 250);
     let expected = texts(1..=250);

@@ -32,7 +32,7 @@ impl Agent for Member {
     fn handle(&mut self, _: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
         let port = PortId(1);
         match input {
-            // The sessions get the result.
+            // The result of a command is printed to the sessions.
             Input::Commands { mut commands } => {
                 while let Some(line) = commands.take() {
                     out.outside(if line == b"join" {
@@ -53,7 +53,7 @@ impl Agent for Member {
     }
 }
 
-/// A box with members, each at an address and in a group.
+/// A box with `Member` agents, each with its own address and multicast group.
 fn members(members: &[(&str, String, &str)]) -> AgentBox {
     let interface =
         std::fs::read_to_string("/sys/class/net/lo/ifindex").expect("there is a loopback interface");

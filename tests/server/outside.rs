@@ -124,7 +124,7 @@ impl EchoBox {
         self.0.port("echo", number)
     }
 
-    /// The address of that port. Waits until it is open.
+    /// The address of the agent's port `number`. Waits until the port is open.
     pub(crate) fn address(&self, number: usize) -> SocketAddr {
         self.0.address("echo", number)
     }
@@ -155,7 +155,7 @@ fn a_client_that_sends_everything_before_it_reads_gets_all_answers_in_order() {
     let mut writer = client.try_clone().expect("a socket");
     let text = |number: usize| format!("{number}{}", ".".repeat(number % 200));
     let stream: Vec<u8> = (0..COUNT).flat_map(|number| frame(text(number).as_bytes())).collect();
-    // Far more than the buffers of both sides and the queue limit of the box: the box stops reading, and the
+    // This far exceeds both sides' socket buffers and the box's queue limit, so the box stops reading and the
     // writer blocks.
     assert!(stream.len() > 8 << 20);
     let writing = thread::spawn(move || writer.write_all(&stream).expect("written before the timeout"));

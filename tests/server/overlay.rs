@@ -11,11 +11,11 @@ use rustix::process::Signal;
 use crate::server::grid::{TestGrid, with_master_ports};
 use crate::support::{Master, OVID, Run, free_ports, root, temp_dir, wait_until};
 
-/// Short periods, so that tests are fast. The keep-alive period keeps its default: on a busy machine a server
-/// may not run for a while, and would be dropped.
+/// Short periods, so that tests are fast. The keep-alive period is not shortened, because on a busy machine a
+/// server may not be scheduled for a while, and its neighbours would drop it.
 const QUICK: [&str; 6] = ["--shuffle-period-ms", "1000", "--probe-period-ms", "500", "--timeout-ms", "2000"];
 
-/// A grid of `n` servers that join through server 0. Starts none.
+/// A grid of `n` servers that join through server 0. The servers are not started.
 fn overlay(n: u16) -> TestGrid {
     let mut grid = TestGrid::new(n, &["--overlay"]);
     grid.add_flags(&QUICK);

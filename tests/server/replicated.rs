@@ -27,7 +27,7 @@ pub(crate) fn start(boxes: &mut Boxes, ids: &[u16]) {
     }
 }
 
-/// Waits until all of these members report the same one of them as their leader, and returns it.
+/// Waits until these members agree on a leader among themselves, and returns it.
 pub(crate) fn leader(boxes: &Boxes, among: &[u16]) -> u16 {
     wait_for_leader(among.iter().map(|id| boxes.attach(*id, &format!("s{id}"))).collect(), "s", among)
 }

@@ -26,12 +26,13 @@ impl Terminal {
         let screen = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
         grantpt(&screen).and_then(|()| unlockpt(&screen)).expect("it is ours");
         let name: CString = ptsname(&screen, Vec::new()).expect("it has a name");
-        // Processes of other tests must not inherit this side: they would keep the terminal open.
+        // Processes of other tests must not inherit the program's side of the terminal: they would keep it
+        // open.
         let other = rustix::fs::open(name, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())
             .expect("its other side");
         let errors = other.try_clone().expect("another one");
         let child = command.stdin(Stdio::piped()).stdout(other).stderr(errors).start();
-        // The command holds copies of the other side, which would keep the terminal open.
+        // The `Command` holds descriptors of the program's side, which would keep the terminal open.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         Self { screen: screen.into(), child }
     }
@@ -43,7 +44,7 @@ impl Terminal {
         while !String::from_utf8_lossy(&seen).contains(end) {
             match self.screen.read(&mut buffer) {
                 Ok(count) if count > 0 => seen.extend_from_slice(&buffer[..count]),
-                // Linux returns EIO once the other side is closed.
+                // Linux returns EIO once the program's side is closed.
                 _ => break,
             }
         }
@@ -61,7 +62,7 @@ fn messages_on_a_servers_terminal_are_escaped() {
     assert!(!seen.contains('\x1b'), "{seen:?}");
 }
 
-/// Runs `ovid` with a file on a terminal, and returns its output.
+/// Runs `ovid` on a terminal with `path` as an argument, and returns its output.
 fn shown(words: &[&str], path: &Path) -> String {
     let mut terminal = Terminal::start(ovid(words).arg(path));
     let seen = terminal.read_until("never printed");

@@ -193,7 +193,7 @@ fn boxes_without_a_certificate_of_the_authority_get_no_encrypted_links() {
         let others = status["boxes"].as_array().expect("a list");
         others.iter().map(|other| other["state"].as_str().expect("a word").to_owned()).collect::<Vec<_>>()
     };
-    // Long enough for several attempts of the other boxes.
+    // Keep checking long enough for the other boxes to make several connection attempts.
     for _ in 0..10 {
         assert_eq!(states(), ["alive", "absent", "absent"]);
         std::thread::park_timeout(Duration::from_millis(100));

@@ -1,4 +1,5 @@
-//! Tests that servers halt at intact data of a later version, name the cause, and exit with 2.
+//! Tests that a server that finds intact data written by a newer version halts, reports why, and exits with
+//! status 2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ fn write_log(log: &Path, key: Option<&'static str>, bytes: &[u8]) {
     store.sync().expect("durable");
 }
 
-/// Checks that the server exits by itself, with 2 and with an error that names `what` and the cause.
+/// Checks that the server exits on its own with status 2, and that its error mentions `what` and the cause.
 #[track_caller]
 fn assert_halts(command: &mut Command, what: &str) {
     let mut server = command.stdout(Stdio::null()).stderr(Stdio::piped()).start();
@@ -47,7 +48,8 @@ fn a_store_and_a_chat_halt_at_an_unknown_record_or_row() {
             format!(r#""a": {{"type": "{kind}", "box": "{{0}}", "attrs": {{"log": "local"{more}}}}}"#);
         let boxes = Boxes::new(1, &agent);
         let log = boxes.data_of(0).join("a.local");
-        // The record is long enough to make a snapshot due, which must not cover it.
+        // The record is large enough to trigger a snapshot. No snapshot may cover it, so the second start has
+        // to halt too.
         write_log(&log, None, &vec![b'x'; 5 << 20]);
         for _ in 0..2 {
             assert_halts(&mut run_box(&boxes), "record 1");

@@ -15,7 +15,7 @@ fn with_log(change: impl FnOnce(&mut Settings)) -> World<Probe> {
     world
 }
 
-/// The records that an agent receives when it restarts, before it starts.
+/// The records that are replayed to a restarted agent before it receives `Input::Start`.
 fn replayed(world: &mut World<Probe>) -> Vec<String> {
     world.crash(A);
     world.restart(A, Probe::default());

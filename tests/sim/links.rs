@@ -94,7 +94,7 @@ fn a_one_way_partition_holds_up_one_direction() {
     command(&mut world, 1, "throw 0 2 1");
     wait(&mut world, 50);
     assert_eq!((caught(&world, 1, 0), caught(&world, 0, 1)), (vec![], vec![2]));
-    // To connect, both agents must reach each other.
+    // A new connection needs both directions, so the link stays down until the partition heals.
     world.break_link(A, B);
     wait(&mut world, 50);
     assert!(world.links_of(A).all(|link| !link.up));

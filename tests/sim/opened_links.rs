@@ -146,7 +146,7 @@ fn crashed_and_unknown_agents_are_unreachable() {
     assert_eq!(events(&world, 0)[4..], [unreachable(0, 3), unreachable(99, 4)]);
     assert_eq!(links(&world), 0);
 
-    // An agent that crashes while another one connects to it, and one that restarts in time.
+    // The peer crashes while the connection is being set up. On the second attempt, it restarts in time.
     world.restart(B, Probe::default());
     command(&mut world, 0, "link 1");
     wait(&mut world, 5);
@@ -192,7 +192,7 @@ fn with_send_the_end_of_a_link_arrives_after_its_sender_is_dead() {
     wait(&mut world, 100);
     assert_eq!(events(&world, 1)[2..], [Event::Ball(0, 5), Event::Down(0, 1, Why::Closed)]);
 
-    // An agent that has not detected the other's death does so when it sends, or when the other requests the
+    // An agent that has missed its peer's crash detects it on the next send, or when the peer requests the
     // link again.
     for send in [true, false] {
         let mut world = apart(2, |settings| settings.failure_model = FailureModel::Send);
@@ -306,7 +306,7 @@ fn a_link_to_a_paused_agent_comes_up_when_it_resumes() {
     world.resume(B);
     wait(&mut world, 10);
     assert_eq!(events(&world, 1), [Event::Start, Event::Up(0, 1)]);
-    // A paused agent learns that its link has closed when it resumes.
+    // When a paused agent resumes, it learns that its link has closed.
     command(&mut world, 1, "unlink 0");
     world.pause(B);
     wait(&mut world, 100);
@@ -364,7 +364,7 @@ fn agents_cannot_close_persistent_links() {
     }
     wait(&mut world, 100);
     assert_eq!(events(&world, 0), [Event::Start, Event::Up(1, 1)]);
-    // The test that drives the world can still close them.
+    // The test that drives the world can still close links.
     world.unlink(A, B);
     command(&mut world, 0, "link 1");
     wait(&mut world, 100);

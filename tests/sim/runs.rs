@@ -1,5 +1,5 @@
-//! Whole runs: equal plans give equal runs on every machine, a shorter plan is a prefix, and failing plans
-//! shrink.
+//! Tests whole runs: the same plan gives the same run on every machine, a shorter plan gives a prefix of that
+//! run, and failing plans shrink.
 
 use std::collections::BTreeSet;
 

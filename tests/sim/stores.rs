@@ -143,7 +143,8 @@ fn a_crash_keeps_durable_writes_and_a_prefix_of_the_others_if_writes_are_torn() 
             left.insert((torn, restarted(&mut world).last.0));
         }
     }
-    // The possible lengths after each of the writes; 2 occurs before and after the truncation.
+    // With torn writes, the log can have the length that it had after any of the writes. Length 2 occurs both
+    // before and after the truncation.
     assert_eq!(left, BTreeSet::from([(false, 1), (true, 0), (true, 1), (true, 2)]));
 }
 

@@ -278,7 +278,7 @@ impl Checker<Talker> for Meshed {
                 let (Some(there), Some(here)) = (line(one, other), line(other, one)) else {
                     return Err(format!("{one} and {other} have never been linked since they started"));
                 };
-                // The messages in flight are the last ones that were sent.
+                // The receiver may lag a little, because the most recent messages are still in flight.
                 if !there.up || there.epoch != here.epoch || here.received + 1_000 < there.sent {
                     return Err(format!("{one} and {other} do not hear each other: {there:?}, {here:?}"));
                 }

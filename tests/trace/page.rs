@@ -123,7 +123,7 @@ fn filters_and_search_show_the_right_events() {
         What::Send { kind, .. } | What::Receive { kind, .. } => kind == wanted,
         _ => false,
     };
-    // Heartbeats are hidden at first, and drops belong to the arrow of their message.
+    // Heartbeats are hidden at first. A drop is drawn as part of its message's arrow, not as an event.
     let all = page.count(|event| !kind_is(event, "ping") && !matches!(event.what, What::Drop { .. }));
     assert_eq!(page.shown_events(), all);
     page.browser.evaluate("document.querySelector('[data-group=\"kind:msg\"]').click()");

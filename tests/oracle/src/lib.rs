@@ -5,14 +5,15 @@
 //! this package only; `Cargo.toml` says why.
 //!
 //! **What is compared.**
-//! - [`walk`]: one member of each implementation among simulated peers. It votes, appends, commits and leads.
-//!   Its disk lags, and it crashes and loses what is not on the disk. After each step both members must have
-//!   the same term, vote, leader, log and commit index. Whenever the disk has caught up, both must have given
-//!   the same votes, and acknowledged and rejected the same entries. The simulated peers send only what
-//!   members of a correct Raft could send, since an implementation may rely on the guarantees of the papers.
+//! - [`walk`]: one member of each implementation among simulated peers. The member votes, appends, commits
+//!   and leads. Its disk lags, and crashes lose its unsynced writes. After each step both members must have
+//!   the same term, vote, leader, log and commit index. Whenever the disk has caught up, both must have
+//!   granted the same votes, and acknowledged and rejected the same entries. The simulated peers send only
+//!   messages that a correct Raft member could send, since an implementation may rely on the guarantees of
+//!   the papers.
 //! - [`cluster`]: three or five members of each implementation, with elections, proposals, crashes and
 //!   partitions. Messages are duplicated, delayed and lost. Once no message is in flight, all members must
-//!   have the same state, and our services must have applied exactly what the others have committed.
+//!   have the same state, and our services must have applied exactly the records that raft-rs has committed.
 //!
 //! **How to run it.** `cargo test --manifest-path tests/oracle/Cargo.toml`. `ORACLE_SEEDS=10000` sets the
 //! number of schedules of each kind (default 200), and `ORACLE_FIRST=7` the first seed. A difference is
@@ -20,32 +21,35 @@
 //!
 //! **Allowed differences.** Schedules and message delivery avoid or hide these, so that they are not
 //! reported:
-//! - *Vote requests carry no commit index.* Raft-rs adds its own to requests and refusals, and commits by it.
-//!   This is an extension of raft-rs.
+//! - *Our vote requests carry no commit index.* As an extension, raft-rs adds its commit index to vote
+//!   requests and refusals, and the receiver uses it to commit entries.
 //! - *Pre-votes for a term that the voter already has.* Raft-rs may grant them. Ours refuses and returns its
 //!   term, so that the candidate catches up first. A walk sends no such requests; in a cluster they are
 //!   refused on behalf of raft-rs.
 //! - *Appends that begin before the commit index.* Raft-rs replies with its commit index and ignores the
-//!   entries; ours processes them. Raft-rs gets the message without the part up to the commit index.
-//! - *Acknowledgements are cumulative in ours* and begin at the commit index. Only the greatest are compared,
-//!   and everything up to the commit index counts as acknowledged.
-//! - *After giving up its leader*, our member no longer acknowledges, in that term, entries that were not on
-//!   its disk by then. Raft-rs does.
-//! - *Heartbeats commit only matched entries.* Ours counts entries that matched the leader's log since the
-//!   last restart. Raft-rs trusts what was acknowledged before it.
-//! - *If a member receives from its leader but cannot reply*, the messages to it differ. Raft-rs sends a
-//!   commit index up to the last entry that it has sent. Ours sends one up to the last acknowledged entry, or
-//!   with repeated entries. In a cluster such a link is restored before the comparison.
-//! - *Contact with a leader binds our member for a whole election timeout*, whatever happens to its term
-//!   (thesis, section 6.4.1). Raft-rs is bound only while it knows a leader of its own term, and a refusal
-//!   with a greater term ends that. No vote requests are sent in between.
-//! - *A leader that reaches no majority steps down* (thesis, section 6.2) at a heartbeat in ours, and at a
-//!   separate timeout in raft-rs. Raft-rs is told to step down when ours does. Elections begin when our
-//!   member times out, because each implementation chooses its own timeouts.
+//!   entries; ours processes them. The test therefore strips the committed entries from the message for
+//!   raft-rs.
+//! - *Our acknowledgements are cumulative* and begin at the commit index. Only the highest acknowledged
+//!   indexes are compared, and everything up to the commit index counts as acknowledged.
+//! - *After timing out on its leader*, our member does not acknowledge entries that were still unsynced at
+//!   the timeout, for the rest of that term. Raft-rs does.
+//! - *Heartbeats commit only matched entries.* Ours counts only entries that it has matched against the
+//!   leader's log since its last restart. Raft-rs also trusts acknowledgements from before the restart.
+//! - *If a follower hears its leader but cannot reply*, the leaders send it different commit indexes. Raft-rs
+//!   caps the index at the last entry sent. Ours caps it at the last entry acknowledged, except when it
+//!   retransmits entries. In a cluster such a link is restored before the comparison.
+//! - *After contact with a leader, our member refuses votes for a whole election timeout*, even if its term
+//!   changes (thesis, section 6.4.1). Raft-rs refuses only while it knows a leader of its own term, and it
+//!   forgets that leader when it receives a refusal with a higher term. The test sends no vote requests while
+//!   only our member would refuse them.
+//! - *A leader that cannot reach a majority steps down* (thesis, section 6.2). Ours checks this at a
+//!   heartbeat, and raft-rs on a separate timeout, so the test makes raft-rs step down when ours does.
+//!   Likewise, both begin an election when our member times out, because each implementation chooses its own
+//!   timeouts.
 //! - *Additional entries.* Our log has an entry for each session. Whatever our leader appends is proposed to
 //!   the leader of raft-rs.
-//! - *Further fields of refused votes and rejected entries* (where to continue) differ. The cluster test
-//!   checks that they lead to the same log.
+//! - *The hints in refused votes and rejected appends*, such as the index to retry from, differ. The cluster
+//!   test checks that they lead to the same log.
 //! - *Not compared*: membership changes, snapshots, reads, repair of damage.
 
 pub mod cluster;

@@ -10,7 +10,7 @@ pub use self::steps::Counts;
 use self::steps::Walk;
 
 /// Runs `steps` random steps for `seed`, with our member obeying `rules`. Returns the counts, or the first
-/// difference. `is_bound`: whether contact with a leader keeps the raft-rs member from voting.
+/// difference. If `is_bound` is set, the raft-rs member refuses votes after recent contact with a leader.
 pub fn walk(seed: u64, steps: u64, rules: RuleSwitches, is_bound: bool) -> Result<Counts, String> {
     let mut walk = Walk::new(seed, rules, is_bound);
     for _ in 0..steps {

@@ -16,7 +16,7 @@ fn admin(file: &Path, arguments: &[&str]) -> Finished {
     chat(&["admin"]).args(arguments).arg("--nodes").arg(file).run()
 }
 
-/// A request to register or log in, with a token, or with another password than the user's usual one.
+/// A request to register or log in. It can carry a token, and `password` overrides the user's usual password.
 fn request(name: &str, action: user::Action, password: Option<&str>, token: Option<&[u8]>) -> Route {
     let mut route = user_route(name, action, Vec::new());
     if let (Some(route::Payload::User(user)), Some(password)) = (&mut route.payload, password) {
@@ -66,7 +66,7 @@ fn an_admin_invites_resets_and_deletes_while_a_server_is_down() {
         |name, password, code: &str| request(name, user::Action::Register, password, Some(code.as_bytes()));
     assert_eq!(refused(&at, &register("ann", None, "")), Some(ErrorCode::Forbidden));
     assert_eq!(refused(&at, &register("ann", Some("x"), &code)), Some(ErrorCode::Invalid));
-    // An attempt whose outcome was unknown may have taken the name.
+    // An earlier attempt with an unknown outcome may already have registered the name.
     assert!(matches!(refused(&at, &register("ann", None, &code)), None | Some(ErrorCode::NameTaken)));
     admin(&file, &["revoke", "mistyped"]).fails(2, &["no such invitation code"]);
     admin(&file, &["revoke", code.trim()]).ok();
@@ -144,7 +144,8 @@ fn what_an_admin_does_at_home_ends_the_sessions_and_tokens_of_guests() {
         await_end(client);
         token
     });
-    // Without their home, guests log in with what this cluster has stored.
+    // While their home cluster is down, guests are checked against the credentials that this cluster has
+    // stored.
     east.kill(0);
     for (name, token) in names.into_iter().zip(tokens) {
         assert_eq!(refused(&at, &access(name, None, Some(&token))), Some(ErrorCode::WrongPassword), "{name}");

@@ -31,7 +31,8 @@ fn wait_for_status(nodes: &Nodes, part: &str) {
     });
 }
 
-/// Checks new rows, and rows as earlier versions wrote them.
+/// Checks that searches ignore case and Unicode composition, both in new rows and in rows that earlier
+/// versions wrote.
 fn spellings_are_found_in_the_index(postgres: &mut Postgres, eve: &mut Client) {
     let text = "cafe\u{301} İstanbul";
     let mut request = post("bob", 1);
@@ -69,7 +70,7 @@ fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
 
     spellings_are_found_in_the_index(&mut postgres, &mut eve);
 
-    // The writer cannot commit, and the index still answers.
+    // This lock keeps the writer from committing. Searches in the index must still work.
     postgres.rows("BEGIN; LOCK logs IN SHARE MODE");
     ann.post_many("bob", 2001..=2002);
     assert_eq!(search(&mut ann, "message"), texts((1953..=2002).rev()));

@@ -20,8 +20,8 @@ pub(crate) fn a_chat_is_restored_to_a_point_in_time(store: &Seaweed) {
     let mut ann = Client::log_in(&nodes.at(0), "ann", &[]);
     wait_until("there is a backup", || ovid("backup list nodes.conf").is_ok());
     ann.post_all("bob", 1..=3);
-    // A later leader timestamps a message when it learns that the message is committed. Logging in waits for
-    // that.
+    // A server that becomes the leader later timestamps each message with the time at which it learned of the
+    // commit. Logging in to every server ensures that all have learned of it before `at`.
     for number in 0..3 {
         Client::log_in(&nodes.at(number), "bob", &[]);
     }

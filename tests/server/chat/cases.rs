@@ -97,9 +97,9 @@ fn a_new_leader_is_elected_after_the_death_of_the_old_one() {
     assert_eq!(received.texts(), texts(1..=60));
 }
 
-/// Replication to a majority: with one server of three down, messages are accepted. The server gets them when
-/// it comes back, and is part of the majority again, so that another one can fail. With two servers down no
-/// message is accepted. A message sent then is accepted once when there is a majority again.
+/// Replication to a majority: with one server of three down, messages are accepted. That server catches up
+/// when it restarts, after which another one can fail. With two servers down, no message is accepted. A
+/// message sent during that outage is accepted exactly once after the majority is restored.
 #[test]
 fn messages_are_accepted_only_with_a_majority() {
     let mut nodes = Nodes::new("east", 3);
@@ -128,8 +128,8 @@ fn messages_are_accepted_only_with_a_majority() {
     assert_eq!(received.texts(), texts(1..=62));
 }
 
-/// Registration: a name that is registered on one server is taken on all. Only its password is valid, on
-/// every server. Both survive a crash of all servers.
+/// Registration: a name that is registered on one server is taken on all, and every server accepts only the
+/// registered password. The name and the password survive a crash of all servers.
 #[test]
 fn a_user_registered_on_one_server_exists_on_all() {
     let mut nodes = Nodes::new("east", 3);
@@ -159,9 +159,9 @@ fn a_user_registered_on_one_server_exists_on_all() {
     check(&nodes);
 }
 
-/// Distribution of clients: the discovery port names the servers in turn. The answer goes to the socket that
-/// sent the request and, as the 2017 class expects, to port 8888 of the address in the request. A client that
-/// loses its server asks again, and gets one that is alive.
+/// Distribution of clients: the discovery port assigns servers round-robin. The answer goes to the socket
+/// that sent the request. It also goes to port 8888 of the address in the request, where the programs of the
+/// 2017 class expect it. A client that loses its server asks again, and gets a live one.
 #[test]
 fn clients_are_distributed_round_robin_and_find_another_server() {
     let mut nodes = Nodes::new("east", 3);
@@ -298,7 +298,8 @@ fn messages_wait_in_one_cluster_and_are_read_in_another() {
     for at in [&east_at, &west_at] {
         Client::log_in(at, "bob", &[]);
     }
-    // A cluster fetches messages for some seconds after a user has left. After a restart it does not.
+    // A cluster keeps fetching a user's messages for a few seconds after the user disconnects. Restart it to
+    // stop that.
     east.kill(0);
     east.start(0);
     Client::log_in(&west_at, "ann", &[]).post_all("bob", 1..=20);

@@ -25,7 +25,7 @@ pub(crate) struct Nodes {
     folder: TempDir,
     tag: String,
     discovery: SocketAddr,
-    /// Further fields of the nodes file.
+    /// Additional fields of the nodes file.
     more: Value,
     /// Environment variables for the servers.
     pub(crate) variables: Vec<(&'static str, String)>,
@@ -38,10 +38,11 @@ struct Server {
 }
 
 impl Nodes {
-    /// A cluster of `count` servers on free ports. Starts none.
+    /// A cluster of `count` servers on free ports. The servers are not started.
     pub(crate) fn new(tag: &str, count: u16) -> Self {
         let folder = temp_dir();
-        // The control port of a server is in the upper range, so the other ports are all in the lower one.
+        // `free_ports` reserves two ranges. The default control ports fall into the upper one, so all other
+        // ports come from the lower one.
         let (base, _) = free_ports(2 * count + 1);
         let server =
             |number| Server { internal: base + number, client: base + count + number, running: None };
@@ -55,12 +56,12 @@ impl Nodes {
         }
     }
 
-    /// Sets further fields of the nodes file, for servers that are started from now on.
+    /// Sets additional fields of the nodes file, for servers that are started from now on.
     pub(crate) fn set_more(&mut self, more: Value) {
         self.more = more;
     }
 
-    /// Gives a server another client port, from its next start on.
+    /// Changes a server's client port. The change takes effect at its next start.
     pub(crate) fn move_clients(&mut self, number: usize) {
         let (_, client) = free_ports(1);
         self.servers[number].client = client;

@@ -85,7 +85,7 @@ fn a_store_reads_and_deletes_from_its_reserve_while_another_program_fills_most_d
     let status = boxes.ovid("grid status grid.json");
     assert!(!status.is_ok() && status.to_string().contains("has a full disk"), "{status}");
     assert_eq!([store.ask("delete second"), store.ask("get second")], ["ok", "nothing"]);
-    // Deleting an absent key also appends to the log, so these need several new segments.
+    // Deleting an absent key also appends to the log, so these deletions need several new segments.
     let deletions = vec![format!("delete {}", "k".repeat(256)); 100].join("\n");
     let mut clients: Vec<Master> = (0..25).map(|_| boxes.attach(0, "store@1")).collect();
     for client in &mut clients {

@@ -35,7 +35,7 @@ fn a_break_drops_frames_in_flight_and_notifies_both_ends() {
     for peer in [A, B] {
         assert_eq!(later_events(&world, peer), ["closed: broken"]);
     }
-    // A new connection has another id.
+    // A new connection gets a different id.
     command(&mut world, A, &dial(B));
     wait(&mut world, 10);
     command(&mut world, A, "send found");

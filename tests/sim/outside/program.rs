@@ -1,4 +1,4 @@
-//! Tests the external program that a test can impersonate in the simulated world.
+//! Tests how a test can act as an external program in the simulated world.
 
 use ovid::agent::{Carries, Conn, NetworkRequest, Opening, PortId, Stream, Why};
 use ovid::sim::{Carrier, OUTSIDE, OutsideEvent, Settings, World};

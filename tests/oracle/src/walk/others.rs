@@ -1,5 +1,5 @@
-//! The simulated peers and their possible logs, which ensure that the peers send only messages that a correct
-//! Raft cluster could send.
+//! The simulated peers. Their logs are modelled so that they send only messages that a correct Raft cluster
+//! could send.
 
 use std::collections::BTreeMap;
 

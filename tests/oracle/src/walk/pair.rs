@@ -29,10 +29,11 @@ pub(super) struct Pair {
     pub(super) ours: Ours,
     pub(super) theirs: Theirs,
     elections: u64,
-    /// The `prev` indexes of appends from leaders of the member's own term, and from leaders of older terms.
+    /// The `prev` indexes of appends in the member's current term. `stale_prevs` has those of older terms.
     current_prevs: BTreeSet<u64>,
     stale_prevs: BTreeSet<u64>,
-    /// A term, and the greatest entry that each implementation has acknowledged in it since the last restart.
+    /// A term, and the highest index that each implementation has acknowledged in that term since the last
+    /// restart.
     acknowledged: (u64, u64, u64),
     /// The term in which the member last timed out on its leader.
     gave_up: Option<u64>,
@@ -140,7 +141,8 @@ impl Pair {
             theirs.acknowledged = theirs.acknowledged.max(before.2);
         }
         if self.gave_up == Some(self.term()) && ours.acknowledged < theirs.acknowledged {
-            // Our member does not acknowledge entries that were not on the disk when it gave up its leader.
+            // Our member does not acknowledge entries that were still unsynced when it timed out on its
+            // leader.
             ours.acknowledged = theirs.acknowledged;
         }
         self.acknowledged = (self.term(), ours.acknowledged, theirs.acknowledged);

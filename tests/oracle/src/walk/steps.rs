@@ -55,8 +55,8 @@ pub(super) struct Walk {
     answered: BTreeSet<u64>,
     /// Whether some writes may not be durable.
     is_unsynced: bool,
-    /// A term, and the entries known to match its leader's log since the last restart. `acknowledged` is the
-    /// same for the entries that the member has acknowledged.
+    /// A term, and the number of entries matched against that term's leader since the last restart.
+    /// `acknowledged` likewise holds a term and the number of entries acknowledged in it.
     matched: (u64, usize),
     acknowledged: (u64, usize),
     records: u64,
@@ -162,7 +162,7 @@ impl Walk {
         if self.rng.below(4) > 0 { terms.last().copied() } else { self.rng.pick(&terms).copied() }
     }
 
-    /// The entries that match the log of this term's leader, as found since the last restart.
+    /// The number of entries known, since the last restart, to match the log of the leader of `term`.
     fn matched(&self, term: u64) -> usize {
         let committed = usize::try_from(self.pair.committed()).expect("a short log");
         if self.matched.0 == term { self.matched.1.max(committed) } else { committed }

@@ -35,7 +35,7 @@ fn the_parameters_of_a_url_work_as_in_libpq() {
     assert_outcome(&url.replace('@', "2@"), "password authentication failed");
     assert_outcome(&postgres.url_trusting("other"), "certificate");
 
-    // The certificate does not have this name.
+    // The certificate is not valid for the host name `db.test`.
     let renamed =
         |authority| postgres.url_trusting(authority).replace("127.0.0.1", "db.test") + "&hostaddr=127.0.0.1";
     assert_outcome(&renamed("tls"), "not valid for name");

@@ -1,4 +1,5 @@
-//! The client port of a service that uses the generic fronts ([`Division`](super::Division)).
+//! The client port of a service that is sharded through a [`Division`](super::Division). Such a service uses
+//! the generic *fronts*, the proxies that route each request to its shard.
 
 use std::net::SocketAddr;
 
@@ -54,7 +55,7 @@ impl Gateway {
         let at: Option<SocketAddr> = setup.attr("http").map_err(|_| {
             Mistake::in_attr("http", "expected an IP address and a port, such as \"127.0.0.1:8080\"")
         })?;
-        // The errors of serde would quote the token.
+        // Use a fixed message, because serde's errors would quote the secret token.
         let invalid = || Mistake::in_attr("tokens", "expected a list of tokens without spaces");
         let tokens: Option<Vec<String>> = setup.attr("tokens").map_err(|_| invalid())?;
         let is_token =
@@ -75,8 +76,9 @@ impl Gateway {
         Ok((at, HttpSettings { tls: setup.attr_or("tls", false)?, access, ..HttpSettings::default() }))
     }
 
-    /// A generator for IDs that must differ between an agent's incarnations. `Setup::rng` alone repeats after
-    /// a restart if the box has a fixed seed, and the secret alone repeats after a reload.
+    /// A generator for IDs that must differ between an agent's incarnations. It combines two sources:
+    /// `Setup::rng` repeats after a restart if the box has a fixed seed, and `Setup::secret` repeats after a
+    /// reload.
     pub fn unique_ids(setup: &Setup<'_>) -> Rng {
         let secret = setup.secret();
         Rng::new(setup.rng().number() ^ u64::from_le_bytes(*secret.first_chunk().expect("it has 32 bytes")))

@@ -196,8 +196,8 @@ pub trait Agent {
         1
     }
 
-    /// Returns the level to which the log may rise while this replica leads. A higher level prevents going
-    /// back to an older version, so an agent can keep the level low until a new feature is used.
+    /// Returns the feature level to which the log may rise while this replica is the leader. Raising the
+    /// level prevents a downgrade, so an agent can keep it low until a new feature is used.
     #[doc(hidden)]
     fn wanted_feature_level(&self) -> u8 {
         u8::MAX
@@ -212,6 +212,7 @@ pub trait Agent {
     fn set_feature_level(&mut self, _level: u8) {}
 
     /// Tells the agent that the disk of its log has become full, or has room again. The report may be
-    /// repeated. Until the first report, the disk has room. An agent that wraps another should pass it on.
+    /// repeated. Until the first report, assume that the disk has room. An agent that wraps another agent
+    /// should forward the report.
     fn set_disk_space(&mut self, _space: DiskSpace) {}
 }

@@ -160,7 +160,7 @@ pub enum NetworkRequest {
     Frames {
         /// The connection. If it is closed, the bytes are dropped.
         conn: Conn,
-        /// The bytes. An empty value has a meaning of its own: see [`NetworkRequest::pace`].
+        /// The bytes. An empty value turns on pacing instead: see [`NetworkRequest::pace`].
         bytes: Bytes,
     },
     /// Close a connection after all data has been sent. [`NetworkEvent::Closed`] follows.
@@ -197,17 +197,18 @@ pub enum NetworkRequest {
 }
 
 impl NetworkRequest {
-    /// Paces a connection with length-prefixed frames, for a peer that cannot reassemble or acknowledge them.
-    /// From now on:
+    /// Turns on pacing for a connection with length-prefixed frames. This is for a peer that cannot
+    /// reassemble a frame from several reads, and does not acknowledge frames. From now on:
     /// - The bytes of each [`NetworkRequest::Frames`] stay in the host's queue until the peer has room for
-    ///   them, and do not share a TCP segment with later bytes. If they fit into one segment, a read of the
-    ///   peer does not end inside them.
-    /// - If the peer sends frames or closes while it may lack some of the bytes sent to it, the agent first
-    ///   gets a [`NetworkEvent::Frames`] without any frame.
+    ///   them, and do not share a TCP segment with later bytes. If they fit into one segment, they are not
+    ///   split across the peer's reads.
+    /// - If the peer sends frames or closes the connection before it is known to have received everything,
+    ///   the agent first gets an empty [`NetworkEvent::Frames`].
     ///
     /// Only Linux reports which bytes a peer has received. On other systems, bytes count as received once
-    /// they have left the host's queue. The simulator of agents ignores this request.
-    // Not a variant, because released programs match on the requests and events exhaustively.
+    /// they have left the host's queue. A simulation of bare agents ignores this request.
+    // This is a function because a new variant would break programs that match on the requests and events
+    // exhaustively.
     pub fn pace(conn: Conn) -> Self {
         Self::Frames { conn, bytes: Bytes::new() }
     }

@@ -21,8 +21,8 @@ pub struct OwnFronts {
     pub(super) shard: Make,
     /// The attributes that hold client-facing addresses. Each may be a list with one entry per box.
     pub addresses: &'static [&'static str],
-    /// The name of the attribute that holds an address that is advertised but never bound. Boxes on the same
-    /// machine may therefore use the same value for it.
+    /// The attribute with an address that is only advertised, never bound. Boxes on the same machine may
+    /// therefore use the same value for it.
     pub advertised: &'static str,
     /// The attributes that are passed to the shard members as well as to the fronts.
     pub shared: &'static [&'static str],

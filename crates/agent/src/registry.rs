@@ -78,7 +78,8 @@ impl Registry {
         self.find(name)?.own_fronts
     }
 
-    /// Returns the agent that serves clients in the generic fronts of type `name`, if it has one.
+    /// Returns the gateway of type `name`, if it has one: the agent that serves clients in each of its
+    /// fronts.
     pub fn gateway(&self, name: &str) -> Option<Gateway> {
         self.find(name)?.gateway
     }

@@ -60,7 +60,7 @@ pub trait Configure: Agent + Sized + Send + 'static {
         None
     }
 
-    /// Returns the agent that serves clients in each of the service's generic fronts.
+    /// Returns the service's gateway, if it has one: the agent that serves clients in each of its fronts.
     #[doc(hidden)]
     fn gateway() -> Option<super::Gateway> {
         None

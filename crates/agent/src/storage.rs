@@ -111,8 +111,8 @@ pub enum Write {
         from: Index,
     },
     /// Atomically updates rows and records the last entry that they now cover. A server may confirm this
-    /// write before the rows are durable. After a crash it then recovers earlier rows, with all entries that
-    /// follow them.
+    /// write before the rows are durable. A crash then reverts to an earlier version of the rows, and the log
+    /// still has all entries after that version.
     Apply {
         /// The last entry that the rows cover after this write.
         applied: Applied,
@@ -255,14 +255,15 @@ pub enum Found {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskSpace {
-    /// Whether only a reserve is left. The log still accepts records, but fails when the reserve is used up.
-    /// A service should refuse the requests that add data, and keep serving reads and deletions. For a
-    /// service on a replicated log, this means that the members with free space do not form a majority.
+    /// Whether the disk is full except for a reserve. The log still accepts records, but fails when the
+    /// reserve is used up. A service should refuse the requests that add data, and keep serving reads and
+    /// deletions. For a service on a replicated log, this is set when the members with free space no longer
+    /// form a majority.
     pub is_full: bool,
     /// The approximate free space on this server's disk, excluding the reserve.
     pub free_bytes: u64,
-    /// For an agent that implements a log: the disk asks for a [`Write::Compact`] up to this entry, as soon
-    /// as the rows cover it. It is 0 if the log is small enough.
+    /// Asks an agent that implements a log to send a [`Write::Compact`] up to this entry, as soon as the rows
+    /// cover the entry. It is 0 if the log is small enough.
     pub compact_upto: Index,
 }
 
@@ -287,8 +288,8 @@ pub struct Recovered {
     /// The last entry, even if it is damaged. If the log is empty, this is the last entry that the rows
     /// cover.
     pub last: Index,
-    /// Each term in the log with the index of its first entry, in ascending order. The first index is that of
-    /// the first entry that the log still holds.
+    /// Each term in the log with the index of its first entry, in ascending order. Compacted entries do not
+    /// count, so the list starts at the first entry that the log still holds.
     pub terms: Vec<(Index, Term)>,
     /// The inclusive ranges of damaged entries, in ascending order.
     pub damaged: Vec<(Index, Index)>,

@@ -8,8 +8,8 @@ pub fn error(what: impl Display) -> String {
     format!("cannot understand {what}: {CAUSE} has probably written it. Run that version on this server")
 }
 
-/// Whether `why` reports such data. A log's failures reach the host as text, and this kind of failure must
-/// halt the agent ([`Agent::halted`](crate::Agent::halted)).
+/// Whether `why` is the error for unknown data. A log's failures reach the host as text, and the host has to
+/// recognize this one because it must halt the agent ([`Agent::halted`](crate::Agent::halted)).
 pub fn is_error(why: &str) -> bool {
     why.contains(CAUSE)
 }

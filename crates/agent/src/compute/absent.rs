@@ -1,4 +1,4 @@
-//! Replaces `compute.rs` in a build without the feature `full`, which cannot hash passwords.
+//! Replaces `compute.rs` in a build without the feature `full`. Such a build cannot hash passwords.
 
 use crate::text::needs_feature;
 use crate::{Done, Work};

@@ -145,8 +145,8 @@ impl HttpAccess {
 }
 
 impl HttpRequest {
-    /// Returns the request's token. Clients of Consul's API send it in a header of their own, and older ones
-    /// in a parameter.
+    /// Returns the request's token. Consul clients send it in the `X-Consul-Token` header, and older Consul
+    /// clients in a query parameter.
     fn token(&self) -> Option<String> {
         let is_consul = self.path.starts_with("/v1/");
         let header =

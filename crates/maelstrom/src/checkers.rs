@@ -107,8 +107,8 @@ impl<C, R> Operation<C, R> {
     }
 }
 
-/// The steps that a search among `events` events may take. A long history gets more than `limit`, because
-/// even a search without a wrong turn takes a few steps per event.
+/// The step budget for a search over `events` events. A long history gets more than `limit`, because even a
+/// search that never backtracks takes a few steps per event.
 fn search_budget(limit: u64, events: usize) -> u64 {
     limit.saturating_add(20 * events as u64)
 }

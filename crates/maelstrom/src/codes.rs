@@ -13,7 +13,8 @@ pub enum Code {
 }
 
 impl Code {
-    /// Whether an error is a regular result of a request: the key is unset, or has another value.
+    /// Whether an error is a normal result of a request: the key does not exist, or a compare-and-swap found
+    /// a different value.
     pub(crate) fn is_refusal(code: u64) -> bool {
         [Self::KeyDoesNotExist, Self::PreconditionFailed].map(Self::number).contains(&code)
     }

@@ -1,9 +1,9 @@
 //! The history of client requests and replies, and the verdict of a checker.
 //!
 //! A workload records the history, which is all that a checker sees of a run. Operations are ordered by start
-//! time, and a finding refers to an operation by its index. Operations that meet at one timestamp
-//! count as concurrent, so a recorded history gives every request and reply its own. Each checker is one
-//! function in `checkers`:
+//! time, and a finding refers to an operation by its index. If one operation starts exactly when another
+//! ends, the two count as concurrent, so a recorded history gives every request and reply a distinct
+//! timestamp. Each checker is one function in `checkers`:
 //!
 //! ```text
 //! echo(&[Operation<Value, Value>])
@@ -39,7 +39,7 @@ pub struct Operation<C, R> {
 }
 
 impl<C, R> Operation<C, R> {
-    /// The same operation with another request and reply.
+    /// Converts the operation's request and reply to other types.
     pub(crate) fn convert<D, S, E>(
         &self,
         call: D,

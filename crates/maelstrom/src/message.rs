@@ -164,8 +164,8 @@ struct Envelope<'a, B> {
     body: B,
 }
 
-/// As in Maelstrom, the body of a message between nodes needs no `type`, and the last of several fields with
-/// one name counts. A derived `Deserialize` would reject both.
+/// As in Maelstrom, the body of a message between nodes needs no `type`, and if a field is repeated, the last
+/// value wins. A derived `Deserialize` would reject both cases.
 #[derive(Default)]
 struct BodyHead {
     kind: String,

@@ -348,7 +348,7 @@ impl Run {
     }
 }
 
-/// How long clients keep retrying the final reads while these make no progress.
+/// How long clients keep retrying the final reads without making progress.
 const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -106,7 +106,8 @@ pub trait Workload {
         Duration::from_secs(5)
     }
 
-    /// The operation as a Jepsen history shows it: its invocation, or with `answer` its completion.
+    /// Converts the operation to a Jepsen event: its completion if `answer` is given, and otherwise its
+    /// invocation.
     fn to_jepsen(&self, call: &Self::Call, answer: Option<&Self::Answer>) -> JepsenCall {
         let f = self.body(call).remove("type").unwrap_or_default();
         JepsenCall::new(
@@ -224,9 +225,9 @@ impl<W: Workload> Recorder<W> {
         Self { workload, history: Vec::new(), tallies: BTreeMap::new(), open: BTreeMap::new(), next_ns: 0 }
     }
 
-    /// Returns a timestamp that is later than all earlier ones. Checkers treat operations that meet at one
-    /// timestamp as concurrent, so a request that follows a reply within one tick of the clock could
-    /// otherwise be answered with stale data.
+    /// Returns a strictly increasing timestamp. Checkers treat operations with equal timestamps as
+    /// concurrent. Without this, they would accept stale data for a request that was sent in the same clock
+    /// tick as the previous reply.
     fn timestamp(&mut self, now: Time) -> u64 {
         let at_ns = now.as_nanos().max(self.next_ns);
         self.next_ns = at_ns + 1;

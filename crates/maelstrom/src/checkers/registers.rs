@@ -64,8 +64,8 @@ fn check_key(
             Outcome::Unsure(_) | Outcome::Failed(_) => {}
         }
     }
-    // On equal timestamps, requests sort before replies. Two calls that meet at one timestamp thus count as
-    // overlapping, and may take effect in either order.
+    // On equal timestamps, requests sort before replies. So if one call starts exactly when another ends, the
+    // two count as overlapping, and may take effect in either order.
     events.sort_unstable();
     let mut calls = History::<KeyModel>::default();
     let mut asked = Vec::new();

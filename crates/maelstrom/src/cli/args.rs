@@ -106,7 +106,7 @@ pub struct TestArgs {
     /// Run the test this many times with consecutive seeds, stopping at the first result that is not valid
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) test_count: u32,
-    /// The seed for client requests and faults; with --virtual-time, it also decides all that the nodes do
+    /// The seed for client requests and faults; with --virtual-time, it also determines the nodes' behaviour
     /// [default: random]
     #[arg(long)]
     pub(super) seed: Option<u64>,
@@ -155,7 +155,7 @@ pub(super) enum TopologyName {
 }
 
 impl TestArgs {
-    /// The seed of each run. Without `--seed`, every call starts at another random seed.
+    /// The seed of each run. Without `--seed`, each call starts from a new random seed.
     pub(super) fn seeds(&self) -> impl Iterator<Item = u64> + use<> {
         let first = self.seed.unwrap_or_else(|| RandomState::new().hash_one(()) % RANDOM_SEEDS);
         (0..u64::from(self.test_count)).map(move |run| first.wrapping_add(run))

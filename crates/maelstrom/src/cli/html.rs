@@ -1,5 +1,5 @@
-//! The frame of the static pages: the timeline, and the lists of `ovid maelstrom serve`. They have no
-//! scripts.
+//! The shared layout of the static pages: the timeline, and the listings of `ovid maelstrom serve`. These
+//! pages have no scripts.
 
 use ovid_agent::web;
 

@@ -246,7 +246,8 @@ fn rounded(number: f64) -> String {
     if number >= 10.0 || number == 0.0 { format!("{number:.0}") } else { format!("{number:.2}") }
 }
 
-/// A correct node accepts about one `cas` in five, so it refuses this many in a row once in 600,000 runs.
+/// A correct node accepts about one `cas` in five, so the chance that it refuses this many in a row is about
+/// 1 in 600,000.
 const CAS_REFUSALS_MAX: u64 = 60;
 const FINDINGS_SHOWN: usize = 8;
 const OPERATIONS_SHOWN: usize = 6;

@@ -154,7 +154,8 @@ fn file(root: &Path, path: &Path) -> Option<HttpResponse> {
         let text = format!("This file is too large for a browser. Open {} directly.\n", path.display());
         return Some(HttpResponse::text(text).with_status(413));
     }
-    // The tester's own files are at `WORKLOAD/RUN/FILE`, and those of nodes are further down.
+    // ovid's own files are at `WORKLOAD/RUN/FILE`. Deeper files come from the nodes and are served as plain
+    // text.
     let is_own = path.strip_prefix(root).ok()?.components().count() <= 3;
     let bytes = fs::read(path).ok()?;
     Some(match path.extension().and_then(|extension| extension.to_str()) {

@@ -211,7 +211,7 @@ fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
     unreachable!("some number is free")
 }
 
-/// The maximum number of events in `messages.html`, which every run pays for.
+/// The maximum number of events in `messages.html`. Every run writes that page, so it has to be cheap.
 const DRAWN_MAX: usize = 20_000;
 /// The size limit of the trace file. A larger trace would overwhelm the browser that displays it.
 const TRACE_BYTES_MAX: u64 = 512 << 20;

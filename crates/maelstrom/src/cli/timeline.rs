@@ -52,7 +52,7 @@ fn grid(operations: &[JepsenOperation], first: usize, evidence: &[usize], faults
     }
     let events = write::events(operations, faults);
     let is_fault = |(_, event): &(u64, Event)| matches!(event, Event::FaultsStart | Event::FaultsStop);
-    // Of the fault events outside of the operations' period, keep only the nearest on each side.
+    // Keep only the last fault event before the operations and the first one after them, plus all in between.
     let before = events.iter().take_while(|event| is_fault(event)).count().saturating_sub(1);
     let after = events[before..].iter().rev().take_while(|event| is_fault(event)).count().saturating_sub(1);
     let events = &events[before..events.len() - after];

@@ -5,7 +5,7 @@
 //! a deterministic function of those inputs, so the results folder is written from the recording, without
 //! starting the nodes again. Cases run in [`parallel`], and a failing one is reduced by [`shrinking`].
 //!
-//! **Invariant.** A run is called repeatable only after a second run has given the same transcript.
+//! **Invariant.** A run is reported as repeatable only after a second run has produced the same transcript.
 
 mod command;
 mod host;
@@ -123,8 +123,8 @@ impl<'a> Session<'a> {
         Ok(run)
     }
 
-    /// Runs the seeds. Returns the first run that is not valid (or the last run, if all are valid), its
-    /// repetition, and a summary.
+    /// Runs the seeds. Returns the first run that is not valid (or the last run, if all are valid), a rerun
+    /// of it, and a summary.
     fn search(&self) -> anyhow::Result<(Recording, Option<Recording>, Vec<String>)> {
         let (flags, count) = (&self.args.stepping, self.args.test_count as usize);
         let first = self.args.seeds().next().unwrap_or_default();
@@ -153,7 +153,7 @@ impl<'a> Session<'a> {
         Ok((recording, repeated, vec![summary]))
     }
 
-    /// Writes the results folder, and prints the verdict and what is known about repeating the run.
+    /// Writes the results folder, and prints the verdict and whether the run is repeatable.
     fn present(
         &self,
         recording: &Recording,
@@ -165,8 +165,8 @@ impl<'a> Session<'a> {
         let trace = recording.play(&mut run, &mut store, self.args)?;
         let mut report = Report::of(&run, self.args, super::host::processor_time());
         if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
-            // The low number of successful requests is caused by shrinking, and would distract from the
-            // violation.
+            // Drop findings such as too few successful requests. Shrinking causes them, and they would
+            // distract from the violation.
             report.findings.retain(|finding| !finding.operations.is_empty());
         }
         store.write(&run, &report)?;

@@ -1,7 +1,8 @@
 //! Numeric aliases for values the checkers cannot represent. Checkers need integer keys and values, and a
 //! node for each operation. A Jepsen history may have any keys and values, and usually names no nodes.
 //!
-//! Aliases come from reserved ranges of numbers, so that they can be replaced again in the text of a finding.
+//! Aliases come from reserved ranges of numbers, so that they can be recognized in the text of a finding and
+//! replaced with the original values.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ pub(super) struct Aliases {
 }
 
 impl Aliases {
-    /// Returns a number below 2^63 that is equal for equal values only. A small integer stands for itself.
+    /// Maps each distinct value to a distinct number below 2^63. A small integer maps to itself.
     pub(super) fn number(&mut self, value: &Value) -> u64 {
         value.as_u64().filter(|number| *number < FIRST_VALUE).unwrap_or_else(|| {
             *self.numbers.entry(value.to_string()).or_insert_with_key(|text| {
@@ -50,7 +51,7 @@ impl Aliases {
     }
 }
 
-/// The node of a process whose node is not recorded. Each such process counts as having its own.
+/// A placeholder node for a process whose node is not recorded. Each such process gets a different one.
 pub(super) fn unknown_node(process: u32) -> u32 {
     FIRST_NODE.saturating_add(process)
 }

@@ -13,7 +13,7 @@ use crate::history::{
 };
 use crate::workload::{describe, shorten};
 
-/// The checkers that a history file can have.
+/// The checkers that can be applied to a history file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Checker {
     Echo,
@@ -158,7 +158,7 @@ impl<'a> Check<'a> {
         Ok(checkers::counter(&history, &present))
     }
 
-    /// Returns the start times of the final reads, which identify them, and the nodes that they were sent to.
+    /// Returns the final reads, identified by their start times, and the nodes that they were sent to.
     fn final_reads(&mut self) -> (BTreeSet<u64>, Vec<u32>) {
         let operations = &self.history.operations;
         let mut reads: Vec<&JepsenOperation> = operations.iter().filter(|one| one.call.is_final).collect();
@@ -200,7 +200,7 @@ fn unique_id(one: &JepsenOperation) -> Result<Operation<(), Value>, String> {
     one.convert((), |id| Ok(id.clone()))
 }
 
-/// Whether the value of a request can be a pair of a key and the value for that key.
+/// Whether the request's value has the form `[key, value]`.
 fn has_key(call: &JepsenCall) -> bool {
     pair(&call.value).is_ok_and(|(_, value)| call.f != "cas" || value.is_array())
 }

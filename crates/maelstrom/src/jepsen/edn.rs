@@ -4,8 +4,8 @@ use clojure_reader::edn::{self, Edn};
 use clojure_reader::error::Code;
 use serde_json::{Map, Value};
 
-/// Parses the first form of `text`, and returns the rest. Keywords become strings, all collections but maps
-/// become arrays, and tags are dropped, so that a record is a map.
+/// Parses the first form of `text`, and returns it with the remaining text. Keywords become strings, and all
+/// collections except maps become arrays. Tags are dropped, so a record becomes a map.
 pub(super) fn read(text: &str) -> Result<(Value, &str), String> {
     let (form, rest) = edn::read(text).map_err(|error| match error.code {
         Code::UnexpectedEOF => "the file ends inside this event".to_owned(),
@@ -46,7 +46,7 @@ pub(crate) fn of_json<'a>(value: &'a Value, key: fn(&'a str) -> Edn<'a>) -> Edn<
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
             (Some(integer), _) => Edn::Int(integer),
             (None, Some(float)) if number.is_f64() => Edn::Double(float.into()),
-            // EDN's plain integers have 64 bits with a sign.
+            // EDN's plain integers are signed 64-bit numbers.
             (None, _) => Edn::Str(number.to_string().into()),
         },
         Value::String(text) => string(text),
@@ -61,7 +61,8 @@ pub(crate) fn string(text: &str) -> Edn<'_> {
     Edn::Str(text.into())
 }
 
-/// Converts a name such as `ok_count` to the keyword `:ok-count`. A number, such as a quantile, stays one.
+/// Converts a name such as `ok_count` to the keyword `:ok-count`. A numeric name, such as a quantile, becomes
+/// a number.
 pub(crate) fn keyword(name: &str) -> Edn<'_> {
     if name.starts_with(|first: char| first.is_ascii_digit()) {
         return Edn::Symbol(name.into());
@@ -69,5 +70,5 @@ pub(crate) fn keyword(name: &str) -> Edn<'_> {
     Edn::Key(name.replace(['_', ' '], "-").into())
 }
 
-/// The same limit as in `serde_json`. It keeps the recursion within the stack.
+/// The nesting limit, which prevents a stack overflow. `serde_json` has the same limit.
 const DEPTH_MAX: usize = 128;

@@ -21,7 +21,8 @@ fn sequential(operations: &[(&str, &str, &str)]) -> String {
 
 #[test]
 fn each_workload_is_inferred_and_checked() {
-    // Each history ends with an operation that has a correct and a wrong reply.
+    // Each history ends with an operation that is checked once with a correct reply and once with a wrong
+    // one.
     for (first, (f, call), correct, wrong) in [
         (("write", "1", "1"), ("read", "nil"), "1", "nil"),
         (("write", "[:a \"x\"]", "[:a \"x\"]"), ("read", "[:b nil]"), "[:b nil]", "[:b \"x\"]"),

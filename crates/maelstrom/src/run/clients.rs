@@ -146,8 +146,8 @@ impl Run {
         }
     }
 
-    /// Sends a request from a random client, or from a free one if that client is busy. The first choice does
-    /// not depend on the other requests. Returns whether a client was free.
+    /// Sends a request from a random client or, if that client is busy, from the next free one. The random
+    /// choice does not depend on the other requests. Returns whether any client was free.
     pub(super) fn send_from_any_client(&mut self, now: Time) -> bool {
         let (first, count) = (self.rng.index(self.clients.slots.len()), self.clients.slots.len());
         let mut places = (0..count).map(|step| (first + step) % count);

@@ -1,5 +1,5 @@
-//! Notices nodes that stop serving requests. Most checkers accept such a node, because it returns nothing
-//! wrong.
+//! Detects nodes that stop serving requests. Most checkers accept such a node, because it never returns a
+//! wrong result.
 
 use std::collections::BTreeMap;
 
@@ -59,6 +59,7 @@ impl Outages {
     }
 }
 
-/// Fewer failures than these at the end of a run are ordinary.
+/// It takes this many timeouts, or `ERRORS_MIN` errors, to report an outage. A few failures at the end of a
+/// run are normal.
 const TIMEOUTS_MIN: u64 = 2;
 const ERRORS_MIN: u64 = 10;

@@ -76,8 +76,8 @@ impl Run {
         Some(next)
     }
 
-    /// Whether to carry out a step of the nemesis. Ending a fault that was left out has no effect, except
-    /// that a node must not leave if none has joined.
+    /// Whether to carry out a step of the nemesis. A step that ends a fault is harmless even if the fault was
+    /// omitted, so it is always carried out. The exception is `Leave`, which is skipped if its `Join` was.
     pub(super) fn is_selected(&mut self, now: Time, step: &Step) -> bool {
         let Some(numbering) = &mut self.numbering else { return true };
         match step {
@@ -146,7 +146,7 @@ impl fmt::Display for Numbers {
     }
 }
 
-/// A request that is this late was due while no client was free.
+/// A request that is this late is dropped, because no client was free when it was due.
 const LATE_MAX: Duration = Duration::from_micros(100);
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub struct LinKv {
     reads: u64,
     /// The slots of the clients whose write or compare-and-swap is pending.
     writing: BTreeSet<u32>,
-    /// The slots of the clients that read again only when the next write of their group has ended.
+    /// The slots of the readers that are waiting for their group's next write to complete.
     waiting: BTreeSet<u32>,
 }
 
@@ -59,8 +59,9 @@ impl LinKv {
         first..first + size
     }
 
-    /// Whether a reader holds back its next read. At a rate that keeps all clients busy, each read would
-    /// otherwise overlap the latest write and be allowed to miss it, so some reads wait for that write.
+    /// Whether a reader must delay its next read until a pending write completes. At a rate that keeps all
+    /// clients busy, every read would otherwise overlap the latest write, so a read that missed it would
+    /// never be a violation.
     fn must_wait(&mut self, client: Client) -> bool {
         if !self.waiting.contains(&client.place) {
             self.reads += 1;

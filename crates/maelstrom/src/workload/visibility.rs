@@ -1,10 +1,10 @@
 //! Checks that the writes of transactions become visible at all.
 //!
-//! The weaker isolation levels allow a read to be arbitrarily stale, so nodes that store nothing, or that
-//! never replicate, satisfy them. One read of another transaction's write (from another node, if there are
-//! several) rules that out. Only if the run has no such read do the clients send final reads, after the
-//! recovery time. Replicas that have converged by then return the same value for a key, and for at least one
-//! of them that value comes from another node.
+//! The weaker isolation levels allow a read to be arbitrarily stale, so even nodes that store nothing or
+//! never replicate satisfy them. To rule such nodes out, some transaction must read another transaction's
+//! write, and that write must come from another node if there are several. If the run has no such read, the
+//! clients send final reads after the recovery time. Replicas that have converged by then return the same
+//! value for a key, so at least one of them returns a value that was written on another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,7 +72,8 @@ impl Visibility {
         !self.written.is_empty() && self.seen < needed
     }
 
-    /// The client's next final read. All clients read the same keys, which are spread over the run.
+    /// The client's next final read. All clients read the same keys, an evenly spaced sample of the written
+    /// ones.
     pub(super) fn final_read(&mut self, client: Client, steps_max: u64) -> Option<Vec<Step>> {
         if !self.is_in_doubt() {
             return None;
@@ -87,7 +88,7 @@ impl Visibility {
         self.written.iter().copied().step_by(self.written.len().div_ceil(FINAL_KEYS_MAX).max(1))
     }
 
-    /// Corrects a verdict that would otherwise be valid.
+    /// Downgrades a valid verdict if no read has shown that writes are stored and replicated.
     pub(super) fn check(&self, history: &[Operation<Vec<Step>, Vec<Step>>], verdict: &mut Verdict) {
         if verdict.validity != Validity::Valid || !self.is_in_doubt() {
             return;

@@ -60,7 +60,7 @@ pub(super) fn check(report: &mut Report, history: &[KafkaOperation]) {
     }
 }
 
-/// A node that rejects all commits could never return a wrong committed offset.
+/// Requires at least one successful commit. Otherwise a node could pass by rejecting all commits.
 fn check_some_commit_succeeded(report: &mut Report, history: &[KafkaOperation]) {
     let commits =
         || history.iter().enumerate().filter(|(_, one)| matches!(one.call, KafkaCall::Commit { .. }));

@@ -111,7 +111,7 @@ fn exceeding_the_search_budget_is_unknown() {
 
 #[test]
 fn a_finding_shows_the_longest_valid_order() {
-    // The first read forces the overlapping writes into the opposite order of their starts.
+    // The first read shows that the overlapping writes took effect in the reverse of their start order.
     let history =
         [write(1, 1, 4), write(2, 2, 3), read(Some(1), 5, 6), read(Some(2), 7, 8), read(Some(1), 9, 10)];
     let finding = registers(&history).findings.remove(0);

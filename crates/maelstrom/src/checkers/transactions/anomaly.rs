@@ -86,8 +86,8 @@ impl Anomaly {
     /// Whether `model` forbids this anomaly. The rules follow Adya's isolation levels and, for the anomaly
     /// `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015). Unlike Elle, this function also
     /// forbids `internal` under repeatable read, because the name of that level promises that a second read
-    /// of a key returns the same value. That a transaction sees its own writes is part of Adya's definition
-    /// of a history, so it holds at every level.
+    /// of a key returns the same value. Every level requires a transaction to see its own writes, because
+    /// that is part of Adya's definition of a history.
     pub(super) fn is_forbidden_by(self, model: Model) -> bool {
         match self {
             Self::GarbageRead

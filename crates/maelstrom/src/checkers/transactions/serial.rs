@@ -8,9 +8,9 @@
 //! For snapshot isolation, each transaction is split into its reads and its writes. The first part takes a
 //! lock on each key that the second part writes, so that conflicting transactions cannot overlap.
 //!
-//! The problem is NP-complete. A small history is always decided. If the search of a larger one reaches its
-//! limit, the verdict rests on the dependency graph alone, as it does in Elle, and the figure `exact` is
-//! false.
+//! The problem is NP-complete. A small history is always searched exhaustively. If the search of a larger one
+//! reaches its limit, the verdict rests on the dependency graph alone, as it does in Elle, and the statistics
+//! report `exact` as false.
 //!
 //! Source: Biswas and Enea, "On the Complexity of Checking Transactional Consistency" (OOPSLA 2019), section
 //! 4.
@@ -188,8 +188,9 @@ impl Search {
             let Some(last) = self.take_back() else { return Some(false) };
             hash ^= self.parts[last].hash;
             shared = shared.min(self.order.len());
-            // If nobody reads a part's writes, any valid order stays valid with that part moved to the front.
-            // So if placing it led nowhere, no other choice at this position can succeed.
+            // If nobody reads a part's writes, a valid order of the unplaced parts stays valid when that part
+            // is moved to its front. So if placing the part here was a dead end, no other choice at this
+            // position can succeed.
             let is_read = self.parts[last].writes.iter().any(|version| self.readers.contains_key(version));
             from = if is_read { last + 1 } else { self.parts.len() };
         }

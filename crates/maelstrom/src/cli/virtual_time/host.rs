@@ -45,8 +45,8 @@ struct Node {
     partial: [Vec<u8>; 2],
 }
 
-/// Runs a case with the nodes' working directories in `folder`. `goes_on` is told the virtual time after each
-/// event, and can abandon the run.
+/// Runs a case with the nodes' working directories in `folder`. The callback `goes_on` gets the virtual time
+/// after each event, and can abandon the run.
 pub(super) fn record(
     session: &Session<'_>,
     case: Case,
@@ -202,7 +202,8 @@ impl Host<'_> {
 }
 
 impl Node {
-    /// Takes in the result of a step, and returns the completed lines and the exit, with their times.
+    /// Processes the result of a step. Returns the lines that the node completed and its exit, if any, with
+    /// their times.
     fn absorb(&mut self, node: u32, step: Step) -> Vec<(Time, Entry)> {
         self.clock = Time::from_nanos(step.now_ns);
         self.due = step.deadline_ns.map(Time::from_nanos);

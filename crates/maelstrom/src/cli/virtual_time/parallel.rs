@@ -11,8 +11,8 @@ use super::recording::Recording;
 use super::{Case, Session, host};
 
 impl Session<'_> {
-    /// Runs the cases 0 to `count`, and returns the first one that `is_wanted`. At `deadline`, the unfinished
-    /// runs are abandoned.
+    /// Runs the cases `0..count`, and returns the first one that satisfies `is_wanted`. At `deadline`, the
+    /// unfinished runs are abandoned.
     pub(super) fn first_of(
         &self,
         count: usize,
@@ -46,7 +46,7 @@ impl Session<'_> {
         Ok(self.first_of(1, |_| case.clone(), |_, _| true, &bar, None)?.map(|(_, recording)| recording))
     }
 
-    /// Runs a case and its repetition at the same time.
+    /// Runs a case twice in parallel.
     pub(super) fn run_twice(&self, case: &Case) -> anyhow::Result<(Recording, Option<Recording>)> {
         let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
         let runs = Mutex::new([None, None]);
@@ -59,7 +59,8 @@ impl Session<'_> {
         Ok((first.expect("both runs have finished"), second))
     }
 
-    /// Calls `work` with the numbers below `end`, which may fall meanwhile. An error stops the others.
+    /// Calls `work` in parallel with each number below `end`. `end` may be lowered while the calls run. After
+    /// an error, no more calls are started.
     fn in_parallel(
         &self,
         end: &AtomicUsize,

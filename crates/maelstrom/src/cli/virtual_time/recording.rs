@@ -23,13 +23,13 @@ use crate::run::{Happened, Input, Output, Run};
 pub(super) struct Recording {
     pub(super) case: Case,
     tape: Tape,
-    /// The nodes' actions that virtual time does not cover.
+    /// The nodes' actions that the stepper could not make deterministic.
     notes: Vec<String>,
     /// The parent of the nodes' working directories.
     folder: PathBuf,
     /// The hash of the transcript.
     pub(super) hash: u64,
-    /// Whether the run reached its end, instead of being interrupted or given up.
+    /// Whether the run finished, rather than being interrupted or abandoned.
     pub(super) is_complete: bool,
     pub(super) validity: Validity,
     pub(super) symptom: Option<Symptom>,
@@ -38,13 +38,13 @@ pub(super) struct Recording {
     pub(super) evidence: Vec<Time>,
 }
 
-/// The kind of failure that shrinking must preserve. A failure without one, such as too few successful
-/// requests, is not shrunk, because leaving out requests would cause it in a correct program too.
+/// The kind of failure that shrinking must preserve. Other failures, such as too few successful requests, are
+/// not shrunk, because omitting requests would cause them in a correct program too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Symptom {
     /// The checker found operations that contradict each other.
     Violation,
-    /// The run was aborted. This holds the start of the reason, without its numbers.
+    /// The run was aborted. The string is the beginning of the error message, with numbers removed.
     Trouble(String),
 }
 
@@ -71,9 +71,9 @@ pub(super) enum Entry {
         node: u32,
         how: String,
     },
-    /// A node broke a limit of the protocol.
+    /// A node exceeded a limit of the protocol.
     Failed(String),
-    /// The run was given up for this reason, or interrupted.
+    /// The run was abandoned for the given reason, or interrupted if there is none.
     Abandoned(Option<String>),
 }
 
@@ -172,8 +172,8 @@ impl Recording {
         format!("{requests} and {faults} in {} s", self.case.time_limit_s)
     }
 
-    /// Repeats the inputs on a new run, and writes its events, the nodes' logs and their files to the store.
-    /// Returns the end of the trace, where a shrunk run has its failure.
+    /// Replays the inputs into a new run, and writes its events, the nodes' logs and their files to the
+    /// store. Returns the end of the trace, which is where a shrunk run fails.
     pub(super) fn play(&self, run: &mut Run, store: &mut Store, args: &TestArgs) -> anyhow::Result<Trace> {
         let logs = store.folder().join("node-logs");
         let path = |node: u32| logs.join(format!("n{node}.log"));
@@ -241,7 +241,7 @@ impl Recording {
         transcript
     }
 
-    /// Writes the transcript after a first line, which holds the command if the run is complete.
+    /// Writes a header line followed by the transcript. If the run is complete, the header holds the command.
     pub(super) fn write_transcript(&self, folder: &Path, command: &str) -> anyhow::Result<()> {
         let header = header(if self.is_complete { command } else { "This run is incomplete." });
         let text = [header.as_bytes(), &self.transcript()].concat();
@@ -279,7 +279,8 @@ impl Drop for Recording {
     }
 }
 
-/// Finds the latest run of the same command beside the results folder, and returns its folder and transcript.
+/// Searches the siblings of `folder` for the latest run of the same command, and returns its folder and
+/// transcript.
 pub(super) fn earlier_transcript(folder: &Path, command: &str) -> Option<(PathBuf, Vec<u8>)> {
     let mut folders: Vec<PathBuf> =
         fs::read_dir(folder.parent()?).ok()?.flatten().map(|it| it.path()).collect();

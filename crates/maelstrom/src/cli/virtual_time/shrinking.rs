@@ -1,6 +1,6 @@
 //! Shrinks a failing case with the simulator's shrinker: first its length, then its faults and requests.
 //!
-//! Runs are expensive, so the operations that the checker names are tried first, as a guess.
+//! Runs are expensive, so the first attempts keep only the operations that the checker's finding refers to.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -79,10 +79,12 @@ impl Search<'_> {
         ControlFlow::Continue(None)
     }
 
-    /// The indexes in `Happened::requests` of the requests that the checker names. Final reads have none.
+    /// The indexes in `Happened::requests` of the requests in the checker's finding. Final reads are not in
+    /// that list.
     fn evidence(&self) -> BTreeSet<usize> {
         let Recording { happened, evidence, .. } = self.best();
-        // The history's timestamps are a few nanoseconds later, where that is needed to order them strictly.
+        // Match times approximately: the history shifts timestamps by a few nanoseconds to keep them
+        // distinct.
         let place = |&begun: &Time| {
             let place = happened.requests.partition_point(|&(_, at)| at <= begun).checked_sub(1)?;
             (begun.since(happened.requests[place].1) < Duration::from_micros(1)).then_some(place)
@@ -90,8 +92,8 @@ impl Search<'_> {
         evidence.iter().filter_map(place).collect()
     }
 
-    /// Tries to end the run soon after the last request that the checker names, or else after the last
-    /// request or fault.
+    /// Tries to end the run soon after the last request in the finding, or else after the last request or
+    /// fault.
     fn end_after_evidence(&mut self) {
         let best = self.best();
         let (requests, faults) = (&best.happened.requests, &best.happened.faults);
@@ -105,7 +107,8 @@ impl Search<'_> {
         let _ = self.try_cases(&cases);
     }
 
-    /// Tries only the requests that the checker names, and then all from the first named one to the last.
+    /// Tries to keep only the requests in the finding, and then the whole range from the first of them to the
+    /// last.
     fn keep_evidence(&mut self) {
         let (best, named) = (self.best(), self.evidence());
         let (Some(&first), Some(&last)) = (named.first(), named.last()) else { return };
@@ -119,7 +122,7 @@ impl Search<'_> {
         let _ = self.try_cases(&cases);
     }
 
-    /// Leaves out as many as possible of the requests or of the faults.
+    /// Removes as many items as possible from one list: either the requests or the faults.
     fn reduce(
         &mut self,
         items: fn(&Recording) -> &Vec<(u64, Time)>,

@@ -144,7 +144,8 @@ fn find_version_cycle(zones: &[Zone]) -> Option<(Zone, Zone)> {
 
 fn report_version_cycle(check: &mut Check<Option<u64>>, writers: &Writers, key: u64, one: Zone, other: Zone) {
     let transactions = check.transactions;
-    // The value that was written first is the stale one. Reads of the other value are correct, however late.
+    // The value that was written first is the stale one. Reads of the newer value are correct no matter how
+    // late they occur.
     let (stale, new) =
         if one.value.is_none() || one.written.0 < other.written.0 { (one, other) } else { (other, one) };
     let (reader, shown_by) = (stale.current.1, new.written.1);

@@ -9,9 +9,9 @@ use crate::checkers::transactions_within;
 
 type State = BTreeMap<u64, u64>;
 
-/// Generates transactions on two keys. Each read returns the transaction's own latest value of the key if
-/// there is one, and otherwise nothing or the final value of any other transaction. So most violations depend
-/// on the order of the transactions.
+/// Generates transactions on two keys. A read of a key that the transaction has already read or written
+/// returns the latest such value. Any other read returns nothing, or the final value of another transaction.
+/// So most violations depend on the order of the transactions.
 fn random_history(rng: &mut Rng) -> History {
     let mut next = 0;
     let mut step = |rng: &mut Rng| {

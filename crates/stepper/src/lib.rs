@@ -39,9 +39,10 @@ pub struct Program {
     pub path: PathBuf,
     /// The arguments after the program's name.
     pub arguments: Vec<OsString>,
-    /// An existing working directory. Unless it is a server, the program sees it as [`WORKING_DIRECTORY`].
+    /// An existing working directory. Unless `is_server` is set, the program sees it as
+    /// [`WORKING_DIRECTORY`].
     pub folder: PathBuf,
-    /// Decides random numbers and thread scheduling.
+    /// Determines random numbers and thread scheduling.
     pub seed: u64,
     /// The program's process id, from 2 to 32,000. Its threads and children get the following ids.
     pub pid: u32,
@@ -49,9 +50,9 @@ pub struct Program {
     pub stall_limit: Duration,
     /// Setting this flag ends a step that is stalled.
     pub cancel: Arc<AtomicBool>,
-    /// Whether the program is a lab's server, for which the caller provides a machine: the current network
-    /// namespace, whose loopback interface must work synchronously, and the current files. A server may use
-    /// sockets and write anywhere, keeps the path of its folder, and has no standard input.
+    /// Whether the program is a lab's server. A server runs in the caller's network namespace, whose loopback
+    /// interface must deliver packets synchronously, and sees the caller's files. It may use sockets and
+    /// write anywhere, sees its folder at the real path, and has no standard input.
     pub is_server: bool,
     /// Whether [`Stepper::kill`] also discards what the program wrote to files and did not sync.
     pub loses_unsynced_writes: bool,
@@ -91,7 +92,8 @@ pub struct Step {
     pub first_exit: Option<ExitStatus>,
     /// Whether a server may have opened or closed a port in this step.
     pub may_have_changed_ports: bool,
-    /// A hash of all that a server has written to its sockets and output streams so far, with the times.
+    /// A hash of everything that a server has written to its sockets and output streams so far, including the
+    /// times of the writes.
     pub digest: u64,
 }
 
@@ -116,8 +118,8 @@ pub enum Stream {
     Error,
 }
 
-/// Something that the program did and that virtual time does not cover. The text completes the sentence
-/// "The program ...".
+/// An action of the program that the stepper cannot make deterministic. The text completes the sentence "The
+/// program ...".
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Notice {

@@ -6,8 +6,8 @@
 //! or leaves the thread stopped until the call can finish without blocking. A thread therefore never sleeps
 //! in the kernel; if one does, or if it spins, the [`watchdog`] ends the run.
 //!
-//! A thread waits for any kind of file by the same mechanism, which polls a duplicate of its descriptor.
-//! Only servers may open network sockets; `calls::sockets` explains why those are deterministic.
+//! All waits on files use one mechanism: the stepper polls its own duplicate of the thread's descriptor. Only
+//! servers may open network sockets; `calls::sockets` explains why those are deterministic.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -53,8 +53,8 @@ use crate::{Error, Notice, Output, Program, Step};
 
 /// A program in virtual time. Dropping it kills all its processes.
 ///
-/// Only the thread that started a program can trace it. That thread may own many steppers, but must not
-/// start other child processes meanwhile, because a stepper collects the exit status of any of its children.
+/// Only the thread that started a program can trace it. That thread may own many steppers. It must not start
+/// other child processes while it owns one, because a stepper reaps any child of the thread.
 pub struct Stepper {
     namespace: Namespace,
     pipes: Pipes,
@@ -69,7 +69,8 @@ pub struct Stepper {
     processes: BTreeMap<Tracee, OwnedFd>,
     first: Tracee,
     first_status: Option<ExitStatus>,
-    /// The number of processes that have exited. A parent that waits for a child retries when it changes.
+    /// The number of processes that have exited. A parent that waits for a child retries when this number
+    /// changes.
     exits: u64,
     /// New threads whose first stop was reported before their parent's.
     newborns: Vec<Tracee>,
@@ -82,13 +83,13 @@ pub struct Stepper {
     output_bytes: usize,
     step_end_ns: u64,
     is_server: bool,
-    /// Counts from a seeded number, and selects the next ephemeral port.
+    /// A counter that selects the next ephemeral port. Its initial value comes from the seed.
     ports_used: u64,
     may_have_changed_ports: bool,
     /// The number of times that a server has closed descriptors.
     closes: u64,
     digest: DefaultHasher,
-    /// `None` unless unsynced writes are lost.
+    /// `None` unless `Program::loses_unsynced_writes` is set.
     unsynced: Option<Unsynced>,
     notices: BTreeSet<Notice>,
     failure: Option<Error>,
@@ -179,7 +180,7 @@ impl Stepper {
         unsynced.map_or(Ok(()), Unsynced::discard)
     }
 
-    /// The program's actions so far that virtual time does not cover.
+    /// The program's actions so far that the stepper could not make deterministic.
     pub fn notices(&self) -> &BTreeSet<Notice> {
         &self.notices
     }

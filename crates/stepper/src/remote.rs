@@ -10,8 +10,9 @@
 //! step NOW DEADLINE DIGEST     DEADLINE is `-` if the program only waits for input, or `end` if it is gone
 //! ```
 //!
-//! The start is answered like a request, with `started` as the last line. Instead of either, the last line
-//! may be `unavailable TEXT`, `unstartable TEXT` or `failed TEXT`. The end of the requests kills the program.
+//! Starting the program produces the same kind of reply, with `started` as the last line. On an error, the
+//! last line of any reply is `unavailable TEXT`, `unstartable TEXT` or `failed TEXT` instead. The program is
+//! killed when the request stream ends.
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
@@ -85,7 +86,8 @@ fn failure(error: &Error) -> String {
     }
 }
 
-/// The text may contain a path that the program chose, which must not begin a new line.
+/// Formats one line of a reply. The text may contain a path that the program chose, and a newline in that
+/// path must not start another line.
 fn line(kind: &str, text: impl Display) -> String {
     format!("{kind} {}\n", text.to_string().replace(char::is_control, "?"))
 }

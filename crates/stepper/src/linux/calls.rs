@@ -114,7 +114,7 @@ impl Stepper {
                 self.clock.spend(TICK_NS);
                 Ok(Action::Return(0))
             }
-            // Libraries fall back to other calls on kernels that lack these.
+            // Pretend that the kernel lacks these calls. Libraries then fall back to other ones.
             SYS_rseq | SYS_io_uring_setup | SYS_sendfile | SYS_splice | SYS_tee | SYS_vmsplice
             | SYS_copy_file_range | SYS_preadv2 | SYS_pwritev2 | SYS_openat2 => {
                 self.charge_file_call(call);
@@ -143,7 +143,7 @@ impl Stepper {
         let Wait { call, until, deadline_ns, closes, .. } = wait;
         // Another thread may have closed a descriptor of the call, and its number may be in use again.
         let may_be_stale = closes != self.closes;
-        // The wait may have held the last reference to a listener.
+        // The wait may have held the last reference to a listening socket, in which case its port closes now.
         self.may_have_changed_ports |= may_be_stale;
         let remaining_ns = deadline_ns.map(|deadline| deadline.saturating_sub(self.clock.now()));
         match (until, wake) {
@@ -180,8 +180,8 @@ impl Stepper {
         (due_ns < FOREVER_NS).then(|| due_ns + self.schedule.below(LATENESS_NS_MAX))
     }
 
-    /// Charges for a call that only checks whether something has happened. The longer a thread polls, the
-    /// more time each call takes, so that a busy loop needs only thousands of stops per virtual second.
+    /// Charges virtual time for a call that only polls. The longer a thread polls, the more time each call
+    /// takes, so that a busy loop needs only thousands of stops per virtual second.
     pub(super) fn charge_poll(&mut self, call: &Call) {
         let Some(task) = self.task(call.tracee) else { return };
         task.polls += 1;
@@ -189,8 +189,9 @@ impl Stepper {
         self.clock.spend(ticks * TICK_NS);
     }
 
-    /// Charges for a call on a file. These are free, so that caches of compiled code do not shift a run in
-    /// time, unless the thread makes so many that it must be polling.
+    /// Charges virtual time for a file operation. File operations are normally free, so that a run's timing
+    /// does not depend on whether a runtime has cached its compiled code. A thread that makes very many is
+    /// assumed to be polling, and is charged for that.
     fn charge_file_call(&mut self, call: &Call) {
         let Some(task) = self.task(call.tracee) else { return };
         task.file_calls += 1;
@@ -199,8 +200,8 @@ impl Stepper {
         }
     }
 
-    /// Charges for a call that makes progress. The cost is the same however many such calls a thread makes in
-    /// a row.
+    /// Charges virtual time for a call that makes progress. Unlike polling, repeated calls do not get more
+    /// expensive.
     fn charge_work(&mut self, call: &Call) {
         self.clock.spend(TICK_NS);
         self.note_progress(call);

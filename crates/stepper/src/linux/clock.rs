@@ -16,7 +16,7 @@ pub(super) const BOOT_NS: u64 = 1000 * SECOND_NS;
 /// The virtual time that a call takes. It is not round, so that the last digits of timestamps vary.
 pub(super) const TICK_NS: u64 = 1013;
 pub(super) const SECOND_NS: u64 = 1_000_000_000;
-/// Longer durations, of about 70 years, are truncated so that sums cannot overflow.
+/// About 70 years. Longer durations are capped at this value, so that sums cannot overflow.
 pub(super) const FOREVER_NS: u64 = 1 << 61;
 /// The file with the vDSO, as the program sees it.
 pub(super) const PATH: &str = "/dev/shm/.vdso";
@@ -64,7 +64,7 @@ impl Clock {
         self.spend(waited_ns);
     }
 
-    /// Allows some more reads of the clock without a stop.
+    /// Refills the budget of clock reads that the program can make without a ptrace stop.
     pub(super) fn refill_budget(&self) {
         self.word(vdso::BUDGET).store(64, Ordering::Relaxed);
     }

@@ -1,8 +1,8 @@
 //! The program's environment variables.
 //!
-//! The size of the environment moves the program's stack and heap, and some hash tables are ordered by
-//! address. Variables that describe the terminal session are therefore left out, so that a run repeats in
-//! another terminal.
+//! The size of the environment affects the addresses of the program's stack and heap, and some hash tables
+//! are ordered by address. Variables that describe the terminal session are therefore left out, so that a run
+//! can be reproduced in another terminal.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

@@ -1,5 +1,5 @@
 //! The seccomp filter. It lets the listed calls through and stops the thread at all others, so an
-//! unanticipated call is reported instead of leaking silently.
+//! unanticipated call is reported instead of silently introducing nondeterminism.
 
 #[cfg_attr(not(test), expect(clippy::wildcard_imports, reason = "the lists name most system calls"))]
 use libc::*;

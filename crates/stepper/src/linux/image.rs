@@ -37,8 +37,8 @@ impl Stepper {
                         let flags = (libc::MAP_SHARED | flags) as u64;
                         self.inject(tracee, libc::SYS_mmap, [address, *VDSO_BYTES, access, flags, file, 0])
                     };
-                    // Cover the real vDSO, because some libraries ask the kernel for its address. Kernels
-                    // that seal it refuse that.
+                    // Map the replacement over the real vDSO, because some libraries ask the kernel for its
+                    // address. If the kernel has sealed the vDSO, use any other address.
                     let address = map(real, libc::MAP_FIXED).or_else(|| map(0, 0))?;
                     tracee.write_words(entry + 8, &[address]).ok()?;
                 }
@@ -99,7 +99,8 @@ fn auxiliary_vector(tracee: Tracee, stack: u64) -> Result<u64, Errno> {
     Ok(address + 8)
 }
 
-/// The CPU's answer, without the number of the current core and without nondeterministic instructions.
+/// The result of `cpuid`, with the current core's number and the feature bits of nondeterministic
+/// instructions removed.
 fn cpuid(leaf: u32, subleaf: u32) -> [u32; 4] {
     // In a virtual machine the instruction is slow, and the C library executes it hundreds of times.
     static ANSWERS: Mutex<BTreeMap<(u32, u32), [u32; 4]>> = Mutex::new(BTreeMap::new());

@@ -188,7 +188,7 @@ impl Plan {
                 libc::_exit(1);
             }
             self.set_up_namespaces();
-            // With this, the kernel reaps orphans although init never runs again.
+            // Ignoring SIGCHLD makes the kernel reap orphans, although init never runs again.
             libc::signal(libc::SIGCHLD, libc::SIG_IGN);
             if require(libc::syscall(libc::SYS_fork), "fork") == 0 {
                 self.execute();

@@ -14,7 +14,8 @@ pub(super) struct Task {
     /// The thread's id as the program sees it.
     pub(super) inner_id: i32,
     pub(super) state: State,
-    /// The calls that only polled, and those on files, since the thread last waited or moved data.
+    /// The number of polling calls since the thread last waited or transferred data. `file_calls` counts file
+    /// operations over the same period.
     pub(super) polls: u64,
     pub(super) file_calls: u64,
     /// The value of `Stepper::exits` when a wait for a child last found none, and the call's first arguments.
@@ -51,7 +52,7 @@ pub(super) enum Until {
     Futex(Futex),
     /// One of the files of a `poll`, `select` or `epoll_wait` is ready.
     Files(Vec<Interest>),
-    /// A read, a write or an `accept` can proceed. With `MSG_WAITALL`, that takes this many unread bytes.
+    /// A read, a write or an `accept` can proceed. With `MSG_WAITALL`, `bytes_min` bytes must be available.
     Transfer {
         file: [Interest; 1],
         bytes_min: usize,
@@ -78,7 +79,7 @@ pub(super) struct Futex {
 
 pub(super) struct Interest {
     pub(super) file: Descriptor,
-    /// The `poll` events that end the wait, including errors and hang-ups if they do.
+    /// The `poll` events that end the wait. Errors and hang-ups end it only if they are included here.
     pub(super) events: i16,
 }
 
@@ -112,8 +113,8 @@ impl Stepper {
     /// Chooses a thread that can continue.
     pub(super) fn pick(&mut self) -> Option<(Tracee, Wake)> {
         if self.may_have_signals {
-            // The kernel gives a process's signal to the first thread that resumes without blocking it. The
-            // oldest thread goes first, since runtimes expect signals on the main thread.
+            // The kernel delivers a process-directed signal to whichever thread resumes first and has not
+            // masked it. Resume the oldest thread first, since runtimes expect signals on the main thread.
             if let Some(found) = self.tasks.iter().find_map(|task| Some((task.tracee, task.signal_wake()?))) {
                 return Some(found);
             }
@@ -194,7 +195,7 @@ impl Stepper {
 }
 
 impl Task {
-    /// How the thread continues if it has a signal to take.
+    /// How the thread continues if it has a deliverable signal.
     fn signal_wake(&self) -> Option<Wake> {
         let wait = match &self.state {
             State::Ready | State::Preempted(_) => None,
@@ -213,6 +214,6 @@ impl Task {
     }
 }
 
-/// The signals that do nothing without a handler: SIGCHLD, SIGCONT, the four stop signals (which the stepper
-/// suppresses) and SIGURG have the numbers 17 to 23.
+/// The signals that do nothing without a handler: SIGWINCH, and the numbers 17 to 23. The latter are SIGCHLD,
+/// SIGCONT, the four stop signals (which the stepper suppresses) and SIGURG.
 const WITHOUT_EFFECT: u64 = 0x7f << (libc::SIGCHLD - 1) | 1 << (libc::SIGWINCH - 1);

@@ -29,7 +29,7 @@ enum Kind {
         thread: Option<Tracee>,
         value: u64,
     },
-    /// `number` is the descriptor under which `Timer::process` last had the file.
+    /// A timerfd. `number` is its last known descriptor in `Timer::process`.
     File {
         file: Descriptor,
         number: RawFd,
@@ -75,7 +75,7 @@ impl Stepper {
         }
     }
 
-    /// Removes the timers that end with an exit or an `execve`. An alarm survives the latter.
+    /// Removes a process's timers when it exits or calls `execve`. An alarm survives `execve`.
     pub(super) fn remove_timers(&mut self, process: Tracee, has_exited: bool) {
         self.timers.retain(|timer| match timer.kind {
             Kind::Alarm => timer.process != process || !has_exited,

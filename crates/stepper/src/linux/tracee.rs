@@ -46,7 +46,8 @@ impl Tracee {
     }
 
     pub(super) fn registers(self) -> Option<user_regs_struct> {
-        // SAFETY: the struct consists of integers, so zeros are valid, and the request writes exactly one.
+        // SAFETY: the struct consists of integers, so zeros are valid, and the request writes exactly one
+        // such struct.
         unsafe {
             let mut registers: user_regs_struct = std::mem::zeroed();
             self.request(libc::PTRACE_GETREGS, 0, &raw mut registers as usize).ok()?;
@@ -157,7 +158,8 @@ impl Tracee {
 }
 
 impl Status {
-    /// The last value of a line, which for ids is the one in the innermost namespace.
+    /// The last value on the line `name`. A line of ids has one value per PID namespace, and the innermost
+    /// comes last.
     fn field(&self, name: &str) -> Option<&str> {
         self.0.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next_back()
     }

@@ -1,12 +1,12 @@
 //! A replacement for the kernel's vDSO, the small library through which programs read the clock.
 //!
 //! Its `clock_gettime` reads the virtual clock from memory that is shared with the stepper. That avoids a
-//! stop for the most frequent call. When a budget of reads is used up, it makes the real system call, so that
-//! a thread that polls the clock still gives way to the others.
+//! ptrace stop for the most frequent call. When a budget of reads is used up, it makes the real system call,
+//! so that a thread that polls the clock still yields to the others.
 
 use super::clock::{BOOT_NS, EPOCH_NS, TICK_NS};
 
-/// The offsets in the image of the virtual time in nanoseconds and of the remaining budget.
+/// The image holds the virtual time in nanoseconds and the remaining budget at these two offsets.
 pub(super) const NOW: usize = 2048;
 pub(super) const BUDGET: usize = NOW + 8;
 

@@ -1,7 +1,7 @@
 //! Ends a run in which the running thread never stops again.
 //!
-//! Without hardware counters, a thread cannot be interrupted at a repeatable point, so the stepper reports it
-//! instead. Spinning is measured in the thread's CPU time, which does not depend on the machine's load.
+//! Without hardware counters, a thread cannot be interrupted at a repeatable point, so the stepper reports an
+//! error instead. Spinning is measured in the thread's CPU time, which does not depend on the machine's load.
 
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -29,7 +29,8 @@ impl Stepper {
         Ok((file, metadata))
     }
 
-    /// The machine itself keeps running, so a real sync would only cost time.
+    /// Emulates a sync without touching the disk. Crashes are only simulated, so a real sync would waste
+    /// time.
     pub(super) fn sync(&mut self, call: &Call) -> Result<Action, Errno> {
         self.clock.spend(TICK_NS);
         let is_of_one_file = matches!(call.number(), libc::SYS_fsync | libc::SYS_fdatasync);
@@ -92,15 +93,16 @@ fn absolute(call: &Call, directory: i32, path: &Path) -> PathBuf {
     resolved
 }
 
-/// Whether a file describes mounts or control groups, which differ between runs and between terminals.
-/// Runtimes read these files to find the limits of a container, and manage without them.
+/// Whether a file describes mounts or cgroups, which differ between runs and between terminals. Runtimes read
+/// these files to find the limits of a container, but also work without them.
 fn describes_session(path: &Path) -> bool {
     let names = ["mountinfo", "mounts", "cgroup", "cgroups"];
     path.starts_with("/proc") && names.iter().any(|name| path.ends_with(name))
         || path.starts_with("/sys/fs/cgroup")
 }
 
-/// Whether a file under /proc or /sys holds counters or random numbers. Most describe the machine instead.
+/// Whether a file under /proc or /sys holds counters or random numbers. Most files there are static
+/// descriptions of the machine.
 fn is_volatile(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_of_process = path.starts_with("/proc") && path.components().count() > 3;

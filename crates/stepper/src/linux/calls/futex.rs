@@ -34,7 +34,7 @@ impl Stepper {
             libc::FUTEX_CMP_REQUEUE if call.tracee.read_u32(address)? != last as u32 => {
                 Err(Errno(libc::EAGAIN))
             }
-            // Waking the threads instead of moving them is correct, since futexes may wake spuriously.
+            // Waking the threads instead of requeueing them is correct, since futexes may wake spuriously.
             libc::FUTEX_REQUEUE | libc::FUTEX_CMP_REQUEUE => Ok(self.wake_futex(call, &futex, u32::MAX)),
             _ => self.refuse(&format!("uses futex operation {command}"), libc::ENOSYS),
         }
@@ -87,7 +87,7 @@ fn futex_of(task: &mut Task) -> Option<&mut Futex> {
 pub(super) fn end_wait(futex: &Futex, wake: Wake, has_timeout: bool) -> Result<Action, Errno> {
     match wake {
         _ if futex.is_woken => Ok(Action::Return(0)),
-        // The kernel would compare the timeout with the real clock.
+        // Do not pass this call to the kernel, which would compare the timeout with the real clock.
         Wake::Signal if has_timeout => Err(Errno(libc::EINTR)),
         Wake::Signal => Ok(Action::Pass),
         Wake::Ready | Wake::Timeout => Err(Errno(libc::ETIMEDOUT)),

@@ -21,7 +21,8 @@ impl Stepper {
                 wanted.try_for_each(|address| tracee.write(address, &[0; 4])).map(|()| 0)
             }
             libc::SYS_sysinfo => {
-                // Uptime, 3 loads, total and free memory, 4 more sizes, processes, 2 sizes, the unit.
+                // The fields of `struct sysinfo`: uptime, 3 load averages, total and free memory, 4 more
+                // sizes, the process count, 2 high memory sizes, and the memory unit.
                 let info =
                     [uptime_ns / SECOND_NS, 0, 0, 0, MEMORY_BYTES, MEMORY_BYTES, 0, 0, 0, 0, 1, 0, 0, 1];
                 tracee.write_words(first, &info).map(|()| 0)

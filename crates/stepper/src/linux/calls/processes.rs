@@ -35,8 +35,9 @@ impl Stepper {
         Ok(Action::Wait(Box::new(wait)))
     }
 
-    /// Handles `wait4` and `waitid`. The kernel knows best which children match, so the call first runs with
-    /// `WNOHANG`. If it finds none, the thread repeats it and then waits at its entry for the next exit.
+    /// Handles `wait4` and `waitid`. The call first runs with `WNOHANG`, so that the kernel decides which
+    /// children match. If none has exited, the call is restarted, and the thread is held at its entry until
+    /// the next process exits.
     pub(super) fn wait_for_child(&mut self, call: &Call) -> Action {
         let (exits, [first, second, ..]) = (self.exits, call.arguments());
         if self.task(call.tracee).and_then(|task| task.found_no_child.take())
@@ -67,7 +68,7 @@ impl Stepper {
             result => result,
         };
         if child > 0 {
-            // The child's use of resources was measured in real time.
+            // Zero the child's `rusage`, which was measured in real time.
             let _ = call.tracee.write_words(if is_wait4 { fourth } else { fifth }, &[0; RUSAGE_WORDS]);
         } else if child == 0 && wait_options(call) & NO_HANG == 0 {
             // Go back to the `syscall` instruction, which is two bytes long.
@@ -94,7 +95,8 @@ fn wait_options(call: &Call) -> u64 {
     call.arguments()[if call.number() == libc::SYS_wait4 { 2 } else { 3 }]
 }
 
-/// Ends `rt_sigtimedwait` at its deadline. With a timeout of zero, nothing has looked for a signal yet.
+/// Ends `rt_sigtimedwait` at its deadline. It checks for a pending signal first, because with a timeout of
+/// zero no such check has happened yet.
 pub(super) fn end_timed_signal_wait(call: &Call) -> Result<Action, Errno> {
     let ([set], status) = (call.tracee.read_words(call.arguments()[0])?, call.tracee.status());
     let pending = status.signals("SigPnd:") | status.signals("ShdPnd:");

@@ -21,12 +21,14 @@ impl Stepper {
         let [family, _, protocol, ..] = call.arguments().map(|argument| argument as i32);
         if self.is_server {
             self.clock.spend(TICK_NS);
-            // Multipath TCP works in the background. Go tries it first and falls back to TCP.
+            // Refuse Multipath TCP, because the kernel does part of its work asynchronously. Go tries it
+            // first and falls back to TCP.
             let is_multipath = protocol == libc::IPPROTO_MPTCP;
             return if is_multipath { Err(Errno(libc::EPROTONOSUPPORT)) } else { Ok(Action::Pass) };
         }
         if family == libc::AF_UNIX {
-            // The C library tries to reach a name service this way, and then reads the files itself.
+            // The C library tries to reach a name service daemon over a Unix socket. If that fails, it reads
+            // the files itself.
             self.charge_file_call(call);
             return Err(Errno(libc::EAFNOSUPPORT));
         }
@@ -58,7 +60,7 @@ impl Stepper {
     pub(super) fn connect(&mut self, call: &Call) -> Result<Action, Errno> {
         self.charge_poll(call);
         let address = address_argument(call)?;
-        // The machine's daemons, such as its name service, answer in real time.
+        // Hide the machine's daemons, such as its name service, because they answer in real time.
         if address.path().is_some_and(|path| path.starts_with(b"/run/") || path.starts_with(b"/var/run/")) {
             return Err(Errno(libc::ENOENT));
         }

@@ -94,7 +94,7 @@ impl Stepper {
         if !socket.is_stream_socket() {
             self.ensure_port(socket, None)?;
         }
-        // Netlink requests contain uninitialised padding.
+        // Hash only IP traffic, because Netlink requests contain uninitialised padding.
         if socket.local_address()?.port().is_some() {
             (self.clock.now(), gather(call)?).hash(&mut self.digest);
         }
@@ -137,8 +137,9 @@ impl Stepper {
         Ok(())
     }
 
-    /// Ends a wait during which descriptors were closed. In the kernel, a blocked call keeps its file even if
-    /// the number is closed or reused. Running the call now would use the number instead.
+    /// Ends a wait during which descriptors were closed. In the kernel, a blocked call keeps its open file
+    /// even if the descriptor is closed or reused. Passing the call to the kernel now would look up the
+    /// descriptor again, and might find a different file.
     pub(super) fn finish_transfer(&mut self, call: &Call, file: &Descriptor) -> Result<Action, Errno> {
         let identity = |file: &Descriptor| file.file.metadata().map(|it| (it.dev(), it.ino())).ok();
         if self.descriptor(call, call.arguments()[0] as i32).is_ok_and(|now| identity(&now) == identity(file))
@@ -168,7 +169,8 @@ pub(super) fn continue_write(
 ) -> Result<Action, Errno> {
     let target = &file[0].file;
     if wake == Wake::Ready && target.ready(POLLOUT) == POLLOUT {
-        // The program shares this flag, but cannot see it change while all its threads are stopped.
+        // The program shares the `O_NONBLOCK` flag, but cannot see it change while all its threads are
+        // stopped.
         sys::set_blocking(&target.file, false);
         let written = (&target.file).write(&bytes[done..]);
         sys::set_blocking(&target.file, true);
@@ -197,7 +199,8 @@ fn has_flag(call: &Call, flag: i32) -> bool {
     flags as i32 & flag != 0
 }
 
-/// The address and length of each buffer of a read or write. Of several messages, only the first counts.
+/// The address and length of each buffer of a read or write. For `recvmmsg` and `sendmmsg`, only the first
+/// message counts.
 fn buffers(call: &Call) -> Result<Vec<(u64, u64)>, Errno> {
     let [_, address, count, ..] = call.arguments();
     let [address, count] = match call.number() {

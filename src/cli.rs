@@ -48,8 +48,8 @@ struct Cli {
     command: Command,
 }
 
-/// The commands. `defer` builds the arguments of a command only when it is called, which saves memory in a
-/// lab's server.
+/// The commands. With `defer`, clap builds a command's argument definitions only when that command is run,
+/// which saves memory in a lab's server.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 #[cfg_attr(

@@ -32,7 +32,8 @@ pub(super) fn run(args: &NewArgs) -> anyhow::Result<ExitCode> {
         ("rustfmt.toml".to_owned(), include_str!("../../rustfmt.toml").to_owned()),
         (".gitignore".to_owned(), "/target\n/ovid-data\n".to_owned()),
     ];
-    // ovid is tested with these versions of its dependencies. Cargo removes the ones that are not needed.
+    // Copy ovid's lock file, which pins the dependency versions that ovid is tested with. Cargo removes the
+    // entries that are not needed.
     files.extend(lock_file.map(|text| ("Cargo.lock".to_owned(), text)));
     let folder = args.folder.display();
     let is_free =

@@ -1,4 +1,4 @@
-//! The command line of a builder's service.
+//! The command line of a service that a user has built with ovid.
 
 use std::process::ExitCode;
 

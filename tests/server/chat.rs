@@ -29,7 +29,7 @@ pub(crate) fn demonstrate(more: &[&str]) {
     let output_text = chat(&["demo", "--once", "--base-port", &base.to_string()]).args(more).run().ok();
     for line in [
         "bob@west reads from alice (in east): hello bob, are you there in the west?",
-        "alice@east reads from bob (in west): I am; it has found me across clusters",
+        "alice@east reads from bob (in west): yes, your message reached me from the other cluster",
     ] {
         assert_eq!(output_text.lines().filter(|other| *other == line).count(), 1, "{output_text}");
     }

@@ -64,8 +64,8 @@ impl Gateway {
             return Err(invalid());
         }
         if tokens.is_none() && at.is_some_and(|at| !at.ip().is_loopback()) {
-            let what =
-                "other machines can reach this address: set \"tokens\", to [] if anyone may use the service";
+            let what = "other machines can reach this address: set \"tokens\" to a list of access \
+                tokens, or to [] to allow anyone";
             return Err(Mistake::in_attr("http", what));
         }
         let access = HttpAccess {

@@ -119,7 +119,7 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     let [alice, bob] = &mut clients[..] else { bail!("expected two users") };
     write(alice, "alice@east", "bob", "hello bob, are you there in the west?", &servers)?;
     expect(bob, "bob@west", "alice", &servers)?;
-    write(bob, "bob@west", "alice", "I am; it has found me across clusters", &servers)?;
+    write(bob, "bob@west", "alice", "yes, your message reached me from the other cluster", &servers)?;
     expect(alice, "alice@east", "bob", &servers)?;
     if args.once {
         return Ok(ExitCode::SUCCESS);
@@ -312,7 +312,7 @@ fn auto_reply(who: &str, mut client: BlockingClient, lines: &Sender<String>) {
     loop {
         let Some(event) = client.next(POLL_INTERVAL) else { continue };
         let line = match event {
-            ClientEvent::Disconnected => format!("{who} has lost its server"),
+            ClientEvent::Disconnected => format!("{who} has lost the connection to the server"),
             ClientEvent::LoggedIn { server } => format!("{who} is logged in to {server}"),
             ClientEvent::LogInFailed { why } => {
                 let _ = lines.send(format!("{who} cannot log in any more: {why}"));

@@ -60,7 +60,7 @@ pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     match (&args.folder[..], &args.server, &args.user) {
         (folders @ [_, ..], ..) => stopped_server::export(folders, args)?,
         ([], Some(server), Some(user)) => running_server::export(server, user, args)?,
-        _ => bail!("name the data folder of a stopped server with --folder, or a server and a user"),
+        _ => bail!("pass --folder with the data folder of a stopped server, or pass --server and --user"),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -236,7 +236,7 @@ impl Cluster {
         let voters: Vec<String> = voters.map(|member| member.agent.clone()).collect();
         ensure!(
             !voters.is_empty(),
-            "no server that can be reached from here reports the members of the chat"
+            "cannot get the chat's member list from any reachable server; check `ovid chat status`"
         );
         Ok(voters)
     }

@@ -15,7 +15,7 @@ pub(super) fn hash(password: &str, cost: PasswordCost) -> anyhow::Result<String>
     let password = Secret(password.to_owned().into());
     let salt = *random_bytes()?.first_chunk().expect("32 bytes");
     let Done::Hash(hash) = compute(&Work::HashPassword { password, salt, cost }) else {
-        bail!("passwords cannot be hashed at the cost that the chat asks for")
+        bail!("cannot hash passwords with the chat's configured hashing cost")
     };
     Ok(hash)
 }

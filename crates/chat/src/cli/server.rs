@@ -46,8 +46,11 @@ impl Server {
         let tags: BTreeSet<_> =
             all.clone().map(|(_, entry)| entry.attrs.0.get("group_tag").map(ToString::to_string)).collect();
         let file = file.display();
-        ensure!(!tags.is_empty(), "{file} has no such server of a chat");
-        ensure!(tags.len() == 1, "{file} has several clusters: name a server of one with --agent");
+        ensure!(!tags.is_empty(), "{file} has no matching chat server");
+        ensure!(
+            tags.len() == 1,
+            "{file} has several clusters: choose one by naming any of its servers with --agent"
+        );
         let agents: VecDeque<AgentId> =
             all.map(|(id, _)| id.clone()).filter(|id| attach(&configuration, id).is_ok()).collect();
         ensure!(
@@ -91,7 +94,7 @@ impl Server {
             }
             ensure!(
                 Instant::now() < limit,
-                "all servers have to run a version that can import; these are down or older: {}",
+                "all servers must run a version that supports imports; these are down or older: {}",
                 listed(silent)
             );
             thread::sleep(RETRY_DELAY);
@@ -109,7 +112,10 @@ impl Server {
             }
         };
         let chats: BTreeSet<String> = self.agents.iter().map(chat_of).collect();
-        ensure!(chats.len() == 1, "the configuration has several chats: name a server of one with --agent");
+        ensure!(
+            chats.len() == 1,
+            "the configuration has several chats: choose one by naming any of its servers with --agent"
+        );
         Ok(())
     }
 

@@ -326,7 +326,7 @@ impl Archive {
             }
             Next::Write(batch) => self.send(sql::write(&lease, state.records_applied(), *batch), out),
             Next::Diverged => self.retire(&lease, out),
-            Next::Overloaded => self.fail("the database does not keep up", state),
+            Next::Overloaded => self.fail("the database cannot keep up with the chat", state),
         }
     }
 

@@ -122,7 +122,7 @@ impl Settings {
 
 /// Fails unless the agent's log can store rows.
 pub(super) fn need_rows(setup: &Setup<'_>) -> Result<(), Mistake> {
-    let what = "a chat needs a log on a disk: {\"members\": [...]}, or \"local\" for a single server";
+    let what = "a chat needs a log on a disk: use {\"members\": [...]}, or \"local\" for a single server";
     if setup.log_keeps_rows() { Ok(()) } else { Err(Mistake::in_attr("log", what)) }
 }
 

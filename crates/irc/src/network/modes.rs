@@ -127,7 +127,7 @@ impl Channel {
             'k' if is_key => self.key = Some(value),
             'l' if limit.is_some() => self.limit = limit,
             letter => {
-                events.numeric(696, &[&self.name, &letter.to_string(), "*"], "This value cannot be used");
+                events.numeric(696, &[&self.name, &letter.to_string(), "*"], "Invalid value for this mode");
                 return None;
             }
         }

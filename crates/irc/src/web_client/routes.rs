@@ -301,7 +301,8 @@ fn conversation(
         ("PUT", ["read"]) => {
             let ReadMark { id, time_ms } = request.json()?;
             if id.is_none() && service.rules().without.contains(&crate::Cap::ReadMarker) {
-                let why = "this server cannot mark messages as read by their time: also send the `id` of one";
+                let why = "this server cannot mark messages as read by time: also send the `id` of the \
+                    last message read";
                 return Err(HttpResponse::error(400, why));
             }
             let arrived = id.map(|id| Request::Arrived { ids: vec![id.into()] });

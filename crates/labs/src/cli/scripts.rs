@@ -24,7 +24,7 @@ pub(super) fn unpack(files: &[File]) -> anyhow::Result<PathBuf> {
             continue;
         }
         write(&path, bytes).with_context(|| {
-            format!("cannot write {}; XDG_CACHE_HOME can name another folder", path.display())
+            format!("cannot write {}; set XDG_CACHE_HOME to use a different folder", path.display())
         })?;
     }
     Ok(root)

@@ -38,7 +38,8 @@ pub(super) fn run(args: &StepArgs) -> anyhow::Result<ExitCode> {
     program.is_server = true;
     program.loses_unsynced_writes = args.power_loss;
     let master = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    ovid_stepper::serve(&program, BufReader::new(&master), &master).context("cannot step the server")?;
+    ovid_stepper::serve(&program, BufReader::new(&master), &master)
+        .context("cannot run the server under the stepper")?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -83,7 +83,7 @@ impl Output {
 
     fn failed(&self, error: io::Error) -> anyhow::Error {
         let what = match &self.target {
-            Target::Stream => "cannot write the export, which is not complete".to_owned(),
+            Target::Stream => "cannot write the export, so the output is not complete".to_owned(),
             Target::File { path, .. } => format!("cannot write {}, so there is no export", path.display()),
         };
         anyhow::Error::new(error).context(what)

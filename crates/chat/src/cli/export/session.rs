@@ -219,7 +219,7 @@ impl Session {
                     code @ (ErrorCode::WrongPassword | ErrorCode::Invalid | ErrorCode::Forbidden),
                     why,
                 ))) => {
-                    bail!("{server} does not let {} in: {why} ({code:?})", self.name)
+                    bail!("{server} refused the log-in of {}: {why} ({code:?})", self.name)
                 }
                 Ok(Some((_, why))) => anyhow::anyhow!("{server}: {why}"),
                 Err(error) => error.context(format!("cannot log in at {server}")),

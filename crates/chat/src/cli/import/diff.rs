@@ -71,7 +71,7 @@ impl Missing {
                     let old = conversation.name.as_deref().unwrap_or_default();
                     Some(format!("the name of this group is taken: use --rename {old}=NEW"))
                 }
-                _ => Some("this conversation was imported before with other members".to_owned()),
+                _ => Some("this conversation was imported before with different members".to_owned()),
             };
             if let Some(what) = error {
                 errors.add(conversation.line, &what);

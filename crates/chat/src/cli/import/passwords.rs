@@ -36,7 +36,10 @@ pub(super) fn complete<'n>(
     let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
     let found = file.metadata()?;
     ensure!(found.is_file(), "it is not a file");
-    ensure!(found.permissions().mode() & 0o044 == 0, "others can read it: name a new file, or use chmod 600");
+    ensure!(
+        found.permissions().mode() & 0o044 == 0,
+        "other users can read it: name a new file, or use chmod 600"
+    );
     rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive)?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;

@@ -160,7 +160,7 @@ impl Plan {
     }
 
     fn begin(first: Line, choices: &Choices) -> anyhow::Result<Self> {
-        let Line::Export(head) = first else { bail!("an export begins with a line of the type `export`") };
+        let Line::Export(head) = first else { bail!("an export must begin with a line of type `export`") };
         ensure!(head.format == FORMAT, "expected the format {FORMAT:?}, not {:?}", head.format);
         ensure!(head.version == VERSION, "this program reads version {VERSION}, not {}", head.version);
         let source = head
@@ -175,7 +175,9 @@ impl Plan {
             Line::User(user) => self.add_user(number, user),
             Line::Conversation(conversation) => self.add_conversation(number, conversation, to),
             Line::Message(message) => self.check_message(message, to),
-            Line::Export(_) | Line::End(_) => bail!("another export begins: import each one separately"),
+            Line::Export(_) | Line::End(_) => {
+                bail!("another export begins on this line: import each one separately")
+            }
             Line::Unknown => {
                 self.notes.insert("lines of unknown types are skipped");
                 Ok(())
@@ -222,7 +224,7 @@ impl Plan {
     ) -> anyhow::Result<()> {
         self.counts.conversations += 1;
         self.current = Some(line.id);
-        ensure!(!self.conversations.contains_key(&line.id), "there is a conversation {} already", line.id);
+        ensure!(!self.conversations.contains_key(&line.id), "conversation {} is already defined", line.id);
         ensure!(!line.members.is_empty(), "a conversation needs a member");
         line.members.retain(|member| self.is_wanted(&member.name));
         if line.members.is_empty() {
@@ -270,10 +272,20 @@ impl Plan {
         let name = if is_group {
             line.name.clone().context("a group needs a `name`")?
         } else {
-            ensure!(matches!(line.people.len(), 1 | 2), "a direct conversation has one or two `people`");
+            ensure!(
+                matches!(line.people.len(), 1 | 2),
+                "a direct conversation must have one or two `people`"
+            );
             for member in &line.members {
-                ensure!(line.people.contains(&member.name), "{:?} is not among its `people`", member.name);
-                ensure!(member.first.is_none_or(|first| first <= 1), "only members of groups have `first`");
+                ensure!(
+                    line.people.contains(&member.name),
+                    "the member {:?} is not listed in `people`",
+                    member.name
+                );
+                ensure!(
+                    member.first.is_none_or(|first| first <= 1),
+                    "`first` can be above 1 only in a group"
+                );
             }
             line.people.iter().find(|name| *name != first).unwrap_or(first).clone()
         };
@@ -281,7 +293,10 @@ impl Plan {
         let private = (is_group && self.choices.user.is_some()).then(|| IMPORTED.to_owned());
         if let Some(cluster) = line.cluster.clone().or(private) {
             check_label(&cluster)?;
-            ensure!(line.members.len() == 1, "a conversation with another cluster has one member");
+            ensure!(
+                line.members.len() == 1,
+                "a conversation with another cluster must have exactly one member"
+            );
             return Ok(Form::Foreign { cluster, name, is_group });
         }
         if !is_group {
@@ -301,9 +316,12 @@ impl Plan {
     fn check_message(&mut self, line: MessageLine, to: &Destination) -> anyhow::Result<()> {
         self.counts.messages += 1;
         let (id, number) = (line.conversation, line.number);
-        ensure!(self.current.replace(id) == Some(id), "this message does not follow its conversation {id}");
+        ensure!(
+            self.current.replace(id) == Some(id),
+            "the messages of conversation {id} must directly follow the line that defines it"
+        );
         let Some(conversation) = self.conversations.get_mut(&id) else { return Ok(()) };
-        ensure!(number <= NUMBER_MAX, "the number of a message is at most {NUMBER_MAX}");
+        ensure!(number <= NUMBER_MAX, "a message number must be at most {NUMBER_MAX}");
         let last = std::mem::replace(&mut conversation.last, number);
         ensure!(number > last, "expected a number above {last}, not {number}");
         if number < conversation.firsts[0] {
@@ -313,14 +331,13 @@ impl Plan {
         if conversation.messages == 1 {
             conversation.header.start = number - 1;
         } else if number > last + 1 {
-            self.notes
-                .insert("gaps between the numbers of messages are closed, so later ones get lower numbers");
+            self.notes.insert("the message numbers have gaps, so the messages after a gap are renumbered");
         }
         // Allow some slack: the chat deletes old messages only in whole storage pages, so an export may
         // slightly exceed the limit.
         ensure!(
             conversation.messages != to.history_max.saturating_add(HISTORY_SLACK),
-            "the chat keeps {} messages of a conversation: raise its limit history_max",
+            "the chat keeps only {} messages per conversation: raise its limit history_max",
             to.history_max
         );
         check_label(&line.from)?;

@@ -169,7 +169,7 @@ fn a_later_export_is_refused_if_a_member_was_away_meanwhile() {
     assert_eq!(refusal(&state, &with_first(10), &choices, &destination()), None, "she has missed nothing");
     let refused = refusal(&state, &with_first(11), &choices, &destination()).expect("refused");
     assert!(
-        refused.contains("file:7: this conversation was imported before with other members"),
+        refused.contains("file:7: this conversation was imported before with different members"),
         "{refused}"
     );
 }
@@ -255,7 +255,11 @@ fn bad_lines_are_named() {
         ("\"text\"", "\"txt\"", "file:5: missing field `text`"),
         ("\"number\":2", "\"number\":1", "file:6: expected a number above 1"),
         ("\"tea\"", "\"green tea\"", "file:7: \"green tea\": a name must have"),
-        ("\"conversation\":2", "\"conversation\":1", "file:8: this message does not follow"),
+        (
+            "\"conversation\":2",
+            "\"conversation\":1",
+            "file:8: the messages of conversation 1 must directly follow",
+        ),
         ("\"welcome\"}", "\"wel", "file:9: expected one JSON object per line"),
         ("\"message\"", "\"mesage\"", "file:18: the file has"),
         ("\"end\"", "\"other\"", "file:18: the line `end` is missing"),
@@ -270,7 +274,7 @@ fn a_gap_in_the_message_numbers_is_reported() {
     let notes = |text: &str| {
         let plan = Plan::read(text.as_bytes(), "file", &Choices::default(), &destination())
             .expect("the file is valid");
-        plan.notes.iter().filter(|note| note.starts_with("gaps")).count()
+        plan.notes.iter().filter(|note| note.starts_with("the message numbers have gaps")).count()
     };
     assert_eq!((notes(EXPORT), notes(&EXPORT.replacen("\"number\":2", "\"number\":20", 1))), (0, 1));
 }

@@ -159,7 +159,8 @@ const RETIRE: &str = "
     RETURNING 'retired'";
 
 const RETIRED_TWICE: &str = "the archive has data that the chat lacks, for the second time in an hour; \
-    if no copy of this chat writes to it, set retired_at in its row of ovid_chat.logs";
+    make sure that no copy of this chat writes to the archive, then set retired_at in the chat's row \
+    of ovid_chat.logs";
 
 const DELETE_USERS: &str = "DELETE FROM ovid_chat.users WHERE log = $1 AND id = ANY($2)";
 

@@ -23,7 +23,7 @@ impl Front {
                 if is_block_list { blocked(turn.state, user) } else { invitations(turn.state, user) };
             Route { conversations: Some(Conversations { entries }), ..wire::done(id) }
         } else if !is_block_list || !matches!(action, group::Action::Adduser | group::Action::Removeuser) {
-            invalid("only ADDUSER and REMOVEUSER change a list, and only the list of blocked users")
+            invalid("only the list of blocked users can be changed, and only with ADDUSER or REMOVEUSER")
         } else if *session.name == *name {
             invalid("you cannot block yourself")
         } else {

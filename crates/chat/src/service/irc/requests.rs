@@ -33,7 +33,9 @@ impl Chat<'_, '_> {
                 return self.register(client, &account.or(nick).unwrap_or_default(), &password, code, events);
             }
             Request::Enter(entry) => return self.enter(client, &entry, events),
-            Request::Nick(_) => events.numeric(484, &[], "Your nickname is your name in the chat"),
+            Request::Nick(_) => {
+                events.numeric(484, &[], "Your nickname is your account name and cannot be changed");
+            }
             Request::Join { channel, .. } => return self.join(client, channel, events),
             Request::Part { channel, .. } if self.is_invited(self.user(client), client, &channel) => {
                 return self.answer_invitation(client, channel, false);
@@ -55,7 +57,11 @@ impl Chat<'_, '_> {
                     events.numeric(368, &[&channel], "End of the list");
                     return Progress::Done;
                 }
-                events.numeric(482, &[&channel], "Here only /invite and /kick change a group");
+                events.numeric(
+                    482,
+                    &[&channel],
+                    "Group modes cannot be changed; use /invite and /kick to manage members",
+                );
             }
             Request::Kick { channel, nick, .. } => {
                 let answer = None;
@@ -67,7 +73,7 @@ impl Chat<'_, '_> {
                 return self.change(client, group::Action::Adduser, &channel, &nick, answer, events);
             }
             Request::Away(why) => {
-                let text = "Others see only whether you are connected";
+                let text = "Away status is not shown: others see only whether you are connected";
                 events.numeric(if why.is_some() { 306 } else { 305 }, &[], text);
             }
             Request::History(wanted) => return self.history(client, wanted, events),

@@ -63,7 +63,7 @@ use ovid_agent::{
 pub(crate) use self::access::{AccessCommand, CodeHash, Registration, Restriction};
 pub use self::archive::ARCHIVE_STATUS;
 use self::archive::Archive;
-pub(crate) use self::change::{Change, LogRecord, belongs_to_log};
+pub(crate) use self::change::{Change, LogRecord, is_log_metadata};
 pub use self::clusters::{
     AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult, SharedSecret,
 };
@@ -363,7 +363,7 @@ impl Messenger {
     }
 
     fn on_committed(&mut self, now: Time, index: Index, record: &[u8], out: &mut Outbox<MessengerMessage>) {
-        if belongs_to_log(record) {
+        if is_log_metadata(record) {
             return;
         }
         let LogRecord { life, number, at_ms, change } = match LogRecord::decode(record) {

@@ -36,8 +36,8 @@ use ovid_sim::{
 use ovid_trace::Event;
 
 use self::checkers::{
-    Answered, ClassReads, Delivered, Heirs, History, Marks, Once, Order, Presence, Remembered, RuleChecker,
-    Shown, Strangers, Times,
+    Answered, ClassReads, Delivered, History, Marks, NameReuse, Once, Order, Presence, Remembered,
+    RuleChecker, Shown, Strangers, Times,
 };
 use self::journal::{CurrentClients, Journal, Observation};
 use self::node::{Node, Server};
@@ -516,7 +516,7 @@ impl Service for Chat {
             Box::new(RuleChecker::new(Shown::default(), journal, current_clients)),
             Box::new(RuleChecker::new(Remembered, journal, current_clients)),
             Box::new(RuleChecker::new(Marks::new(native.clone()), journal, current_clients)),
-            Box::new(RuleChecker::new(Heirs::default(), journal, current_clients)),
+            Box::new(RuleChecker::new(NameReuse::default(), journal, current_clients)),
             Box::new(RuleChecker::new(History::default(), journal, current_clients)),
             Box::new(RuleChecker::new(ClassReads::default(), journal, current_clients)),
             Box::new(RuleChecker::new(Answered::default(), journal, current_clients)),

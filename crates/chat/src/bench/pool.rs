@@ -140,14 +140,14 @@ impl PooledClient {
                     self.out.drain(..count);
                     has_written = true;
                 }
-                Err(error) if waits(&error) => {}
+                Err(error) if is_not_ready(&error) => {}
                 Err(error) => return Err(error).with_context(|| format!("{}'s connection broke", self.user)),
             }
         }
         let count = match self.stream.read(buffer) {
             Ok(0) => anyhow::bail!("a server closed {}'s connection", self.user),
             Ok(count) => count,
-            Err(error) if waits(&error) => {
+            Err(error) if is_not_ready(&error) => {
                 self.is_ready = false;
                 return Ok(has_written);
             }
@@ -165,7 +165,7 @@ impl PooledClient {
 }
 
 /// Whether the error only means that the socket is not ready.
-fn waits(error: &io::Error) -> bool {
+fn is_not_ready(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 

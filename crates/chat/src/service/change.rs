@@ -75,7 +75,7 @@ impl From<AccessCommand> for Change {
 /// Whether a record or a row key belongs to the log itself, which uses it to store its feature level. A
 /// running server sees such a record as empty. Exports and backups read the log's files directly, so they see
 /// the real bytes.
-pub(crate) fn belongs_to_log(bytes: &[u8]) -> bool {
+pub(crate) fn is_log_metadata(bytes: &[u8]) -> bool {
     bytes.is_empty() || bytes.starts_with(b"\xffovid feature level")
 }
 

@@ -145,7 +145,7 @@ impl Clusters {
                 if let Some(heard) = self.discovery.outside(now, event, &servers(), out)
                     && self.known.on_discovered(now, &heard)
                 {
-                    self.subscriber.reach_all(now, &self.known, out);
+                    self.subscriber.connect_all(now, &self.known, out);
                 }
                 true
             }
@@ -200,7 +200,7 @@ impl Clusters {
         if let (Some(tag), Some(server)) = (&packet.group_tag, wire::server_of(packet, peer.ip()))
             && self.known.add_server(now, tag, server)
         {
-            self.subscriber.reach_all(now, &self.known, out);
+            self.subscriber.connect_all(now, &self.known, out);
         }
         true
     }
@@ -327,7 +327,7 @@ impl Clusters {
         // Clear the change flag: these servers came from the leader, so there is no need to announce them
         // again.
         self.known.take_changed();
-        self.subscriber.reach_all(now, &self.known, out);
+        self.subscriber.connect_all(now, &self.known, out);
     }
 
     /// Called when a restore replaces the state, at which point no user is online. Closes outgoing

@@ -407,7 +407,7 @@ impl State {
 
 impl User {
     /// The algorithm, parameters and salt of the password hash. Empty if there is no password.
-    pub(super) fn hashing(&self) -> &str {
+    pub(super) fn hash_parameters(&self) -> &str {
         self.hash.rsplit_once('$').map_or("", |(hashing, _)| hashing)
     }
 }

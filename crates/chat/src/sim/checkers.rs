@@ -1,8 +1,8 @@
 //! The chat's correctness properties, checked against its users' observations.
 
 mod delivery;
-mod heirs;
 mod history;
+mod name_reuse;
 mod order;
 mod presence;
 mod read_marks;
@@ -13,8 +13,8 @@ use std::rc::Rc;
 use ovid_sim::{Checker, World};
 
 pub(super) use self::delivery::{Answered, Delivered};
-pub(super) use self::heirs::Heirs;
 pub(super) use self::history::History;
+pub(super) use self::name_reuse::NameReuse;
 pub(super) use self::order::{Once, Order, Remembered, Shown, Strangers};
 pub(super) use self::presence::Presence;
 pub(super) use self::read_marks::{ClassReads, Marks};

@@ -146,7 +146,7 @@ impl ShardedChat {
             return Box::new(Replicated::new(raft, messenger, identity));
         }
         let member = Member::configure(&mut setup).expect("the attributes are valid");
-        Box::new(Replicated::new(raft, member.keeping(self.recent_bytes_max), identity))
+        Box::new(Replicated::new(raft, member.with_recent_bytes_max(self.recent_bytes_max), identity))
     }
 
     fn name(&self, server: Peer) -> String {

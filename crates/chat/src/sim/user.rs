@@ -224,12 +224,12 @@ impl Observer {
         if let (Some(route::Payload::MessagesResponse(response)), None) = (&route.payload, &route.history_end)
         {
             for message in &response.messages {
-                self.got(connection, message);
+                self.record_received(connection, message);
             }
         }
     }
 
-    fn got(&self, connection: u64, message: &Message) {
+    fn record_received(&self, connection: u64, message: &Message) {
         let Some(position) = &message.position else { return };
         self.record(Observation::Received(Received {
             user: self.who.name.clone(),

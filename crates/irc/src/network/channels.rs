@@ -29,7 +29,7 @@ impl Network {
         if channel.members.contains_key(&client) {
             return;
         }
-        if let Some((code, text)) = channel.refuses(&who, key, invited) {
+        if let Some((code, text)) = channel.join_error(&who, key, invited) {
             return events.numeric(code, &[name], text);
         }
         let status = Status { operator: channel.members.is_empty(), voice: false };
@@ -82,7 +82,12 @@ impl Network {
     }
 
     /// The channel, if the client is one of its operators. Otherwise replies with an error.
-    pub(super) fn operated(&mut self, client: Conn, name: &str, events: &mut Events) -> Option<&mut Channel> {
+    pub(super) fn channel_if_operator(
+        &mut self,
+        client: Conn,
+        name: &str,
+        events: &mut Events,
+    ) -> Option<&mut Channel> {
         let channel = self.own_channel(client, name, events)?;
         if channel.members.get(&client).is_some_and(|status| status.operator) {
             return Some(channel);
@@ -123,7 +128,7 @@ impl Network {
         events: &mut Events,
     ) {
         let (Some(by), target) = (self.person(client), self.conn_of(nick)) else { return };
-        let Some(channel) = self.operated(client, name, events) else { return };
+        let Some(channel) = self.channel_if_operator(client, name, events) else { return };
         let Some(target) = target.filter(|target| channel.members.contains_key(target)) else {
             return events.numeric(441, &[nick, name], "They aren't on that channel");
         };
@@ -184,7 +189,7 @@ impl Channel {
     }
 
     /// The error numeric if the user may not join.
-    fn refuses(&self, who: &Person, key: Option<&str>, invited: bool) -> Option<(u16, &'static str)> {
+    fn join_error(&self, who: &Person, key: Option<&str>, invited: bool) -> Option<(u16, &'static str)> {
         if invited || self.members.is_empty() {
             return None;
         }

@@ -33,7 +33,7 @@ impl Network {
                 channel.show_list(change.letter, events);
             }
         }
-        if changes.is_empty() || self.operated(client, name, events).is_none() {
+        if changes.is_empty() || self.channel_if_operator(client, name, events).is_none() {
             return;
         }
         let mut done: Vec<ModeChange> = Vec::new();

@@ -10,7 +10,7 @@ use ovid_agent::{Entry, Found, Index, Read, unknown_data};
 use ovid_log::raft::later_records;
 use ovid_store::{StoppedStore, StoreError};
 
-use crate::service::{LogRecord, Messages, ReadRequest, ReadResult, State, belongs_to_log};
+use crate::service::{LogRecord, Messages, ReadRequest, ReadResult, State, is_log_metadata};
 
 /// The chat as a stopped server has stored it.
 pub(super) struct StoppedChat {
@@ -109,7 +109,7 @@ impl StoppedChat {
             }
             later.committed
         };
-        for record in records.iter().filter(|record| !belongs_to_log(record)) {
+        for record in records.iter().filter(|record| !is_log_metadata(record)) {
             match LogRecord::decode(record) {
                 Ok(LogRecord { at_ms, change, .. }) => drop(self.state.apply_change(at_ms, change)),
                 Err(error) => {

@@ -22,19 +22,19 @@ pub(super) fn ask(user: &str) -> anyhow::Result<String> {
     let mut silent = before.clone();
     silent.local_modes = (silent.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
     tcsetattr(&terminal, OptionalActions::Flush, &silent).context("cannot turn off the terminal's echo")?;
-    let _restored = Restored { terminal: &terminal, before };
+    let _guard = TerminalGuard { terminal: &terminal, before };
     let mut password = String::new();
     BufReader::new(&terminal).read_line(&mut password).context("cannot read the password")?;
     Ok(password.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// Restores the terminal settings on drop. If Ctrl-C kills the process first, the shell restores them.
-struct Restored<'t> {
+struct TerminalGuard<'t> {
     terminal: &'t File,
     before: Termios,
 }
 
-impl Drop for Restored<'_> {
+impl Drop for TerminalGuard<'_> {
     fn drop(&mut self) {
         let _ = tcsetattr(self.terminal, OptionalActions::Flush, &self.before);
     }

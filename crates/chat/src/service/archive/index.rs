@@ -116,13 +116,14 @@ fn query(text: &str) -> Option<String> {
 }
 
 /// Splits a text into terms. A term is a run of letters and digits, truncated if long, or a single character
-/// for which [`stands_alone`] holds. The database stores these terms, so changing the rule would invalidate
-/// the existing index.
+/// for which [`is_single_char_term`] holds. The database stores these terms, so changing the rule would
+/// invalidate the existing index.
 fn terms(mut text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
-        text = text.trim_start_matches(|letter: char| !letter.is_alphanumeric() && !stands_alone(letter));
+        text =
+            text.trim_start_matches(|letter: char| !letter.is_alphanumeric() && !is_single_char_term(letter));
         let first = text.chars().next()?;
-        let end = text.find(|letter: char| !letter.is_alphanumeric() || stands_alone(letter));
+        let end = text.find(|letter: char| !letter.is_alphanumeric() || is_single_char_term(letter));
         let term;
         (term, text) = text.split_at(end.unwrap_or(text.len()).max(first.len_utf8()));
         Some(term.char_indices().nth(TERM_LETTERS_MAX).map_or(term, |(end, _)| &term[..end]))
@@ -131,7 +132,7 @@ fn terms(mut text: &str) -> impl Iterator<Item = &str> {
 
 /// Whether a character is a term by itself. This holds for emoji and for the letters of East and Southeast
 /// Asian scripts, most of which do not separate words with spaces.
-fn stands_alone(letter: char) -> bool {
+fn is_single_char_term(letter: char) -> bool {
     match letter {
         '\u{2600}'..='\u{27bf}' | '\u{1f000}'.. => true,
         '\u{e00}'..='\u{109f}' | '\u{1780}'..='\u{17ff}' | '\u{2e80}'..='\u{d7ff}' => {

@@ -525,7 +525,7 @@ fn account(query: Account, state: &State) -> Account {
     let Some((id, user)) = found.and_then(|id| Some((id, state.user(id)?))) else {
         return Account { user: query.user, ..Account::default() };
     };
-    let hashing = user.hashing();
+    let hashing = user.hash_parameters();
     // Compare in constant time, so that timing reveals nothing about the hash.
     let is_right = |proof: String| !hashing.is_empty() && SharedSecret::new(user.hash.as_str()).is(&proof);
     Account {

@@ -145,7 +145,7 @@ impl Subscriber {
                 up.subscribe(user, &name, state, out);
             }
         }
-        self.reach_all(now, known, out);
+        self.connect_all(now, known, out);
     }
 
     pub(super) fn offline<M>(&mut self, now: Time, user: UserId, state: &State, out: &mut Outbox<M>) {
@@ -177,7 +177,7 @@ impl Subscriber {
     }
 
     /// Connects to every known cluster that has no connection, if a user is online or a query is pending.
-    pub(super) fn reach_all<M>(&mut self, now: Time, known: &KnownClusters, out: &mut Outbox<M>) {
+    pub(super) fn connect_all<M>(&mut self, now: Time, known: &KnownClusters, out: &mut Outbox<M>) {
         if !self.is_needed() || self.settings.between.is_none() {
             return;
         }
@@ -372,7 +372,7 @@ impl Subscriber {
         for tag in tags {
             self.maintain(now, &tag, known, state, out);
         }
-        self.reach_all(now, known, out);
+        self.connect_all(now, known, out);
         self.tick(now);
     }
 

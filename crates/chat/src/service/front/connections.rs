@@ -165,7 +165,7 @@ impl Front {
         self.counts.busy += u64::from(code == Some(ErrorCode::Busy.into()));
         self.counts.unknown += u64::from(code == Some(ErrorCode::Unknown.into()));
         let quirks = self.settings.quirks;
-        if let Some(client) = self.answering(now, conn) {
+        if let Some(client) = self.begin_answer(now, conn) {
             client.put_answer(|bytes| wire::put_route(route, quirks, bytes));
             if let (Some(Response { success: Some(false), message: Some(why), .. }), Some(name)) =
                 (response, &client.shows_messages_only)
@@ -187,7 +187,7 @@ impl Front {
     }
 
     /// Counts a request as answered and schedules a flush. Returns the client if it is still connected.
-    pub(super) fn answering(&mut self, now: Time, conn: Conn) -> Option<&mut Client> {
+    pub(super) fn begin_answer(&mut self, now: Time, conn: Conn) -> Option<&mut Client> {
         let client = self.clients.get_mut(&conn)?;
         client.unanswered = client.unanswered.saturating_sub(1);
         touch(&mut self.touched, conn, client);

@@ -148,7 +148,7 @@ impl Front {
         end: Option<HistoryEnd>,
     ) {
         let quirks = self.settings.quirks;
-        if let Some(client) = self.answering(turn.now, conn) {
+        if let Some(client) = self.begin_answer(turn.now, conn) {
             wire::put_messages(id, of, messages, end, quirks, &mut client.outgoing);
         }
     }

@@ -97,7 +97,7 @@ impl Front {
             return;
         }
         let registration = Registration { id, name, email, login: login.map(Box::new) };
-        let work = self.hashing(passwords::prepared(&password));
+        let work = self.hash_work(passwords::prepared(&password));
         self.compute(turn, conn, StepKind::Register(registration), work);
     }
 
@@ -189,7 +189,11 @@ impl Front {
         let echo = login.is_some_and(Login::echo);
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let mut session = Session::new(user, Arc::clone(&known.name), instance, login.is_some(), echo);
-        session.behind = behind(turn.state, user, login.map_or(&[], |login| have(turn.state, login)));
+        session.behind = initial_backlog(
+            turn.state,
+            user,
+            login.map_or(&[], |login| reported_progress(turn.state, login)),
+        );
         client.identity = Identity::User(Box::new(session));
         let name = Arc::clone(&known.name);
         let all = self.sessions.entry(user).or_default();
@@ -305,7 +309,7 @@ impl Front {
         let work = match &stored {
             Some(stored) => Work::CheckPassword { password, hash: stored.hash.clone() },
             // Hash the password anyway, so that timing does not reveal whether the name exists.
-            None => self.hashing(password),
+            None => self.hash_work(password),
         };
         self.compute(turn, conn, StepKind::ComparePassword(credentials, stored), work);
     }
@@ -327,7 +331,7 @@ impl Front {
         match credentials.purpose {
             Purpose::LogIn(login) => self.begin_session(turn, conn, credentials.id, user, login.as_deref()),
             Purpose::ChangePassword(new) => {
-                let work = self.hashing(new);
+                let work = self.hash_work(new);
                 let update = PasswordUpdate { id: credentials.id, user, old_hash: hash };
                 self.compute(turn, conn, StepKind::ChangePassword(update), work);
             }
@@ -363,7 +367,7 @@ impl Front {
         }
     }
 
-    fn hashing(&mut self, password: Secret) -> Work {
+    fn hash_work(&mut self, password: Secret) -> Work {
         let mut salt = [0; 16];
         for chunk in salt.chunks_exact_mut(8) {
             chunk.copy_from_slice(&self.rng.number().to_le_bytes());
@@ -373,7 +377,7 @@ impl Front {
 }
 
 /// Whether the fields of a registration are within their limits.
-pub(super) fn is_short(user: &User) -> bool {
+pub(super) fn is_within_limits(user: &User) -> bool {
     let bytes = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     is_name(&user.uname)
         && bytes(&user.password) <= PASSWORD_BYTES_MAX
@@ -396,7 +400,7 @@ fn network(address: IpAddr) -> IpAddr {
 
 /// The client's progress in this cluster's conversations. Progress from another cluster, including an earlier
 /// cluster with the same name, is ignored, because its ids refer to different conversations.
-fn have<'l>(state: &State, login: &'l Login) -> &'l [Position] {
+fn reported_progress<'l>(state: &State, login: &'l Login) -> &'l [Position] {
     let own = state.key().map(ClusterKey::identity);
     let is_own = |cluster: &Bytes| own.is_some_and(|own| own.0[..] == cluster[..]);
     if login.cluster.as_ref().is_none_or(is_own) { &login.have } else { &[] }
@@ -404,7 +408,7 @@ fn have<'l>(state: &State, login: &'l Login) -> &'l [Position] {
 
 /// A new session's backlog. Each conversation resumes after the last message that the client reports in
 /// `have` or, if it reports none, after the user's read mark.
-fn behind(
+fn initial_backlog(
     state: &State,
     user: UserId,
     have: &[Position],

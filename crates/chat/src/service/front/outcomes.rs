@@ -159,7 +159,7 @@ impl Front {
                     // Skip this response for a class client that displays only messages. Such a client fails
                     // if a `recv` ends in the middle of a frame, so the server sends it as few frames as
                     // possible.
-                    if let Some(client) = self.answering(turn.now, conn)
+                    if let Some(client) = self.begin_answer(turn.now, conn)
                         && client.shows_messages_only.is_none()
                     {
                         let time_ms = message.time_ms;

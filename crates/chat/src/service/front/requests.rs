@@ -11,7 +11,7 @@ use ovid_agent::Conn;
 
 use super::admission::check_case;
 use super::connection::{Client, Identity};
-use super::log_in::is_short;
+use super::log_in::is_within_limits;
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::{Front, Turn, refusal, touch, wire};
 use crate::proto::{
@@ -128,7 +128,7 @@ impl Front {
             // cluster's identity, which is derived from that key. A registration that would be refused is
             // retried after a barrier, because this server may not know a newly issued invitation code yet.
             user::Action::Register
-                if is_short(&user)
+                if is_within_limits(&user)
                     && (turn.state.key().is_none()
                         || (!is_up_to_date && self.check_admission(turn, login.as_ref()).is_err())) =>
             {

@@ -63,7 +63,8 @@ impl Front {
         let (Some(guest), Some(known)) = (turn.state.user(user), turn.state.home(user)) else { return false };
         let is_outdated = match answer {
             AccountAnswer::Home(home, hashing) => {
-                home.cluster == known.cluster && (home.user != known.user || hashing != guest.hashing())
+                home.cluster == known.cluster
+                    && (home.user != known.user || hashing != guest.hash_parameters())
             }
             AccountAnswer::NotFound { answered, .. } => answered.contains(&known.cluster),
             AccountAnswer::PasswordChecked(_) => false,

@@ -26,7 +26,7 @@ impl Chat<'_, '_> {
     /// A user of this cluster, as seen by the client's user.
     pub(super) fn person(&self, client: Conn, user: UserId) -> Option<Arc<Person>> {
         let own = self.user(client);
-        self.seen(client, user, own.is_some_and(|own| own == user || self.shares(own, user)))
+        self.seen(client, user, own.is_some_and(|own| own == user || self.share_conversation(own, user)))
     }
 
     /// Like [`Self::person`]. `is_known` says whether `user` is the client's user or shares a conversation
@@ -56,7 +56,7 @@ impl Chat<'_, '_> {
         }
     }
 
-    fn shares(&self, one: UserId, other: UserId) -> bool {
+    fn share_conversation(&self, one: UserId, other: UserId) -> bool {
         let state = self.turn.state;
         let mut conversations = state.conversations_of(one).filter_map(|id| state.conversation(id));
         conversations.any(|conversation| conversation.is_member(other))

@@ -191,7 +191,7 @@ impl ShardFront {
         // restarted member would assume that this front runs an older version.
         self.feeds[0].ask_level(out);
         self.probe(out);
-        self.in_turn(now, out, Front::expire_reads);
+        self.with_front(now, out, Front::expire_reads);
         self.follow_archiver(now);
         let Messenger { front, state, archive, .. } = &mut self.chat;
         let archive_awaits = |token| archive.as_ref().is_some_and(|archive| archive.awaits(token));
@@ -312,7 +312,9 @@ impl ShardFront {
                 feed.end_read(token);
                 match self.chat.archive.as_mut().filter(|archive| archive.awaits(token)) {
                     Some(archive) => archive.on_read(now, messages, &mut self.chat.state, &mut self.outputs),
-                    None => self.in_turn(now, out, |front, turn| front.on_read(turn, token, |_, _| messages)),
+                    None => {
+                        self.with_front(now, out, |front, turn| front.on_read(turn, token, |_, _| messages));
+                    }
                 }
             }
         }
@@ -350,7 +352,7 @@ impl ShardFront {
         if !self.is_loaded && self.feeds[..self.shards()].iter().all(Feed::is_following) {
             (self.is_loaded, self.has_changed) = (true, true);
             self.loads += 1;
-            self.in_turn(now, out, |front, turn| front.finish_restore(turn.out));
+            self.with_front(now, out, |front, turn| front.finish_restore(turn.out));
         }
     }
 
@@ -408,7 +410,7 @@ impl ShardFront {
         let is_answered = life == self.life && self.router.applied(&self.chat.state, number, &outcome);
         // If the client must not be answered yet, pass the number 0, which matches no proposal.
         let proposal = (life, if is_answered { number } else { 0 });
-        self.in_turn(now, out, |front, turn| {
+        self.with_front(now, out, |front, turn| {
             front.applied(turn, proposal, &outcome);
             if let Some(invitation) = invitation {
                 front.invited(turn, invitation);
@@ -435,7 +437,7 @@ impl ShardFront {
         loop {
             self.router.dispatch(&self.chat.state, &self.feeds, out);
             let Some((number, result)) = self.router.results.pop_front() else { break };
-            self.in_turn(now, out, |front, turn| match result {
+            self.with_front(now, out, |front, turn| match result {
                 Ok(outcome) => front.decided(turn, number, &outcome),
                 Err(why) => drop(front.not_committed(turn, (life, number), &why)),
             });
@@ -447,7 +449,7 @@ impl ShardFront {
     }
 
     /// Calls the client-facing part (`Front`) of the inner `Messenger`, then carries out its outputs.
-    fn in_turn(
+    fn with_front(
         &mut self,
         now: Time,
         out: &mut Outbox<MessengerMessage>,

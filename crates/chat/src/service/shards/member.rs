@@ -21,7 +21,7 @@ use crate::service::settings::{self, need_rows};
 use crate::service::state::Receipt;
 use crate::service::{
     ClusterKey, Command, Limits, LogRecord, MessengerMessage, ReadRequest, ReadResult, Record, State,
-    belongs_to_log,
+    is_log_metadata,
 };
 
 /// The agent `messenger/shard`.
@@ -78,7 +78,7 @@ struct Follower {
 
 impl Follower {
     /// Notes that a front has sent a request, and returns its entry. A restarted front gets a new entry.
-    fn heard(fronts: &mut BTreeMap<Peer, Self>, now: Time, (peer, life): (Peer, u64)) -> &mut Self {
+    fn note_request(fronts: &mut BTreeMap<Peer, Self>, now: Time, (peer, life): (Peer, u64)) -> &mut Self {
         let new = || Self {
             life,
             heard_at: now,
@@ -138,7 +138,7 @@ impl Agent for Member {
         match input {
             Input::Restore { rows, first, last } => self.restore(rows, first, last.is_some()),
             Input::StoreFailed { why } => self.failure = Some(why.to_owned()),
-            Input::Committed { index, record } if !belongs_to_log(record) => self.apply(now, index, record),
+            Input::Committed { index, record } if !is_log_metadata(record) => self.apply(now, index, record),
             Input::Leads { leads } => {
                 self.leads = leads;
                 self.tick(now, out);
@@ -218,7 +218,7 @@ impl Agent for Member {
 
 impl Member {
     /// Sets how many bytes of recent records are kept for lagging fronts.
-    pub(crate) fn keeping(self, recent_bytes_max: usize) -> Self {
+    pub(crate) fn with_recent_bytes_max(self, recent_bytes_max: usize) -> Self {
         Self { recent_bytes_max, ..self }
     }
 
@@ -281,7 +281,7 @@ impl Member {
         out: &mut Outbox<MessengerMessage>,
     ) {
         let (peer, life) = from;
-        let front = Follower::heard(&mut self.fronts, now, from);
+        let front = Follower::note_request(&mut self.fronts, now, from);
         match request {
             Request::Probe { round, rank } => {
                 (front.rank, front.next_probe) = (Some(rank), Some(round));

@@ -15,7 +15,7 @@ pub(super) struct Access {
     registration: Option<Registration>,
     codes: BTreeMap<CodeHash, Code>,
     /// Each user's ban status, block list and invitations. Entries are created on first use.
-    standings: BTreeMap<UserId, Standing>,
+    users: BTreeMap<UserId, UserAccess>,
     dirty: BTreeSet<Key>,
 }
 
@@ -26,7 +26,7 @@ struct Code {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Standing {
+pub(super) struct UserAccess {
     is_banned: bool,
     /// The number of times that the user has been banned. Token signatures cover this count, so that old
     /// tokens stay invalid after a ban is lifted.
@@ -39,17 +39,17 @@ pub(super) struct Standing {
 enum Key {
     Registration,
     Code(CodeHash),
-    Standing(UserId),
+    UserAccess(UserId),
 }
 
 encoded! { struct Code { uses_left, until_ms } }
-encoded! { struct Standing { is_banned, bans, consent } }
+encoded! { struct UserAccess { is_banned, bans, consent } }
 
 encoded! {
     enum Key {
         1 => Registration,
         2 => Code(code),
-        3 => Standing(user),
+        3 => UserAccess(user),
     }
 }
 
@@ -91,14 +91,14 @@ impl State {
     }
 
     pub(crate) fn is_banned(&self, user: UserId) -> bool {
-        self.access.standing(user).is_some_and(|standing| standing.is_banned)
+        self.access.of_user(user).is_some_and(|access| access.is_banned)
     }
 
     /// The per-user text that a token's signature covers. It changes with the password and with each ban,
     /// which invalidates earlier tokens.
     pub(crate) fn token_binding(&self, user: UserId) -> Option<String> {
         let hash = &self.user(user)?.hash;
-        let bans = self.access.standing(user).map_or(0, |standing| standing.bans);
+        let bans = self.access.of_user(user).map_or(0, |access| access.bans);
         Some(if bans == 0 { hash.clone() } else { format!("{hash} {bans}") })
     }
 
@@ -171,9 +171,9 @@ impl State {
         if self.is_banned(user) == is_banned {
             return Ok(Vec::new());
         }
-        let standing = self.access.standing_mut(user);
-        standing.is_banned = is_banned;
-        standing.bans += u64::from(is_banned);
+        let access = self.access.of_user_mut(user);
+        access.is_banned = is_banned;
+        access.bans += u64::from(is_banned);
         Ok(vec![if is_banned { Effect::PasswordChanged(user) } else { Effect::Registered(user) }])
     }
 }
@@ -185,18 +185,18 @@ impl Code {
 }
 
 impl Access {
-    pub(super) fn standing(&self, user: UserId) -> Option<&Standing> {
-        self.standings.get(&user)
+    pub(super) fn of_user(&self, user: UserId) -> Option<&UserAccess> {
+        self.users.get(&user)
     }
 
-    pub(super) fn standing_mut(&mut self, user: UserId) -> &mut Standing {
-        self.dirty.insert(Key::Standing(user));
-        self.standings.entry(user).or_default()
+    pub(super) fn of_user_mut(&mut self, user: UserId) -> &mut UserAccess {
+        self.dirty.insert(Key::UserAccess(user));
+        self.users.entry(user).or_default()
     }
 
     pub(super) fn forget(&mut self, user: UserId) {
-        if self.standings.remove(&user).is_some() {
-            self.dirty.insert(Key::Standing(user));
+        if self.users.remove(&user).is_some() {
+            self.dirty.insert(Key::UserAccess(user));
         }
     }
 
@@ -240,8 +240,8 @@ impl Access {
     }
 
     pub(super) fn all_rows(&self, put: &mut impl FnMut(Vec<u8>, Vec<u8>)) {
-        let (codes, users) = (self.codes.keys().copied(), self.standings.keys().copied());
-        for key in codes.map(Key::Code).chain(users.map(Key::Standing)).chain([Key::Registration]) {
+        let (codes, users) = (self.codes.keys().copied(), self.users.keys().copied());
+        for key in codes.map(Key::Code).chain(users.map(Key::UserAccess)).chain([Key::Registration]) {
             if let Some(value) = self.value(key) {
                 put((ROW, key).encoded(), value);
             }
@@ -252,7 +252,7 @@ impl Access {
         match key {
             Key::Registration => self.registration.as_ref().map(Encoded::encoded),
             Key::Code(code) => self.codes.get(&code).map(Encoded::encoded),
-            Key::Standing(user) => self.standings.get(&user).map(Encoded::encoded),
+            Key::UserAccess(user) => self.users.get(&user).map(Encoded::encoded),
         }
     }
 
@@ -265,7 +265,7 @@ impl Access {
         match key.read()? {
             Key::Registration => self.registration = Some(value.read()?),
             Key::Code(code) => _ = self.codes.insert(code, value.read()?),
-            Key::Standing(user) => _ = self.standings.insert(user, value.read()?),
+            Key::UserAccess(user) => _ = self.users.insert(user, value.read()?),
         }
         Ok(())
     }

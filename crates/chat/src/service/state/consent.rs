@@ -70,13 +70,13 @@ impl State {
         if invitations.len() > INVITATIONS_MAX {
             return Err(Refused::TooMany);
         }
-        self.access.standing_mut(user).consent.invitations = invitations;
+        self.access.of_user_mut(user).consent.invitations = invitations;
         Ok(())
     }
 
     pub(super) fn end_invitation(&mut self, group: ConversationId, user: UserId) {
         if self.consent(user).is_some_and(|consent| consent.invitations.contains_key(&group)) {
-            self.access.standing_mut(user).consent.invitations.remove(&group);
+            self.access.of_user_mut(user).consent.invitations.remove(&group);
         }
     }
 
@@ -98,7 +98,7 @@ impl State {
             return Err(Refused::TooMany);
         }
         let other = self.find_user(&name);
-        let consent = &mut self.access.standing_mut(user).consent;
+        let consent = &mut self.access.of_user_mut(user).consent;
         consent.blocked.insert(place, name);
         consent.invitations.retain(|_, by| Some(*by) != other);
         Ok(())
@@ -106,7 +106,7 @@ impl State {
 
     pub(super) fn unblock(&mut self, user: UserId, name: &str) {
         if let Ok(place) = self.place_in_block_list(user, name) {
-            self.access.standing_mut(user).consent.blocked.remove(place);
+            self.access.of_user_mut(user).consent.blocked.remove(place);
         }
     }
 
@@ -115,7 +115,7 @@ impl State {
     }
 
     fn consent(&self, user: UserId) -> Option<&Consent> {
-        self.access.standing(user).map(|standing| &standing.consent)
+        self.access.of_user(user).map(|access| &access.consent)
     }
 }
 

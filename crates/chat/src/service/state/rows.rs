@@ -39,7 +39,7 @@ use super::conversation::{Conversation, Member};
 use super::imports::{ImportKey, Source};
 use super::page::{OpenPage, PageStart, page_time};
 use super::{ConversationId, ForeignName, IdCounters, Kind, NameOwner, Sequence, State, User, UserId};
-use crate::service::belongs_to_log;
+use crate::service::is_log_metadata;
 
 /// The keys that have changed since the last snapshot. Their values are looked up when the rows are taken.
 #[derive(Clone, Debug, Default)]
@@ -139,7 +139,7 @@ impl State {
         if first {
             *self = Self::new();
         }
-        for row in rows.iter().filter(|row| !belongs_to_log(&row.key)) {
+        for row in rows.iter().filter(|row| !is_log_metadata(&row.key)) {
             if let Some(value) = &row.value {
                 self.restore_row(&row.key, value)
                     .map_err(|WireError(why)| WireError(format!("row {:02x?}: {why}", &row.key[..])))?;

@@ -205,7 +205,7 @@ impl State {
                 if self.users.get(&from).and_then(|user| user.conversations.last()) > Some(&newest) {
                     return Err(Refused::Changed);
                 }
-                return self.once(from, number, |_| Err(why));
+                return self.decide_once(from, number, |_| Err(why));
             }
             ShardCommand::Copy { conversation, version, kind, joined } => {
                 self.update_copy(conversation, version, kind, &joined);
@@ -221,7 +221,7 @@ impl State {
                 return match (post.number, self.is_open(post.conversation)) {
                     (_, false) => Err(Refused::Changed),
                     (Some(number), true) => {
-                        self.once(post.from, number, |state| state.accept_post(at_ms, post))
+                        self.decide_once(post.from, number, |state| state.accept_post(at_ms, post))
                     }
                     (None, true) => self.accept_post(at_ms, post),
                 };
@@ -268,7 +268,7 @@ impl State {
     }
 
     /// Runs `decide` for a numbered message if its number is the next one, and remembers the result.
-    fn once(
+    fn decide_once(
         &mut self,
         from: UserId,
         number: MessageNumber,

@@ -24,7 +24,7 @@ pub(in crate::sim) struct History {
 
 impl History {
     /// Checks the result of one history request.
-    fn looked(&self, looked: &HistoryRead) -> Result<(), String> {
+    fn check_read(&self, looked: &HistoryRead) -> Result<(), String> {
         let HistoryRead { client, user, cluster, of, begun, messages } = looked;
         let what = || format!("{user} reads the history of {of} in cluster {cluster}");
         let name = of.split('@').next().unwrap_or_default();
@@ -80,7 +80,7 @@ impl Rule for History {
                 self.left.insert((user.clone(), *cluster, group.clone()));
             }
             Observation::Deleting { user, .. } => drop(self.deleted.insert(user.clone())),
-            Observation::HistoryRead(looked) => self.looked(looked)?,
+            Observation::HistoryRead(looked) => self.check_read(looked)?,
             _ => {}
         }
         Ok(())

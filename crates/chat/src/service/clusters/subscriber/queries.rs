@@ -126,7 +126,7 @@ impl Subscriber {
         let query = PendingQuery { request, since: now, unanswered, answered: Vec::new(), is_incomplete };
         self.queries.pending.insert(token, query);
         self.queries.end(token, false);
-        self.reach_all(now, known, out);
+        self.connect_all(now, known, out);
     }
 
     /// Takes the responses from other clusters, each with the token of its query.

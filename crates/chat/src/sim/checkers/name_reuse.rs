@@ -7,7 +7,7 @@ use super::Rule;
 
 /// A new user with a deleted user's name receives nothing that was sent by or to the old user.
 #[derive(Default)]
-pub(in crate::sim) struct Heirs {
+pub(in crate::sim) struct NameReuse {
     /// The author and the recipient of each message.
     written: BTreeMap<String, (String, String)>,
     /// The cluster in which each message was accepted.
@@ -22,7 +22,7 @@ pub(in crate::sim) struct Heirs {
     clients: BTreeMap<(String, usize), BTreeSet<ClientId>>,
 }
 
-impl Heirs {
+impl NameReuse {
     fn may_see(&self, client: ClientId, user: &str, cluster: usize, text: &str) -> Result<(), String> {
         let key = (user.to_owned(), cluster);
         let is_theirs = self.clients.get(&key).is_some_and(|clients| clients.contains(&client));
@@ -35,7 +35,7 @@ impl Heirs {
     }
 }
 
-impl Rule for Heirs {
+impl Rule for NameReuse {
     const NAME: &'static str = "heirs";
 
     fn observe(&mut self, seen: &Observation) -> Result<(), String> {

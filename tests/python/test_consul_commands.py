@@ -46,7 +46,7 @@ class CommandsTest(AgentCase):
         self.eventually(lambda: anna.ovid("aggregate", "sum", "load").stdout == "3.5\n")
         self.assertEqual(anna.ovid("aggregate", "max", "nothing").returncode, 1)
         self.assertIn("ben has no service", ben.ovid("deregister", "web").stderr)
-        self.assertIn("returns at the next reload", anna.ovid("deregister", "web").stderr)
+        self.assertIn("next reload or restart will register it again", anna.ovid("deregister", "web").stderr)
         self.assertEqual(anna.services(), [])
         self.ok(ben.ovid("leave"))
         self.eventually(lambda: anna.ovid("aggregate", "count", "load").stdout == "1\n")

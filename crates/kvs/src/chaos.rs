@@ -95,7 +95,7 @@ fn run_with_faults(
             .map_or(Ok(()), |operator| operator.join().expect("reloading does not panic"))
             .map(|()| faults)
     })?;
-    progress(options.duration, "all servers run again; reading every key once more");
+    progress(options.duration, "all servers are running again; reading every key once more");
     let clients_result = clients.finish();
     let elapsed = begun.elapsed();
     let mut findings = recorder.close()?;

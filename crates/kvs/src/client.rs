@@ -141,7 +141,7 @@ impl Configure for Client {
         };
         let client = Self::new(setup.rng(), retry_policy, setup.all_routes());
         if let Some(stray) = setup.all_routes().iter().find(|name| !is_store(name) && *name != TTY) {
-            return Err(Mistake::in_route(stray, "unknown route; known are kvs, kvs-<anything> and tty"));
+            return Err(Mistake::in_route(stray, "unknown route; expected kvs, kvs-<anything> or tty"));
         }
         if client.stores.is_empty() {
             return Err(Mistake::in_route(STORE, "is required but missing"));

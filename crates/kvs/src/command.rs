@@ -78,9 +78,9 @@ mod tests {
         assert_eq!(error("get a b"), "error get takes one key; unexpected \"b\"");
         assert_eq!(error("fetch k"), format!("error no such command \"fetch\"; {HELP}"));
         let long = "k".repeat(257);
-        assert_eq!(error(&format!("get {long}")), "error a key has at most 256 bytes, not 257");
+        assert_eq!(error(&format!("get {long}")), "error a key must have at most 256 bytes, not 257");
         let long = "v".repeat(64 * 1024 + 1);
-        assert_eq!(error(&format!("put k {long}")), "error a value has at most 65536 bytes, not 65537");
+        assert_eq!(error(&format!("put k {long}")), "error a value must have at most 65536 bytes, not 65537");
     }
 
     proptest! {

@@ -22,8 +22,8 @@ pub(crate) fn parse(bytes: &[u8]) -> anyhow::Result<Option<(u16, &[u8])>> {
         head.get(9..12).and_then(|status| status.parse().ok()).context("a response has no status")?;
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
     let length = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    let length: usize = length.context("a response does not state its length")?.1.trim().parse()?;
-    ensure!(body.len() <= length, "a response is longer than it states");
+    let length: usize = length.context("a response has no Content-Length")?.1.trim().parse()?;
+    ensure!(body.len() <= length, "a response is longer than its Content-Length");
     Ok((body.len() == length).then_some((status, body)))
 }
 

@@ -90,17 +90,17 @@ impl Operation {
     pub fn check(&self) -> Result<(), String> {
         let key = self.key();
         if key.is_empty() || key.contains(char::is_whitespace) {
-            return Err("a key is one word".to_owned());
+            return Err("a key must be one word".to_owned());
         }
         if key.len() > KEY_BYTES_MAX {
-            return Err(format!("a key has at most {KEY_BYTES_MAX} bytes, not {}", key.len()));
+            return Err(format!("a key must have at most {KEY_BYTES_MAX} bytes, not {}", key.len()));
         }
         match self {
             Self::Put { value, .. } if value.is_empty() || value.contains('\n') => {
-                Err("a value is the rest of the line and not empty".to_owned())
+                Err("a value must be a single, non-empty line".to_owned())
             }
             Self::Put { value, .. } if value.len() > VALUE_BYTES_MAX => {
-                Err(format!("a value has at most {VALUE_BYTES_MAX} bytes, not {}", value.len()))
+                Err(format!("a value must have at most {VALUE_BYTES_MAX} bytes, not {}", value.len()))
             }
             _ => Ok(()),
         }

@@ -169,7 +169,7 @@ fn invalid_messages_change_nothing() {
     let session = store.open();
     let operation = Operation::Put { key: "two words".into(), value: "v".into() };
     store.receive(ANN, KvsMessage::Ask(Ask { session, number: 1, operation }));
-    assert_eq!(store.answers(), [(ANN.into(), Answer::Refused("a key is one word".into()))]);
+    assert_eq!(store.answers(), [(ANN.into(), Answer::Refused("a key must be one word".into()))]);
     store.receive(ANN, KvsMessage::Opened { session });
     assert_eq!((store.log.len(), store.answers()), (1, vec![]));
     assert!(store.kvs.counters().contains(&("not_understood", 1)));

@@ -73,7 +73,7 @@ pub fn differences(truth: &[Truth], known: &[Option<Known>]) -> Vec<String> {
         }
         let orphans = here.services.iter().filter(|service| member_of(&service.member).is_none());
         differences.extend(orphans.map(|service| {
-            format!("{} knows a service of {:?}, which does not exist", name_of(daemon), service.member)
+            format!("{} lists a service on the nonexistent member {:?}", name_of(daemon), service.member)
         }));
     }
     differences
@@ -124,7 +124,7 @@ fn compare_with_offers(owner: usize, truth: &Truth, listed: &Services<'_>, diffe
                 expected.iter().map(|it| ServiceText(it.as_ref()).to_string()).collect();
             let (owner, found) = (name_of(owner), ServiceText(found.as_ref()));
             differences.push(format!(
-                "{id} of {owner} is {found} according to {owner} instead of {}",
+                "{owner} reports its own service {id} as {found}; expected {}",
                 expected.join(" or ")
             ));
         }
@@ -214,7 +214,7 @@ mod tests {
         let expected =
             "web of m01 is not registered according to m02, but at 10.0.0.0:80 and Passing according to m01";
         assert_eq!(differences(&truth(&[Some(WEB)]), &known), [expected]);
-        let lost = "web of m01 is not registered according to m01 instead of at 10.0.0.0:80 and Passing";
+        let lost = "m01 reports its own service web as not registered; expected at 10.0.0.0:80 and Passing";
         assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(None)), [lost]);
         assert_eq!(differences(&truth(&[None]), &all_know(Some(WEB))).len(), 1);
         let failing = Offer { health: Status::Critical, ..WEB };

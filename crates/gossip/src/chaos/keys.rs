@@ -73,7 +73,7 @@ pub(crate) fn run(engine: &mut Engine, options: &Options, progress: &Progress<'_
     });
     workers.finish()?;
     let faults = faults?;
-    progress(options.duration, "all voters run again; reading every key once more");
+    progress(options.duration, "all voters are running again; reading every key once more");
     let recovered = read_all(&voters).map_err(|error| format!("after the last fault: {error:#}"));
     let mut clients = workload.clients();
     let results =

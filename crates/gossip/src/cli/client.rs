@@ -128,12 +128,13 @@ impl DaemonArgs {
         let request = request.body(Full::new(body))?;
         exchange(daemon, request, on_part).await.map_err(|error| match error {
             HttpError::NoConnection(error) => anyhow!(error).context(format!(
-                "no gossip daemon at {daemon}: `ovid gossip serve` starts one, and --http names another port"
+                "no gossip daemon at {daemon}: start one with `ovid gossip serve`, or select its port with --http"
             )),
             // The daemon's errors are plain text, so this JSON comes from another program, such as
             // `ovid herd`.
             HttpError::Refused { status: 404, text } if text.starts_with('{') => anyhow!(
-                "{daemon} is not a gossip daemon: `ovid gossip serve` starts one, and --http names another port"
+                "{daemon} is not a gossip daemon: start one with `ovid gossip serve`, or select its port \
+                 with --http"
             ),
             HttpError::Refused { status: 404, text } if text.is_empty() => NotFound.into(),
             HttpError::Refused { text, .. } => anyhow!(text),

@@ -54,7 +54,7 @@ pub(super) fn run(args: &JoinArgs) -> anyhow::Result<ExitCode> {
         }
     }
     if missing.is_empty() {
-        print_note("ovid: the only contact is this daemon itself: name another member");
+        print_note("ovid: the only contact is this daemon itself: pass the address of another member");
         return Ok(ExitCode::FAILURE);
     }
     let (wanted, mut peers) = (missing.len(), Vec::new());

@@ -197,7 +197,8 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     let advertised: &[SocketAddr] = &options.overlays.iter().enumerate().map(advertised).collect::<Vec<_>>();
     let on = box_address((options.bind, options.overlays[0].port).into());
     let mut json = configuration((args, options), &host, (&keys, advertised), on);
-    let loader = loader::start(args.clone(), settings, hangups).context("cannot prepare for reloads")?;
+    let loader =
+        loader::start(args.clone(), settings, hangups).context("cannot set up configuration reloading")?;
     json["gossip"]["attrs"]["loader"] = json!(loader);
     let mut registry = registry.clone();
     if let Some(voters) = options.voters {

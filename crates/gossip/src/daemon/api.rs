@@ -95,8 +95,9 @@ impl Gossip {
             return Err(refused(404, why));
         }
         let is_configured = self.settings.host.services.iter().any(|(service, _)| service.id == id);
-        let warning =
-            format!("a configuration file defines {id:?}, so it returns at the next reload or start");
+        let warning = format!(
+            "a configuration file defines {id:?}, so the next reload or restart will register it again"
+        );
         let response = HttpResponse::text(if is_configured { warning } else { String::new() });
         Ok((Command::Deregister { service: id }.into(), response))
     }

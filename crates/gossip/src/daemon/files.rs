@@ -211,7 +211,7 @@ impl<'r> Reader<'r> {
     fn note_duplicate(&mut self, path: &str, kind: &str, id: &str, other_file: Option<String>) {
         let Some(other) = other_file else { return };
         let (field, what) =
-            (format!("{path}.ID"), format!("{other} defines a {kind} with the id {id:?} already"));
+            (format!("{path}.ID"), format!("{other} already defines a {kind} with the id {id:?}"));
         if self.is_strict {
             self.error(&field, what);
         } else {
@@ -310,7 +310,7 @@ fn move_check_behind_checks(service: &mut Value) {
 const IGNORED_FIELDS: [(&[&str], &str); 4] = [
     (&["kind", "connect", "proxy"], "there is no service mesh"),
     (&["token"], "ACLs are not supported"),
-    (&["namespace", "partition", "locality"], "it has no equivalent"),
+    (&["namespace", "partition", "locality"], "ovid has no equivalent"),
     (&["outputmaxsize", "shell", "h2pingusetls"], "checks do not support it"),
 ];
 

@@ -264,7 +264,7 @@ impl Page {
         let is_known = ["/", "/style.css", "/script.js", "/ui/state", "/ui/member", "/ui/events"]
             .contains(&&*request.path);
         if is_known && request.method != "GET" {
-            let response = HttpResponse::error(405, "this page can only be read");
+            let response = HttpResponse::error(405, "this page is read-only: use GET or HEAD");
             return Some(response.with_header("allow", "GET, HEAD"));
         }
         match &*request.path {
@@ -352,7 +352,7 @@ impl Page {
         let Some(known) = self.members.get(&name).filter(|known| known.is_member()) else {
             return HttpResponse::error(
                 404,
-                format!("there is no member {name:?}; the parameter is \"name\""),
+                format!("there is no member {name:?}; select a member with ?name=NAME"),
             );
         };
         let history = serde_json::json!({ "member": name, "history": known.history.after(0) });

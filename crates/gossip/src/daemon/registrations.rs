@@ -90,8 +90,8 @@ impl Registered {
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.overridden.iter().map(|what| {
             format!(
-                "a client has registered the {what} differently, which overrides the configuration: \
-                 deregister it, then reload"
+                "a client has registered a different definition of the {what}, which overrides the \
+                 configuration: deregister it, then reload"
             )
         })
     }

@@ -77,7 +77,10 @@ impl Gossip {
             return out.respond(exchange, refused(501, NO_LOADER));
         }
         if reloads.waiting.len() >= WAITING_MAX {
-            return out.respond(exchange, refused(429, format!("{WAITING_MAX} reloads are in progress")));
+            return out.respond(
+                exchange,
+                refused(429, format!("{WAITING_MAX} reloads are in progress: try again later")),
+            );
         }
         reloads.requests += 1;
         reloads.waiting.insert(reloads.requests, exchange);

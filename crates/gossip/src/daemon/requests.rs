@@ -127,14 +127,17 @@ impl Gossip {
         if request.method != "GET" && !self.may_change(port, request) {
             return out.respond(
                 exchange,
-                refused(403, "changes need the token of this daemon: Authorization: Bearer TOKEN"),
+                refused(
+                    403,
+                    "changes require this daemon's token: send the header Authorization: Bearer TOKEN",
+                ),
             );
         }
         let path = request.segments();
         if quorum::is_route(&path) && !self.may_change(port, request) {
             return out.respond(
                 exchange,
-                refused(403, "keys need the token of this daemon: Authorization: Bearer TOKEN"),
+                refused(403, "keys require this daemon's token: send the header Authorization: Bearer TOKEN"),
             );
         }
         if request.method == "PUT" && request.path == "/v1/agent/reload" {

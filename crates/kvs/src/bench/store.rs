@@ -160,10 +160,12 @@ pub(super) fn addresses(base: u16, count: usize) -> anyhow::Result<Vec<SocketAdd
     let address = |number| {
         let at = SocketAddr::from((
             Ipv4Addr::LOCALHOST,
-            base.checked_add(number).context("the ports are too high")?,
+            base.checked_add(number)
+                .context("a port would exceed 65535: lower --link-base or --master-base")?,
         ));
-        std::net::TcpListener::bind(at)
-            .with_context(|| format!("cannot use {at}; --link-base and --master-base choose other ports"))?;
+        std::net::TcpListener::bind(at).with_context(|| {
+            format!("cannot use {at}; choose other ports with --link-base and --master-base")
+        })?;
         Ok(at)
     };
     (0..).take(count).map(address).collect()

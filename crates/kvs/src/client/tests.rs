@@ -250,7 +250,7 @@ fn configuration_errors_are_reported() {
     };
     assert_eq!(made(r#"{"retry_ms": 5}"#, &["kvs", "kvs-2", "tty"]), Ok(vec![]));
     assert_eq!(made("{}", &["tty"]), Err("routes.kvs: is required but missing".to_owned()));
-    let stray = "routes.store: unknown route; known are kvs, kvs-<anything> and tty";
+    let stray = "routes.store: unknown route; expected kvs, kvs-<anything> or tty";
     assert_eq!(made("{}", &["kvs", "store"]), Err(stray.to_owned()));
 }
 

@@ -141,7 +141,10 @@ impl<M: ServiceMessage> Checker<Node<M>> for Answered {
         for answer in &happened.answers {
             users.waiting.remove(&answer.from);
             let Some((line, last)) = self.open.remove(&(answer.from, answer.to)) else {
-                return Err(format!("client {} answers {:?} without a command", answer.from, answer.line));
+                return Err(format!(
+                    "client {} answered {:?} although no command was pending",
+                    answer.from, answer.line
+                ));
             };
             if last && RegisterOutput::of_answer(&answer.line).is_none() {
                 return Err(format!(

@@ -80,7 +80,7 @@ impl Options {
         if first.wire == Wire::Gossiperl
             && advertise.and_then(|at| at.port).is_some_and(|at| at != first.port)
         {
-            bail!("gossiperl's protocol cannot advertise another port than --port");
+            bail!("gossiperl's protocol cannot advertise a port other than --port");
         }
         // Use a subfolder, because Consul keeps its own files in `data_dir`.
         let data = args.data.clone().or_else(|| Some(files.data_dir.as_ref()?.join("ovid")));
@@ -196,7 +196,8 @@ fn on_loopback_unless_safe(
             let wanted = at;
             at.set_ip(LOOPBACK[0]);
             warnings.push(format!(
-                "client_addr or addresses: the API listens on {at} instead of {wanted}, which needs {missing}"
+                "client_addr or addresses: the API listens on {at} instead of {wanted}; to accept \
+                 connections from other hosts, pass {missing}"
             ));
         }
         if !safe.contains(&at) {
@@ -257,7 +258,11 @@ mod tests {
         let hcl = r#"client_addr = "0.0.0.0""#;
         let (read, warnings) = options("--plain", hcl);
         assert_eq!(shown(read.http.into_iter().chain(read.dns)), ["127.0.0.1:8500", "0.0.0.0:8600"]);
-        assert!(warnings.contains("instead of 0.0.0.0:8500, which needs --token"), "{warnings}");
+        assert!(
+            warnings
+                .contains("instead of 0.0.0.0:8500; to accept connections from other hosts, pass --token"),
+            "{warnings}"
+        );
         assert_eq!(shown(options("--plain --token t", hcl).0.http), ["0.0.0.0:8500"]);
     }
 

@@ -213,7 +213,7 @@ pub(super) fn check(overlays: &[OverlayOptions]) -> anyhow::Result<()> {
                 bail!("there are two clusters with the name {}", one.name);
             }
             if one.port == other.port {
-                bail!("the clusters {} and {} both have the port {}", other.name, one.name, one.port);
+                bail!("the clusters {} and {} both use port {}", other.name, one.name, one.port);
             }
         }
     }
@@ -296,7 +296,7 @@ mod tests {
         }
         for (others, why) in [
             (["b,port=1", "B,port=2"], "two clusters with the name B"),
-            (["b,port=1", "c,port=1"], "b and c both have the port 1"),
+            (["b,port=1", "c,port=1"], "b and c both use port 1"),
             (["b,port=1,lan", "c,port=7947"], "c needs another port"),
         ] {
             let error = check(&others.map(overlay)).expect_err(why).to_string();

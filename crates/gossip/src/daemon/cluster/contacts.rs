@@ -184,7 +184,8 @@ impl Contacts {
                      blocks the port"
                 ),
                 Finding::HangsUp { times: 2.. } if is_alone || !contact.is_remembered => {
-                    "it accepts connections but rejects this member's packets. It probably has another key"
+                    "it accepts connections but rejects this member's packets. It probably uses a \
+                     different encryption key"
                         .to_owned()
                 }
                 Finding::Answers { streams: 2.. } => {

@@ -217,7 +217,7 @@ fn probe(fields: &Fields<'_>) -> Result<Probe, FieldError> {
         return Ok(NEVER_EXPIRES);
     }
     if kind == "TTL" {
-        let ttl = fields.duration("TTL")?.ok_or_else(|| fields.error("TTL", "expected more than 0"))?;
+        let ttl = fields.duration("TTL")?.ok_or_else(|| fields.error("TTL", "must be greater than 0"))?;
         return Ok(Probe::Ttl { ttl });
     }
     let interval = fields.duration("Interval")?;

@@ -206,10 +206,10 @@ fn no_equivalent(name: &str) -> NotApplied {
         "ui" | "ui_config" => "the web page is always on",
         "enable_local_script_checks" => "script checks in files always run",
         _ if name.starts_with("acl") => {
-            "ACLs are not supported, so anyone who reaches a client port can read"
+            "ACLs are not supported, so anyone who can reach a client port has read access"
         }
         _ if name.starts_with("verify_incoming") => "clients' certificates are not verified; use --token",
-        _ => "it has no equivalent",
+        _ => "ovid has no equivalent",
     };
     NotApplied::Ignored(format!("ignored, because {why}"))
 }

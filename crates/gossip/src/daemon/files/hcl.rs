@@ -204,7 +204,7 @@ impl<'t> Parser<'t> {
             }
             lines.push(line);
         }
-        Err(self.error_at(start, format!("no later line consists of {marker}")))
+        Err(self.error_at(start, format!("this heredoc is never closed: expected a line with only {marker}")))
     }
 
     fn word(&mut self, is_part: impl Fn(char) -> bool) -> &'t str {
@@ -327,7 +327,7 @@ mod tests {
             ("a = \"C:\\q\"", "1:8: invalid escape"),
             ("a: 1", "1:2: expected `=` or `{` after \"a\""),
             ("a = [1 2]", "1:8: expected `,` or `]`"),
-            ("a = <<E\nb", "1:5: no later line consists of E"),
+            ("a = <<E\nb", "1:5: this heredoc is never closed: expected a line with only E"),
             ("/* a", "1:1: this comment is never closed"),
             (&format!("a = {}", "[".repeat(100)), "1:37: more than 32 levels"),
         ] {

@@ -49,7 +49,7 @@ fn every_error_is_reported_with_its_position() {
         "5:17: services[2].Check.Interval: HTTP checks need an interval",
         "5:27: services[2].check.intervall: unknown; do you mean `Interval`?",
         "6:3: services[3]: the check \"service:b\" is invalid: HTTP: \"10.0.0\" is not a valid host",
-        "7:4: services[4].ID: web.json defines a service with the id \"web\" already",
+        "7:4: services[4].ID: web.json already defines a service with the id \"web\"",
         "8:1: node: a service file may contain only",
     ];
     assert_eq!(found.len(), expected.len(), "{found:#?}");
@@ -124,7 +124,10 @@ fn whatever_has_no_effect_is_named_in_a_warning() {
             "service { name = \"a\" port = 1 port = 2 }",
             "1:22: service.port: ignored, because it is set again",
         ),
-        ("service { name = \"a\" }\nservice { name = \"a\" }", "2:1: service[1].ID: a.hcl defines a service"),
+        (
+            "service { name = \"a\" }\nservice { name = \"a\" }",
+            "2:1: service[1].ID: a.hcl already defines a service",
+        ),
         (
             "service { name = \"a\" check { id = \"c\" ttl = \"1s\" } } check { id = \"c\" ttl = \"2s\" }",
             "two checks",

@@ -89,8 +89,8 @@ impl Overlay {
                     self.streams.hang_up(conn);
                     if Cluster::may_be_hello(frame) && log_throttle::should_log(&mut self.rejected_joins) {
                         warn!(
-                            "gossip: rejected a join from {}, which probably has another key \
-                             overlay={} so_far={}",
+                            "gossip: rejected a join from {}, which probably uses a different encryption \
+                             key overlay={} so_far={}",
                             peer.ip(),
                             self.name(),
                             self.rejected_joins

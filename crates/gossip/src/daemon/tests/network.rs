@@ -126,7 +126,7 @@ fn a_member_that_cannot_join_names_the_contact_and_the_cause() {
     gossiperl["overlays"][0]["wire"] = "gossiperl".into();
     network.add(&gossiperl, Blocked::Nothing);
     network.wait_ms(12_000);
-    network.assert_problem(1, "join", &[FIRST, "another key"]);
+    network.assert_problem(1, "join", &[FIRST, "different encryption key"]);
     network.assert_problem(2, "join", &[FIRST, "not over UDP"]);
     network.assert_problem(3, "join", &["10.0.0.1:7999", "does not respond"]);
     network.assert_problem(4, "join", &[FIRST, "Check the key"]);

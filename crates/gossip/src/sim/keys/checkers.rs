@@ -124,7 +124,7 @@ impl Checker<Host> for OneLog {
             // A daemon that was cut off right after bootstrapping may keep its own log, provided that this
             // log never formed a group.
             if status.has_state && status.log != leader.log {
-                return Err(describe(&format!("{name} has another log than the leader")));
+                return Err(describe(&format!("{name} and the leader have different log ids")));
             }
             let seat = leader.seats.iter().find(|seat| seat.name == name && seat.votes);
             if seat.is_some_and(|seat| !seat.is_current || !status.is_ready) {

@@ -83,8 +83,8 @@ fn check_ready(system: System, at: SocketAddr) -> anyhow::Result<()> {
     // Skip this check for the store, which lacks the endpoint and starts with all three voters.
     if system != System::Kvs {
         let (_, peers) = connection.ask("GET", "/v1/status/peers", &[])?;
-        let peers: Vec<String> = serde_json::from_slice(&peers).context("the voters are not listed")?;
-        ensure!(peers.len() == 3, "there are only the voters {peers:?}");
+        let peers: Vec<String> = serde_json::from_slice(&peers).context("cannot parse the list of voters")?;
+        ensure!(peers.len() == 3, "expected 3 voters, but found {peers:?}");
     }
     let (status, body) = connection.ask("PUT", "/v1/kv/ready", &[])?;
     ensure!(body.trim_ascii_end() == b"true", "a put gets {status} {}", String::from_utf8_lossy(&body));

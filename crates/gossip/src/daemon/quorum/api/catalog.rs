@@ -79,7 +79,8 @@ fn node_of(fields: &Fields<'_>, directory: &Directory) -> Result<String, FieldEr
     let (name, datacenter) = (fields.text("Node")?, fields.text("Datacenter")?);
     check_member_name(&name).map_err(|why| fields.error("Node", why))?;
     if !datacenter.is_empty() && !datacenter.eq_ignore_ascii_case(directory.overlay()) {
-        return Err(fields.error("Datacenter", format!("the voters serve only {}", directory.overlay())));
+        return Err(fields
+            .error("Datacenter", format!("the voters serve only the datacenter {}", directory.overlay())));
     }
     if directory.member(&name).is_some() {
         let why =

@@ -45,7 +45,7 @@ pub(super) fn kv(request: &HttpRequest) -> Result<Call, HttpResponse> {
 
 pub(super) fn txn(request: &HttpRequest) -> Result<Call, HttpResponse> {
     let Value::Array(list) = body(request)? else {
-        return Err(error(400, "a transaction is a list of operations"));
+        return Err(error(400, "a transaction must be a list of operations"));
     };
     if list.len() > OPS_MAX {
         return Err(error(413, format!("a transaction is limited to {OPS_MAX} operations")));

@@ -143,7 +143,7 @@ impl Quorum {
                     add.iter().find(|name| self.group.joinable(status.log).all(|able| able != *name))
                 {
                     let why = format!(
-                        "{name:?} cannot become a voter: it must run with --voters, be reachable, and have no data of another group"
+                        "{name:?} cannot become a voter: it must run with --voters, be reachable, and hold no data from another group"
                     );
                     return Err(error(409, why));
                 }

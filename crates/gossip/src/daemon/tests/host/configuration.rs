@@ -84,7 +84,10 @@ fn a_reload_replaces_what_files_define_and_keeps_the_rest() {
     let before = host.get("/v1/health/service/web");
     let new = format!(r#"{WEB} service {{ name = "new" }} service {{ name = "api" port = 2 }}"#);
     let (status, warnings) = host.reload(Ok(spec(&new)));
-    assert!(status == 200 && warnings.contains("registered the service \"api\" differently"), "{warnings}");
+    assert!(
+        status == 200 && warnings.contains("a different definition of the service \"api\""),
+        "{warnings}"
+    );
     assert_eq!(host.get("/v1/health/service/web"), before, "not even the indexes change");
     assert_eq!(host.get("/v1/agent/checks")["_service_maintenance:api"]["Type"], "maintenance");
     host.wait(21);

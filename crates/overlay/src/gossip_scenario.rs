@@ -47,11 +47,11 @@ pub struct Gossip {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
     /// Replies before the record is committed.
-    Hasty,
+    RepliesBeforeCommit,
     /// Counts every tenth increment twice.
-    Generous,
+    DoubleCounts,
     /// Adds one to the counts that other agents report.
-    Credulous,
+    InflatesPeerCounts,
     /// Ignores gossip from other agents.
     Deaf,
 }
@@ -77,7 +77,7 @@ impl Gossip {
     fn committed(&mut self, record: &[u8], out: &mut Outbox<Counts>) {
         let own = self.known.entry(self.me).or_default();
         *own += added(record).unwrap_or(0);
-        if self.flaw == Some(Flaw::Generous) && own.is_multiple_of(10) {
+        if self.flaw == Some(Flaw::DoubleCounts) && own.is_multiple_of(10) {
             *own += 1;
         }
         let own = *own;
@@ -96,7 +96,7 @@ impl Gossip {
             out.propose(line.to_vec());
             commands.take();
             let request = commands.will_answer();
-            if self.flaw == Some(Flaw::Hasty) {
+            if self.flaw == Some(Flaw::RepliesBeforeCommit) {
                 out.reply(request, (self.own() + more).to_string());
             } else {
                 self.waiting.push_back(request);
@@ -109,7 +109,7 @@ impl Gossip {
             return;
         }
         for (peer, count) in counts {
-            let wrong = u64::from(self.flaw == Some(Flaw::Credulous));
+            let wrong = u64::from(self.flaw == Some(Flaw::InflatesPeerCounts));
             let known = self.known.entry(peer).or_default();
             *known = count.saturating_add(wrong).max(*known);
         }
@@ -348,9 +348,9 @@ mod tests {
     #[test]
     fn each_checker_finds_an_agent_that_breaks_its_rule() {
         assert_eq!(failing_checker(None, false), None);
-        assert_eq!(failing_checker(Some(Flaw::Generous), false), Some("overcount"));
-        assert_eq!(failing_checker(Some(Flaw::Credulous), false), Some("overcount"));
-        assert_eq!(failing_checker(Some(Flaw::Hasty), false), Some("durability"));
+        assert_eq!(failing_checker(Some(Flaw::DoubleCounts), false), Some("overcount"));
+        assert_eq!(failing_checker(Some(Flaw::InflatesPeerCounts), false), Some("overcount"));
+        assert_eq!(failing_checker(Some(Flaw::RepliesBeforeCommit), false), Some("durability"));
         assert_eq!(failing_checker(Some(Flaw::Deaf), false), Some("agreement"));
     }
 

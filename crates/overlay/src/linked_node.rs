@@ -151,7 +151,7 @@ where
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
         let counts = &self.mesh.counts;
         let mut counters = vec![
-            ("messages_not_understood", counts.misunderstood),
+            ("messages_not_understood", counts.not_understood),
             ("connections_refused", counts.refused),
             ("one_shots_dropped", counts.one_shots_dropped),
         ];

@@ -59,7 +59,7 @@ pub(super) struct MeshCounts {
     /// node.
     pub(super) refused: u64,
     /// The number of messages that could not be decoded.
-    pub(super) misunderstood: u64,
+    pub(super) not_understood: u64,
     /// The number of one-shot messages that were dropped because too many were waiting for a connection. A
     /// one-shot message is sent without a link.
     pub(super) one_shots_dropped: u64,
@@ -377,12 +377,12 @@ impl<M: Wire> Mesh<M> {
                     return Some(Received::Application(from, bytes));
                 }
                 (Arrival::Malformed(error), _) => {
-                    if log_throttle::should_log(&mut self.counts.misunderstood) {
-                        let so_far = self.counts.misunderstood;
+                    if log_throttle::should_log(&mut self.counts.not_understood) {
+                        let so_far = self.counts.not_understood;
                         log::warn!("overlay: message not understood why=\"{error}\" so_far={so_far}");
                     }
                 }
-                _ => self.counts.misunderstood += 1,
+                _ => self.counts.not_understood += 1,
             }
         }
     }

@@ -32,7 +32,7 @@ pub struct Overlaid<A: Agent> {
 #[derive(Debug, Default)]
 struct Counts {
     not_sent: u64,
-    misunderstood: u64,
+    not_understood: u64,
 }
 
 /// Maps members' addresses to the `Peer` numbers that the agent sees.
@@ -155,7 +155,7 @@ impl<A: Agent> Overlaid<A> {
             Some((port, A::Msg::decode(port, body).ok()?))
         });
         let Some((port, message)) = message else {
-            self.counts.misunderstood += 1;
+            self.counts.not_understood += 1;
             return;
         };
         let from = self.peers.number_of(from);
@@ -207,7 +207,7 @@ impl<A: Agent> Agent for Overlaid<A> {
         let mut counters = self.agent.counters();
         counters.push(("overlay_neighbours", self.member.peers().len() as u64));
         counters.push(("overlay_not_sent", self.counts.not_sent));
-        counters.push(("overlay_misunderstood", self.counts.misunderstood));
+        counters.push(("overlay_misunderstood", self.counts.not_understood));
         counters
     }
 

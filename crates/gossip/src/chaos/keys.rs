@@ -110,7 +110,7 @@ impl Workload {
         // Any voter may be declared dead at any time, which ends the sessions that depend on its health. So
         // only sessions without health checks are required to last for their TTL.
         for daemon in 0..=options.servers {
-            clients.excuse(&name_of(daemon), Time::from_nanos(u64::MAX));
+            clients.mark_unhealthy(&name_of(daemon), Time::from_nanos(u64::MAX));
         }
         Self { clients: Mutex::new(clients), begun: Instant::now() }
     }

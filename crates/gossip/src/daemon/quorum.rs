@@ -36,7 +36,7 @@ use ovid_service::client::{Client, Event, Timing};
 use ovid_service::message::{self, Message, Response};
 
 pub(super) use self::api::is_route;
-use self::api::{PendingChange, Then};
+use self::api::{Continuation, PendingChange};
 pub(super) use self::group::Advert;
 use self::group::{Group, LOCAL, Target};
 use self::links::{LinkEvent, Links};
@@ -54,13 +54,13 @@ pub(super) struct Quorum {
     /// When the current period without a usable leader began.
     leaderless_since: Option<Time>,
     /// What to do with the response to each client's request.
-    pending: BTreeMap<Exchange, Then>,
+    pending: BTreeMap<Exchange, Continuation>,
     /// The membership changes and leadership transfers in progress, by call id.
     changes: BTreeMap<u64, PendingChange>,
     last_call: u64,
     /// The partly reassembled response on each link.
     partial: BTreeMap<u32, Vec<u8>>,
-    /// The links on which Raft packets for the local voter have been dropped (see `Group::is_misleading`).
+    /// The links on which Raft packets for the local voter were dropped (see `Group::is_from_other_log`).
     filtered: BTreeSet<u32>,
     upkeep: Upkeep,
     /// The source of session ids.
@@ -167,7 +167,7 @@ impl Quorum {
             while let Some(event) = self.links.events.pop_front() {
                 self.on_link_event(now, event);
             }
-            self.keep_up(now, overlay);
+            self.run_upkeep(now, overlay);
             self.finish_changes(now, out);
             let events = self.client.take_events();
             if events.is_empty() && self.links.events.is_empty() {
@@ -228,7 +228,7 @@ impl Quorum {
             Packet::Changed { call, error } => {
                 self.changes.entry(call).and_modify(|change| change.error = Some(error));
             }
-            Packet::Raft(_) if self.group.is_misleading(link) => {
+            Packet::Raft(_) if self.group.is_from_other_log(link) => {
                 let is_fresh = self.group.own_status().is_some_and(|own| own.is_fresh);
                 self.filtered.extend((!is_fresh).then_some(link));
             }
@@ -289,7 +289,7 @@ impl Quorum {
     }
 
     fn retarget(&mut self, now: Time) {
-        self.group.note_rivals();
+        self.group.detect_split_brain();
         let target = self.group.target();
         if target != self.target {
             self.target = target;

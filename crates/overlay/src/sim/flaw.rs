@@ -5,35 +5,35 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flaw {
     /// The active view is too large.
-    Greedy,
+    ActiveViewTooLarge,
     /// The passive view is too large.
-    Boasts,
+    PassiveViewTooLarge,
     /// The active view contains the server itself.
-    Vain,
+    SelfInActiveView,
     /// The active view contains a neighbour twice.
-    SeesDouble,
+    DuplicateNeighbour,
     /// The passive view contains a neighbour.
-    Muddled,
+    OverlappingViews,
     /// The active view contains a server to which there is no link.
-    Imagines,
+    NeighbourWithoutLink,
     /// The broadcast layer is not notified of new neighbours.
-    Deaf,
+    MissingNeighbourUp,
     /// The broadcast layer is notified of each neighbour twice.
-    Stutters,
+    DuplicateNeighbourUp,
     /// The server neither sends `Disconnect` nor closes links.
-    Clings,
+    NeverDisconnects,
     /// The active view is too small.
-    Modest,
+    ActiveViewTooSmall,
     /// The server links only to servers whose number has the same parity as its own.
-    Picky,
+    SameParityOnly,
     /// The server sends no broadcasts.
-    Mute,
+    NoBroadcasts,
     /// The server fails to deliver periodic broadcast number 2 from each source.
-    Skips,
+    SkippedDelivery,
     /// The server announces a wrong server number.
-    Pretends,
+    WrongServerNumber,
     /// The server delivers every broadcast twice.
-    Repeats,
+    DuplicateDelivery,
     /// The server delivers some broadcasts out of order.
-    Muddles,
+    ReorderedDelivery,
 }

@@ -35,10 +35,10 @@ impl Member {
         flaw: Option<Flaw>,
     ) -> Self {
         let has = |wanted| flaw == Some(wanted);
-        options.active_size += usize::from(has(Flaw::Greedy));
-        options.active_size -= usize::from(has(Flaw::Modest));
-        options.passive_size += usize::from(has(Flaw::Boasts));
-        let number = number(me) + u16::from(has(Flaw::Pretends));
+        options.active_size += usize::from(has(Flaw::ActiveViewTooLarge));
+        options.active_size -= usize::from(has(Flaw::ActiveViewTooSmall));
+        options.passive_size += usize::from(has(Flaw::PassiveViewTooLarge));
+        let number = number(me) + u16::from(has(Flaw::WrongServerNumber));
         let service_options = ServiceOptions { refresh: REFRESH, ..ServiceOptions::default() };
         let layer = Monitor::new(Service::new(me, number, incarnation, service_options), flaw);
         Self {
@@ -53,13 +53,13 @@ impl Member {
     /// The active view (the neighbours), as distorted by any injected bug.
     pub(super) fn active(&self) -> Vec<Peer> {
         let mut active: Vec<Peer> = self.membership().active().collect();
-        if self.has(Flaw::Vain) {
+        if self.has(Flaw::SelfInActiveView) {
             active.push(self.membership().me());
         }
-        if self.has(Flaw::SeesDouble) {
+        if self.has(Flaw::DuplicateNeighbour) {
             active.extend(active.first().copied());
         }
-        if self.has(Flaw::Imagines) {
+        if self.has(Flaw::NeighbourWithoutLink) {
             active.pop();
             active.extend(self.membership().passive().next());
         }
@@ -69,10 +69,10 @@ impl Member {
     /// The passive view (the candidates for new neighbours), as distorted by any injected bug.
     pub(super) fn passive(&self) -> Vec<Peer> {
         let mut passive: Vec<Peer> = self.membership().passive().collect();
-        if self.has(Flaw::Muddled) {
+        if self.has(Flaw::OverlappingViews) {
             passive.extend(self.membership().active().next());
         }
-        if self.has(Flaw::Imagines) {
+        if self.has(Flaw::NeighbourWithoutLink) {
             passive.drain(..1.min(passive.len()));
         }
         passive
@@ -128,12 +128,12 @@ impl Member {
     fn carries_out(&self, output: &Output<OverlayMessage>) -> bool {
         match output {
             Output::Unlink { .. } | Output::Send { message: Message::Control(Control::Disconnect), .. } => {
-                !self.has(Flaw::Clings)
+                !self.has(Flaw::NeverDisconnects)
             }
             Output::Link { peer } | Output::Post { to: (peer, _), .. } => {
-                !self.has(Flaw::Picky) || peer.0 % 2 == self.membership().me().0 % 2
+                !self.has(Flaw::SameParityOnly) || peer.0 % 2 == self.membership().me().0 % 2
             }
-            Output::Send { message: Message::Payload(_), .. } => !self.has(Flaw::Mute),
+            Output::Send { message: Message::Payload(_), .. } => !self.has(Flaw::NoBroadcasts),
             _ => true,
         }
     }

@@ -106,16 +106,16 @@ impl Monitor {
     }
 
     fn record_delivery(&mut self, now: Time, delivery: Delivery) {
-        if self.flaw == Some(Flaw::Skips) && delivery.spoken == Some(2) {
+        if self.flaw == Some(Flaw::SkippedDelivery) && delivery.spoken == Some(2) {
             return;
         }
         self.last_delivery_at.insert(delivery.id.source, now);
         self.delivered.push(delivery);
         let len = self.delivered.len();
-        if self.flaw == Some(Flaw::Repeats) {
+        if self.flaw == Some(Flaw::DuplicateDelivery) {
             self.delivered.extend(self.delivered.last().copied());
         }
-        if self.flaw == Some(Flaw::Muddles) && len > 1 {
+        if self.flaw == Some(Flaw::ReorderedDelivery) && len > 1 {
             self.delivered.swap(len - 2, len - 1);
         }
     }
@@ -134,10 +134,10 @@ impl Layer<Peer> for Monitor {
 
     fn handle(&mut self, now: Time, input: LayerInput<Peer, Self::Msg>, out: &mut Out) {
         let comes_up = matches!(input, LayerInput::LinkUp(_));
-        if comes_up && self.flaw == Some(Flaw::Deaf) {
+        if comes_up && self.flaw == Some(Flaw::MissingNeighbourUp) {
             return;
         }
-        if comes_up && self.flaw == Some(Flaw::Stutters) {
+        if comes_up && self.flaw == Some(Flaw::DuplicateNeighbourUp) {
             self.watch(&input);
         }
         self.watch(&input);

@@ -51,8 +51,8 @@ impl Overlay {
     /// Returns the contacts through which `me` joins: a random other server, plus one that all servers share.
     /// Without a shared contact, two groups could form that never learn of each other.
     fn contacts(&self, me: Peer, rng: &mut Rng) -> Vec<Peer> {
-        let picky = self.flaw == Some(Flaw::Picky);
-        let fits = |peer: &Peer| *peer != me && (!picky || peer.0 % 2 == me.0 % 2);
+        let same_parity_only = self.flaw == Some(Flaw::SameParityOnly);
+        let fits = |peer: &Peer| *peer != me && (!same_parity_only || peer.0 % 2 == me.0 % 2);
         let others: Vec<Peer> = (0..self.servers).map(Peer).filter(fits).collect();
         rng.pick(&others).into_iter().chain(others.first()).copied().collect()
     }
@@ -80,8 +80,8 @@ impl Service for Overlay {
     fn build(&mut self, world: &mut World<Member>, plan: &Plan) {
         let pause = Duration::from_millis([0, 5, 40][self.rng.index(3)]);
         for peer in (0..plan.servers).map(Peer) {
-            let picky = self.flaw == Some(Flaw::Picky);
-            let first = if picky { Peer(peer.0 % 2) } else { Peer(0) };
+            let same_parity_only = self.flaw == Some(Flaw::SameParityOnly);
+            let first = if same_parity_only { Peer(peer.0 % 2) } else { Peer(0) };
             let contacts = Some(first).filter(|first| *first != peer).into_iter().collect();
             let member = self.make_member(peer, world.seed_for(peer), contacts);
             world.add(member);

@@ -19,22 +19,22 @@ fn each_checker_finds_a_server_that_breaks_its_rule() {
     let found = |flaw| run_service(&mut Overlay::new(&calm, Duration::ZERO, flaw), &calm, None).violation;
     assert_eq!(found(None), None);
     let flaws = [
-        (Flaw::Greedy, "views"),
-        (Flaw::Boasts, "views"),
-        (Flaw::Vain, "views"),
-        (Flaw::SeesDouble, "views"),
-        (Flaw::Muddled, "views"),
-        (Flaw::Deaf, "layer"),
-        (Flaw::Stutters, "layer"),
-        (Flaw::Imagines, "layer"),
-        (Flaw::Repeats, "order"),
-        (Flaw::Muddles, "order"),
-        (Flaw::Skips, "order"),
-        (Flaw::Clings, "links"),
-        (Flaw::Modest, "degrees"),
-        (Flaw::Picky, "connected"),
-        (Flaw::Mute, "reach"),
-        (Flaw::Pretends, "alive"),
+        (Flaw::ActiveViewTooLarge, "views"),
+        (Flaw::PassiveViewTooLarge, "views"),
+        (Flaw::SelfInActiveView, "views"),
+        (Flaw::DuplicateNeighbour, "views"),
+        (Flaw::OverlappingViews, "views"),
+        (Flaw::MissingNeighbourUp, "layer"),
+        (Flaw::DuplicateNeighbourUp, "layer"),
+        (Flaw::NeighbourWithoutLink, "layer"),
+        (Flaw::DuplicateDelivery, "order"),
+        (Flaw::ReorderedDelivery, "order"),
+        (Flaw::SkippedDelivery, "order"),
+        (Flaw::NeverDisconnects, "links"),
+        (Flaw::ActiveViewTooSmall, "degrees"),
+        (Flaw::SameParityOnly, "connected"),
+        (Flaw::NoBroadcasts, "reach"),
+        (Flaw::WrongServerNumber, "alive"),
     ];
     let wrong = flaws.into_iter().filter_map(|(flaw, checker)| {
         let violation = found(Some(flaw));

@@ -139,8 +139,7 @@ impl MemberRecord {
             return self.checks.remove(id).map(|_| None).ok_or(NoChange::Same);
         };
         let check = Check { output: shorten(&check.output), notes: shorten(&check.notes), ..check.clone() };
-        // `is_other` is true if the status of a known check has changed.
-        let (is_other, since) = match self.checks.get(id) {
+        let (status_changed, since) = match self.checks.get(id) {
             Some((before, _)) if *before == check => return Err(NoChange::Same),
             Some((before, since)) if before.status == check.status => (false, *since),
             Some(_) => (true, now),
@@ -148,7 +147,7 @@ impl MemberRecord {
             None => (false, now),
         };
         let service = self.services.get(&check.service);
-        let what = (is_other && self.is_settled(now)).then(|| Activity::Check {
+        let what = (status_changed && self.is_settled(now)).then(|| Activity::Check {
             check: check.name.clone(),
             service: service.map_or_else(String::new, |service| service.name.clone()),
             status: check.status,

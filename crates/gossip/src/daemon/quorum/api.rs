@@ -33,7 +33,7 @@ enum Call {
 }
 
 /// What to do with the store's reply.
-pub(super) enum Then {
+pub(super) enum Continuation {
     Respond {
         is_raw: bool,
         is_pretty: bool,
@@ -118,7 +118,7 @@ impl Quorum {
         call: Call,
         is_pretty: bool,
     ) -> Result<(), HttpResponse> {
-        let (caller, respond) = (Caller::Http(exchange), Then::Respond { is_raw: false, is_pretty });
+        let (caller, respond) = (Caller::Http(exchange), Continuation::Respond { is_raw: false, is_pretty });
         let then = match call {
             Call::Respond(response) => return Err(response),
             Call::Change(change) => return self.start_change(now, exchange, &change),
@@ -135,7 +135,7 @@ impl Quorum {
                 }
                 self.command(now, caller, json);
                 if matches!(command, Command::Register(_) | Command::Deregister { .. }) {
-                    Then::FetchNodes
+                    Continuation::FetchNodes
                 } else {
                     respond
                 }
@@ -149,7 +149,7 @@ impl Quorum {
                 self.admit(now, is_stale, "")?;
                 if index == 0 {
                     self.query(now, caller, &Query::Read { read, after: 0 }, is_stale, Duration::ZERO);
-                    Then::Respond { is_raw, is_pretty }
+                    Continuation::Respond { is_raw, is_pretty }
                 } else {
                     self.query(
                         now,
@@ -158,7 +158,7 @@ impl Quorum {
                         is_stale,
                         wait,
                     );
-                    Then::RespondOrRead { read, is_stale, is_raw, is_pretty }
+                    Continuation::RespondOrRead { read, is_stale, is_raw, is_pretty }
                 }
             }
         };
@@ -183,24 +183,27 @@ impl Quorum {
     ) {
         let Some(then) = self.pending.remove(&exchange) else { return };
         let (read, is_stale, then) = match (then, reply) {
-            (Then::ShowNodes, reply) => {
+            (Continuation::ShowNodes, reply) => {
                 // Ignore a failed read of the nodes. The change is already committed, and the long poll will
                 // deliver it later.
                 reply.map(|reply| self.show_nodes(&reply, overlay)).ok();
                 return out.respond(exchange, HttpResponse::json(&true));
             }
             (_, Err(response)) => return out.respond(exchange, failure(response)),
-            (Then::FetchNodes, Ok(reply)) if reply.status == 200 => (Read::Nodes, false, Then::ShowNodes),
-            (Then::FetchNodes, Ok(reply)) => {
+            (Continuation::FetchNodes, Ok(reply)) if reply.status == 200 => {
+                (Read::Nodes, false, Continuation::ShowNodes)
+            }
+            (Continuation::FetchNodes, Ok(reply)) => {
                 return out.respond(exchange, self.response(now, reply, false, false));
             }
-            (Then::RespondOrRead { read, is_stale, is_raw, is_pretty }, Ok(reply))
+            (Continuation::RespondOrRead { read, is_stale, is_raw, is_pretty }, Ok(reply))
                 if reply.is_unchanged() =>
             {
-                (read, is_stale, Then::Respond { is_raw, is_pretty })
+                (read, is_stale, Continuation::Respond { is_raw, is_pretty })
             }
             (
-                Then::Respond { is_raw, is_pretty } | Then::RespondOrRead { is_raw, is_pretty, .. },
+                Continuation::Respond { is_raw, is_pretty }
+                | Continuation::RespondOrRead { is_raw, is_pretty, .. },
                 Ok(reply),
             ) => {
                 return out.respond(exchange, self.response(now, reply, is_raw, is_pretty));

@@ -217,7 +217,7 @@ impl Group {
     /// Whether to drop Raft messages from the peer on `link`, because the peer belongs to a different log. An
     /// empty voter would adopt the log id of the first peer that contacts it, even if a recovery has
     /// abandoned that log.
-    pub(super) fn is_misleading(&self, link: u32) -> bool {
+    pub(super) fn is_from_other_log(&self, link: u32) -> bool {
         let log_of = |link| self.peers.get(&link).and_then(|(_, status)| status.as_ref()?.log);
         log_of(link).is_some() && log_of(link) != log_of(LOCAL).or_else(|| self.leader()?.2.log)
     }
@@ -252,7 +252,7 @@ impl Group {
     }
 
     /// Detects a split brain: several logs that each have a leader, as after two clusters are joined.
-    pub(super) fn note_rivals(&mut self) {
+    pub(super) fn detect_split_brain(&mut self) {
         let ready = self.statuses().filter(|(.., status)| status.is_ready);
         let logs: BTreeSet<_> = ready.map(|(.., status)| status.log).collect();
         if logs.len() > 1 {

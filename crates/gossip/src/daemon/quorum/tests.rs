@@ -76,7 +76,7 @@ fn an_empty_voter_ignores_the_log_that_a_recovery_has_abandoned() {
     let (abandoned, alone) =
         (Status { is_ready: false, ..voter(1, 1, false) }, Status { seats: Vec::new(), ..voter(2, 2, true) });
     let view = group(3, &[("a", Some(fresh())), ("b", Some(abandoned)), ("c", Some(alone))]);
-    assert_eq!((view.next_step(), view.is_misleading(1), view.is_misleading(2)), (None, true, false));
+    assert_eq!((view.next_step(), view.is_from_other_log(1), view.is_from_other_log(2)), (None, true, false));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn requests_avoid_a_deposed_leader_a_lagging_voter_and_a_split_group() {
         (None, true),
     ] {
         split.peers.insert(1, ("b".to_owned(), other));
-        split.note_rivals();
+        split.detect_split_brain();
         assert_eq!(split.target().is_some(), is_usable);
     }
 }

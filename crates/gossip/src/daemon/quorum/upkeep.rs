@@ -54,7 +54,7 @@ impl Upkeep {
 }
 
 impl Quorum {
-    pub(super) fn keep_up(&mut self, now: Time, overlay: &mut Overlay) {
+    pub(super) fn run_upkeep(&mut self, now: Time, overlay: &mut Overlay) {
         let is_needed = self.group.size.is_some() || !overlay.adverts.is_empty();
         if self.upkeep.tick_at.map_or(is_needed, |at| at <= now) {
             self.tick(now, overlay);

@@ -66,7 +66,7 @@ fn check_ttls(traffic: &mut Traffic, world: &World<Host>) -> Result<(), String> 
         let is_new = world.now().since(candidate.started_at) < GOSSIP_GRACE / 2;
         for node in world.peers().map(name_of) {
             if !directory.member(&node).map_or(is_new, |member| member.state.is_alive()) {
-                traffic.clients.excuse(&node, world.now());
+                traffic.clients.mark_unhealthy(&node, world.now());
             }
         }
     }

@@ -141,7 +141,7 @@ impl Clients {
     }
 
     /// Notes that a node counts as unhealthy until `until`, so that the sessions tied to it may end.
-    pub(crate) fn excuse(&mut self, node: &str, until: Time) {
+    pub(crate) fn mark_unhealthy(&mut self, node: &str, until: Time) {
         self.sessions.unhealthy.insert(node.to_owned(), until);
     }
 

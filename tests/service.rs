@@ -132,7 +132,7 @@ fn ovid_new_writes_a_crate_and_overwrites_nothing() {
         read("my-queue.json").contains(r#""type": "my-queue""#) && read("Cargo.toml").contains("path = ")
     );
     new(&["a"]).fails(2, &["a already exists"]);
-    new(&["two words"]).fails(2, &["cannot name a service"]);
+    new(&["two words"]).fails(2, &["is not a valid service name"]);
     new(&["b", "--ovid", "a"]).fails(2, &["neither a checkout"]);
     assert!(!folder.path().join("b").exists());
     new(&["b", "--ovid", "file:///ovid"]).ok();

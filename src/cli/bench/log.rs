@@ -168,7 +168,7 @@ impl LogArgs {
                 }
                 None if self.peer.len() == 1 => return Ok(given.into()),
                 None => {
-                    anyhow::bail!("--peer-bin must name the peer if there are several, as in {name}={given}")
+                    anyhow::bail!("with several peers, --peer-bin must name the peer, as in {name}={given}")
                 }
             }
         }

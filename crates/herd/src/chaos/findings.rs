@@ -173,7 +173,7 @@ impl Checked<'_> {
                 return Some(format!("{by} sees #{number}, which nobody has written"));
             };
             if !self.groups[post.group].people.contains(&member) {
-                return Some(format!("{by} sees {}, which is not for {by}", self.name(number)));
+                return Some(format!("{by} sees {}, but is not one of its recipients", self.name(number)));
             }
             let group = group.filter(|group| *group != post.group)?;
             Some(format!("{by} sees {} in {}", self.name(number), self.groups[group].title()))
@@ -402,7 +402,7 @@ mod tests {
         history.evidence.pages[2].shown.push((s(5), 2));
         assert_eq!(
             history.violation(),
-            "m03 sees #2 (sent by m01 to tea (private) at 3.0 s), which is not for m03"
+            "m03 sees #2 (sent by m01 to tea (private) at 3.0 s), but is not one of its recipients"
         );
         let mut history = History::new();
         history.last[0].messages.push(2);

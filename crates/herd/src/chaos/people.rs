@@ -145,7 +145,7 @@ fn watch(member: usize, node: &Node, shared: &Surroundings, is_ending: &AtomicBo
             ledger.evidence().pages[page].shown.push((journal.now(), number));
         });
         if let Err(HttpError::Refused { status, text }) = end {
-            bail!("{} rejected a page with status {status}: {text}", name_of(member));
+            bail!("{} rejected a web client with status {status}: {text}", name_of(member));
         }
         thread::sleep(REOPEN_DELAY);
     }

@@ -360,7 +360,9 @@ impl NodeArgs {
         let answer = match request(at, "POST", "/v1/command", body, REQUEST_TIMEOUT) {
             Ok(answer) => answer,
             Err(HttpError::NoConnection(error)) => {
-                let what = format!("no node at {at}: `ovid herd` starts one, and --http names another port");
+                let what = format!(
+                    "no node at {at}: `ovid herd` starts one. If your node uses a different port, pass --http"
+                );
                 return Err(anyhow!(error).context(what));
             }
             Err(HttpError::Refused { text, .. }) => Bytes::from(text),
@@ -373,8 +375,7 @@ impl NodeArgs {
     }
 }
 
-const NO_NODE: &str =
-    "this port does not belong to a Herd node: `ovid herd` starts one, and --http names another port";
+const NO_NODE: &str = "this port does not belong to a Herd node: `ovid herd` starts one. If your node uses a different port, pass --http";
 
 /// Splits a final `--http ADDRESS` off `words`. Leaves `words` unchanged if the preceding arguments,
 /// `before`, contain `--http` or `--`.

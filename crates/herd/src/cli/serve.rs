@@ -256,7 +256,7 @@ fn print_greeting(args: &ServeArgs, advertised: SocketAddr, http: Port) {
     } else if args.join.is_empty() && args.listen.is_none() {
         let _ = writeln!(
             out,
-            "only this machine reaches this node; to accept other machines, use --lan or --listen 0.0.0.0"
+            "only this machine can reach this node; to accept other machines, use --lan or --listen 0.0.0.0"
         );
     }
     if let Port(Some(irc)) = args.irc {

@@ -106,16 +106,19 @@ impl Node {
         if let Some(name) = rest.strip_prefix("public ") {
             return self.follow_public(now, name.trim()).map_err(text_of);
         }
-        self.follow(now, rest).map_err(|error| match (error, rest.trim().trim_start_matches('#').parse::<GroupRef>()) {
-            (CommandError::Invitation(InvitationError::Other), Ok(group)) => {
-                let senders: Vec<String> = self.invitations_named(group.name()).map(|(from, _)| self.name_of(from)).collect();
-                format!(
-                    "you have invitations to different private groups of this name, from {}: follow the whole \
-                     invitation that you want",
-                    senders.join(" and ")
-                )
+        self.follow(now, rest).map_err(|error| {
+            match (error, rest.trim().trim_start_matches('#').parse::<GroupRef>()) {
+                (CommandError::Invitation(InvitationError::Other), Ok(group)) => {
+                    let senders: Vec<String> =
+                        self.invitations_named(group.name()).map(|(from, _)| self.name_of(from)).collect();
+                    format!(
+                        "you have invitations to different private groups of this name, from {}: pass \
+                     the full invitation instead of the name",
+                        senders.join(" and ")
+                    )
+                }
+                (error, _) => text_of(error),
             }
-            (error, _) => text_of(error),
         })
     }
 

@@ -130,7 +130,7 @@ impl Manager {
         for group in &groups {
             match self.registry.add(at, group, address, table) {
                 Ok(place) => places.extend(place),
-                Err(why) => debug!("herd: {address:?} is not added to {group:?}: {why}"),
+                Err(why) => debug!("herd: cannot add {address:?} to {group:?}: {why}"),
             }
         }
         self.pings.insert(conn, Ping { places, groups, due: now + PING_TIMEOUT });

@@ -100,11 +100,11 @@ impl JetStream {
                 "{why}: move the member's folder away and restart the member, so that it reads the log again"
             )
         };
-        self.state =
-            state_of(applied).map_err(|error| unusable(format!("its rows cannot be used ({error})")))?;
+        self.state = state_of(applied)
+            .map_err(|error| unusable(format!("its stored state cannot be used ({error})")))?;
         let next = Index(applied.index.0 + 1);
         if *first > next {
-            return Err(unusable("its rows are lost".to_owned()));
+            return Err(unusable("its stored state is missing".to_owned()));
         }
         let lost = damaged.iter().find(|(_, upto)| *upto >= next).map(|(from, _)| next.max(*from));
         let lost = lost.or(recovered.suspect.then_some(Index(last.0 + 1)));

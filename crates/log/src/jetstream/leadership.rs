@@ -107,7 +107,8 @@ impl JetStream {
                 return self.out.push(LogOutput::Changed { token, result: Ok(()) });
             }
             Change::AddLearner(_) | Change::Remove(_) => Err(ChangeError::Refused(
-                "members of a log on JetStream have no votes: change the configuration".to_owned(),
+                "members of a log on JetStream have no votes: add or remove them in the configuration"
+                    .to_owned(),
             )),
             _ if self.leadership.change.is_some() => Err(ChangeError::Busy),
             Change::Transfer(member) => self.transfer(&member).map(|()| Some(member)),

@@ -221,7 +221,7 @@ impl JetStream {
         let different = logs().filter(|log| ![0, self.state.log].contains(log)).count();
         let is_new = self.state.log == 0;
         if different > if is_new { 0 } else { same } {
-            return Err(self.data_loss("does not have the log of the other members"));
+            return Err(self.data_loss("does not contain the log that the other members use"));
         }
         let all = self.peers.members.len();
         let needed = if self.clock < Time::ZERO + BOOTSTRAP_WAIT { all } else { all / 2 + 1 };

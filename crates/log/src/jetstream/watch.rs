@@ -76,8 +76,8 @@ impl JetStream {
                  messages: run `nats stream edit {stream} --max-bytes {wanted}`, or change the setting"
             ),
             (None, Some(bytes)) if info.discards_old() => format!(
-                "the stream {stream} drops its oldest messages above {bytes} bytes, and then cannot restore \
-                 members that have all lost their disks: give it `discard: new`, or accept this \
+                "the stream {stream} drops its oldest messages above {bytes} bytes, so \
+                 the log cannot be recovered if all members lose their disks: give it `discard: new`, or accept this \
                  by setting \"max_bytes\""
             ),
             _ if !info.allows_purge() => {

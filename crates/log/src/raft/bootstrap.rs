@@ -222,7 +222,7 @@ impl Raft {
         if !missing.is_empty() {
             let names = self.names_of(missing);
             self.warn(format!(
-                "the log is bootstrapped without {names}: until they join, it survives the loss of fewer disks"
+                "the log is bootstrapped without {names}: until they join, it tolerates fewer disk failures"
             ));
         }
         self.out.note(|| format!("raft: begins log {:x}", self.identity.own.log));

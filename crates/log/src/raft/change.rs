@@ -197,7 +197,7 @@ impl Raft {
         let before = self.members.latest().clone();
         let known = |name: &str| {
             let id = MemberId::of(name);
-            if before.contains(id) { Ok(id) } else { Err(format!("{name:?} does not belong to the log")) }
+            if before.contains(id) { Ok(id) } else { Err(format!("{name:?} is not a member of the log")) }
         };
         let mut goal = before.clone();
         match change {
@@ -206,7 +206,7 @@ impl Raft {
                     return Err("a member's name must not be empty".to_owned());
                 }
                 if before.contains(MemberId::of(name)) {
-                    return Err(format!("{name:?} belongs to the log already"));
+                    return Err(format!("{name:?} is already a member of the log"));
                 }
                 let id = goal.register(name);
                 goal.learners.insert(id);

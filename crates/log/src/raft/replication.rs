@@ -274,7 +274,7 @@ impl Raft {
             self.batch.is_due = true;
         } else {
             self.fail(format!(
-                "entry {index} of the log cannot be read: it is recovered from the other members after a restart"
+                "entry {index} of the log cannot be read: restart this server to recover it from the other members"
             ));
         }
     }

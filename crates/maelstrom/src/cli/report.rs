@@ -81,7 +81,8 @@ impl Report {
                 self.add(what);
             } else if self.validity != Validity::Invalid {
                 self.validity = Validity::Unknown;
-                let what = format!("{what} With so few, that can be chance: raise --rate or --time-limit.");
+                let what =
+                    format!("{what} With so few, this can happen by chance: raise --rate or --time-limit.");
                 self.findings.push(Finding { what, operations: Vec::new() });
             }
         }

@@ -116,7 +116,7 @@ impl Store {
         let mut trace = Trace::new(std::mem::take(&mut self.drawn));
         if trace.events.len() == DRAWN_MAX {
             trace.remarks.push(format!(
-                "These are the first {DRAWN_MAX} events. `ovid trace html trace.jsonl -o all.html` draws all."
+                "These are the first {DRAWN_MAX} events. `ovid trace html trace.jsonl -o all.html` draws them all."
             ));
         }
         ovid_trace::page::write(&History::of(trace), &report.title, self.new_file("messages.html")?)

@@ -34,7 +34,7 @@ pub(super) fn page(report: &Report, operations: &[JepsenOperation], faults: &[(T
     if end - first < operations.len() {
         let (last, all) = (end - 1, operations.len());
         parts.push(format!(
-            "<p class=\"soft\">These are operations {first} to {last} of {all}. history.txt has all.</p>"
+            "<p class=\"soft\">These are operations {first} to {last} of {all}. history.txt lists them all.</p>"
         ));
     }
     parts.push(grid(&operations[first..end], first, evidence, faults));

@@ -223,7 +223,7 @@ fn register(
         "read" => one.convert(RegisterCall::Read { key }, |reply| {
             let (answered, found) = if has_keys { pair(reply)? } else { (asked, reply) };
             if answered != asked {
-                return Err(format!("this read of key {asked} is completed for key {answered}"));
+                return Err(format!("this read was invoked for key {asked}, but returns key {answered}"));
             }
             Ok(RegisterAnswer::Read(number(found).ok()))
         }),

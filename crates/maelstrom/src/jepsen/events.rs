@@ -36,7 +36,7 @@ pub(crate) fn parse(text: &str) -> Result<History, String> {
         counted = position;
         match rest.strip_prefix([']', ')']).map(skip_space) {
             Some("") if is_enclosed => break,
-            Some(_) => return Err(format!("line {line}: the history goes on after this closing bracket")),
+            Some(_) => return Err(format!("line {line}: unexpected text after this closing bracket")),
             None if rest.is_empty() && is_enclosed => {
                 return Err(format!("line {line}: the file ends before its closing bracket"));
             }
@@ -92,7 +92,7 @@ impl History {
         if kind == "invoke" {
             if let Some(open) = self.open.insert(process, self.operations.len()) {
                 return Err(format!(
-                    "process {process} invokes an operation, but that of line {} is still pending",
+                    "process {process} invokes an operation, but its operation on line {} is still pending",
                     self.lines[open]
                 ));
             }
@@ -125,7 +125,7 @@ impl History {
         let operation = &mut self.operations[open];
         if let Some(f) = f.filter(|f| *f != operation.call.f) {
             return Err(format!(
-                "this :{f} completes the :{} of line {}",
+                "this :{f} does not match the :{} invoked on line {}",
                 operation.call.f, self.lines[open]
             ));
         }

@@ -75,7 +75,7 @@ pub(super) fn launch(program: &Program) -> Result<(Namespace, Pipes, Tracee), Er
     let mut report = Vec::new();
     pipes.readers[1].read_to_end(&mut report).map_err(cannot_start)?;
     let Some((&errno, what)) = report.split_first() else {
-        return Err(Error::Lost("it was killed while it started".to_owned()));
+        return Err(Error::Lost("it was killed during startup".to_owned()));
     };
     let error = io::Error::from_raw_os_error(errno.into());
     match &*String::from_utf8_lossy(what) {

@@ -130,7 +130,7 @@ impl Chat<'_> {
     pub(super) fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) {
         let password = entry.password.as_ref().map(|password| &password.0);
         if self.state.password.as_ref().is_some_and(|wanted| Some(&wanted.0) != password) {
-            return events.reply(Event::Rejected("This is not the password of this node".to_owned()));
+            return events.reply(Event::Rejected("Incorrect password for this node".to_owned()));
         }
         if client < WEB_CLIENTS_FROM && !self.state.has_nick && !self.node.has_chosen_nick() {
             let is_free = self.nick_error(&entry.nick).is_none();
@@ -244,7 +244,7 @@ impl Chat<'_> {
         if is_new && let Some(name) = self.channel_name(id) {
             let stamp = ovid_irc::Stamp { id: None, time_ms: self.unix_ms() };
             let text = format!(
-                "{name} is private, so it is only hidden: /join {name} shows it. To leave it for good: \
+                "{name} is private, so it is only hidden: /join {name} shows it. To leave it permanently: \
                  /msg herd leave {name}"
             );
             let why = Some("hidden".into());

@@ -62,7 +62,7 @@ impl Node {
         };
         match self.change_policy(now, id, change) {
             Err(error @ CommandError::Ruling(PolicyError::Full(_))) if is_moderator => Err(format!(
-                "{error}: `dismiss GROUP {name} revert` does not take over this moderator's removals"
+                "{error}: use `dismiss GROUP {name} revert`, which also undoes this moderator's removals"
             )),
             Err(error) => Err(text_of(error)),
             Ok(())

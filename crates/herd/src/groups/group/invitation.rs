@@ -24,7 +24,7 @@ pub struct Invitation {
 /// Why an invitation cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum InvitationError {
-    #[error("this needs the whole invitation, which starts with {PREFIX}")]
+    #[error("expected the whole invitation, which starts with {PREFIX}")]
     Other,
     #[error("this invitation is cut off or mistyped: copy all of it again")]
     Damaged,

@@ -259,7 +259,7 @@ impl Search {
                 ),
                 Obstacle::StillRead((Key::Register(key), value), reader) => (
                     format!(
-                        "it writes key {key}, in which {} still has to find {}",
+                        "it writes key {key}, from which {} must first read {}",
                         of(reader).describe(),
                         value.text()
                     ),

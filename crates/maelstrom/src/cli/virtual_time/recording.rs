@@ -222,10 +222,13 @@ impl Recording {
             File::create(path(node))?;
         }
         self.notes.iter().for_each(|note| run.remark(note.clone()));
-        fs::rename(&self.folder, store.folder().join("nodes")).context("cannot keep the nodes' files")?;
+        fs::rename(&self.folder, store.folder().join("nodes"))
+            .context("cannot move the nodes' files to the results folder")?;
         let mut trace = Trace::new(last.into());
         if trace.events.len() == EVENTS_DRAWN {
-            trace.remarks.push(format!("These are the last {EVENTS_DRAWN} events. trace.jsonl has all."));
+            trace
+                .remarks
+                .push(format!("These are the last {EVENTS_DRAWN} events. trace.jsonl has them all."));
         }
         Ok(trace)
     }

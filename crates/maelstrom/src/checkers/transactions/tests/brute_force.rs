@@ -132,7 +132,7 @@ fn a_violation_without_a_cycle_is_explained() {
         verdict.findings[0].what,
         "No serial order explains all reads, although no single cycle shows it.\n\
          The transaction of client 1 on n0 at 0.001 s cannot follow the longest valid order: it writes key 120, \
-         in which client 2 on n0 at 0.001 s still has to find 1.\n\
+         from which client 2 on n0 at 0.001 s must first read 1.\n\
          That order ends with client 0 on n0 at 0.001 s."
     );
     assert_eq!(verdict.findings[0].operations, [1, 2, 0]);

@@ -224,7 +224,7 @@ impl Dht {
             checker,
             clock: Clock::new(settings.calendar.clone()),
             table: RoutingTable::new(id, settings.copies),
-            store: Store::new(id, key.unguessable(SALT_PURPOSE, rng.number())),
+            store: Store::new(id, key.secret_number(SALT_PURPOSE, rng.number())),
             requests: Requests::new(),
             maintenance: Maintenance::new(now),
             replication: Replication::default(),

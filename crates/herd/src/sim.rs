@@ -49,7 +49,7 @@ use ovid_sim::{
 use ovid_trace::Event;
 use serde_json::json;
 
-use self::checkers::{Agree, Called, Delivered, ForWhom, Kept, Members, Once, Order, Revoked};
+use self::checkers::{Agree, Delivered, Kept, Members, Once, Order, Privacy, RecipientFollows, Revoked};
 use self::journal::{Entry, Journal, add};
 use crate::groups::Herd;
 use crate::groups::console::Answer;
@@ -231,10 +231,10 @@ impl<A: HasHerd + 'static> Service for People<A> {
             Box::new(Once::new(journal())),
             Box::new(Order::new(journal())),
             Box::new(Kept::new(journal())),
-            Box::new(ForWhom::new(journal(), self.ids.clone())),
+            Box::new(Privacy::new(journal(), self.ids.clone())),
             Box::new(Members::new(journal(), self.ids.clone())),
             Box::new(Revoked::new(journal())),
-            Box::new(Called),
+            Box::new(RecipientFollows),
             Box::new(Delivered::new(journal(), self.ids.clone())),
             Box::new(Agree),
         ]

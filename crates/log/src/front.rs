@@ -49,7 +49,7 @@ pub struct Front {
     /// The service's client ports.
     ports: BTreeSet<Port>,
     /// The shard count after the last migration that is known to be complete.
-    divided: u32,
+    active_shards: u32,
     probe_at: Option<Time>,
     calls: Calls,
     /// The console: a built-in client that executes the text commands that users send to the front. If the
@@ -68,9 +68,13 @@ struct Counts {
 
 impl fmt::Debug for Front {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { shards, divided, calls, counts, .. } = self;
+        let Self { shards, active_shards, calls, counts, .. } = self;
         let mut shown = f.debug_struct("Front");
-        shown.field("shards", shards).field("divided", divided).field("calls", calls).field("counts", counts);
+        shown
+            .field("shards", shards)
+            .field("divided", active_shards)
+            .field("calls", calls)
+            .field("counts", counts);
         shown.finish_non_exhaustive()
     }
 }
@@ -82,7 +86,7 @@ impl Front {
             division,
             shards: Vec::new(),
             ports: BTreeSet::new(),
-            divided: 1,
+            active_shards: 1,
             probe_at: None,
             calls: Calls::default(),
             console: (division.console)(setup.rng()),
@@ -156,7 +160,7 @@ impl Front {
     }
 
     fn request(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
-        call.shard = call.key.map_or(call.shard, |key| key.shard(self.divided) as usize);
+        call.shard = call.key.map_or(call.shard, |key| key.shard(self.active_shards) as usize);
         if let Some(before) = self.calls.remove(number).filter(|before| before.key == call.key) {
             self.counts.repeated += 1;
             self.failed(call.since, &before);
@@ -308,7 +312,7 @@ impl Agent for Front {
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = vec![
-            ("shards", u64::from(self.divided)),
+            ("shards", u64::from(self.active_shards)),
             ("answered", self.counts.answered),
             ("waiting", self.calls.len() as u64),
             ("repeated", self.counts.repeated),
@@ -320,9 +324,9 @@ impl Agent for Front {
     }
 
     fn about(&self) -> Option<String> {
-        let (configured, divided) = (self.shard_count(), self.divided);
-        (configured != divided)
-            .then(|| format!("shards with keys: {divided}; shards in the configuration: {configured}"))
+        let (configured, active_shards) = (self.shard_count(), self.active_shards);
+        (configured != active_shards)
+            .then(|| format!("shards with keys: {active_shards}; shards in the configuration: {configured}"))
     }
 }
 

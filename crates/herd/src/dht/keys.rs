@@ -98,13 +98,13 @@ impl NodeKey {
     pub(super) fn sign(&self, message: &[u8]) -> Signature {
         match &self.pair {
             Some(pair) => pair.sign(message).as_ref().try_into().expect("64 bytes"),
-            None => stand_in(self.public, message),
+            None => fake_signature(self.public, message),
         }
     }
 
     /// A pseudorandom number that only this node can compute. It is used for request nonces, so that third
     /// parties cannot forge responses.
-    pub(super) fn unguessable(&self, purpose: u64, of: u64) -> u64 {
+    pub(super) fn secret_number(&self, purpose: u64, of: u64) -> u64 {
         if self.scheme == Scheme::StandIn {
             return scramble(word(&self.seed) ^ scramble(of ^ purpose.rotate_left(32)));
         }
@@ -145,7 +145,7 @@ impl KeyChecker {
     pub(super) fn is_signed(self, by: PublicKey, message: &[u8], signature: &Signature) -> bool {
         match self.scheme {
             Scheme::Ed25519 => UnparsedPublicKey::new(&ED25519, by.0).verify(message, signature).is_ok(),
-            Scheme::StandIn => *signature == stand_in(by, message),
+            Scheme::StandIn => *signature == fake_signature(by, message),
         }
     }
 
@@ -172,7 +172,7 @@ fn spread<const LEN: usize>(number: u64) -> [u8; LEN] {
     bytes
 }
 
-fn stand_in(by: PublicKey, message: &[u8]) -> Signature {
+fn fake_signature(by: PublicKey, message: &[u8]) -> Signature {
     let sum = message.chunks(8).fold(word(&by.0), |sum, chunk| scramble(sum.rotate_left(5) ^ word(chunk)));
     spread(sum)
 }
@@ -209,8 +209,12 @@ mod tests {
     #[test]
     fn nonces_differ_by_node_and_request() {
         let [anna, ben] = [1, 2].map(|seed| NodeKey::of_seed([seed; 32]));
-        let numbers =
-            [anna.unguessable(0, 1), anna.unguessable(0, 2), anna.unguessable(1, 1), ben.unguessable(0, 1)];
+        let numbers = [
+            anna.secret_number(0, 1),
+            anna.secret_number(0, 2),
+            anna.secret_number(1, 1),
+            ben.secret_number(0, 1),
+        ];
         assert!((1..4).all(|place| !numbers[..place].contains(&numbers[place])));
     }
 }

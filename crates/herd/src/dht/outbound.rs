@@ -128,10 +128,10 @@ impl Dht {
                 self.lookup_answered(now, (lookup, path), node, (held, records), &named);
             }
             (Purpose::More { lookup, skip }, Reply::Found { held, records, .. }) => {
-                self.more_answered(now, (lookup, skip), node, (held, records));
+                self.page_answered(now, (lookup, skip), node, (held, records));
             }
-            (Purpose::More { lookup, .. }, _) => self.more_silent(now, lookup),
-            (Purpose::Lookup { lookup, path }, _) => self.lookup_silent(now, (lookup, path), node),
+            (Purpose::More { lookup, .. }, _) => self.page_failed(now, lookup),
+            (Purpose::Lookup { lookup, path }, _) => self.lookup_query_failed(now, (lookup, path), node),
             (Purpose::Publish { key, slot }, Reply::Stored { outcomes }) => {
                 self.published_at(now, (key, slot), Some(node), outcomes.first().copied());
             }
@@ -191,8 +191,8 @@ impl Dht {
     /// Handles a request that timed out or got an invalid response.
     fn request_failed(&mut self, now: Time, pending: &Pending) {
         match &pending.purpose {
-            Purpose::Lookup { lookup, path } => self.lookup_silent(now, (*lookup, *path), pending.node),
-            Purpose::More { lookup, .. } => self.more_silent(now, *lookup),
+            Purpose::Lookup { lookup, path } => self.lookup_query_failed(now, (*lookup, *path), pending.node),
+            Purpose::More { lookup, .. } => self.page_failed(now, *lookup),
             Purpose::Publish { key, slot } => self.published_at(now, (*key, *slot), None, None),
             Purpose::Replicate { keys } => {
                 for key in keys {

@@ -79,7 +79,7 @@ impl Requests {
     /// Registers a request and returns its nonce.
     pub(super) fn add(&mut self, now: Time, node: Node, purpose: Purpose, prove: bool, key: &NodeKey) -> u64 {
         self.sent += 1;
-        let nonce = key.unguessable(NONCE_PURPOSE, self.sent);
+        let nonce = key.secret_number(NONCE_PURPOSE, self.sent);
         self.pending.insert(nonce, Pending { node, purpose, prove, sent_at: now, is_slow: false });
         let due = now + self.slow_timeout();
         self.next_due = Some(self.next_due.map_or(due, |next| next.min(due)));

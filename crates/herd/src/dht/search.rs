@@ -245,7 +245,7 @@ impl Dht {
     }
 
     /// Handles the next page of values from a node whose values do not fit into one response.
-    pub(super) fn more_answered(
+    pub(super) fn page_answered(
         &mut self,
         now: Time,
         (number, skipped): (u64, usize),
@@ -281,7 +281,7 @@ impl Dht {
         has_more
     }
 
-    pub(super) fn more_silent(&mut self, now: Time, number: u64) {
+    pub(super) fn page_failed(&mut self, now: Time, number: u64) {
         self.change(now, number, |running| running.open = running.open.saturating_sub(1));
     }
 
@@ -289,7 +289,7 @@ impl Dht {
         self.change(now, number, |running| running.lookup.slow(path, node));
     }
 
-    pub(super) fn lookup_silent(&mut self, now: Time, (number, path): (u64, usize), node: Node) {
+    pub(super) fn lookup_query_failed(&mut self, now: Time, (number, path): (u64, usize), node: Node) {
         self.change(now, number, |running| running.lookup.silent(path, node));
     }
 

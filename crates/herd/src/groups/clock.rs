@@ -57,14 +57,14 @@ impl Clock {
     pub fn compare(&mut self, now: Time, with: SocketAddr, unix_ms: u64) -> Option<i64> {
         if self.was_set() {
             self.others.clear();
-            self.own = self.own_began();
+            self.own = self.local_start_ms();
         }
         if self.others.len() >= OTHERS_MAX && !self.others.contains_key(&with) {
             self.others.pop_first();
         }
         let began = i64::try_from(unix_ms).unwrap_or(i64::MAX).saturating_sub(ms_of(now));
         self.others.insert(with, began);
-        let own = self.own_began();
+        let own = self.local_start_ms();
         let mut clocks: Vec<i64> = self.others.values().copied().chain([own]).collect();
         clocks.retain(|began| {
             u64::try_from(began.saturating_add(ms_of(now))).is_ok_and(|shown| shown >= POSSIBLE_FROM_MS)
@@ -85,16 +85,18 @@ impl Clock {
 
     /// The correction applied to the local clock, in milliseconds.
     pub fn correction_ms(&self) -> i64 {
-        self.corrected.filter(|_| !self.was_set()).map_or(0, |began| began.saturating_sub(self.own_began()))
+        self.corrected
+            .filter(|_| !self.was_set())
+            .map_or(0, |began| began.saturating_sub(self.local_start_ms()))
     }
 
-    fn own_began(&self) -> i64 {
+    fn local_start_ms(&self) -> i64 {
         i64::try_from(self.calendar.unix_ms(Time::ZERO)).unwrap_or(i64::MAX)
     }
 
     /// Whether the local clock has been set to a different time since the last comparison.
     fn was_set(&self) -> bool {
-        self.own.abs_diff(self.own_began()) > TOLERANCE_MS
+        self.own.abs_diff(self.local_start_ms()) > TOLERANCE_MS
     }
 }
 

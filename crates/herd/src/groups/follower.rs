@@ -306,7 +306,7 @@ impl Follower {
         self.announce_at = at.now + period;
         let lasts = period * 5 / 2 + period / 4;
         self.broadcast_presence(at, me, u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
-        self.apply(me);
+        self.broadcast_join_request(me);
     }
 
     /// Announces that the user is leaving.

@@ -204,7 +204,7 @@ impl GroupPolicy {
 
     /// The valid settings, in an order in which another follower can accept them one by one.
     pub fn settings(&self) -> impl Iterator<Item = &Setting> {
-        self.counting().map(|stored| &stored.setting)
+        self.effective_settings().map(|stored| &stored.setting)
     }
 
     /// All settings, including those that are not valid, for storage and anti-entropy.
@@ -219,7 +219,7 @@ impl GroupPolicy {
 
     /// A hash of the valid settings, which followers compare to detect differences.
     pub fn fingerprint(&self) -> u64 {
-        self.counting().fold(0, |sum, stored| {
+        self.effective_settings().fold(0, |sum, stored| {
             let part = stored.hash.first_chunk().expect("a hash has 32 bytes");
             sum.wrapping_add(u64::from_be_bytes(*part))
         })
@@ -249,7 +249,7 @@ impl GroupPolicy {
     /// Keeps an encrypted topic, unless it is invalid or its author has set a later one.
     pub(super) fn offer_topic(&mut self, topic: SealedTopic) -> Option<Vec<Change>> {
         let author = topic.place.id.stream.author;
-        let has_room = self.topics.len() < MEMBERS_MAX || self.leads(author);
+        let has_room = self.topics.len() < MEMBERS_MAX || self.can_moderate(author);
         let is_new = self.topics.get(&author).map_or(has_room, |known| known.place < topic.place);
         if !is_new || !PolicyChange::Topic(topic.text.clone()).has_valid_text() {
             return None;
@@ -259,8 +259,8 @@ impl GroupPolicy {
     }
 
     /// Whether a user is the founder or a moderator.
-    pub(super) fn leads(&self, person: PersonId) -> bool {
-        self.view.leads(person)
+    pub(super) fn can_moderate(&self, person: PersonId) -> bool {
+        self.view.can_moderate(person)
     }
 
     pub fn role(&self, person: PersonId) -> Role {
@@ -402,7 +402,7 @@ impl GroupPolicy {
             || (register == Register::Member(author) && self.view.members.contains_key(&author))
     }
 
-    fn counting(&self) -> impl Iterator<Item = &Stored> {
+    fn effective_settings(&self) -> impl Iterator<Item = &Stored> {
         self.settings
             .iter()
             .filter(|((register, author), _)| self.counts(*register, *author))

@@ -70,7 +70,7 @@ const PERIOD: Duration = Duration::from_secs(20);
 const ANNOUNCEMENTS_PER_SECOND: usize = 5;
 /// How far a presence's timestamp may be ahead of the local clock.
 const AHEAD_MS_MAX: u64 = 5 * 60_000;
-const LASTS_MS_MAX: u64 = 3 * 3_600_000;
+const LIFETIME_MS_MAX: u64 = 3 * 3_600_000;
 
 impl Presence {
     pub fn new(group: GroupId, me: &Identity, what: Self) -> Self {
@@ -83,7 +83,7 @@ impl Presence {
         self.nick.len() <= NICK_BYTES_MAX
             && self.away.as_ref().is_none_or(|away| away.len() <= AWAY_BYTES_MAX)
             && self.calls.len() <= CALLS_MAX
-            && self.lasts_ms <= LASTS_MS_MAX
+            && self.lasts_ms <= LIFETIME_MS_MAX
             && self.from.author.has_signed(&self.signed(group), &self.signature)
     }
 
@@ -155,7 +155,7 @@ impl People {
         }
         // Remember each presence for the maximum validity period, so that an older one cannot be replayed.
         self.people.retain(|_, person| {
-            person.nodes.retain(|_, node| node.time_ms + LASTS_MS_MAX > unix_ms);
+            person.nodes.retain(|_, node| node.time_ms + LIFETIME_MS_MAX > unix_ms);
             !person.nodes.is_empty()
         });
         left
@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(people.expire(NOON + 40_000), []);
         assert_eq!(people.expire(NOON + 60_000), [Change::Left(id)]);
         assert_eq!(people.get(id).map(|person| (&*person.nick, person.is_online)), Some(("anna", false)));
-        people.expire(NOON + 2 * LASTS_MS_MAX);
+        people.expire(NOON + 2 * LIFETIME_MS_MAX);
         assert!(people.people.is_empty());
     }
 

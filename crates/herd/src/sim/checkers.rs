@@ -15,7 +15,7 @@ use ovid_agent::{Index, Peer};
 use ovid_sim::{Checker, World};
 
 pub(super) use self::delivered::Delivered;
-pub(super) use self::followers::{Agree, Called, Kept};
+pub(super) use self::followers::{Agree, Kept, RecipientFollows};
 use self::followers::{Followers, followers};
 pub(super) use self::members::Members;
 pub(super) use self::revoked::Revoked;
@@ -202,7 +202,7 @@ fn same_order(followers: &Followers<'_>) -> Result<(), String> {
 
 /// Checks that no node shows a direct message between other users, or has its plaintext on disk. The text of
 /// each direct message names its two users.
-pub(super) struct ForWhom {
+pub(super) struct Privacy {
     journal: Reader,
     ids: Vec<PersonId>,
     /// How much of each disk has been scanned.
@@ -214,7 +214,7 @@ const PRIVATE: &str = "private-";
 /// plaintext.
 const GROUP_SECRET: &str = "private-group-";
 
-impl ForWhom {
+impl Privacy {
     pub(super) fn new(journal: Journal, ids: Vec<PersonId>) -> Self {
         Self { journal: Reader::new(journal), ids, searched: BTreeMap::new() }
     }
@@ -236,7 +236,7 @@ impl ForWhom {
     }
 }
 
-impl<A: HasHerd> Checker<A> for ForWhom {
+impl<A: HasHerd> Checker<A> for Privacy {
     fn name(&self) -> &'static str {
         "for whom"
     }

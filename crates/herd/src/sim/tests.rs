@@ -299,7 +299,7 @@ fn a_node_that_undoes_the_removals_of_a_dismissed_moderator_is_caught() {
 
 #[test]
 fn a_node_that_follows_a_public_group_despite_an_invitation_is_caught() {
-    let say = format!("say den {}", ForWhom::group_text(1));
+    let say = format!("say den {}", Privacy::group_text(1));
     let script = [
         (0, "follow mercury"),
         (1, "follow mercury"),

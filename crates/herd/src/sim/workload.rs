@@ -5,7 +5,7 @@ use std::ops::Bound::Unbounded;
 use ovid_agent::Peer;
 use ovid_agent::rng::Rng;
 
-use super::checkers::ForWhom;
+use super::checkers::Privacy;
 use super::journal::Secret;
 use super::{DEN, People};
 use crate::groups::Herd;
@@ -21,9 +21,9 @@ impl<A> People<A> {
         let Some(group) = rng.pick(followed) else { return format!("follow {any}") };
         let court = followed.iter().find(|group| group.contains('.')).unwrap_or(group);
         match kind {
-            0..45 if group.starts_with(DEN) => format!("say {group} {}", ForWhom::group_text(step)),
+            0..45 if group.starts_with(DEN) => format!("say {group} {}", Privacy::group_text(step)),
             0..45 => format!("say {group} m{step}"),
-            45..65 => format!("to {key} {}", ForWhom::text(peer, other, step)),
+            45..65 => format!("to {key} {}", Privacy::text(peer, other, step)),
             65..75 => format!("follow {any}"),
             75..80 => format!("leave {group}"),
             80..84 => format!("nick n{peer}-{}", step % 4),
@@ -61,7 +61,7 @@ impl<A> People<A> {
                 let members: Vec<PersonId> = members.iter().map(|member| member.person).collect();
                 let member = rng.pick(&members).unwrap_or(&key);
                 match kind {
-                    0..42 => format!("say {den} {}", ForWhom::group_text(step)),
+                    0..42 => format!("say {den} {}", Privacy::group_text(step)),
                     42..47 => format!("topic {den} t{step}"),
                     47..59 => format!("invite {den}"),
                     59..63 => format!("invite {den} uses 1 minutes 1"),

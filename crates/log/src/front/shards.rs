@@ -47,7 +47,7 @@ impl Front {
     /// Requests the status of each shard whose leader is unknown. While a migration is pending, requests the
     /// status of all shards.
     pub(super) fn probe(&mut self, now: Time, out: &mut Outbox<AgentBytes>) {
-        let grows = self.divided < self.shard_count();
+        let grows = self.active_shards < self.shard_count();
         self.probe_at = None;
         for (shard, view) in self.shards.iter().enumerate().filter(|(_, view)| grows || view.leader.is_none())
         {
@@ -120,13 +120,18 @@ impl Front {
         let finished = Some(Progress { finished: true, ..latest });
         let sources = self.shards.get(..latest.from as usize);
         let is_over = sources.is_some_and(|sources| sources.iter().all(|view| view.progress == finished));
-        self.divided = self.divided.max(if is_over { latest.to } else { latest.from });
+        self.active_shards = self.active_shards.max(if is_over { latest.to } else { latest.from });
         // Keys are unavailable while they migrate, so start a migration only if the target shards are
         // running.
         let may_grow = shard == 0 && self.shards.iter().all(|view| view.leader.is_some());
-        let to = if self.divided >= latest.to && may_grow { self.shard_count() } else { latest.to };
-        if shard < self.divided as usize && progress.may_begin(self.divided, to) {
-            self.send(self.own_port(), shard, Control::Begin { from: self.divided, to }.to_bytes(), out);
+        let to = if self.active_shards >= latest.to && may_grow { self.shard_count() } else { latest.to };
+        if shard < self.active_shards as usize && progress.may_begin(self.active_shards, to) {
+            self.send(
+                self.own_port(),
+                shard,
+                Control::Begin { from: self.active_shards, to }.to_bytes(),
+                out,
+            );
         }
     }
 }

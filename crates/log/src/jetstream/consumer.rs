@@ -315,8 +315,9 @@ impl JetStream {
         }
         // Snapshot pieces and messages from non-members are applied as empty messages, because they still
         // occupy a sequence number.
-        let is_own = payload.len() <= MESSAGE_BYTES_MAX && state::decode::<Publication>(payload).is_ok();
-        let payload: &[u8] = if is_own { payload } else { &[] };
+        let is_publication =
+            payload.len() <= MESSAGE_BYTES_MAX && state::decode::<Publication>(payload).is_ok();
+        let payload: &[u8] = if is_publication { payload } else { &[] };
         match sequence.cmp(&self.state.position) {
             Ordering::Equal if crc32fast::hash(payload) != self.state.checksum => {
                 return self.pause(self.data_loss(&format!(
@@ -347,7 +348,7 @@ impl JetStream {
                 self.trimming.count(sequence, message.payload.len(), self.clock);
                 match Piece::of_message(&message.payload) {
                     Some(piece) => self.on_piece(&piece),
-                    None => self.counters.foreign += u64::from(!is_own),
+                    None => self.counters.foreign += u64::from(!is_publication),
                 }
             }
         }

@@ -404,8 +404,8 @@ impl Raft {
             None => Index(0),
         };
         let Some(reached) = self.members.latest().quorum_value(counted) else { return };
-        let is_own = self.log.term(reached) == Some(self.term) || !self.rules.commit_needs_current_term;
-        if reached > self.committed && is_own {
+        let may_commit = self.log.term(reached) == Some(self.term) || !self.rules.commit_needs_current_term;
+        if reached > self.committed && may_commit {
             let before = self.committed;
             self.commit(reached);
             self.batch.is_due = true;

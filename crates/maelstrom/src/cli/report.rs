@@ -171,7 +171,7 @@ impl Report {
                     share(counts.all, all.asked)
                 ),
             ),
-            ("latencies", spread(&self.measured["latencies_ms"])),
+            ("latencies", format_statistic(&self.measured["latencies_ms"])),
         ];
         let rows = rows.into_iter().map(|(name, value)| (name.to_owned(), value));
         table(&rows.chain(figure_rows(&self.figures)).collect::<Vec<_>>())
@@ -201,7 +201,7 @@ pub(super) fn describe_findings(findings: &[Finding], describe: impl Fn(usize) -
 }
 
 pub(super) fn figure_rows(figures: &Map<String, Value>) -> Vec<(String, String)> {
-    figures.iter().map(|(name, value)| (name.replace('_', " "), spread(value))).collect()
+    figures.iter().map(|(name, value)| (name.replace('_', " "), format_statistic(value))).collect()
 }
 
 /// Aligns names and values in two columns.
@@ -233,7 +233,7 @@ pub(super) fn milliseconds(duration: Duration) -> f64 {
 }
 
 /// Formats a statistic for the terminal.
-fn spread(value: &Value) -> String {
+fn format_statistic(value: &Value) -> String {
     let part = |name: &str| value.get(name).map(|part| part.as_f64().map_or(part.to_string(), rounded));
     match (part("0.5"), part("0.95"), part("0.99"), part("1")) {
         (Some(median), Some(most), Some(nearly_all), Some(slowest)) => {

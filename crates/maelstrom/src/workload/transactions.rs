@@ -115,7 +115,7 @@ impl Workload for Transactions {
                 call.len()
             ));
         }
-        call.iter().zip(steps).map(|(asked, answered)| filled_in(asked, answered)).collect()
+        call.iter().zip(steps).map(|(asked, answered)| parse_step_reply(asked, answered)).collect()
     }
 
     fn is_read(&self, call: &Vec<Step>) -> bool {
@@ -142,7 +142,7 @@ fn written(step: &Step) -> Value {
 }
 
 /// Parses the reply to the step `asked`. The reply may differ from the request only in the result of a read.
-fn filled_in(asked: &Step, answered: &Value) -> Result<Step, String> {
+fn parse_step_reply(asked: &Step, answered: &Value) -> Result<Step, String> {
     let step = match (asked, answered.get(2)) {
         (Step::Read { key, .. }, Some(found)) => Step::Read { key: *key, found: found.clone() },
         _ => asked.clone(),
@@ -178,10 +178,13 @@ mod tests {
     #[test]
     fn an_answer_repeats_the_request_and_fills_in_reads() {
         let read = Step::Read { key: 1, found: Value::Null };
-        assert_eq!(filled_in(&read, &json!(["r", 1, [2]])), Ok(Step::Read { key: 1, found: json!([2]) }));
+        assert_eq!(
+            parse_step_reply(&read, &json!(["r", 1, [2]])),
+            Ok(Step::Read { key: 1, found: json!([2]) })
+        );
         for wrong in [json!(["r", 2, 3]), json!(["r", "1", 3]), json!(["r", 1]), json!(7)] {
-            assert!(filled_in(&read, &wrong).is_err(), "{wrong}");
+            assert!(parse_step_reply(&read, &wrong).is_err(), "{wrong}");
         }
-        assert!(filled_in(&Step::Write { key: 1, value: 2 }, &json!(["w", 1, 3])).is_err());
+        assert!(parse_step_reply(&Step::Write { key: 1, value: 2 }, &json!(["w", 1, 3])).is_err());
     }
 }

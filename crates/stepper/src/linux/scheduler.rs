@@ -137,7 +137,7 @@ impl Stepper {
                 State::Waiting(wait) => {
                     let own;
                     (own, rest) = rest.split_at(wait.interests().len());
-                    self.wake_given(wait, own)
+                    self.wake_reason_from_poll(wait, own)
                 }
                 State::Vforked(_) => None,
                 State::Exiting => (self.threads_of(task.process) == 1).then_some(Wake::Ready),
@@ -156,10 +156,10 @@ impl Stepper {
         if !entries.is_empty() {
             sys::poll_now(&mut entries);
         }
-        self.wake_given(wait, &entries)
+        self.wake_reason_from_poll(wait, &entries)
     }
 
-    fn wake_given(&self, wait: &Wait, polled: &[pollfd]) -> Option<Wake> {
+    fn wake_reason_from_poll(&self, wait: &Wait, polled: &[pollfd]) -> Option<Wake> {
         let is_ready = match &wait.until {
             Until::Futex(futex) => futex.is_woken,
             Until::Exit(exits) => *exits != self.exits,

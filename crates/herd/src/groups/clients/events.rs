@@ -37,7 +37,7 @@ impl Chat<'_> {
                 return Some(conn);
             }
             NodeEvent::People { group, change } => match change {
-                presence::Change::Came(person) => self.came(*group, *person, events),
+                presence::Change::Came(person) => self.user_joined(*group, *person, events),
                 presence::Change::Left(person) => self.left_group(*group, *person, events),
                 presence::Change::Changed(person) => {
                     self.refresh(*person, self.away_of(*group, *person), events);
@@ -149,7 +149,7 @@ impl Chat<'_> {
         self.show_answerable(id, events);
         self.watch(id, message.id);
         if let Some(read_state) = self.state.read_states.get_mut(&id) {
-            read_state.saw(message.place());
+            read_state.mark_seen(message.place());
             self.state.touched.insert(id);
         }
         let writer = writer.and_then(|writer| self.state.writers.remove(&writer));
@@ -278,7 +278,7 @@ impl Chat<'_> {
         known.away.as_deref().map(Arc::from)
     }
 
-    pub(super) fn came(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
+    pub(super) fn user_joined(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
         let is_outsider = self.node.group(id).is_none_or(|group| group.role(person) == Role::Outsider);
         if person == self.me() || is_outsider || !self.state.present.entry(id).or_default().insert(person) {
             return;
@@ -418,7 +418,7 @@ impl Chat<'_> {
         } else {
             let known = self.node.group(id).and_then(|group| group.follower().people().get(person));
             if known.is_some_and(|known| known.is_online) {
-                self.came(id, person, events);
+                self.user_joined(id, person, events);
             }
         }
     }

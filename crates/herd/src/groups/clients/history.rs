@@ -94,15 +94,15 @@ impl Chat<'_> {
         })
     }
 
-    /// The bound that selects the messages after `place` if `is_behind` is set, and otherwise those before
+    /// The bound that selects the messages after `place` if `is_after` is set, and otherwise those before
     /// it.
-    fn bound(&self, id: GroupId, place: &irc::Place, is_behind: bool) -> Option<Bound<Place>> {
+    fn bound(&self, id: GroupId, place: &irc::Place, is_after: bool) -> Option<Bound<Place>> {
         match place {
             irc::Place::Id(id_of_message) => {
                 let name = message_ids::parse(id, id_of_message)?;
                 Some(Excluded(self.node.group(id)?.follower().history().find(&name)?.place()))
             }
-            irc::Place::Time(time_ms) if is_behind => Some(Included(first_at(time_ms.saturating_add(1)))),
+            irc::Place::Time(time_ms) if is_after => Some(Included(first_at(time_ms.saturating_add(1)))),
             irc::Place::Time(time_ms) => Some(Excluded(first_at(*time_ms))),
         }
     }
@@ -128,7 +128,7 @@ impl Chat<'_> {
         let Some(read_state) = self.state.read_states.get_mut(&id) else { return };
         let read: Vec<Place> = read_state.unseen().take_while(|place| place.time_ms <= upto_ms).collect();
         for place in read {
-            read_state.saw(place);
+            read_state.mark_seen(place);
         }
         self.state.touched.insert(id);
     }
@@ -147,7 +147,7 @@ impl Chat<'_> {
             };
             let Some(read_state) = self.state.read_states.get_mut(&id) else { continue };
             if let Some(sent) = session.sent.get_mut(&id) {
-                sent.drain(..=position).for_each(|place| read_state.saw(place));
+                sent.drain(..=position).for_each(|place| read_state.mark_seen(place));
             }
             self.state.touched.insert(id);
         }

@@ -128,13 +128,13 @@ impl ReadState {
         let old = self.unseen.iter().take_while(|place| place.time_ms < since_ms).count();
         for _ in BACKLOG_SHOWN..old {
             if let Some(place) = self.unseen.pop_first() {
-                self.saw(place);
+                self.mark_seen(place);
             }
         }
     }
 
     /// Marks a message as seen, because the user has read or written it.
-    pub(super) fn saw(&mut self, place: Place) {
+    pub(super) fn mark_seen(&mut self, place: Place) {
         let was_unseen = self.unseen.remove(&place);
         self.has_changed |= was_unseen || Some(place) > self.last_seen;
         self.last_seen = self.last_seen.max(Some(place));
@@ -181,8 +181,8 @@ mod tests {
         for time in [1, 2, 5, 6] {
             assert!(read_state.add(NOW, place(time)));
         }
-        read_state.saw(place(1));
-        read_state.saw(place(5));
+        read_state.mark_seen(place(1));
+        read_state.mark_seen(place(5));
         read_state.add(NOW, place(3));
         let mark = read_state.take_mark().expect("it has changed");
         assert_eq!(read_state.take_mark(), None);
@@ -213,7 +213,7 @@ mod tests {
         for time in 1..1_000 {
             read_state.add(NOW, place(time));
         }
-        read_state.saw(place(999));
+        read_state.mark_seen(place(999));
         let mark = read_state.take_mark().expect("it has changed");
         assert_eq!(mark.missed.len(), MISSED_MAX);
         let again = ReadState::restore(&mark, (1..1_000).map(place));

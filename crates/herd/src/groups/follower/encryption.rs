@@ -141,17 +141,17 @@ impl Encryption {
             // A message waits if the key of a predecessor is missing. A message older than `KEY_TIMEOUT` may
             // already have been shown, so it does not wait again. A more recent message restarts its wait.
             let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
-            let is_behind = self.unread.is_behind(message, age < KEY_TIMEOUT);
+            let must_wait = self.unread.must_wait(message, age < KEY_TIMEOUT);
             match self.keys.read(message.id.stream.author, &message.body) {
                 Opened::Missing(key) => self.unread.lock(Arc::clone(message), key, waits_until),
-                Opened::Content(content) if is_behind => {
+                Opened::Content(content) if must_wait => {
                     self.unread.hold(
                         waits_until,
                         message,
                         Some(content).filter(|_| message.id.stream.author != me),
                     );
                 }
-                _ if is_behind => _ = self.unread.hold(waits_until, message, None),
+                _ if must_wait => _ = self.unread.hold(waits_until, message, None),
                 _ => {}
             }
         }
@@ -212,7 +212,7 @@ impl Follower {
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {
             self.mail.has_changed = true;
-            let is_behind = self.encryption.unread.is_behind(&message, true);
+            let must_wait = self.encryption.unread.must_wait(&message, true);
             let opened = self.encryption.keys.open(&me.identity, message.id.stream.author, &message.body);
             has_learned |= matches!(opened, Opened::Learned(_));
             let content = match opened {
@@ -220,11 +220,11 @@ impl Follower {
                     self.encryption.lacks_key(at.now, &message, key);
                     None
                 }
-                Opened::Content(content) if is_behind && !self.is_fresh(me, message.id) => {
+                Opened::Content(content) if must_wait && !self.is_fresh(me, message.id) => {
                     self.encryption.unread.hold(at.now + KEY_TIMEOUT, &message, Some(content))
                 }
                 opened => {
-                    if is_behind {
+                    if must_wait {
                         self.encryption.unread.hold(at.now + KEY_TIMEOUT, &message, None);
                     }
                     opened.content()

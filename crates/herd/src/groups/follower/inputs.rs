@@ -28,7 +28,7 @@ impl Follower {
         self.encryption.reset_backoff(at.now);
         self.compare(at);
         self.broadcast_receipt();
-        self.apply(me);
+        self.broadcast_join_request(me);
     }
 
     pub fn link_down(&mut self, neighbour: SocketAddr) {
@@ -135,7 +135,7 @@ impl Follower {
 
     /// Broadcasts the user's request to join. Anti-entropy does not spread the request until the user has
     /// been admitted.
-    pub(super) fn apply(&mut self, me: &Me) {
+    pub(super) fn broadcast_join_request(&mut self, me: &Me) {
         if let Some(setting) = self.policy.application(me.identity.id()).cloned() {
             self.send_to_all(&Packet::Settings { settings: vec![setting], wants_yours: false });
         }

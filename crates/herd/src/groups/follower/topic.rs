@@ -48,7 +48,9 @@ impl Follower {
         if !self.group.is_private() {
             return;
         }
-        for message in self.history.messages().filter(|message| self.policy.leads(message.id.stream.author)) {
+        for message in
+            self.history.messages().filter(|message| self.policy.can_moderate(message.id.stream.author))
+        {
             let content = self.encryption.read(message);
             let text = content.as_ref().and_then(|content| self.topic_in(content));
             topics.extend(text.map(|text| SealedTopic { place: message.place(), text: text.to_owned() }));

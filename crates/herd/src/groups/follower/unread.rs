@@ -61,7 +61,7 @@ impl Unread {
 
     /// Whether a message must wait for a predecessor. A predecessor in `behind` always makes it wait. A
     /// locked predecessor does so only if `waits_for_keys` is set.
-    pub(super) fn is_behind(&self, message: &Message, waits_for_keys: bool) -> bool {
+    pub(super) fn must_wait(&self, message: &Message, waits_for_keys: bool) -> bool {
         let holds_up =
             |place| self.behind.contains_key(place) || (waits_for_keys && self.locked.contains_key(place));
         message.after.iter().any(holds_up)
@@ -135,7 +135,7 @@ impl Unread {
         for place in self.behind.keys().copied().collect::<Vec<_>>() {
             let Behind { message, waits_until, .. } = &self.behind[&place];
             let (message, waits_until) = (Arc::clone(message), *waits_until);
-            if !self.is_behind(&message, waits_until > now) {
+            if !self.must_wait(&message, waits_until > now) {
                 let content = self.behind.remove(&place).and_then(|behind| behind.content);
                 ready.extend(content.map(|content| (message, content)));
             } else if waits_until > now {
@@ -201,7 +201,7 @@ mod tests {
         let more = message(4, &[&answer]);
         unread.lock(Arc::clone(&question), KEY, Time::ZERO + KEY_TIMEOUT);
         for (message, content) in [(&key, None), (&answer, Some(text("yes"))), (&more, Some(text("no")))] {
-            assert!(unread.is_behind(message, true));
+            assert!(unread.must_wait(message, true));
             assert_eq!(unread.hold(Time::ZERO + KEY_TIMEOUT, message, content), None);
         }
         (unread, [question, key, answer, more])
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(unread.due_at(), Some(end));
         assert_eq!(ready(&mut unread, end), [3, 4]);
         assert_eq!((unread.due_at(), unread.missing_keys()), (None, [KEY].into()));
-        assert!(!unread.is_behind(&message(5, &[&more]), true));
+        assert!(!unread.must_wait(&message(5, &[&more]), true));
     }
 
     #[test]

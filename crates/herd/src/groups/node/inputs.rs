@@ -269,7 +269,7 @@ impl Node {
                 let changes = changes.into_iter().map(|change| NodeEvent::Charter { group: id, change });
                 self.events.extend(changes);
             }
-            FollowerEvent::Calls(person, calls) => self.called(now, id, person, &calls),
+            FollowerEvent::Calls(person, calls) => self.handle_call_tokens(now, id, person, &calls),
             FollowerEvent::Clock(from, unix_ms) => {
                 self.sample_dht_time(now);
                 // Ignore the clock of a neighbour behind a relay. It gets a new address with each connection,
@@ -303,7 +303,7 @@ impl Node {
 
     /// Handles another user's call tokens, which are requests for direct conversations. If one of them is
     /// meant for the local user, follows that conversation.
-    fn called(&mut self, now: Time, id: GroupId, person: PersonId, calls: &[u64]) {
+    fn handle_call_tokens(&mut self, now: Time, id: GroupId, person: PersonId, calls: &[u64]) {
         if self.is_ignored(person) || self.find_direct(person).is_some() {
             return;
         }

@@ -145,7 +145,7 @@ impl Node {
             if limited.uses > 0 {
                 let policy = follower.policy();
                 if at.unix_ms >= limited.until_ms
-                    || !policy.leads(me)
+                    || !policy.can_moderate(me)
                     || policy.is_closed(limited.key)
                     || revocations.exceed(&limited.after)
                 {

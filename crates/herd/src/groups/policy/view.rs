@@ -64,7 +64,7 @@ impl View {
         view
     }
 
-    pub(super) fn leads(&self, person: PersonId) -> bool {
+    pub(super) fn can_moderate(&self, person: PersonId) -> bool {
         self.founder == Some(person) || self.moderators.contains(&person)
     }
 
@@ -72,12 +72,12 @@ impl View {
     pub(super) fn may_set(&self, author: PersonId, register: Register) -> bool {
         match register {
             Register::Moderator(_) => self.founder == Some(author),
-            _ => self.leads(author),
+            _ => self.can_moderate(author),
         }
     }
 
     pub(super) fn is_removed(&self, person: PersonId) -> bool {
-        !self.leads(person) && self.removed.get(&person).is_some_and(|(_, yes)| *yes)
+        !self.can_moderate(person) && self.removed.get(&person).is_some_and(|(_, yes)| *yes)
     }
 
     /// Whether a user has been removed at some point, even if they were readmitted.
@@ -87,7 +87,11 @@ impl View {
 
     /// The time at which a user's mute ends, or zero if the user is not muted.
     pub(super) fn muted_until(&self, person: PersonId) -> u64 {
-        if self.leads(person) { 0 } else { self.muted.get(&person).map_or(0, |(_, until_ms)| *until_ms) }
+        if self.can_moderate(person) {
+            0
+        } else {
+            self.muted.get(&person).map_or(0, |(_, until_ms)| *until_ms)
+        }
     }
 
     /// Whether a user was neither removed nor muted at `time_ms`.
@@ -98,7 +102,7 @@ impl View {
             .muted
             .get(&person)
             .is_some_and(|((since_ms, _), until_ms)| *since_ms <= time_ms && time_ms < *until_ms);
-        self.leads(person) || (!was_removed && !was_muted)
+        self.can_moderate(person) || (!was_removed && !was_muted)
     }
 
     pub(super) fn open_invitations(&self) -> impl Iterator<Item = PersonId> {
@@ -156,7 +160,7 @@ impl View {
     }
 
     pub(super) fn add_topic(&mut self, author: PersonId, version: Version, topic: &str) {
-        if self.leads(author) && self.topic.as_ref().is_none_or(|(latest, _)| *latest < version) {
+        if self.can_moderate(author) && self.topic.as_ref().is_none_or(|(latest, _)| *latest < version) {
             (self.topic, self.topic_author) = (Some((version, topic.to_owned())), Some(author));
         }
     }

@@ -158,9 +158,9 @@ impl<A: HasHerd> Checker<A> for Kept {
 
 /// Checks that the recipient of a direct message follows the conversation, provided that the two users share
 /// a group.
-pub(in crate::sim) struct Called;
+pub(in crate::sim) struct RecipientFollows;
 
-impl<A: HasHerd> Checker<A> for Called {
+impl<A: HasHerd> Checker<A> for RecipientFollows {
     fn name(&self) -> &'static str {
         "called"
     }

@@ -76,7 +76,7 @@ impl Monitors {
     /// port is unidentified, because that port may belong to the missing server.
     pub(in crate::jetstream) fn check_replicas(&self, names: &[String]) -> Result<(), Problem> {
         match names.iter().find(|name| self.servers().all(|server| server.name != **name)) {
-            Some(name) if !self.all.is_empty() && self.silent().is_none() => {
+            Some(name) if !self.all.is_empty() && self.first_unidentified().is_none() => {
                 Err(Problem::Permanent(format!(
                     "the NATS server {} stores the stream, but none of the \"monitors\" belongs to it: list \
                  the monitoring port of every server",
@@ -145,7 +145,7 @@ impl Monitors {
                 Err(Problem::Transient(format!("cannot check at {url} whether the server syncs: {why}")))
             }
             _ if self.knows_server() => Ok(()),
-            _ => Err(match self.silent() {
+            _ => Err(match self.first_unidentified() {
                 Some(Monitor { url, .. }) => Problem::Transient(format!(
                     "cannot check whether the connected NATS server syncs: {url} does not answer"
                 )),
@@ -163,7 +163,7 @@ impl Monitors {
     }
 
     /// A monitor whose server is unknown.
-    fn silent(&self) -> Option<&Monitor> {
+    fn first_unidentified(&self) -> Option<&Monitor> {
         self.all.iter().find(|monitor| monitor.server.is_none())
     }
 }

@@ -185,7 +185,7 @@ impl Search {
                 self.longest.extend(&self.order[shared..]);
                 shared = self.order.len();
             }
-            let Some(last) = self.take_back() else { return Some(false) };
+            let Some(last) = self.backtrack() else { return Some(false) };
             hash ^= self.parts[last].hash;
             shared = shared.min(self.order.len());
             // If nobody reads a part's writes, a valid order of the unplaced parts stays valid when that part
@@ -227,7 +227,7 @@ impl Search {
     }
 
     /// Removes the last part from the order.
-    fn take_back(&mut self) -> Option<usize> {
+    fn backtrack(&mut self) -> Option<usize> {
         let index = self.order.pop()?;
         let part = &self.parts[index];
         for version in &part.reads {

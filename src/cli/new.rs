@@ -59,7 +59,8 @@ fn name_of(folder: &Path) -> anyhow::Result<&str> {
         && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter));
     ensure!(
         is_plain && name.len() <= 40,
-        "{name:?} is not a valid service name: use up to 40 letters, digits, - and _, and start with a letter"
+        "{name:?} is not a valid service name: use up to 40 letters, digits, - and _, and start \
+         with a letter"
     );
     ensure!(!RESERVED.contains(&name), "{name:?} is reserved by Cargo or ovid: choose another name");
     Ok(name)

@@ -46,7 +46,8 @@ pub enum ReadError {
     },
     /// Several traces were given, but one has no start time and so cannot be merged.
     #[error(
-        "{}: it does not begin with an origin event, so its start time is unknown and it cannot be merged; open it on its own",
+        "{}: it does not begin with an origin event, so its start time is unknown and it cannot be merged; \
+         open it on its own",
         path.display()
     )]
     NoOrigin {

@@ -375,7 +375,8 @@ impl NodeArgs {
     }
 }
 
-const NO_NODE: &str = "this port does not belong to a Herd node: `ovid herd` starts one. If your node uses a different port, pass --http";
+const NO_NODE: &str = "this port does not belong to a Herd node: `ovid herd` starts one. If your node \
+                       uses a different port, pass --http";
 
 /// Splits a final `--http ADDRESS` off `words`. Leaves `words` unchanged if the preceding arguments,
 /// `before`, contain `--http` or `--`.

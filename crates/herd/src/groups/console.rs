@@ -113,7 +113,7 @@ impl Node {
                         self.invitations_named(group.name()).map(|(from, _)| self.name_of(from)).collect();
                     format!(
                         "you have invitations to different private groups of this name, from {}: pass \
-                     the full invitation instead of the name",
+                         the full invitation instead of the name",
                         senders.join(" and ")
                     )
                 }

@@ -76,9 +76,9 @@ impl JetStream {
                  messages: run `nats stream edit {stream} --max-bytes {wanted}`, or change the setting"
             ),
             (None, Some(bytes)) if info.discards_old() => format!(
-                "the stream {stream} drops its oldest messages above {bytes} bytes, so \
-                 the log cannot be recovered if all members lose their disks: give it `discard: new`, or accept this \
-                 by setting \"max_bytes\""
+                "the stream {stream} drops its oldest messages above {bytes} bytes, so the log cannot be \
+                 recovered if all members lose their disks: give it `discard: new`, or accept this by \
+                 setting \"max_bytes\""
             ),
             _ if !info.allows_purge() => {
                 format!("the stream {stream} has `deny_purge`, so it is never trimmed and keeps growing")

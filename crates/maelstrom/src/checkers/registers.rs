@@ -128,8 +128,8 @@ fn describe_undecided(history: &[RegisterOperation], key: u64, unanswered: &[usi
     let cause = unanswered.first().map_or_else(String::new, |first| {
         let Operation { client, node, begun_ns, .. } = &history[*first];
         format!(
-            " A request without a definite answer overlaps all later ones. This key has {} of these, and client {client} \
-             sent the first to n{node} at {}.",
+            " A request without a definite answer overlaps all later ones. This key has {} of these, and \
+             client {client} sent the first to n{node} at {}.",
             unanswered.len(),
             seconds(*begun_ns),
         )

@@ -94,8 +94,7 @@ impl Chat<'_> {
         })
     }
 
-    /// The bound that selects the messages after `place` if `is_after` is set, and otherwise those before
-    /// it.
+    /// The bound that selects the messages after `place` if `is_after` is set, and otherwise those before it.
     fn bound(&self, id: GroupId, place: &irc::Place, is_after: bool) -> Option<Bound<Place>> {
         match place {
             irc::Place::Id(id_of_message) => {

@@ -127,9 +127,9 @@ impl Chat<'_> {
         let relays = self.node.relay_addresses();
         let connect = match relays.iter().find(|address| !address.ip().is_loopback()) {
             Some(address) => format!("Your friend joins the same node as you: `ovid herd --join {address}`"),
-            None => "Connect your nodes. On the same local network, you both start with `ovid herd --lan`. Otherwise, a \
-                machine that you both can reach runs `ovid herd --listen 0.0.0.0`, and you both start with \
-                `ovid herd --join HOST`."
+            None => "Connect your nodes. On the same local network, you both start with `ovid herd --lan`. \
+                Otherwise, a machine that you both can reach runs `ovid herd --listen 0.0.0.0`, and \
+                you both start with `ovid herd --join HOST`."
                 .to_owned(),
         };
         overview.guide = vec![

@@ -100,7 +100,7 @@ def operate_stores(machines: Machines) -> None:
         json.dumps({"store": {"type": "kvs", "replicas": 1, "box": f"{second}:4000"}})
     )
     machines.expect(
-        0, "grid attach second.json store --linger 0", 2, f"it is the box {boxes[0]}", "put k lost"
+        0, "grid attach second.json store --linger 0", 2, f"it identifies as box {boxes[0]}", "put k lost"
     )
     running.append(machines.start(0, f"grid run second.json {second}:4000 --data second"))
     machines.expect(0, "grid attach second.json store --linger 0", 0, "ok", "put k second")

@@ -244,7 +244,7 @@ fn the_backup_follows_a_share_that_is_mounted_late_or_replaced() {
     mount("nothing");
     boxes.start(0, &[]);
     append(&boxes, 2);
-    assert!(boxes.stderr_of(0).contains("is it mounted?"), "{}", boxes.stderr_of(0));
+    assert!(boxes.stderr_of(0).contains("check that the share is mounted"), "{}", boxes.stderr_of(0));
     mount("share");
     append(&boxes, 3);
     assert!(boxes.stderr_of(0).contains("the destination was emptied or replaced"));

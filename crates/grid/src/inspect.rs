@@ -91,7 +91,7 @@ fn describe(seen: &Inspection) -> Vec<String> {
         None => lines.push("rows: none".to_owned()),
     }
     if seen.installs > 0 {
-        lines.push(format!("replaced by another server's rows: {} times", seen.installs));
+        lines.push(format!("snapshots installed from other servers: {}", seen.installs));
     }
     lines.extend(describe_end(seen));
     lines.extend(seen.faults.iter().map(|fault| format!("wrong: {fault}")));

@@ -213,7 +213,7 @@ impl<S: StateMachine> Replica<S> {
             }
             Input::StoreFailed { .. } => self.has_failed = true,
             Input::Commands { commands } => commands.obey(out, |_, _| {
-                Some("error usage this is one replica: attach to the service to send commands".to_owned())
+                Some("error usage replicas accept no commands: attach to the service instead".to_owned())
             }),
             _ => {}
         }

@@ -101,7 +101,7 @@ impl OldLog {
         name.push(".taken");
         let taken = PathBuf::from(name);
         if taken.exists() {
-            return Err(self.refused(format!("{} is in the way. Move it away", taken.display())));
+            return Err(self.refused(format!("{} already exists. Move it away", taken.display())));
         }
         let failed = |source: io::Error| StoreError::Io { doing: "rename", path: self.path.clone(), source };
         fs::rename(&self.path, &taken).map_err(failed)?;
@@ -204,7 +204,7 @@ mod tests {
         let (_folder, file, store) = former(&["one", "two", "three"]);
         fs::write(file.with_extension("log.taken"), "").expect("written");
         let message = error(&store, &file);
-        assert!(message.contains("a.log.taken is in the way. Move"), "{message}");
+        assert!(message.contains("a.log.taken already exists. Move"), "{message}");
         let mut bytes = fs::read(&file).expect("there");
         let position = bytes.windows(3).position(|window| window == b"two").expect("stored verbatim");
         bytes[position] ^= 1;

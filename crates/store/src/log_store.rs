@@ -174,7 +174,7 @@ impl<F: Files> LogStore<F> {
         if rows.reopen_damaged(fits)? {
             let reached = rows.progress().applied.index;
             faults.push(format!(
-                "the rows in {} can be read after all: they extend to entry {reached} and were renamed back to {}",
+                "the rows in {} are readable again: they extend to entry {reached} and were renamed back to {}",
                 rows::DAMAGED,
                 rows::NAME
             ));
@@ -242,7 +242,7 @@ impl<F: Files> LogStore<F> {
         // A suspect log is one that may be missing entries. An unreplicated log cannot get them back, so it
         // stays suspect forever. For such a log, report the suspicion only if this recovery found damage.
         if lost.is_empty() && (*state_lost || *suspect && (is_replicated || log_damaged)) {
-            lost.push("possibly data that cannot be identified".to_owned());
+            lost.push("an unknown amount of data, possibly none".to_owned());
         }
         let remedy = match (is_replicated, rows_lost) {
             (true, _) => {
@@ -397,18 +397,18 @@ impl<F: Files> LogStore<F> {
             Write::Append { entry } => long(entry.record.len(), RECORD_BYTES_MAX),
             Write::Truncate { from } => (*from <= reached || *from > next).then(|| {
                 format!(
-                    "truncation at entry {from}, but the rows end at entry {reached} and entry {next} is next"
+                    "cannot truncate at entry {from}: the rows end at entry {reached} and entry {next} is next"
                 )
             }),
             Write::Apply { applied: Applied { index, .. }, .. } => {
                 (*index < reached || *index >= next).then(|| {
-                    format!("rows up to entry {index}, but the stored rows end at entry {reached} and entry {next} is next")
+                    format!("cannot write rows up to entry {index}: the stored rows end at entry {reached} and entry {next} is next")
                 })
             }
             Write::Install { applied: Applied { index, .. } } => (*index < reached)
-                .then(|| format!("a snapshot up to entry {index}, but the rows end at entry {reached}")),
+                .then(|| format!("cannot install a snapshot at entry {index}: the rows end at entry {reached}")),
             Write::Compact { upto } => (*upto > reached)
-                .then(|| format!("compaction up to entry {upto}, but the rows end at entry {reached}")),
+                .then(|| format!("cannot compact up to entry {upto}: the rows end at entry {reached}")),
             Write::Receive { .. } => None,
         }
     }

@@ -180,6 +180,6 @@ mod tests {
             Some(if line == "status" { fake::status("127.0.0.1:9", &[]) } else { "attached a\n".to_owned() })
         });
         let error = attach(&configuration(control), &"a".parse().expect("an id")).expect_err("another box");
-        assert!(format!("{error:#}").ends_with("it is the box 127.0.0.1:9"), "{error:#}");
+        assert!(format!("{error:#}").ends_with("it identifies as box 127.0.0.1:9"), "{error:#}");
     }
 }

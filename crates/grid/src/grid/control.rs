@@ -219,7 +219,7 @@ impl Control {
         if status.on == self.on {
             Ok(status)
         } else {
-            Err(ControlError::InvalidResponse(self.address, format!("it is the box {}", status.on)))
+            Err(ControlError::InvalidResponse(self.address, format!("it identifies as box {}", status.on)))
         }
     }
 
@@ -383,7 +383,7 @@ mod tests {
         assert!(matches!(refused, Err(ControlError::Refused(what)) if what == "not now"));
         let other = status_of(|_| Some(fake::status("127.0.0.1:9", &[])));
         assert!(
-            matches!(other, Err(ControlError::InvalidResponse(_, what)) if what == "it is the box 127.0.0.1:9")
+            matches!(other, Err(ControlError::InvalidResponse(_, what)) if what == "it identifies as box 127.0.0.1:9")
         );
         let nonsense = status_of(|_| Some("SSH-2.0\n".to_owned()));
         assert!(

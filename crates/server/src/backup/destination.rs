@@ -9,7 +9,7 @@ use super::{Bucket, Moment, objects};
 
 /// The destination was emptied or replaced. After this error, the upload's next step selects a history again.
 #[derive(Debug, Error)]
-#[error("the destination was emptied or replaced, for example by a mount: uploading what it lacks")]
+#[error("the destination was emptied or replaced, perhaps by a mount or unmount; uploading the missing data")]
 pub(crate) struct DestinationChanged;
 
 /// Objects that the upload has written or listed. If one of them is missing, the destination has changed.

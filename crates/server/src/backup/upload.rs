@@ -193,8 +193,8 @@ impl Upload {
         self.witnesses.reset([]);
         let begin = |upload: &Self, why| upload.begin(bucket, identity, position.now, why);
         let Some(id) = HistoryId::all(bucket)?.into_iter().rfind(|id| id.identity == identity) else {
-            let why =
-                "the destination lacks the earlier backup of this log; if it is a share, is it mounted?";
+            let why = "this log's earlier backup is missing; if it is on a network share, check that the share \
+                       is mounted";
             return begin(self, had_backup.then_some(why));
         };
         let history = History::list(bucket, id, true)?;

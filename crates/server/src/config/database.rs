@@ -139,7 +139,8 @@ impl Query {
                 // Do not quote the parameter's name: it may be the rest of a password with an unescaped `&`.
                 _ if follows_password && !is_listed(OTHER_LIBPQ_PARAMETERS) => {
                     return Err(
-                        "a parameter after password is not supported; write & in a password as %26".into()
+                        "unknown parameter after the password; if the password contains &, write it as %26"
+                            .into(),
                     );
                 }
                 _ => return Err(format!("the parameter {name:?} is not supported: remove it")),

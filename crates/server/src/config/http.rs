@@ -117,7 +117,7 @@ fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
         None => at.ip().to_canonical(),
         Some(_) if at.ip() == on.ip() => at.ip(),
         Some(name) if hosts::is_localhost(&name) => Ipv4Addr::LOCALHOST.into(),
-        Some(name) => return Err(format!("{name:?} is not the name of this box, which is {on}")),
+        Some(name) => return Err(format!("{name:?} is not the host name of this box, which is {on}")),
     };
     Ok(SocketAddr::new(ip, at.port()))
 }
@@ -214,7 +214,7 @@ mod tests {
             ("true", "", "expected an address and a port such as \"127.0.0.1:8080\", found true or false"),
             (r#""127.0.0.1""#, "", "expected an address"),
             (r#""127.0.0.1:0""#, "", "port 0 is not allowed"),
-            (r#""other.example:80""#, "", "\"other.example\" is not the name of this box"),
+            (r#""other.example:80""#, "", "\"other.example\" is not the host name of this box"),
             (r#"{"tls": false}"#, ".at", "is missing"),
             (r#"{"at": "127.0.0.1:80", "user": {}}"#, ".user", "unknown field (do you mean \"users\"?)"),
             (

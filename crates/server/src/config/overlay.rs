@@ -44,8 +44,8 @@ impl OverlayPorts {
         let there = self.0.entry((on, *at)).or_default();
         if let Some(OverlayUser { agent, .. }) = there.iter().find(|other| other.overlay == *overlay) {
             let what = format!(
-                "{agent:?} is already on the overlay {overlay:?} at {at}: choose another \"at\", or another \"name\" for \
-                 another overlay"
+                "{agent:?} is already on the overlay {overlay:?} at {at}: choose a different \"at\", or \
+                 change \"name\" to join a different overlay"
             );
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         }

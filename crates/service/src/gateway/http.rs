@@ -81,7 +81,7 @@ fn query<S: StateMachine>(request: &HttpRequest) -> Result<Operation, Response> 
     });
     let etag = request.param("etag").map(|text| {
         u64::from_str_radix(text.trim_matches('"'), 16)
-            .map_err(|_| invalid("etag must be the ETag of an answer"))
+            .map_err(|_| invalid("etag must be the ETag header of an earlier response"))
     });
     let query = Query::new(key, json, is_stale, etag.transpose()?);
     Ok(Operation::Query(query, wait.transpose()?.unwrap_or_default()))

@@ -60,8 +60,8 @@ impl<S: StateMachine> Model<S> {
         for (_, later) in &effect.scheduled {
             if machine::key_of::<S>(later).is_ok_and(|other| !other.is_empty() && other != *key) {
                 let what = format!(
-                    "{execution} scheduled {later}, which has another key but would be applied to the state of \
-                     {key:?}. Data that one command changes must be under one key"
+                    "{execution} scheduled {later}, which has a different key but would be applied to the \
+                     state of {key:?}. All data that a command changes must be under the same key"
                 );
                 return Err((SCHEDULED, what));
             }

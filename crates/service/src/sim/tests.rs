@@ -193,7 +193,7 @@ fn other_mistakes_of_a_builder_are_reported() {
         (first_violation(&bank::<true, UNSAVED_FIELD>(THREE)), "snapshot", "the copy is different"),
         (first_violation(&bank::<true, PANIC>(THREE)), "halted", r#""amount":7"#),
         (first_violation(&bank::<true, SELF_TRANSFER>(THREE)), "balanced", "changed {"),
-        (first_violation(&bank::<true, OTHER_KEY>(THREE)), "scheduled", "has another key"),
+        (first_violation(&bank::<true, OTHER_KEY>(THREE)), "scheduled", "has a different key"),
         (first_violation(&bank::<true, CORRECT>("{}")), "configuration", "no entry has the type \"test\""),
         (
             first_violation(&bank::<false, CORRECT>(

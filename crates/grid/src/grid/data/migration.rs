@@ -56,7 +56,7 @@ pub(super) fn migrate_local_logs(
         let remedy =
             format!("put {on} at position {shard} in \"boxes\" and give that shard an on-disk log, or ");
         bail!(
-            "{} has records of {service} that no agent would inherit: {}move them away",
+            "{} has records of {service} that no agent in this configuration would use: {}move them away",
             file.path().display(),
             if may_be_taken { &remedy } else { "" }
         );

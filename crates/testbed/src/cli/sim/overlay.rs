@@ -28,9 +28,9 @@ pub const SUITE: Suite = Suite {
 
 /// Runs the experiment `name`, or all of them.
 fn run(name: &str, args: &SimArgs, mut out: &mut dyn Write) -> anyhow::Result<()> {
-    ensure!(args.experiments.members.is_none(), "--members is for gossip-daemon; an overlay has --nodes");
+    ensure!(args.experiments.members.is_none(), "--members is for gossip-daemon; for overlay, use --nodes");
     if let Some(option) = args.scenario_only_option() {
-        bail!("{option} is for scenarios; an experiment has --nodes, --seeds and --broadcasts instead");
+        bail!("{option} is for scenarios; for an experiment, use --nodes, --seeds and --broadcasts");
     }
     let setup = setup(args)?;
     let jobs = jobs(args);

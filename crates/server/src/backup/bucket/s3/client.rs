@@ -47,7 +47,7 @@ struct ObjectClient(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBo
 #[async_trait]
 impl HttpService for ObjectClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let late = |_| HttpError::new_boxed(HttpErrorKind::Timeout, "the store does not answer".into());
+        let late = |_| HttpError::new_boxed(HttpErrorKind::Timeout, "the S3 server did not respond".into());
         let sending = Duration::from_secs(request.body().content_length() as u64 / BYTES_PER_S_MIN);
         let response = timeout(RESPONSE_TIMEOUT + sending, self.0.request(request)).await.map_err(late)?;
         // The library retries after this kind of error, and all our requests are safe to retry.

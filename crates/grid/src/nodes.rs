@@ -40,10 +40,10 @@ pub fn configuration_of(
     })?;
     // If a server's host name resolves to a loopback address, use the default control port of that address,
     // as if the file listed the address instead of the name.
-    let is_open = |(on, _): &(&BoxAddress, &BoxSettings)| {
+    let needs_lookup = |(on, _): &(&BoxAddress, &BoxSettings)| {
         hosts::name_of(on.ip()).is_some_and(|name| !hosts::is_localhost(&name))
     };
-    let named = configuration.settings.iter().filter(is_open).map(|(on, _)| on.ip()).collect();
+    let named = configuration.settings.iter().filter(needs_lookup).map(|(on, _)| on.ip()).collect();
     for (host, at) in resolve_all(&named) {
         let Some(ip) = at.first().filter(|ip| ip.is_loopback()) else { continue };
         for (on, settings) in configuration.settings.iter_mut().filter(|(on, _)| on.ip() == host) {

@@ -173,17 +173,17 @@ impl Chat {
             return Some(format!("error {contact:?} is not a contact; {}", self.contact_list()));
         }
         self.said += 1;
-        out.send(contact.to_owned(), self.saying(What::Text(text.to_owned())));
+        out.send(contact.to_owned(), self.message_with(What::Text(text.to_owned())));
         None
     }
 
     fn send_to_all(&self, what: &What, out: &mut Outbox<ChatMessage>) {
         for contact in &self.contacts {
-            out.send(contact.clone(), self.saying(what.clone()));
+            out.send(contact.clone(), self.message_with(what.clone()));
         }
     }
 
-    fn saying(&self, what: What) -> ChatMessage {
+    fn message_with(&self, what: What) -> ChatMessage {
         ChatMessage::Said(Said { name: self.name.clone(), what })
     }
 
@@ -197,7 +197,7 @@ impl Chat {
         let line = match what {
             What::Text(text) => format!("{name}: {text}"),
             What::Here => format!("{name} is here"),
-            What::WhoIsThere => return out.send((from, SAID), self.saying(What::Here)),
+            What::WhoIsThere => return out.send((from, SAID), self.message_with(What::Here)),
         };
         self.shown += 1;
         out.say(printable(&line, "\t").into_owned());

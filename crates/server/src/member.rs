@@ -146,7 +146,7 @@ impl Events {
         Self { sender, waiting: VecDeque::new(), waiting_bytes: 0, missed: 0, retry_at: None }
     }
 
-    fn pass_on(&mut self, now: Time) {
+    fn forward_events(&mut self, now: Time) {
         self.retry_at = None;
         while let Some(event) = self.waiting.pop_front() {
             let bytes = size_of(&event);
@@ -176,7 +176,7 @@ impl Application for Events {
         }
         self.waiting_bytes += bytes;
         self.waiting.push_back(event);
-        self.pass_on(now);
+        self.forward_events(now);
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -184,7 +184,7 @@ impl Application for Events {
     }
 
     fn on_timeout(&mut self, now: Time, _: &mut Member) {
-        self.pass_on(now);
+        self.forward_events(now);
     }
 }
 

@@ -175,7 +175,7 @@ impl<S: StateMachine> Replica<S> {
         // Invalidate the cached answer. This also covers keys that move between shards, because a move
         // changes the state only when a record commits.
         if matches!(input, Input::Committed { .. } | Input::Restore { .. }) {
-            self.reads.shared = None;
+            self.reads.cached_answer = None;
         }
         match input {
             Input::Message { .. } if self.has_failed => {}

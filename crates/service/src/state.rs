@@ -138,7 +138,7 @@ impl<S: StateMachine> State<S> {
     /// Advances the agreed time, and applies the scheduled commands of `key` that are due.
     pub(crate) fn tick(&mut self, key: &Arc<str>, stamp: Stamp) -> Result<(), String> {
         if stamp.version > S::VERSION {
-            return Err(later_version::<S>(stamp.version));
+            return Err(newer_version_error::<S>(stamp.version));
         }
         self.now_ms = self.now_ms.max(stamp.unix_ms);
         while let Some(command) = self.timers.pop_due(key, self.now_ms) {
@@ -218,7 +218,7 @@ impl<S: StateMachine> State<S> {
     }
 }
 
-fn later_version<S: StateMachine>(version: u8) -> String {
+fn newer_version_error<S: StateMachine>(version: u8) -> String {
     format!(
         "version {version} of the state machine has written this data, but this program has version {}. Run \
          the later version on this server",

@@ -155,7 +155,7 @@ impl Faults {
                 if !spared(world, peer) {
                     self.crash(world, peer, until);
                     if !world.is_alive(peer)
-                        && let Some(damage) = world.some_damage(peer, &mut rng)
+                        && let Some(damage) = world.random_damage(peer, &mut rng)
                     {
                         world.damage(peer, damage);
                     }

@@ -165,7 +165,7 @@ impl Service for Rumours {
     }
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Flood>>> {
-        vec![Box::new(Invented::default()), Box::new(Agreement)]
+        vec![Box::new(NoInventedRumours::default()), Box::new(Agreement)]
     }
 }
 
@@ -199,11 +199,11 @@ fn connect<A: Agent>(world: &mut World<A>, seed: u64) {
 
 /// Safety: an agent knows only rumours that a command started.
 #[derive(Default)]
-struct Invented {
+struct NoInventedRumours {
     told: BTreeSet<u32>,
 }
 
-impl Checker<Flood> for Invented {
+impl Checker<Flood> for NoInventedRumours {
     fn name(&self) -> &'static str {
         "invented"
     }

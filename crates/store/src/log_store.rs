@@ -152,7 +152,7 @@ impl<F: Files> LogStore<F> {
         }
         match &mut self.slots {
             None => self.slots = Some(Slots::create(self.files.clone(), version, &state)?),
-            Some(slots) if !all_intact || !slots.hold(version, &state) => slots.write(version, &state)?,
+            Some(slots) if !all_intact || !slots.contains(version, &state) => slots.write(version, &state)?,
             Some(_) => {}
         }
         Ok(false)
@@ -263,7 +263,7 @@ impl<F: Files> LogStore<F> {
     pub fn write(&mut self, write: &Write) -> Result<(), StoreError> {
         self.admit(write)?;
         let done = self.perform(write);
-        self.conclude(done)
+        self.fail_on_error(done)
     }
 
     /// Like [`LogStore::write`], but commits the rows of a [`Write::Apply`] on a background thread, and
@@ -281,14 +281,14 @@ impl<F: Files> LogStore<F> {
             }
             write => self.perform(&write),
         };
-        self.conclude(done)
+        self.fail_on_error(done)
     }
 
     /// Makes all writes durable, and returns the LSN of the last one.
     pub fn sync(&mut self) -> Result<Lsn, StoreError> {
         self.check_not_failed()?;
         let done = self.sync_all().and_then(|()| self.poll_rows());
-        self.conclude(done)?;
+        self.fail_on_error(done)?;
         Ok(self.last)
     }
 
@@ -297,7 +297,7 @@ impl<F: Files> LogStore<F> {
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
         self.check_not_failed()?;
         let found = read_from(&mut self.log, || self.rows.flush(), read);
-        self.conclude(found)
+        self.fail_on_error(found)
     }
 
     /// Returns the store's folder.
@@ -324,7 +324,7 @@ impl<F: Files> LogStore<F> {
     }
 
     /// Puts the store into the failed state if an operation has failed.
-    fn conclude<T>(&mut self, done: Result<T, FileError>) -> Result<T, StoreError> {
+    fn fail_on_error<T>(&mut self, done: Result<T, FileError>) -> Result<T, StoreError> {
         done.map_err(|error| self.fail(error.at(&self.path)))
     }
 

@@ -195,7 +195,7 @@ impl<F: Files> Rows<F> {
     pub(super) fn scan(&self, scan: &RangeScan) -> Result<RangeRows, FileError> {
         catch_panics(|| {
             let Some(range) =
-                self.database.as_ref().map(|database| database.some_rows(scan)).transpose()?.flatten()
+                self.database.as_ref().map(|database| database.rows_in_range(scan)).transpose()?.flatten()
             else {
                 return scan.gather(std::iter::empty());
             };
@@ -319,7 +319,7 @@ pub(super) fn summarize(backend: impl StorageBackend) -> io::Result<Summary> {
 trait DatabaseExt {
     fn change(&self, changes: impl FnOnce(&redb::WriteTransaction) -> io::Result<()>) -> io::Result<()>;
     fn all_rows(&self) -> io::Result<Option<Range>>;
-    fn some_rows(&self, scan: &RangeScan) -> io::Result<Option<Range>>;
+    fn rows_in_range(&self, scan: &RangeScan) -> io::Result<Option<Range>>;
 }
 
 impl DatabaseExt for Database {
@@ -343,7 +343,7 @@ impl DatabaseExt for Database {
         }
     }
 
-    fn some_rows(&self, scan: &RangeScan) -> io::Result<Option<Range>> {
+    fn rows_in_range(&self, scan: &RangeScan) -> io::Result<Option<Range>> {
         let (from, until) = (&scan.from[..], &scan.until[..]);
         match self.begin_read().map_err(from_redb)?.open_table(ROWS) {
             // `redb` rejects a range that ends before it starts.

@@ -54,7 +54,7 @@ impl<F: Files> Slots<F> {
     }
 
     /// Whether the slot for `version` already holds this version and state.
-    pub(super) fn hold(&self, version: u64, state: &[u8]) -> bool {
+    pub(super) fn contains(&self, version: u64, state: &[u8]) -> bool {
         self.pair[slot_of(version)].as_ref().is_some_and(|slot| slot.0 == version && slot.1 == state)
     }
 

@@ -100,7 +100,7 @@ impl ShardFacts {
 }
 
 /// The error for a configuration with `configured` shards, when the service had `count` at the restore point.
-pub(super) fn wrong_shards(service: &str, count: usize, configured: usize) -> anyhow::Error {
+pub(super) fn shard_count_error(service: &str, count: usize, configured: usize) -> anyhow::Error {
     let shards = if count == 1 { "shard" } else { "shards" };
     anyhow!(
         "{service} cannot be restored: the service had {count} {shards} at that time, but the configuration \
@@ -118,12 +118,14 @@ pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyho
         }
     }
     let why = match MoveHistory::check(&histories) {
-        Err(Misfit::Shards(count)) => return Err(wrong_shards(service, count as usize, histories.len())),
+        Err(Misfit::Shards(count)) => {
+            return Err(shard_count_error(service, count as usize, histories.len()));
+        }
         Err(misfit) => misfit.to_string(),
         Ok(()) => {
             let Some((first, others)) = states.split_first() else { return Ok(()) };
             if let Some(count) = first.shard_count().filter(|count| *count > states.len()) {
-                return Err(wrong_shards(service, count, states.len()));
+                return Err(shard_count_error(service, count, states.len()));
             }
             let lacked = |(number, other): (usize, &dyn RestoredShard)| Some((number, first.lacks(other)?));
             let Some((number, change)) = (2..).zip(others.iter().map(AsRef::as_ref)).find_map(lacked) else {

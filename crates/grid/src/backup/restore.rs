@@ -194,7 +194,7 @@ impl MomentArgs {
                 plans.first().map(|first| first.run(&mut [])).transpose()?.and_then(|(_, facts)| facts);
             return Err(match facts.map(ShardFacts::shard_count) {
                 Some(count) if count <= plans.len() => {
-                    consistency::wrong_shards(&log.backup.name, count, shards.len())
+                    consistency::shard_count_error(&log.backup.name, count, shards.len())
                 }
                 _ => error,
             });

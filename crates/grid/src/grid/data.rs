@@ -109,7 +109,7 @@ impl DataFolder {
         for (id, entry) in configuration.agents_on(self.on) {
             for agent in migration::predecessors(id, entry) {
                 let log = format!("{}.local", file_name_of(&agent));
-                let mut found = self.others_with(&log, data).into_iter();
+                let mut found = self.other_folders_with(&log, data).into_iter();
                 if let Some(left) =
                     found.find(|found| self.is_own(found, &former) && !in_use.contains(&found.path))
                 {
@@ -129,7 +129,7 @@ impl DataFolder {
     /// Looks for `log` in this box's former folders and moves it into the current one. If the log is not
     /// found, warns about similar logs that might belong to this box.
     fn adopt(&self, log: &str, data: &Path) -> anyhow::Result<()> {
-        let found = self.others_with(log, data);
+        let found = self.other_folders_with(log, data);
         let former = data.join(file_name_of(&self.on.to_string()));
         let (own, others): (Vec<Found>, Vec<Found>) =
             found.into_iter().partition(|found| self.is_own(found, &former));
@@ -161,7 +161,7 @@ impl DataFolder {
     }
 
     /// The other folders under `data` that contain `log`.
-    fn others_with(&self, log: &str, data: &Path) -> Vec<Found> {
+    fn other_folders_with(&self, log: &str, data: &Path) -> Vec<Found> {
         let Ok(entries) = fs::read_dir(data) else { return Vec::new() };
         let mut found: Vec<Found> = entries
             .filter_map(|entry| {

@@ -47,7 +47,7 @@ impl LogChoice {
             Some(Value::String(text)) if text == "memory" => Ok(Self::Memory),
             Some(Value::String(text)) if text == "local" => Ok(Self::Local),
             Some(Value::String(text)) if text == OWN => Ok(Self::None),
-            Some(Value::Object(log)) => shared(log).map(Self::Replicated),
+            Some(Value::Object(log)) => parse_shared_log(log).map(Self::Replicated),
             Some(other) => {
                 let what = format!(
                     "expected \"local\", \"memory\" or {{\"members\": [\"<agent>\", ...]}}, found {other}"
@@ -127,7 +127,7 @@ const NAMES: [&str; 8] = [
 ];
 
 /// Parses the object form of the `log` attribute.
-fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
+fn parse_shared_log(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if let Some(name) = log.keys().find(|name| !NAMES.contains(&name.as_str())) {
         return Err(in_log(name, format!("unknown field; expected one of {}", NAMES.join(", "))));
     }
@@ -218,8 +218,8 @@ pub(super) fn check_and_connect(errors: &mut ErrorList<'_>, configuration: &mut 
     #[cfg(feature = "service")]
     jetstream::complete(errors, configuration, root);
     let agents = configuration.agents.iter();
-    let shared =
-        agents.filter_map(|(id, entry)| Some((id.clone(), entry.kind.clone(), shared_by(entry)?.clone())));
+    let shared = agents
+        .filter_map(|(id, entry)| Some((id.clone(), entry.kind.clone(), shared_log_of(entry)?.clone())));
     let shared: Vec<(AgentId, String, SharedLog)> = shared.collect();
     // Group the agents by log: comparing the long member lists pairwise would be too slow.
     let mut logs: BTreeMap<&SharedLog, Vec<(&AgentId, &str)>> = BTreeMap::new();
@@ -249,7 +249,7 @@ pub(super) fn check_and_connect(errors: &mut ErrorList<'_>, configuration: &mut 
     }
 }
 
-fn shared_by(entry: &Entry) -> Option<&SharedLog> {
+fn shared_log_of(entry: &Entry) -> Option<&SharedLog> {
     match &entry.log {
         LogChoice::Replicated(log) => Some(log),
         _ => None,
@@ -309,7 +309,8 @@ fn check_members(
 impl Configuration {
     /// The members of each replicated log.
     pub fn shared_logs(&self) -> BTreeSet<BTreeSet<AgentId>> {
-        let logs: BTreeSet<_> = self.agents.values().filter_map(shared_by).map(|log| &log.members).collect();
+        let logs: BTreeSet<_> =
+            self.agents.values().filter_map(shared_log_of).map(|log| &log.members).collect();
         logs.into_iter().cloned().collect()
     }
 }

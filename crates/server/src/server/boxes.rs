@@ -342,7 +342,7 @@ impl Role for BoxRole {
             Output::Discard => drop(core.agents.post(agent, QueuedInput::Discard)),
             // A lab's agent stops in order to simulate a crash. Its last messages must still be sent, so shut
             // down gracefully but record a crash in the trace.
-            Output::Stop if core.role.lab.is_some() => core.end_as(Action::Stop, What::Crash, now),
+            Output::Stop if core.role.lab.is_some() => core.end_with_event(Action::Stop, What::Crash, now),
             Output::Stop => core.end(Action::Stop, now),
             Output::Reply { .. } | Output::Note { .. } => unreachable!("the core handles replies and notes"),
         }

@@ -301,11 +301,11 @@ impl<R: Role> Core<R> {
     /// Stops the process with [`Action::Crash`] or [`Action::Stop`].
     pub(super) fn end(&mut self, action: Action, now: Time) {
         let event = if action == Action::Crash { What::Crash } else { What::Stop };
-        self.end_as(action, event, now);
+        self.end_with_event(action, event, now);
     }
 
     /// Stops the process, with `event` as the last event of its trace.
-    pub(super) fn end_as(&mut self, action: Action, event: What, now: Time) {
+    pub(super) fn end_with_event(&mut self, action: Action, event: What, now: Time) {
         if self.ending {
             return;
         }

@@ -28,7 +28,7 @@ pub(super) struct Reads {
     changed: BTreeMap<Arc<str>, BTreeSet<String>>,
     /// A cache of the last large answer, with its query. Many clients often send the same query at the same
     /// time.
-    pub(super) shared: Option<(Query, Response)>,
+    pub(super) cached_answer: Option<(Query, Response)>,
     pub(super) answer_bytes_max: Option<usize>,
     check_at: Option<Time>,
     answered: u64,
@@ -105,7 +105,7 @@ impl Reads {
         let expired = self.poll_deadlines.iter().take_while(|(until, _)| *until <= now);
         let mut due: BTreeSet<_> = expired.map(|(_, token)| *token).collect();
         if self.check_at.take_if(|at| *at <= now).is_some() {
-            self.shared = None;
+            self.cached_answer = None;
             for (key, parts) in std::mem::take(&mut self.changed) {
                 due.extend(parts.iter().filter_map(|part| self.watchers.get(&key)?.get(part)).flatten());
             }
@@ -178,14 +178,16 @@ impl Reads {
     }
 
     fn evaluate_once<S: StateMachine>(&mut self, now: Time, query: &Query, state: &State<S>) -> Response {
-        if let Some((_, response)) =
-            self.shared.as_ref().filter(|(known, _)| (&known.key, &known.json) == (&query.key, &query.json))
+        if let Some((_, response)) = self
+            .cached_answer
+            .as_ref()
+            .filter(|(known, _)| (&known.key, &known.json) == (&query.key, &query.json))
         {
             return response.clone();
         }
         let response = self.evaluate(query, state);
         if response.body.len() >= SHARED_BYTES_MIN {
-            self.shared = Some((query.clone(), response.clone()));
+            self.cached_answer = Some((query.clone(), response.clone()));
             self.check_at.get_or_insert(now + CHECK_DELAY);
         }
         response

@@ -7,7 +7,7 @@ use ovid_agent::Row;
 use ovid_agent::codec::{Encoded, Reader, encoded};
 use serde_json::Value;
 
-use super::{State, later_version};
+use super::{State, newer_version_error};
 use crate::machine::{StateMachine, catch};
 use crate::tracked::Tracked;
 
@@ -112,7 +112,7 @@ impl<S: StateMachine> State<S> {
 /// Deserializes a state that another version has written.
 pub(super) fn migrate<S: StateMachine>(version: u8, json: Value) -> Result<S, String> {
     if version > S::VERSION {
-        return Err(later_version::<S>(version));
+        return Err(newer_version_error::<S>(version));
     }
     let json = catch(|| S::migrate(version, json))??;
     serde_json::from_value(json).map_err(|error| format!("{error}; {UNVERSIONED}"))

@@ -130,7 +130,7 @@ impl<A: Agent + Clone + Debug> State<A> {
                 choices.push(Choice::Crash(peer));
             } else if search.crashes
                 && !node.stopped
-                && !self.pending.iter().any(|it| it.tells_of_crash(peer))
+                && !self.pending.iter().any(|it| it.is_crash_notice_for(peer))
             {
                 choices.push(Choice::Restart(peer));
             }
@@ -246,7 +246,7 @@ impl<M> Pending<M> {
         (self.from, self.to, is_record(self)) == (later.from, later.to, is_record(later))
     }
 
-    fn tells_of_crash(&self, peer: Peer) -> bool {
+    fn is_crash_notice_for(&self, peer: Peer) -> bool {
         self.from == peer && matches!(self.what, Arrival::LinkDown)
     }
 }

@@ -88,7 +88,7 @@ impl<A: Agent> World<A> {
         if state.scheduled {
             return;
         }
-        let arrives = match self.flights.first_arrives(&state.chain) {
+        let arrives = match self.flights.first_arrival_time(&state.chain) {
             Some(arrives) => arrives,
             // The sender has closed the link and its last message has arrived, so the close itself is due
             // now.

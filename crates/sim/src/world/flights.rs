@@ -114,7 +114,7 @@ impl<M> Flights<M> {
     }
 
     /// When the first message of `chain` arrives.
-    pub(super) fn first_arrives(&self, chain: &Chain) -> Option<Time> {
+    pub(super) fn first_arrival_time(&self, chain: &Chain) -> Option<Time> {
         let (first, _) = chain.ends?;
         self.slots[first.index()].flight.as_ref().map(|flight| flight.arrives)
     }
@@ -139,7 +139,7 @@ mod tests {
             }
         }
         assert!(flights.slots.len() < 100);
-        assert_eq!(flights.first_arrives(&other), Some(Time::from_nanos(1)));
+        assert_eq!(flights.first_arrival_time(&other), Some(Time::from_nanos(1)));
         while let Some(flight) = flights.pop(&mut one) {
             out.push(flight.id);
         }

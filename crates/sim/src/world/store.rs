@@ -139,7 +139,7 @@ impl<A: Agent> World<A> {
 
     /// Draws random damage for an agent's disk: usually one or a few entries, and less often the tail of the
     /// log, the hard state (Raft's term and vote), or everything.
-    pub(crate) fn some_damage(&self, peer: Peer, rng: &mut Rng) -> Option<Damage> {
+    pub(crate) fn random_damage(&self, peer: Peer, rng: &mut Rng) -> Option<Damage> {
         let contents = self.durable(peer)?;
         let (first, last) = (contents.first(), contents.last());
         let kind = rng.below(12);

@@ -64,7 +64,7 @@ impl<F: Files> LogStore<F> {
         self.check_not_failed()?;
         let space = self.make_room();
         self.space.unchecked_bytes = 0;
-        self.conclude(space)
+        self.fail_on_error(space)
     }
 
     fn make_room(&mut self) -> Result<Option<DiskSpace>, FileError> {
@@ -95,7 +95,7 @@ impl<F: Files> LogStore<F> {
         // Old entries only serve members that lag behind. Once the entries are much larger than the rows, it
         // is cheaper to send the rows (Ongaro's thesis, section 5.1.2).
         let bytes_max = self.space.log_bytes_max.min(USEFUL_BYTES_MIN.max(2 * rows_bytes));
-        Ok(Some(DiskSpace::new(self.space.is_full, after.free_bytes, self.log.excess(bytes_max))))
+        Ok(Some(DiskSpace::new(self.space.is_full, after.free_bytes, self.log.compaction_target(bytes_max))))
     }
 
     /// Advances the background commits, and runs any compaction that was waiting for them.

@@ -23,7 +23,7 @@ impl<F: Files> Segments<F> {
 
     /// Returns the entry up to which the log must be compacted to fit into `bytes_max`, or 0 if it fits. The
     /// last segment is never included.
-    pub(crate) fn excess(&self, bytes_max: u64) -> Index {
+    pub(crate) fn compaction_target(&self, bytes_max: u64) -> Index {
         let (mut bytes, mut upto) = (self.bytes(), Index(0));
         for (segment, next) in self.all.iter().zip(self.all.iter().skip(1)) {
             if bytes <= bytes_max {

@@ -221,7 +221,7 @@ pub(super) fn check_ports(n: usize, ports: Ports) -> anyhow::Result<()> {
             (ports.link(id)?, "other servers", "another --link-base"),
         ];
         for (port, whom, option) in wanted {
-            if !becomes_free(port) {
+            if !wait_until_free(port) {
                 return Err(PortInUse { port, id, whom, option }.into());
             }
         }
@@ -231,7 +231,7 @@ pub(super) fn check_ports(n: usize, ports: Ports) -> anyhow::Result<()> {
 
 /// Whether a port is free or becomes free shortly. The wait is needed because the previous grid's processes
 /// may still be exiting.
-fn becomes_free(port: u16) -> bool {
+fn wait_until_free(port: u16) -> bool {
     let deadline = Instant::now() + PORT_TIMEOUT;
     loop {
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {

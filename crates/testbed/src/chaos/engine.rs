@@ -35,7 +35,7 @@ impl Engine {
     }
 
     /// Enables full-disk faults.
-    pub(crate) fn fill_disks(&mut self) {
+    pub(crate) fn enable_full_disk_faults(&mut self) {
         self.full_disks = Some(FullDisks::default());
     }
 

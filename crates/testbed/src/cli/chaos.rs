@@ -185,7 +185,7 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     T::check(usize::from(servers), args, &kinds)?;
     let mut engine = args.engine.engine(T::HAS_LOG)?;
     if fills_disks {
-        engine.fill_disks();
+        engine.enable_full_disk_faults();
     }
     if (fills_disks || kinds.contains(&FaultKind::Cut)) && !args.inside {
         let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();

@@ -253,7 +253,7 @@ fn create(path: &Path) -> anyhow::Result<File> {
 
 fn shrink_failure(scenario: &dyn Scenario, failing: Plan, violation: &Violation) -> Failure {
     let bar = progress::bar("shrinking: {spinner} {pos} runs", None);
-    let shrunk = batch::quietly(|| {
+    let shrunk = batch::without_panic_messages(|| {
         shrink(
             &failing,
             violation,
@@ -283,7 +283,7 @@ fn write_trace(
         None => return Ok(0),
     };
     let mut events: Vec<Event> = Vec::new();
-    let outcome = batch::quietly(|| run_safely(scenario, plan, Some(&mut events)));
+    let outcome = batch::without_panic_messages(|| run_safely(scenario, plan, Some(&mut events)));
     // The violation gets its own timeline, next to the servers' timelines.
     if let Some(Violation { checker, at_ns, what, .. }) = outcome.violation {
         let what = What::Note { text: format!("{checker}: {what}") };

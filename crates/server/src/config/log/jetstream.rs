@@ -8,7 +8,7 @@ use ovid_log::jetstream::{Login, Server, Settings};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::{JETSTREAM, LogChoice, in_log, shared_by};
+use super::{JETSTREAM, LogChoice, in_log, shared_log_of};
 use crate::config::errors::ErrorList;
 use crate::config::tree::Node;
 use crate::config::{AgentId, Configuration, Entry, LOG_ATTR};
@@ -36,7 +36,7 @@ impl Entry {
     /// stream.
     #[doc(hidden)]
     pub fn jetstream(&self) -> Option<JetStreamChoice> {
-        let options = &shared_by(self)?.options;
+        let options = &shared_log_of(self)?.options;
         let mut choice = JetStreamChoice::of(self.attrs.0.get(LOG_ATTR)?.as_object()?).ok()??;
         let settings = &mut choice.settings;
         (settings.compact_bytes, settings.keep_after) = (options.compact_bytes, options.keep_after);

@@ -56,14 +56,14 @@ impl Core<BoxRole> {
             ListenOutcome::New(_) | ListenOutcome::Pending => return,
             ListenOutcome::Open(at) => NetworkOutcome::Listening { port, at },
             ListenOutcome::Refused(why) => {
-                self.count_not_opened(agent, port, why);
+                self.report_listen_failure(agent, port, why);
                 NetworkOutcome::NotListening { port, why }
             }
         };
         self.agents.post(agent, QueuedInput::Network(outcome));
     }
 
-    fn count_not_opened(&mut self, agent: Peer, port: PortId, why: &str) {
+    fn report_listen_failure(&mut self, agent: Peer, port: PortId, why: &str) {
         if log_throttle::should_log(&mut self.connections.not_opened) {
             let so_far = self.connections.not_opened;
             let name = self.role.agent_name(agent);
@@ -114,7 +114,7 @@ impl Core<BoxRole> {
             return self.status_port_not_opened(why, now);
         }
         for port in self.connections.ports.not_opened(listener) {
-            self.count_not_opened(port.agent, port.id, why);
+            self.report_listen_failure(port.agent, port.id, why);
             self.deliver_event(port.agent, NetworkEvent::NotListening { port: port.id, why }, now);
         }
     }

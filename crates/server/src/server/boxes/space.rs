@@ -14,7 +14,9 @@ impl Core<BoxRole> {
     pub(in crate::server) fn store_space(&mut self, log: LogId, space: DiskSpace, now: Time) {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
         let was_full = self.role.logs.space.insert(agent, space).is_some_and(|before| before.is_full);
-        let Some(local) = self.role.logs.local(agent) else { return self.tell_space(agent, space, now) };
+        let Some(local) = self.role.logs.local(agent) else {
+            return self.report_disk_space(agent, space, now);
+        };
         // Deleting data frees space only once the changed rows are written. So if space is short, write them
         // now instead of waiting for more changes.
         if (space.is_full || space.compact_upto > Index(0)) && local.has_unwritten_rows() {
@@ -23,7 +25,7 @@ impl Core<BoxRole> {
             local.compact_for_space(space.compact_upto, &mut self.outputs);
         }
         if space.is_full != was_full {
-            self.tell_space(agent, space, now);
+            self.report_disk_space(agent, space, now);
         }
     }
 
@@ -31,11 +33,11 @@ impl Core<BoxRole> {
     /// passes that report to the agent.
     pub(super) fn deliver_space(&mut self, agent: Peer, now: Time) {
         if let Some(space) = self.role.logs.space.get(&agent).copied().filter(|space| space.is_full) {
-            self.tell_space(agent, space, now);
+            self.report_disk_space(agent, space, now);
         }
     }
 
-    fn tell_space(&mut self, agent: Peer, space: DiskSpace, now: Time) {
+    fn report_disk_space(&mut self, agent: Peer, space: DiskSpace, now: Time) {
         if let Some(hosted) = self.agents.get_mut(agent).filter(|hosted| hosted.started) {
             hosted.agent.set_disk_space(space);
             self.deliver(agent, Input::Timeout, now);

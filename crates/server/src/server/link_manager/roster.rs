@@ -220,10 +220,10 @@ impl Roster {
                         let at = self.places.get(&name.ip());
                         name.port() == address.port() && at.is_some_and(|at| at.contains(&address.ip()))
                     };
-                    numbers.get(address).copied().or_else(|| number_where(names, there))
+                    numbers.get(address).copied().or_else(|| find_box_id(names, there))
                 } else {
                     let name = String::from_utf8_lossy(line.strip_prefix(b"ping ").unwrap_or_default());
-                    number_where(names, |known| known.is_named() && known.to_string() == name)
+                    find_box_id(names, |known| known.is_named() && known.to_string() == name)
                 };
                 let address = match (&said, number) {
                     (Ok(address), _) => address.to_string(),
@@ -239,7 +239,7 @@ impl Roster {
 }
 
 /// The id of the first box that satisfies `predicate`.
-fn number_where(names: &[BoxAddress], predicate: impl Fn(&BoxAddress) -> bool) -> Option<ServerId> {
+fn find_box_id(names: &[BoxAddress], predicate: impl Fn(&BoxAddress) -> bool) -> Option<ServerId> {
     names.iter().position(predicate).and_then(|index| u16::try_from(index).ok()).map(ServerId)
 }
 

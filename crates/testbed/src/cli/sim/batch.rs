@@ -36,7 +36,7 @@ pub(super) fn run(scenario: &dyn Scenario, plan: &Plan, runs: u64, jobs: usize) 
     let (next, failed_below) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
     let outcomes = Mutex::new(BTreeMap::new());
     let work = || {
-        quietly(|| {
+        without_panic_messages(|| {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 // Runs start in ascending order of seed, so stopping here never skips a seed below the
@@ -106,7 +106,7 @@ fn combine(seed: u64, outcomes: BTreeMap<u64, Outcome>, elapsed: Duration) -> Ba
 
 /// Runs `work` with panic messages suppressed on this thread, because `work` catches its panics and reports
 /// them as violations. Panics on other threads are printed as usual.
-pub(super) fn quietly<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn without_panic_messages<T>(work: impl FnOnce() -> T) -> T {
     QUIET_HOOK.call_once(|| {
         let default_hook = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {

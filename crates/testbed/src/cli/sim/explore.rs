@@ -71,7 +71,7 @@ fn default_plan(scenario: &dyn Scenario) -> Plan {
 #[expect(clippy::disallowed_methods, reason = "the report includes the speed of the search")]
 fn explore(scenario: &dyn Scenario, plan: &Plan, depth: u32) -> Option<(Exploration, f64)> {
     let started = Instant::now();
-    let found = batch::quietly(|| scenario.explore(plan, depth))?;
+    let found = batch::without_panic_messages(|| scenario.explore(plan, depth))?;
     Some((found, started.elapsed().as_secs_f64()))
 }
 

@@ -57,7 +57,7 @@ pub(super) fn run(
         out.flush()
     };
     pages::serve(at, at.to_string() == DEFAULT, &mut on_open, &mut |request| {
-        batch::quietly(|| page::answer(scenarios, (scenario, &plan), request))
+        batch::without_panic_messages(|| page::answer(scenarios, (scenario, &plan), request))
     })
 }
 

@@ -120,7 +120,7 @@ impl ServerFaults {
         match kind {
             Fault::Break => world.break_between(one, other),
             Fault::Stall => world.stall_between(one, other, lasts),
-            Fault::Partition | Fault::OneWay => self.part(world, &mut rng, &ids, kind, until),
+            Fault::Partition | Fault::OneWay => self.inject_partition(world, &mut rng, &ids, kind, until),
             Fault::Pause if world.runs(one) && !world.is_paused(one) => {
                 world.pause(one);
                 self.repairs.push((until, Repair::Resume(one)));
@@ -146,7 +146,14 @@ impl ServerFaults {
     }
 
     /// Partitions the servers into two groups, unless a partition is already active.
-    fn part(&mut self, world: &mut ServerWorld, rng: &mut Rng, ids: &[u16], kind: Fault, until: Time) {
+    fn inject_partition(
+        &mut self,
+        world: &mut ServerWorld,
+        rng: &mut Rng,
+        ids: &[u16],
+        kind: Fault,
+        until: Time,
+    ) {
         let is_cut = self.repairs.iter().any(|(_, repair)| matches!(repair, Repair::Heal(_)));
         let (one, other) = ids.split_at(rng.index(ids.len()));
         if is_cut || one.is_empty() {

@@ -256,8 +256,8 @@ impl Program {
             // The program never updates this TTL check, so it expires.
             1 => (json!({ "TTL": "2s", "Status": "passing" }), Status::Critical),
             // This check passes by the end of the run, when all daemons are running. It connects to the first
-            // daemon, which never changes its address. With network namespaces, that address reaches the
-            // host's own daemon instead.
+            // daemon's HTTP port on loopback. With network namespaces, every daemon uses that port on its own
+            // loopback interface, so the check reaches the local daemon.
             2 => (json!({ "TCP": self.hosts.http(0), "Interval": "2s" }), Status::Passing),
             _ => (json!({ "TCP": self.hosts.closed(), "Interval": "2s" }), Status::Critical),
         }

@@ -10,8 +10,8 @@
 //!
 //! This is the case if b0 is 0, the other three bytes are below 128, and b2 is divisible by 8 (which selects
 //! the varint wire type). Such a length is called *skipped* here. The second field is harmless even if the
-//! schema defines it. If the schema gives it another type, the parser drops the value. If it is the `Route`'s
-//! id or path, the real value follows and overwrites it.
+//! schema defines it. If the schema gives it another type, the parser drops the value. If b2 is the tag of
+//! the `Route`'s id or path, the parser stores b3 in that field, and later overwrites it with the real value.
 //!
 //! The length 512 is skipped too: b2 and b3 then parse as an empty length-delimited field 0. It is the only
 //! skipped length above 127 that fits into one TCP segment.

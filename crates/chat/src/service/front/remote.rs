@@ -28,7 +28,8 @@ pub(super) struct Remote {
 /// The result of starting a read.
 pub(super) enum Reading {
     Done(Messages),
-    /// The result will arrive with this token. The request has been narrowed to the range being read.
+    /// The result will arrive with this token. The second field is the part of the request that is actually
+    /// read, which excludes messages that the reader may not see.
     Later(u64, ReadRequest),
 }
 
@@ -79,9 +80,9 @@ impl Front {
     pub(in crate::service) fn decided(&mut self, turn: &mut Turn<'_>, number: u64, outcome: &Outcome) {
         let conn = self.proposer(number);
         self.applied(turn, (self.life(), number), outcome);
-        // If the client instance has been forgotten, disconnect an internal client (one that acts for an IRC
-        // or web user). Otherwise the web page would restart its message numbers at 1 with the same instance,
-        // although some shards still remember higher numbers for it.
+        // A client numbers its messages under an instance ID, which one shard may forget before the others.
+        // After `Forgotten`, an internal client (one that acts for an IRC or web user) would restart at 1
+        // under the same ID, and reuse numbers that the other shards have seen. Disconnect it instead.
         if *outcome == Outcome::Refused(Refused::Forgotten)
             && let Some(conn) = conn.filter(|conn| self.clients.get(conn).is_some_and(|it| it.is_internal))
         {

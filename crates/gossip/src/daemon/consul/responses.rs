@@ -1,4 +1,7 @@
-//! The JSON objects in Consul's responses. Filters are validated against their default values.
+//! The JSON objects in Consul's responses.
+//!
+//! They implement `Default`, so that the field names in a request's `filter` parameter can be checked against
+//! a sample object even if the response is empty.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -39,10 +39,7 @@ impl<K: Ord + Clone> Throttle<K> {
     /// Records a wrong password.
     pub(super) fn failed(&mut self, key: &K, now: Time) {
         if self.entries.len() >= ENTRIES_MAX && !self.entries.contains_key(key) {
-            self.entries.retain(|_, entry| now.since(entry.next) < FORGET_AFTER);
-            if self.entries.len() >= ENTRIES_MAX {
-                self.entries.pop_first();
-            }
+            self.evict_oldest();
         }
         let entry = self.entries.entry(key.clone()).or_insert(Entry { failures: 0, next: now });
         if now.since(entry.next) >= FORGET_AFTER {
@@ -55,6 +52,15 @@ impl<K: Ord + Clone> Throttle<K> {
     /// Records a correct password, which resets the failure count.
     pub(super) fn succeeded(&mut self, key: &K) {
         self.entries.remove(key);
+    }
+
+    /// Evicts the entries whose delays end first. Evicting many at once avoids a scan for every new key.
+    fn evict_oldest(&mut self) {
+        let mut keys: Vec<_> = self.entries.iter().map(|(key, entry)| (entry.next, key.clone())).collect();
+        let (oldest, ..) = keys.select_nth_unstable(ENTRIES_MAX / 10);
+        for (_, key) in oldest {
+            self.entries.remove(key);
+        }
     }
 }
 
@@ -117,5 +123,15 @@ mod tests {
             throttle.failed(&key, at(700_000));
         }
         assert_eq!(throttle.entries.len(), ENTRIES_MAX);
+    }
+
+    #[test]
+    fn failures_for_many_other_keys_do_not_lift_a_delay() {
+        let mut throttle = Throttle::new(1);
+        throttle.failed(&0, at(0));
+        for key in 0..2 * ENTRIES_MAX {
+            throttle.failed(&key, at(0));
+        }
+        assert_eq!(throttle.reserve(&0, at(0)), Some(at(250)));
     }
 }

@@ -128,9 +128,9 @@ fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Res
 /// Polls all servers until `is_over`, and returns the leaders seen in each term.
 fn watch(engine: &Engine, places: &[Place], is_over: &AtomicBool) -> BTreeMap<u64, BTreeSet<usize>> {
     let mut leaders: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
-    // Only ovid's own engines are polled, because the others may report a leader together with a term in
-    // which it did not lead.
-    let mut keep_polling = matches!(engine, Engine::Ours | Engine::Rows);
+    // Only these engines are polled, because the others may report a leader together with a term in which it
+    // did not lead.
+    let mut keep_polling = matches!(engine, Engine::Ours | Engine::Rows | Engine::Counter(_));
     while keep_polling {
         // Poll once more after `is_over` is set. A frozen server delays a whole round of polling, so the
         // previous round may have missed the last leader.

@@ -178,13 +178,14 @@ class Build(InSandbox):
 class Paces(InSandbox):
     def test_correct_at_the_labs_pace_counts_and_is_marked(self) -> None:
         late = (
-            "import sys, time; sys.argv[0] = 'server.py'; sys.path.insert(0, '.')\n"
+            "import sys; sys.argv[0] = 'server.py'; sys.path.insert(0, '.')\n"
             "import server\n"
             "class Late(server.Server):\n"
+            "    is_ready_pace = False\n"
             "    def take_command(self, master, line):\n"
-            "        if not line.startswith(b'broadcast') or time.monotonic() > began + 2:\n"
+            "        self.is_ready_pace |= line.startswith(b'alive')\n"
+            "        if not (self.is_ready_pace and line.startswith(b'broadcast')):\n"
             "            super().take_command(master, line)\n"
-            "began = time.monotonic()\n"
             "Late(*map(int, sys.argv[1:])).run()\n"
         )
         submission = write_submission(self.folder / "submission", 'exec python3 late.py "$@"')

@@ -15,7 +15,9 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 GRADER = CHECKOUT / "grading" / "grading.py"
 EXAMPLES = CHECKOUT / "examples" / "submissions"
 CORRECT_SERVER = EXAMPLES / "correct" / "server.py"
-PATIENCE_SECONDS = 150
+# Detects hangs, not slowness. The largest job takes 30 CPU seconds, and may get a tenth of a core while other tests
+# run. It must stay below the 600 s for which some tests' servers sleep.
+PATIENCE_SECONDS = 450
 
 TWO_SERVERS = "0 start 2 10000\n1 start 2 10001\n"
 SCRIPTS = {

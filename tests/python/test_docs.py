@@ -19,7 +19,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from grading_support import wait_for
+from grading_support import PATIENCE_SECONDS, wait_for
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 OVID = Path(os.environ.get("OVID_BIN") or CHECKOUT / "target" / "debug" / "ovid")
@@ -38,7 +38,6 @@ PAGES = [
     "docs/run/herd.md",
 ]
 PART = re.compile(r"^(<!-- not run: [^\n]+ -->\n)?```(\w*)\n(.*?)^```$|^#+ [^\n]*", re.MULTILINE | re.DOTALL)
-LIMIT_SECONDS = 180
 
 
 class Reader:
@@ -93,7 +92,7 @@ class Reader:
             with tempfile.TemporaryFile("w+") as output:
                 process = self.start(f"{command}\npwd >~/.folder", output)
                 try:
-                    process.wait(LIMIT_SECONDS)
+                    process.wait(PATIENCE_SECONDS)
                 except subprocess.TimeoutExpired:
                     os.killpg(process.pid, signal.SIGKILL)
                     raise
@@ -114,7 +113,7 @@ class Reader:
         for process in running:
             os.killpg(process.pid, signal.SIGTERM)
         for process in running:
-            process.wait(LIMIT_SECONDS)
+            process.wait(PATIENCE_SECONDS)
         assert not ended, f"ended before Ctrl-C: {ended}"
 
 

@@ -150,9 +150,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Sends a `PROBE` to a random node from the passive view or the memory. The root also probes one of the
-    /// contacts through which it joined the overlay. Other nodes probe a contact only rarely, because many
-    /// nodes share the same contacts.
+    /// Sends a `PROBE` to a random node from the passive view or from `self.memory`, the reserve of further
+    /// IDs. The root also probes one of the contacts through which it joined the overlay. Other nodes probe a
+    /// contact only rarely, because many nodes share the same contacts.
     fn probe(&mut self, now: Time) {
         let Some(island) = self.settled_island(now) else { return };
         if self.active.is_empty() {
@@ -206,9 +206,9 @@ impl<I: Id> HyParView<I> {
 /// hop.
 const NAME_EXPIRY_PERIODS: u32 = 20;
 
-/// A restarted root that hears one of its earlier beats resumes from that beat, unless the beat is at least
-/// this far ahead of its current one. No root can have run long enough to get that far, so such a beat must
-/// be forged. Accepting it could exhaust the counter.
+/// A root may hear a beat from before its restart that is higher than its current beat. It then continues
+/// from the higher beat, unless the difference is at least this large. No root can have run long enough to
+/// get that far, so such a beat must be forged. Accepting it could exhaust the counter.
 const BEATS_AHEAD_MAX: u64 = 1 << 32;
 
 /// The number of periods for which an expired name is ignored.

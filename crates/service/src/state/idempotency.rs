@@ -127,6 +127,6 @@ pub(super) fn size(at: &ReplyKey, reply: &Reply) -> usize {
 }
 
 const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The maximum number of expired replies removed per record. It is more than a batch can add, so that expiry
-/// keeps up, but small enough not to stall the event loop.
+/// The maximum number of expired replies removed per record. The commands in one record add fewer replies
+/// than this, so expiry keeps up. The limit prevents expiry from stalling the event loop.
 const EXPIRED_PER_RECORD: usize = 1024;

@@ -33,8 +33,8 @@ pub(super) struct Secret {
     pub(super) author: PersonId,
     /// All members except the author.
     pub(super) members: BTreeSet<PersonId>,
-    /// The removed users. `None` if the node was paused, because it then writes the message later, when it
-    /// may know of further removals.
+    /// The removed users. `None` if the author's node was paused. Such a node writes the message only after
+    /// it resumes, and may know of further removals by then.
     pub(super) removed: Option<BTreeSet<PersonId>>,
 }
 

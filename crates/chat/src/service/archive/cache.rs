@@ -1,6 +1,7 @@
 //! A message cache for the archive writer of a sharded chat. That writer runs on a front (a client-facing
-//! agent), whose state holds no messages. Reading them from the shards would cost each transaction one round
-//! trip per conversation, so the front caches new messages until they are archived.
+//! agent), whose state holds no messages. The front therefore caches new messages until they are archived.
+//! Otherwise each database transaction would have to fetch them from the shards, with one round trip per
+//! conversation.
 
 use std::collections::BTreeMap;
 

@@ -8,8 +8,8 @@ use super::super::model::Service;
 pub(super) struct Names {
     /// Keyed by lowercase name.
     named: BTreeMap<String, Named>,
-    /// The directory's index at the most recent change that removed the last instance of a name. Unknown
-    /// names report this index, so that a name's index does not decrease when the name disappears.
+    /// The directory's index (its change counter) when a name last disappeared from the table. `index_of`
+    /// returns it for unknown names, so that a name's index does not decrease when the name disappears.
     vanished: u64,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The node declares which items the relays should hold in a topic ([`Relays::hold`]). This module then
 //! uploads the missing items and deletes the obsolete ones. Each relay lists the node's items at login, so
-//! the node does not have to persist that list, and uploads any lost items again.
+//! the node does not have to persist that list. If a relay has lost an item, the node uploads it again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv6Addr, SocketAddr};

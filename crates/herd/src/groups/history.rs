@@ -4,7 +4,7 @@
 //! **Rules.**
 //! - A message is shown once. It normally waits until its predecessors, the messages that its author had
 //!   seen, have been shown.
-//! - The wait ends early once this follower has every message that some neighbour has. Predecessors that are
+//! - The wait ends early once this follower has caught up with one of its neighbours. Predecessors that are
 //!   still missing then count as lost ([`History::release`]). Otherwise the wait ends after a timeout.
 //! - Followers keep the most recent messages, limited by count, size and age. No author may use more than
 //!   half of the capacity. All followers order messages identically, so followers with the same limits keep

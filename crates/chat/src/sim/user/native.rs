@@ -268,7 +268,7 @@ impl Native {
         }
     }
 
-    /// Records login requests and acknowledgements in the client's output.
+    /// Records the login requests and acknowledgements that the client sends.
     fn record_frames(&self, bytes: &[u8]) {
         let (frames, _) = LengthFrames::split(bytes, FRAME_BYTES_MAX).expect("frames of usual lengths");
         for frame in frames {
@@ -338,8 +338,8 @@ impl Native {
     }
 }
 
-/// The user's name for a message's conversation: the other user or the group, followed by `@tag` if it is in
-/// another cluster.
+/// The name of a message's conversation, as `user` sees it: the other user or the group, followed by `@tag`
+/// if it is in another cluster.
 fn conversation_of(user: &str, message: &Message) -> String {
     let other = if message.r#type() == message::Type::Group || message.sender_id == user {
         &message.receiver_id

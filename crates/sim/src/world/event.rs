@@ -17,7 +17,7 @@ pub(super) enum Event {
         peer: Peer,
         generation: u32,
     },
-    /// The first message in one direction of a link arrives. `from_high` says whether the sender is the agent
+    /// The next message in one direction of a link arrives. `from_high` says whether the sender is the agent
     /// with the higher number.
     Lane {
         link: LinkId,
@@ -132,7 +132,7 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// An operating system command or outgoing HTTP request that an agent started finishes.
+    /// An agent's operating system command or outgoing HTTP request finishes.
     Ran {
         peer: Peer,
         number: u64,

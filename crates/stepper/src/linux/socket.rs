@@ -25,7 +25,7 @@ impl Address {
         matches!(self.family()?, libc::AF_INET | libc::AF_INET6).then_some(port)
     }
 
-    /// Changes an address that has a [`port`](Self::port).
+    /// Sets the port. The address must be an IPv4 or IPv6 address.
     pub(super) fn set_port(&mut self, port: u16) {
         self.0[2..4].copy_from_slice(&port.to_be_bytes());
     }

@@ -56,7 +56,7 @@ class CommandsTest(AgentCase):
             ('node_name = "a/b"', 2, "node_name: expected 1 to 128 bytes"),
             ("ports { https = 9309 }", 2, "needs cert_file"),
             ('encrypt = "" retry_join = ["a"]', 0, "encrypt is missing"),
-            ('client_addr = "0.0.0.0"', 0, "needs --token"),
+            ('client_addr = "0.0.0.0"', 0, "other hosts, pass --token"),
         ]:
             self.anna.write("z.hcl", text)
             result = run(OVID, "gossip", "validate", self.anna.folder)

@@ -152,9 +152,10 @@ impl Experiment {
         let mut table = Table::new(["", "median", "worst"]);
         for level in (self.levels)(setup) {
             for what in samples.values().keys() {
+                let metric = label_of(what);
                 let label = match self.level {
-                    "" => what.clone(),
-                    level_text => format!("{}: {what}", level_text.replace("{}", &level.to_string())),
+                    "" => metric.to_owned(),
+                    level_text => format!("{}: {metric}", level_text.replace("{}", &level.to_string())),
                 };
                 let [median, worst] = [samples.median(what, *level), samples.max(what, *level)].map(cell);
                 table.row([label, median, worst]);
@@ -243,6 +244,24 @@ fn traffic_since(network: &Network, (traffic, start): (Traffic, Time)) -> Vec<Sa
 /// Creates a sample. `what` is also its key in the JSON output. `Experiment::run` fills in the level.
 fn measured(what: &str, value: f64) -> Sample {
     Sample::new(what, 0, value)
+}
+
+/// A metric's label in the table. The JSON keys cannot be reworded, because programs depend on them.
+fn label_of(key: &str) -> &str {
+    match key {
+        "s until all members have it" => "time to reach all members, s",
+        "s until all know that a killed member is dead" => "time until all members detect a crash, s",
+        "living members that were called dead" => "live members declared dead",
+        "s that one was called dead at most" => "longest time a live member was considered dead, s",
+        "% of the paused members called dead" => "paused members declared dead, %",
+        "other members called dead" => "other members declared dead",
+        "s until all are known to be alive again" | "s until all know that all are alive" => {
+            "time until all members see each other again, s"
+        }
+        "IP bytes that a member sends in a second" => "IP bytes sent per member per second",
+        "packets that a member sends in a second" => "packets sent per member per second",
+        _ => key,
+    }
 }
 
 /// Converts to seconds. A timeout counts as infinity.

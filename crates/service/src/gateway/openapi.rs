@@ -27,7 +27,7 @@ pub(super) fn document<S: StateMachine>(needs_token: bool) -> HttpResponse {
     let mut parameters = vec![
         parameter("stale", "query", "boolean", "Accept an outdated answer, which needs no quorum"),
         parameter("wait", "query", "number", &wait),
-        parameter("etag", "query", "string", "The ETag of the answer that has to change"),
+        parameter("etag", "query", "string", "With `wait`, the query waits until its ETag differs from this"),
     ];
     parameters.extend(S::KEY.map(|_| parameter("key", "query", "string", "The key of the state to read")));
     let has_body = serde_json::from_str::<S::Query>("null").is_err();

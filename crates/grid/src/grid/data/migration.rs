@@ -280,10 +280,10 @@ mod tests {
     fn only_the_box_at_a_shards_position_migrates_its_log() {
         let fields = r#""replicas": 2, "shards": 2"#;
         for (name, on, remedy) in [
-            ("store", 2, "inherit: put 127.0.0.1:2 at position 1"),
-            ("store-1", 2, "inherit: put 127.0.0.1:2 at position 1"),
-            ("store-2", 2, "inherit: move them away"),
-            ("store-2.s2", 1, "inherit: put 127.0.0.1:1 at position 2"),
+            ("store", 2, "would use: put 127.0.0.1:2 at position 1"),
+            ("store-1", 2, "would use: put 127.0.0.1:2 at position 1"),
+            ("store-2", 2, "would use: move them away"),
+            ("store-2.s2", 1, "would use: put 127.0.0.1:1 at position 2"),
         ] {
             let folder = tempfile::tempdir().expect("a folder");
             write_local(&folder.path().join(format!("{name}.local")), 3);

@@ -219,7 +219,7 @@ fn a_restore_to_a_time_before_resharding_names_the_number_of_shards() {
     assert_refused(&verify, "store.s2 in copies: the log has no complete backup");
 }
 
-/// A symbolic link stands in for the mounted share.
+/// The test simulates mounting the share by creating a symbolic link.
 #[test]
 fn the_backup_follows_a_share_that_is_mounted_late_or_replaced() {
     let attrs = r#"{"log": "local", "backup": {"to": "mnt/shop", "every_ms": 50}}"#;

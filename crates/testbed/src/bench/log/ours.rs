@@ -168,8 +168,8 @@ impl Wire for LineWire {
     }
 
     fn collect_indexes(&mut self) {
-        // The counter responds with a key's new count instead of a log index. Counts can stand in for indexes
-        // only if there is a single key, because different keys can have the same count.
+        // The counter responds with a key's new count instead of a log index. Different keys can have the
+        // same count, so a count identifies a record only if there is a single key.
         self.indexes = self.keys.is_none_or(|keys| keys == 1).then(Vec::new);
     }
 

@@ -19,7 +19,8 @@
 //!   it without counting members under repair. The damaged member votes again only when it has the log up to
 //!   that no-op. By then it has every entry that it may have acknowledged, and no candidate that it may have
 //!   voted for can still win (based on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
-//!   Storage", FAST 2018).
+//!   Storage", FAST 2018). A member that has lost entries which it acknowledged is repaired in the same way.
+//! - A leader steps down if it cannot commit, even while a majority answers its heartbeats.
 //! - A follower whose link to the leader breaks starts an election without waiting for the full election
 //!   timeout.
 //! - The election timeout grows after each failed election, so a leader is elected even if persisting a
@@ -66,6 +67,7 @@ mod sessions;
 pub mod sim;
 mod snapshot;
 mod space;
+mod stall;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,6 +97,7 @@ pub use self::rules::RuleSwitches;
 use self::sessions::Sessions;
 use self::snapshot::Incoming;
 use self::space::{SPACE_REPORT, Space};
+use self::stall::Stall;
 use self::status::Counters;
 use crate::replicated::{ChangeError, Goal, LogInput, LogOutbox, LogOutput, MemberId, ReplicatedLog, Status};
 
@@ -128,6 +131,7 @@ pub struct Raft {
     election: Election,
     follower: FollowerState,
     leadership: Option<Box<Leadership>>,
+    stall: Stall,
     up: BTreeSet<MemberId>,
 
     proposals: Proposals,
@@ -176,6 +180,8 @@ struct FollowerState {
     agreed: Index,
     /// The last entry that this member has reported to the leader as durable.
     acknowledged: Index,
+    /// The last entry that this term's leader has confirmed as durable on this member.
+    confirmed: Index,
 }
 
 /// The records and messages to send together at the end of the event loop iteration.
@@ -243,6 +249,7 @@ impl Raft {
             election: Election::default(),
             follower: FollowerState::default(),
             leadership: None,
+            stall: Stall::default(),
             up: BTreeSet::new(),
             proposals,
             pending_reads: PendingReads::default(),
@@ -285,6 +292,7 @@ impl Raft {
         if !matches!(self.phase, Phase::Running) {
             return self.on_input_while_stopped(input);
         }
+        let before = (self.term, self.committed);
         match input {
             LogInput::Recovered(_) | LogInput::Start => {}
             LogInput::Timeout => self.on_timeout(),
@@ -312,6 +320,17 @@ impl Raft {
         self.apply_committed();
         self.request_rows();
         self.log.shrink();
+        self.assert_invariants(before);
+    }
+
+    /// Stops the process before a broken state can reach the disk or another member. The arguments are the
+    /// term and the commit index before the last input.
+    fn assert_invariants(&self, (term, committed): (Term, Index)) {
+        assert!(self.term >= term, "the term fell from {term} to {}", self.term);
+        assert!(self.committed >= committed, "the commit index fell from {committed} to {}", self.committed);
+        let indexes = [self.applying.rows.kept(), self.applying.applied, self.committed, self.log.last()];
+        assert!(indexes.is_sorted(), "snapshot, applied, committed and last are out of order: {indexes:?}");
+        assert!(!self.leads() || self.repair.is_none(), "a member under repair leads");
     }
 
     /// Handles an input before `Start` or after a failure.

@@ -13,6 +13,7 @@ mod full_disks;
 mod injector;
 pub mod members;
 pub mod network;
+mod rollback;
 pub mod servers;
 pub mod workers;
 

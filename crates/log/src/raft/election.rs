@@ -250,8 +250,10 @@ impl Raft {
 
     /// Enters `term`, with no vote and no known leader. The caller must persist the hard state.
     pub(super) fn set_term(&mut self, term: Term) {
+        assert!(term > self.term, "a member must not forget its vote in term {term}");
         self.term = term;
         self.voted_for = None;
+        self.follower.confirmed = Index(0);
         self.follower.agreed = self.committed;
         self.follower.acknowledged = Index(0);
         self.step_down();

@@ -43,6 +43,7 @@ impl Raft {
         if append.prev > base && self.log.term(append.prev) != Some(append.prev_term)
             || append.prev == base && self.log.term(base) != Some(append.prev_term)
         {
+            self.detect_rollback(append.prev);
             let rejection = self.rejection(append.prev);
             return self.send_when_durable(from, Message::Rejected(rejection));
         }
@@ -117,6 +118,8 @@ impl Raft {
     }
 
     pub(super) fn truncate(&mut self, from: Index) {
+        assert!(!self.leads(), "a leader only appends (Raft, figure 3)");
+        assert!(from > self.committed, "entry {from} is committed, and must not be truncated");
         self.log.truncate(from);
         self.disk.truncate(from);
         self.write(Write::Truncate { from });
@@ -147,6 +150,10 @@ impl Raft {
         if !self.accept_leader(from, term) {
             let rejection = self.rejection(Index(0));
             return self.send_when_durable(from, Message::Rejected(rejection));
+        }
+        self.follower.confirmed = self.follower.confirmed.max(committed);
+        if committed > self.log.last() {
+            self.detect_rollback(committed);
         }
         self.agree(Index(0), committed);
         if round > 0 {

@@ -107,7 +107,7 @@ impl Log {
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        debug_assert_eq!(entry.index.0, self.last.0 + 1, "entries must be consecutive");
+        assert_eq!(entry.index.0, self.last.0 + 1, "entries must be consecutive");
         if entry.term != self.last_term() {
             self.runs.push((entry.index, entry.term));
         }

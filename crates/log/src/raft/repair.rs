@@ -12,6 +12,12 @@
 //! because the majority that elected the leader had that entry. A candidate that received the forgotten vote
 //! can no longer win. It got the vote before the no-op existed, so its log lacks the no-op, and every
 //! majority includes a member that has the no-op and will not vote for that candidate.
+//!
+//! **Rollback.** An older copy of the disk looks intact, so only the leader can reveal the loss. The commit
+//! index in its heartbeats never exceeds what the receiver has acknowledged, and a member that lacks such an
+//! entry starts a repair. Without that evidence, as after a change of the leader, the member catches up like
+//! one that was merely down. If it votes before it has caught up, it can help to elect a leader that lacks a
+//! committed entry. No protocol can prevent that and still restart after a power failure.
 
 use ovid_agent::{Index, Term};
 
@@ -21,7 +27,7 @@ use super::membership::{Membership, Memberships};
 use super::message::Message;
 use super::progress::Flow;
 use super::{Phase, Raft};
-use crate::replicated::MemberId;
+use crate::replicated::{LogOutput, MemberId};
 
 /// A repair in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +44,21 @@ impl Raft {
     pub(super) fn begin_repair(&mut self, members_lost: bool) {
         self.counters.repairs += 1;
         self.repair = Some(Repair { nonce: self.rng.number(), members_lost, target: None });
+    }
+
+    /// Called if this log lacks the leader's entry `missing`. Starts a repair if this member has acknowledged
+    /// that entry.
+    pub(super) fn detect_rollback(&mut self, missing: Index) {
+        if missing > self.follower.confirmed || self.repair.is_some() || !self.rules.damage_is_repaired {
+            return;
+        }
+        self.out.push(LogOutput::Warning(format!(
+            "this server acknowledged entry {missing} but no longer has it, so its data folder is probably an \
+             older copy: it votes again once it has copied the log from the leader"
+        )));
+        self.begin_repair(false);
+        self.persist();
+        self.request_repair();
     }
 
     /// Asks the leader for the repair target, unless it is already known.

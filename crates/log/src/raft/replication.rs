@@ -16,6 +16,7 @@ use crate::replicated::{ChangeError, LogOutput, MemberId};
 impl Raft {
     /// Becomes the leader after winning an election.
     pub(super) fn become_leader(&mut self) {
+        assert!(!self.leads(), "a member is elected at most once in term {}", self.term);
         self.out.note(|| format!("raft: became leader term={}", self.term));
         self.counters.leaderships += 1;
         self.follower.leader = Some(self.id);
@@ -24,6 +25,7 @@ impl Raft {
         self.follower.acknowledged = Index(0);
         let first = Index(self.log.last().0 + 1);
         self.leadership = Some(Box::new(Leadership::new(first)));
+        self.stall.restart();
         self.sync_progress();
         self.append(Payload::NoOp.to_bytes());
         self.send_heartbeats();
@@ -84,9 +86,8 @@ impl Raft {
     /// Sends heartbeats and does the leader's other periodic work.
     pub(super) fn send_heartbeats(&mut self) {
         self.heartbeat_at = Some(self.now + self.options.heartbeat);
-        if !self.check_quorum() {
-            // A leader that cannot reach a majority steps down, so that clients do not wait for it (thesis,
-            // section 6.2).
+        if let Some(why) = self.reason_to_step_down() {
+            self.out.push(LogOutput::Warning(format!("the leader steps down, because {why}")));
             self.follower.last_contact = None;
             return self.step_down();
         }
@@ -94,15 +95,6 @@ impl Raft {
         self.resend_snapshots();
         self.advance_change();
         self.drop_removed_members();
-    }
-
-    fn check_quorum(&self) -> bool {
-        let timeout = self.options.election * 2;
-        let Some(leadership) = &self.leadership else { return false };
-        self.members.latest().has_quorum(|id| {
-            let is_in_contact = |progress: &Progress| self.now.since(progress.last_contact) < timeout;
-            id == self.id || leadership.progress.get(&id).is_some_and(is_in_contact)
-        })
     }
 
     pub(super) fn begin_round(&mut self) {
@@ -346,7 +338,11 @@ impl Raft {
             Flow::Replicate => rejection.prev > progress.matched,
             Flow::Snapshot(_) => false,
         };
-        if is_current {
+        // A member that rejects the entry at its match index has been rolled back. Repeating the probe at once
+        // would not help: the next heartbeat makes it ask for a repair.
+        let is_rolled_back =
+            !rejection.repairing && progress.matched > Index(0) && rejection.prev == progress.matched;
+        if is_current && !is_rolled_back {
             progress.probe_from(next);
             self.counters.rejected += 1;
             self.batch.is_due = true;
@@ -415,6 +411,7 @@ impl Raft {
     }
 
     pub(super) fn commit(&mut self, upto: Index) {
+        assert!(upto <= self.log.last(), "entry {upto} is committed, but it is not in the log");
         self.committed = upto;
         self.members.commit(upto);
     }

@@ -11,6 +11,7 @@
 mod counter;
 mod logs;
 mod replies;
+mod rollback;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -30,6 +31,7 @@ use ovid_trace::Event;
 use self::counter::{Counter, Feed};
 use self::logs::{Completeness, Durable, Matching};
 use self::replies::{Acknowledged, CommittedRecords, Progress, SameRecords};
+use self::rollback::Rollbacks;
 use self::watch::{OneLeader, SharedViews, Views, Watch};
 use super::{Options, Raft, Reads, RuleSwitches};
 use crate::replicated::{Identity, LOG_ROUTE, MemberId, Replicated};
@@ -86,6 +88,7 @@ struct Cluster {
     severity: Option<Severity>,
     members: Rc<[MemberId]>,
     moves: AddressSwaps,
+    rollbacks: Option<Rollbacks>,
     views: SharedViews,
     feed: Feed,
     records: CommittedRecords,
@@ -197,6 +200,7 @@ impl Cluster {
         let members = names(parameters.servers).iter().map(|name| MemberId::of(name)).collect();
         let moves = AddressSwaps::of(plan, parameters.servers);
         Self {
+            rollbacks: (plan.faults.contains(&Fault::Damage) && !parameters.changes).then(Rollbacks::default),
             parameters,
             rules,
             checks_identity: true,
@@ -272,7 +276,9 @@ impl Service for Cluster {
             && exchange(self, world, &self.moves.addresses.clone(), pair)
         {
             self.views.borrow_mut().exchange(pair);
+            self.rollbacks.iter_mut().for_each(Rollbacks::forget_copy);
         }
+        self.copy_or_roll_back(world, rng);
     }
 
     fn last_act(&mut self, world: &mut World<Node>) {

@@ -23,6 +23,8 @@ pub struct Contents {
     suspect: bool,
     /// Whether the disk was wiped and has not been written since.
     emptied: bool,
+    /// After a rollback, the term and index of the last entry that the disk had before.
+    rolled_back_from: Option<(Term, Index)>,
     rows: SortedMap<Bytes, Bytes>,
     received: Vec<Row>,
     parts_received: u64,
@@ -103,7 +105,17 @@ impl Contents {
 
     /// Whether nothing is damaged or lost.
     pub fn is_whole(&self) -> bool {
-        self.damaged.is_empty() && !self.suspect && !self.state_lost && !self.emptied
+        let has_caught_up = self.rolled_back_from.is_none_or(|before| self.end() >= before);
+        self.damaged.is_empty() && !self.suspect && !self.state_lost && !self.emptied && has_caught_up
+    }
+
+    /// The term and index of the last entry, which is how Raft compares logs.
+    pub fn end(&self) -> (Term, Index) {
+        (self.entries.back().map_or(self.base.1, |entry| entry.term), self.last())
+    }
+
+    pub(super) fn roll_back(&mut self, copy: Self) {
+        *self = Self { rolled_back_from: self.rolled_back_from.max(Some(self.end())), ..copy };
     }
 
     /// The recovery summary that an agent receives when it starts.

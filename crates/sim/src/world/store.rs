@@ -122,6 +122,19 @@ impl<A: Agent> World<A> {
         done
     }
 
+    /// Replaces the disk of a crashed agent with `copy`, an earlier result of [`World::durable`], as restoring
+    /// a virtual machine does. The agent finds no sign of damage.
+    ///
+    /// # Panics
+    /// If the agent is running.
+    pub fn roll_back(&mut self, peer: Peer, copy: Contents) {
+        assert!(!self.is_alive(peer), "agent {peer} is running, so its disk cannot be rolled back");
+        let Some(store) = self.store_mut(peer) else { return };
+        store.durable.roll_back(copy);
+        store.seen = store.durable.clone();
+        self.trace_event(peer, |_| What::Note { text: "its disk is replaced by an older copy".to_owned() });
+    }
+
     /// Swaps the disks of two crashed agents, to model servers that restart at each other's address.
     ///
     /// # Panics

@@ -16,8 +16,8 @@ pub enum FaultKind {
     Freeze,
     /// One server's network link is cut, and later restored.
     Cut,
-    /// SIGKILL to one server, whose data is deleted before it restarts. To avoid losing the last copy of a
-    /// record, the deletion is skipped unless all servers have complete data.
+    /// SIGKILL to one server, whose data is deleted or replaced by an older copy before it restarts. To avoid
+    /// losing the last copy of a record, the data is kept unless all servers have complete data.
     Wipe,
     /// One server gets a new address. This applies only to the gossip daemon, since the members of a
     /// replicated log have fixed addresses.

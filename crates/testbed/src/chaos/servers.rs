@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use super::Progress;
 use super::faults::{Fault, FaultKind, FaultSchedule};
 use super::injector::Injector;
 use super::network::Network;
+use super::rollback::Copies;
 use crate::bench::groups::Group;
 
 /// The command that starts a server.
@@ -48,6 +50,9 @@ pub struct Servers {
     network_links: Option<NetworkLinks>,
     /// The servers' disks. Empty if no disk may be wiped.
     disks: Vec<Disk>,
+    /// `None` unless disks may be rolled back.
+    copies: Option<Copies>,
+    is_rolled_back: bool,
 }
 
 /// The network links of the servers.
@@ -62,7 +67,16 @@ impl Servers {
     /// Creates the servers without starting them.
     pub fn new(folder: &Path, launches: Vec<Launch>, network_links: Option<NetworkLinks>) -> Self {
         let running = launches.iter().map(|_| None).collect();
-        Self { program: None, launches, running, folder: folder.to_owned(), network_links, disks: Vec::new() }
+        Self {
+            program: None,
+            launches,
+            running,
+            folder: folder.to_owned(),
+            network_links,
+            disks: Vec::new(),
+            copies: None,
+            is_rolled_back: false,
+        }
     }
 
     /// Allows faults that wipe these disks.
@@ -105,6 +119,13 @@ impl Servers {
         ending: &AtomicBool,
         progress: &Progress<'_>,
     ) -> anyhow::Result<Vec<(FaultKind, u64)>> {
+        // A disk that another writer fills is a mount point, and may have no room for the copy.
+        let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+        let is_plain = self
+            .disks
+            .iter()
+            .all(|disk| device(&disk.data).is_none_or(|it| Some(it) == device(&self.folder)));
+        self.copies = (faults.kinds().contains(&FaultKind::Wipe) && is_plain).then(Copies::default);
         let counts = self.apply(faults.steps(1), duration, || ending.load(Ordering::Relaxed), progress);
         let counts = counts.inspect_err(|_| ending.store(true, Ordering::Relaxed))?;
         Ok(faults.kinds().iter().map(|kind| (*kind, counts.get(kind).copied().unwrap_or(0))).collect())
@@ -158,22 +179,66 @@ impl Servers {
     }
 }
 
+/// The loss of data.
+impl Servers {
+    fn copy_data(&mut self, server: usize) -> anyhow::Result<()> {
+        let (Some(copies), Some(disk)) = (&mut self.copies, self.disks.get(server)) else { return Ok(()) };
+        let to = self.folder.join("copies").join(&self.launches[server].name);
+        copies.take(server, &disk.data, to).with_context(|| format!("cannot copy {}", disk.data.display()))
+    }
+
+    /// Kills a server, and rolls its data back or deletes it. Only a leader can detect a rollback, so the data
+    /// of a server that leads is always deleted.
+    fn lose_data(&mut self, server: usize) -> anyhow::Result<()> {
+        let is_redundant = self.disks.len() > 2 && self.disks().all(|(disk, host)| disk.is_complete(host));
+        let follows = self.status(server).is_some_and(|status| !status.contains("standing=leader"));
+        self.kill(server);
+        self.is_rolled_back = false;
+        if is_redundant {
+            let data = &self.disks[server].data;
+            wipe(data)?;
+            if let Some(copies) = self.copies.as_mut().filter(|_| follows) {
+                let restored = copies.restore(server, data);
+                self.is_rolled_back =
+                    restored.with_context(|| format!("cannot restore {}", data.display()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Delays the next fault until a server that was rolled back has heard from its leaders.
+    fn await_leader(&self, server: usize) {
+        let has_leaders = |status: String| {
+            let logs = status.split("standing=").skip(1);
+            let is_led =
+                |log: &str| log.starts_with("standby") || log.split(' ').nth(2) != Some("leader=none");
+            status.contains("standing=") && logs.into_iter().all(is_led)
+        };
+        for _ in 0..50 {
+            std::thread::sleep(Duration::from_millis(100));
+            if self.status(server).is_some_and(has_leaders) {
+                return;
+            }
+        }
+    }
+
+    fn status(&self, server: usize) -> Option<String> {
+        self.disks().nth(server).and_then(|(disk, host)| disk.status(host).ok())
+    }
+}
+
 impl Injector for Servers {
     type Fault = Fault;
 
     fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
         match fault {
-            Fault::Kill(servers) => servers.iter().for_each(|server| self.kill(*server)),
+            Fault::Kill(servers) => {
+                servers.iter().for_each(|server| self.kill(*server));
+                servers.iter().try_for_each(|server| self.copy_data(*server))?;
+            }
             Fault::Freeze(server) => self.signal(*server, Signal::STOP)?,
             Fault::Cut(server) => self.change_link(*server, Network::cut)?,
-            Fault::Wipe(server) => {
-                let is_redundant =
-                    self.disks.len() > 2 && self.disks().all(|(disk, host)| disk.is_complete(host));
-                self.kill(*server);
-                if is_redundant {
-                    wipe(&self.disks[*server].data)?;
-                }
-            }
+            Fault::Wipe(server) => self.lose_data(*server)?,
         }
         Ok(())
     }
@@ -183,7 +248,13 @@ impl Injector for Servers {
             Fault::Kill(servers) => servers.iter().try_for_each(|server| self.start(*server)),
             Fault::Freeze(server) => self.signal(*server, Signal::CONT),
             Fault::Cut(server) => self.change_link(*server, Network::connect),
-            Fault::Wipe(server) => self.start(*server),
+            Fault::Wipe(server) => {
+                self.start(*server)?;
+                if self.is_rolled_back {
+                    self.await_leader(*server);
+                }
+                Ok(())
+            }
         }
     }
 

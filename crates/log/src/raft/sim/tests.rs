@@ -44,7 +44,7 @@ fn tuned(rules: RuleSwitches, tune: fn(&mut Plan, &mut Cluster), seed: u64) -> O
     let mut plan = plan(seed);
     // Choose the cluster's parameters with all faults enabled. Only then narrow the plan to the faults that
     // matter for the disabled rule.
-    let mut cluster = Cluster::new(&plan, rules);
+    let mut cluster = Cluster { rollbacks: None, ..Cluster::new(&plan, rules) };
     tune(&mut plan, &mut cluster);
     run_service(&mut cluster, &plan, None).violation
 }
@@ -134,6 +134,19 @@ fn the_correct_raft_keeps_its_guarantees() {
 }
 
 const SEEDS: u64 = 20;
+
+#[test]
+fn members_recover_from_rolled_back_disks() {
+    let mut count = 0;
+    for seed in 1..=12 {
+        let plan = Plan { faults: [Fault::Damage].into(), servers: 3, ..plan(seed) };
+        let mut cluster = Cluster::new(&plan, RuleSwitches::ALL);
+        let violation = run_service(&mut cluster, &plan, None).violation;
+        assert_eq!(violation, None, "{}", replay_command("ovid", &RaftScenario, &plan));
+        count += cluster.rollbacks.map_or(0, |rollbacks| rollbacks.count);
+    }
+    assert!(count >= 5, "only {count} disks were rolled back");
+}
 
 #[test]
 fn the_correct_raft_passes_the_runs_that_expose_the_variants() {

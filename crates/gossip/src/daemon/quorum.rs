@@ -110,6 +110,7 @@ impl Quorum {
                 peers,
                 forming_error: String::new(),
                 rivals: SortedSet::new(),
+                is_joining: false,
             },
             links: Links::new(name, size.is_some(), secret.derived(b"links")),
             client: Client::new(&mut Rng::new(seed), TIMING),

@@ -121,6 +121,13 @@ impl Contacts {
         self.contacts.iter().filter_map(|contact| contact.member)
     }
 
+    /// Whether the operator has named other members to join through, and none of them has responded.
+    pub(super) fn are_all_silent(&self) -> bool {
+        let mut named =
+            self.contacts.iter().filter(|it| !it.is_remembered && it.finding != Finding::Own).peekable();
+        named.peek().is_some() && named.all(|contact| contact.member.is_none())
+    }
+
     /// Notes that `member` responded to the `Hello` with this number.
     pub(super) fn answered(&mut self, number: u32, member: MemberId, way: Way) {
         let Some(contact) = self.numbered(number) else { return };

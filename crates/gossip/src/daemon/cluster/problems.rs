@@ -87,6 +87,11 @@ impl Faults {
 }
 
 impl Cluster {
+    /// Whether this member was told to join others, and has not reached any of them.
+    pub(in crate::daemon) fn is_joining(&self) -> bool {
+        self.contacts.are_all_silent()
+    }
+
     /// The current reasons why this member may not see the whole cluster, or the cluster may not see it.
     pub(in crate::daemon) fn problems(&self, now: Time) -> Vec<Problem> {
         let is_listed = |address| self.members.iter().any(|(_, entry)| entry.record.address == address);

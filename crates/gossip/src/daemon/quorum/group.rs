@@ -4,6 +4,7 @@
 //! connected and no known candidate has ever had or seen a log, the one whose name sorts first bootstraps
 //! (*founds*) a log with itself as the only voter. It then adds the others by joint consensus, so all agree
 //! on the membership at every step. Additional candidates are standbys until an operator adds them.
+//! A single voter needs no other candidate, so it first waits for a response from one of its `--join` hosts.
 
 use std::net::SocketAddr;
 
@@ -24,6 +25,8 @@ pub(super) struct Group {
     pub(super) forming_error: String,
     /// The ids of the competing logs in the last observed split brain. Each of these logs had its own leader.
     pub(super) rivals: SortedSet<Option<u64>>,
+    /// Whether none of the hosts in `--join` has responded yet. They may have a group already.
+    pub(super) is_joining: bool,
 }
 
 /// The item that a candidate publishes through gossip.
@@ -136,7 +139,11 @@ impl Group {
             .iter()
             .all(|(name, candidate)| !candidate.is_alive || self.status_of(name).is_some());
         let may_found = is_first && is_complete && !self.has_log() && self.disagreement().is_none();
-        (may_found && self.joinable(None).count() >= size).then_some(Step::Found)
+        (may_found && !self.would_be_alone() && self.joinable(None).count() >= size).then_some(Step::Found)
+    }
+
+    fn would_be_alone(&self) -> bool {
+        self.size == Some(1) && self.is_joining
     }
 
     /// Why there is no leader to send requests to, and what to do about it.
@@ -192,6 +199,10 @@ impl Group {
         let down = list(self.candidates.keys().filter(|name| self.is_down(name)));
         if !self.has_log() && joined < size {
             format!("the group needs {size} daemons with --voters {size}, but only {joined} joined so far")
+        } else if self.would_be_alone() && !self.has_log() {
+            "none of the hosts in --join has responded, and they may have a group already; to form a new one, \
+             start this daemon without --join"
+                .to_owned()
         } else if !self.forming_error.is_empty() && self.own_status().is_some_and(|own| own.leads) {
             format!("the group has not formed yet: {}", self.forming_error)
         } else if !down.is_empty() {

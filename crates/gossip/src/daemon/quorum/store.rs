@@ -29,6 +29,7 @@ use ovid_service::schemars::{JsonSchema, Schema, SchemaGenerator};
 use ovid_service::{Context, StateMachine, Table};
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::backup::LEAP;
 use self::backup::Staged;
 pub(crate) use self::backup::{Backup, Exported};
 use self::keys::Stored;

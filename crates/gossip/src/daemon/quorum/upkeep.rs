@@ -11,7 +11,7 @@ use super::group::{Advert, Candidate, LOCAL, Step};
 use super::links::SILENT_TICKS_MAX;
 use super::packet::{Change, Local, Packet, json_of};
 use super::reaper::Reaper;
-use super::store::{Command, Leases, Query, Read};
+use super::store::{Command, LEAP, Leases, Query, Read};
 use super::{Caller, Quorum, Reply};
 use crate::daemon::model::{Problem, ProblemKind};
 use crate::daemon::overlay::Overlay;
@@ -31,6 +31,9 @@ pub(super) struct Upkeep {
     problem: (Option<String>, u64),
     /// The log id and the store index at which the directory's external nodes were read.
     nodes_seen: (Option<u64>, u64),
+    /// Whether this daemon has seen the store of an earlier group.
+    has_seen_other_log: bool,
+    has_warned_of_size: bool,
     /// The id of the log that the current long poll for external nodes was sent to.
     nodes_poll: Option<u64>,
     /// The reaper, with the term in which this daemon leads.
@@ -42,7 +45,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// The number of ticks between attempts to dial a candidate that gossip considers dead.
 const DEAD_DIAL_TICKS: u64 = 4;
 /// How long to wait before bootstrapping, in case gossip reveals an existing log. A daemon waits longer if it
-/// has addresses to join but has not reached any of them.
+/// is alone but expects others, from before a restart or on the local network.
 const FOUNDING_TICKS: u32 = 2;
 const FOUNDING_TICKS_ALONE: u32 = 20;
 const PROBLEM_TICKS: u64 = 4;
@@ -77,13 +80,15 @@ impl Quorum {
         self.dial(overlay);
         self.retarget(now);
         self.poll(now, true);
+        self.warn_of_size();
         let trouble = (self.is_unavailable(now) && self.has_voters()).then(|| self.group.trouble());
         if self.is_unavailable(now) {
             self.client.give_up(&self.no_leader(), self.target.is_none());
         }
         let own = self.group.own_status().and_then(|status| status.trouble.as_ref());
         let text = trouble.map(|why| format!("keys and sessions are unavailable: {why}"));
-        let text = text.or(own.map(|why| format!("this daemon cannot vote: {why}")));
+        let text =
+            text.or(own.map(|why| format!("this daemon cannot vote: {why}"))).or_else(|| self.replacement());
         // Report a problem only once its text is stable. The cause changes several times while a group forms,
         // and each change would log a warning.
         let (last, ticks) = &mut self.upkeep.problem;
@@ -92,6 +97,27 @@ impl Quorum {
             overlay.quorum_problem = text.clone().map(|text| Problem { kind: ProblemKind::Quorum, text });
         }
         *last = text;
+    }
+
+    /// Reports a group that has taken the place of another one without its data. A recovery also creates a new
+    /// log, but it makes the indexes leap, as a restore does.
+    pub(super) fn replacement(&self) -> Option<String> {
+        let text = "the voters have formed a new group, so all earlier keys and locks are gone: start the voters \
+                    with their former data folders, or run `ovid gossip kv restore`; to accept the loss, restart \
+                    this daemon";
+        (self.upkeep.has_seen_other_log && self.upkeep.nodes_seen.1 < LEAP).then(|| text.to_owned())
+    }
+
+    fn warn_of_size(&mut self) {
+        let voters = self.group.seats().iter().filter(|seat| seat.votes).count();
+        // During a replacement, a group briefly has one voter more.
+        let Some(size) = self.group.size.filter(|size| size + 1 < voters) else { return };
+        if !std::mem::replace(&mut self.upkeep.has_warned_of_size, true) {
+            warn!(
+                "gossip: the group has {voters} voters, but this daemon runs with --voters {size}: use --voters \
+                 {voters}, or it may form a second group after it loses its data folder"
+            );
+        }
     }
 
     pub(super) fn has_voters(&self) -> bool {
@@ -122,6 +148,7 @@ impl Quorum {
             ))
         };
         self.group.candidates = overlay.adverts.iter().filter_map(candidate).collect();
+        self.group.is_joining = overlay.cluster.is_joining();
         let step = self.group.next_step();
         self.upkeep.founding_ticks =
             if step == Some(Step::Found) { self.upkeep.founding_ticks + ticks } else { 0 };
@@ -210,7 +237,8 @@ impl Quorum {
             .inspect_err(|error| warn!("gossip: cannot read the external nodes why=\"{error}\""));
         let Ok(nodes) = nodes else { return false };
         overlay.directory.set_external_nodes(nodes);
-        self.upkeep.nodes_seen = (log, reply.index);
+        self.upkeep.has_seen_other_log |= known.is_some() && log.is_some() && log != known;
+        self.upkeep.nodes_seen = (log.or(known), reply.index);
         true
     }
 

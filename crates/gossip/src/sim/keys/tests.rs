@@ -1,3 +1,5 @@
+mod operations;
+
 use ovid_sim::tiers;
 
 use super::*;

@@ -44,7 +44,8 @@ pub(super) struct Staged {
 /// How long the parts of an unfinished restore are kept.
 const STAGING_TIME: Duration = Duration::from_secs(3600);
 
-const LEAP: u64 = 1_000_000_000;
+/// How far the indexes jump in a restore or recovery.
+pub(in crate::daemon::quorum) const LEAP: u64 = 1_000_000_000;
 /// Keeps indexes below 2^53, above which JavaScript clients lose integer precision.
 const INDEX_MAX: u64 = 1 << 52;
 

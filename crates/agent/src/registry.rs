@@ -22,6 +22,7 @@ struct AgentType {
     division: Option<Division>,
     own_fronts: Option<OwnFronts>,
     gateway: Option<Gateway>,
+    restore_record: fn(u64) -> Option<Vec<u8>>,
 }
 
 impl fmt::Debug for Registry {
@@ -45,7 +46,13 @@ impl Registry {
         let make: Make = |setup| A::configure(setup).map(<dyn ErasedAgent>::of);
         self.types.insert(
             name.to_owned(),
-            AgentType { make, division: A::division(), own_fronts: A::own_fronts(), gateway: A::gateway() },
+            AgentType {
+                make,
+                division: A::division(),
+                own_fronts: A::own_fronts(),
+                gateway: A::gateway(),
+                restore_record: A::restore_record,
+            },
         );
         self
     }
@@ -82,6 +89,11 @@ impl Registry {
     /// fronts.
     pub fn gateway(&self, name: &str) -> Option<Gateway> {
         self.find(name)?.gateway
+    }
+
+    /// See [`Configure::restore_record`].
+    pub fn restore_record(&self, name: &str, generation: u64) -> Option<Vec<u8>> {
+        (self.find(name)?.restore_record)(generation)
     }
 
     /// Returns the constructor of `T/front` or `T/shard`, for a type `T` with its own fronts.

@@ -65,6 +65,13 @@ pub trait Configure: Agent + Sized + Send + 'static {
     fn gateway() -> Option<super::Gateway> {
         None
     }
+
+    /// Returns the record that ends a log restored from a backup, if the service must know that it has lost
+    /// writes. `generation` is higher than in every earlier restore of this service.
+    #[doc(hidden)]
+    fn restore_record(_generation: u64) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// Where an agent's log is kept.

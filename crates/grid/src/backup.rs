@@ -63,7 +63,7 @@ pub fn run(command: &BackupCommand, registry: &Registry) -> anyhow::Result<ExitC
     match command {
         BackupCommand::List(_) => return list(&logs),
         BackupCommand::Verify(args) => restore::verify(args, &logs)?,
-        BackupCommand::Restore(args) => restore::restore(args, &configuration, &logs)?,
+        BackupCommand::Restore(args) => restore::restore(args, &configuration, &logs, registry)?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -90,7 +90,11 @@ impl Kvs {
     pub(crate) fn on_http_record(&mut self, index: Index, record: &HttpMessage, out: &mut Outbox<Message>) {
         let HttpMessage::Request(request) = record else {
             self.state.advance(index);
-            return self.state.start_indexes(0);
+            return self.state.start_indexes(if let HttpMessage::LeapIndexes(above) = record {
+                *above
+            } else {
+                0
+            });
         };
         let reply = self.state.write(index, request, !self.progress.finished);
         out.note(|| format!("record {index}: write {} -> {reply:?}", request.key));

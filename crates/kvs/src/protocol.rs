@@ -32,6 +32,8 @@ pub enum HttpMessage {
     },
     /// The log record that enables Consul's indexes. The store tracks them for all later writes.
     StartIndexes,
+    /// The record that ends a restored log. All later indexes are higher than this one.
+    LeapIndexes(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,6 +113,7 @@ encoded! {
         0x81 => Request(request),
         0x82 => Reply { call as Fixed, reply, shards },
         0x83 => StartIndexes,
+        0x84 => LeapIndexes(above),
     }
 }
 encoded! { struct Request { call as Fixed, is_prefix, key, action } }
@@ -155,6 +158,7 @@ impl Wire for Message {
             Self::Http(HttpMessage::Request(request)) => request.action.kind_name(),
             Self::Http(HttpMessage::Reply { reply, .. }) => reply.kind_name(),
             Self::Http(HttpMessage::StartIndexes) => "start-indexes",
+            Self::Http(HttpMessage::LeapIndexes(_)) => "leap-indexes",
         }
     }
 }
@@ -175,7 +179,7 @@ impl HttpMessage {
                 Routed::Answer { call: *call, outcome: Outcome::Unknown }
             }
             Self::Reply { call, .. } => Routed::Answer { call: *call, outcome: Outcome::Final },
-            Self::StartIndexes => Routed::Other,
+            Self::StartIndexes | Self::LeapIndexes(_) => Routed::Other,
         }
     }
 
@@ -212,6 +216,7 @@ mod tests {
         assert_eq!(write(true, Change::Delete { cas: None }), [&head(1)[..], &[2, 0]].concat());
         assert_eq!(write(false, Change::Refuse), [&head(0)[..], &[3]].concat());
         assert_eq!(HttpMessage::StartIndexes.encoded(), [0x83]);
+        assert_eq!(HttpMessage::LeapIndexes(5).encoded(), [0x84, 5]);
     }
 
     proptest! {

@@ -2,6 +2,7 @@
 //! front's [`Console`] serves the port. If the store is configured as a single agent, that agent serves the
 //! port.
 
+use ovid_agent::codec::Encoded as _;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -24,6 +25,10 @@ pub struct Store {
 
 /// The placeholder sender for requests from the store's own gateway.
 const OWN_GATEWAY: Peer = Peer(u32::MAX);
+/// The indexes between two restores. They last for three years at 1,000 writes per second in one shard.
+const INDEXES_PER_GENERATION: u64 = 100_000_000_000;
+/// Keeps indexes below 2^53, above which JavaScript clients lose integer precision.
+const GENERATION_MAX: u64 = 80_000;
 
 impl From<Kvs> for Store {
     fn from(kvs: Kvs) -> Self {
@@ -46,6 +51,10 @@ impl Configure for Store {
 
     fn gateway() -> Option<ovid_agent::Gateway> {
         Some(ovid_agent::Gateway::of::<Console>(&["http"]).only_with(gateway::ATTRS))
+    }
+
+    fn restore_record(generation: u64) -> Option<Vec<u8>> {
+        Some(HttpMessage::LeapIndexes(generation.min(GENERATION_MAX) * INDEXES_PER_GENERATION).encoded())
     }
 }
 

@@ -91,7 +91,7 @@ pub use self::options::{Options, OptionsError, Reads};
 use self::proposals::Proposals;
 use self::reads::PendingReads;
 use self::repair::Repair;
-pub use self::restore::{FromLocal, found_restored, log_number};
+pub use self::restore::{FromLocal, entries_for, found_restored, log_number};
 use self::rows::Rows;
 pub use self::rules::RuleSwitches;
 use self::sessions::Sessions;

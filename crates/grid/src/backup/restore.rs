@@ -8,8 +8,8 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, civil};
-use ovid_agent::Write;
 use ovid_agent::grid::BoxAddress;
+use ovid_agent::{Entry, Index, Registry, Write};
 use ovid_log::raft;
 use ovid_server::backup::{History, LogType, Moment, Restore, Restored, choose};
 use ovid_server::cli::names::is_local_host;
@@ -68,6 +68,7 @@ pub(super) fn restore(
     args: &RestoreArgs,
     configuration: &Configuration,
     logs: &[Log<'_>],
+    registry: &Registry,
 ) -> anyhow::Result<()> {
     let boxes = args.boxes(configuration)?;
     let folders_of = |log: &Log<'_>| -> Vec<LogFolder> {
@@ -102,7 +103,7 @@ pub(super) fn restore(
             !missing.is_empty(),
             "no box on this machine hosts one of the selected logs; choose a box with --box"
         );
-        write(&args.moment.plans(logs)?, &folders)?;
+        write(&args.moment.plans(logs)?, &folders, registry)?;
     }
     missing.iter().try_for_each(|folder| folder.finish())?;
     let mut lines: Vec<String> =
@@ -114,7 +115,7 @@ pub(super) fn restore(
 }
 
 /// Writes each log to temporary `.restoring` folders, one for each of the log's members on this machine.
-fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<()> {
+fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>], registry: &Registry) -> anyhow::Result<()> {
     folders.iter().flatten().try_for_each(LogFolder::clear)?;
     let mut receipts = Vec::new();
     for shards in plans.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
@@ -125,8 +126,13 @@ fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<(
         }
         // Shards on other machines are read too, because all shards must be consistent with each other.
         let mut facts = Vec::new();
+        // A restored log starts a new history, so this number is higher in each restore. All shards use the
+        // first one's, because keys move between them.
+        let first = shards[0].log;
+        let generation = first.histories.last().map_or(1, |history| history.id.number);
+        let record = registry.restore_record(&first.members[0].1.kind, generation);
         for (plan, folders) in shards.iter().zip(own) {
-            let (last, of_shard) = plan.write(folders)?;
+            let (last, of_shard) = plan.write(folders, record.clone())?;
             facts.push(of_shard);
             receipts.extend(folders.iter().map(|folder| (folder, plan.describe(last))));
         }
@@ -256,14 +262,31 @@ impl Log<'_> {
 }
 
 impl Plan<'_> {
-    fn write(&self, folders: &[LogFolder]) -> anyhow::Result<(Restored, Option<ShardFacts>)> {
+    /// Restores the log to each folder, and appends the service's `record`.
+    fn write(
+        &self,
+        folders: &[LogFolder],
+        record: Option<Vec<u8>>,
+    ) -> anyhow::Result<(Restored, Option<ShardFacts>)> {
         let mut disks: Vec<LogStore> = folders.iter().map(LogFolder::open).collect::<anyhow::Result<_>>()?;
         let (last, facts) = self.run(&mut disks)?;
-        let found =
-            |voters: Vec<&str>| raft::found_restored(last.index, last.term, &voters, self.log_id(last));
-        let writes = self.log.voters().map(found);
+        let voters = self.log.voters();
+        let entries = match record {
+            Some(record) if voters.is_some() => {
+                raft::entries_for(record.into(), last.index, last.term).into()
+            }
+            Some(record) => {
+                vec![Entry { index: Index(last.index.0 + 1), term: last.term, record: record.into() }]
+            }
+            None => Vec::new(),
+        };
+        let (index, term) = entries.last().map_or((last.index, last.term), |entry| (entry.index, entry.term));
+        let mut writes: Vec<Write> = entries.into_iter().map(|entry| Write::Append { entry }).collect();
+        writes.extend(
+            voters.iter().flat_map(|voters| raft::found_restored(index, term, voters, self.log_id(last))),
+        );
         for disk in &mut disks {
-            writes.iter().flatten().try_for_each(|write| disk.write(write))?;
+            writes.iter().try_for_each(|write| disk.write(write))?;
             disk.sync()?;
         }
         Ok((last, facts))

@@ -32,6 +32,21 @@ pub fn found_restored(last: Index, term: Term, voters: &[&str], number: u64) -> 
     [Write::Append { entry: Entry { index, term, record } }, Write::State { state: state.to_bytes() }]
 }
 
+/// Returns the entries that add the service's `record` to a restored log, whose last entry has index `last`
+/// and term `term`.
+pub fn entries_for(record: Bytes, last: Index, term: Term) -> [Entry; 2] {
+    let session = last.0 + 1;
+    let entry = |index, payload: Payload| Entry {
+        index: Index(index),
+        term: term.next(),
+        record: payload.to_bytes(),
+    };
+    [
+        entry(session, Payload::Open { nonce: 0 }),
+        entry(session + 1, Payload::Record { session, number: 1, record }),
+    ]
+}
+
 /// Converts a local log into a replicated log whose only voter is `member`. The service sees the same record
 /// indexes as before.
 #[derive(Debug)]

@@ -34,7 +34,8 @@ impl fmt::Display for Moment {
 /// Identifies a history. It is also the name of the history's folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryId {
-    pub(super) number: u64,
+    /// Counts the histories of a log, starting at 1.
+    pub number: u64,
     /// The identity of the log that wrote the history.
     pub(super) identity: u64,
 }

@@ -17,6 +17,7 @@ mod gossip_keys_page;
 mod gossip_lan;
 mod gossip_page;
 #[cfg(target_os = "linux")]
+mod health;
 mod herd_original;
 mod herd_page;
 #[cfg(target_os = "linux")]

@@ -24,6 +24,7 @@ mod erased;
 mod gateway;
 pub mod grid;
 pub mod hash;
+pub mod health;
 mod http;
 mod input;
 mod log_status;

@@ -32,6 +32,12 @@ pub struct LogStatus {
     /// Why this member has stopped participating; absent if it is healthy.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trouble: Option<String>,
+    /// Whether writes have been waiting for several seconds, during which this member has applied nothing.
+    #[serde(default)]
+    pub stalled: bool,
+    /// How many more voters may fail before writes stop; absent if the log does not depend on its voters.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub failure_tolerance: Option<u32>,
 }
 
 /// A member of a replicated log, as another member knows it.
@@ -49,4 +55,13 @@ pub struct LogMember {
     /// leader knows it for every member.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub stored: Option<u64>,
+    /// Whether the member has been silent, under repair, or without committed entries for seconds.
+    #[serde(default)]
+    pub behind: bool,
+    /// Whether the member's disk is full.
+    #[serde(default)]
+    pub disk_full: bool,
+    /// The first record at which the member's data was found to differ from its leader's.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub diverged_at: Option<u64>,
 }

@@ -23,6 +23,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use ovid_agent::rng::Rng;
 use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::{FaultKind, FaultSchedule};
+use ovid_testbed::chaos::status_watch::StatusWatch;
 use ovid_testbed::chaos::{Options, Progress};
 
 use self::clusters::Clusters;
@@ -95,7 +96,10 @@ pub(crate) fn run_with_faults(
         let _ = record.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
         progress(at, what);
     };
+    let watches: Vec<StatusWatch> = clusters.servers.iter().map(StatusWatch::start).collect();
     let faults = engine.inject_faults_during(options, &note, || inject_faults(&mut clusters, options, &note));
+    let false_reports: Vec<String> =
+        watches.into_iter().filter(|_| faults.is_ok()).flat_map(StatusWatch::finish).collect();
     shared.set(Phase::Fetch);
     if faults.is_ok() {
         progress(options.duration, "all servers are running again; users are fetching their messages");
@@ -108,7 +112,10 @@ pub(crate) fn run_with_faults(
     clusters.check()?;
     ensure!(ends.iter().all(Result::is_ok), "a user's thread has panicked");
     let shared = Arc::into_inner(shared).context("a user's thread is still running")?;
-    Ok(Report { shards, faults, elapsed, findings: shared.into_history().into_findings() })
+    let mut findings = shared.into_history().into_findings();
+    findings.counts.violations += false_reports.len() as u64;
+    findings.violations.extend(false_reports);
+    Ok(Report { shards, faults, elapsed, findings })
 }
 
 /// Registers all users and creates the groups.

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::{FaultKind, FaultSchedule};
+use ovid_testbed::chaos::status_watch::StatusWatch;
 use ovid_testbed::chaos::{Options, Progress};
 
 use crate::chaos::clients::Clients;
@@ -84,7 +85,7 @@ fn run_with_faults(
     let clients =
         Clients::start_with(&grid, options, Arc::new(record), &grid.ports(), padding_bytes, &refusals)?;
     let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
-    let ending = AtomicBool::new(false);
+    let (ending, watch) = (AtomicBool::new(false), StatusWatch::start(grid.servers()));
     let faults = std::thread::scope(|scope| {
         let operator = growth.map(|growth| scope.spawn(|| growth.run(options, &ending)));
         let faults = engine.inject_faults_during(options, progress, || {
@@ -95,11 +96,13 @@ fn run_with_faults(
             .map_or(Ok(()), |operator| operator.join().expect("reloading does not panic"))
             .map(|()| faults)
     })?;
+    let false_reports = watch.finish();
     progress(options.duration, "all servers are running again; reading every key once more");
     let clients_result = clients.finish();
     let elapsed = begun.elapsed();
     let mut findings = recorder.close()?;
     findings.violations.append(&mut refusals.lock().unwrap_or_else(PoisonError::into_inner).violations);
+    findings.violations.extend(false_reports);
     clients_result.map_err(|error| grid.explain(error)).context("a client failed")?;
     Ok(Report { faults, elapsed, findings })
 }

@@ -47,6 +47,7 @@ mod election;
 mod entry;
 mod follower;
 mod goal;
+mod health;
 mod leadership;
 mod log;
 mod membership;
@@ -74,13 +75,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use ovid_agent::{DiskSpace, Entry, Found, Index, Lsn, Read, Refusal, Term, codec};
+use ovid_agent::{DiskSpace, Entry, Found, Index, LogStatus, Lsn, Read, Refusal, Term, codec};
 
 use self::bootstrap::LogIdentity;
 use self::change::Changes;
 use self::disk::{Deferred, Disk};
 use self::election::Ballot;
 use self::goal::GoalState;
+use self::health::{BEHIND_REPORT, DIVERGENCE_REPORT, Health};
 use self::leadership::Leadership;
 use self::log::Log;
 pub use self::membership::Membership;
@@ -132,6 +134,7 @@ pub struct Raft {
     follower: FollowerState,
     leadership: Option<Box<Leadership>>,
     stall: Stall,
+    health: Health,
     up: BTreeSet<MemberId>,
 
     proposals: Proposals,
@@ -250,6 +253,7 @@ impl Raft {
             follower: FollowerState::default(),
             leadership: None,
             stall: Stall::default(),
+            health: Health::default(),
             up: BTreeSet::new(),
             proposals,
             pending_reads: PendingReads::default(),
@@ -320,6 +324,7 @@ impl Raft {
         self.apply_committed();
         self.request_rows();
         self.log.shrink();
+        self.track_health();
         self.assert_invariants(before);
     }
 
@@ -394,6 +399,12 @@ impl Raft {
             Message::SnapshotReply { term, token, next } => self.on_snapshot_reply(from, term, token, next),
             Message::Forward { session, first, records } => self.on_forward(from, session, first, records),
             Message::ForwardReply { session: SPACE_REPORT, next } => self.space.set_full(from, next != 0),
+            Message::ForwardReply { session: BEHIND_REPORT, next } => {
+                self.on_behind_report(from, MemberId(next))
+            }
+            Message::ForwardReply { session: DIVERGENCE_REPORT, next } => {
+                self.on_divergence_report(from, next)
+            }
             Message::ForwardReply { session, next } => self.on_forward_reply(from, session, next),
             Message::Open { nonce } => self.on_open(from, nonce),
             Message::ReadIndex { id } => self.on_read_index(from, id),
@@ -534,6 +545,10 @@ impl ReplicatedLog for Raft {
 
     fn status(&self) -> Status {
         self.describe()
+    }
+
+    fn add_health(&self, status: &mut LogStatus) {
+        self.describe_health(status);
     }
 
     fn set_goal(&mut self, goal: &Goal) {

@@ -301,6 +301,7 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         let status = self.log.status();
         let mut shown = commands::log_status(&status, &self.members);
         shown.feature_level = Some(self.level());
+        self.log.add_health(&mut shown);
         (status.role != MemberRole::Standby).then_some(shown)
     }
 

@@ -48,7 +48,7 @@ impl ClientPort {
         self.retry_at
     }
 
-    /// The counter that makes `grid status` list a closed port as a problem.
+    /// The counter that shows a closed port.
     pub fn counter(&self) -> (&'static str, u64) {
         ("port_failing", self.is_failing.into())
     }

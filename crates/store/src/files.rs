@@ -4,7 +4,7 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -111,6 +111,15 @@ impl Folder {
             Err(error) => return Err(error.into()),
         };
         Ok((Self { path: path.to_owned(), _lock: Some(Arc::new(LockedFile(lock))) }, in_use))
+    }
+
+    /// Whether `name` in this folder still refers to the open `file`. Only a definite answer counts as no.
+    pub(super) fn holds(&self, name: &str, file: &File) -> bool {
+        match (fs::metadata(self.path.join(name)), file.metadata()) {
+            (Ok(named), Ok(open)) => (named.dev(), named.ino()) == (open.dev(), open.ino()),
+            (Err(error), _) => error.kind() != ErrorKind::NotFound,
+            (Ok(_), Err(_)) => true,
+        }
     }
 
     /// Opens a file for reading only.

@@ -70,6 +70,19 @@ impl LogStore {
     pub fn open(path: &Path) -> Result<Opened, StoreError> {
         Self::open_in(Folder::open(path)?, path, SIZES)
     }
+
+    /// Makes the log fail if its folder or one of its segments has been deleted or replaced. Writes to a
+    /// deleted file succeed, and are lost when the process exits. Call this regularly.
+    pub fn check_files(&mut self) -> Result<(), StoreError> {
+        self.check_not_failed()?;
+        let Some(name) =
+            self.log.files().find_map(|(name, file)| (!self.files.holds(&name, file)).then_some(name))
+        else {
+            return Ok(());
+        };
+        let source = std::io::Error::other("it was deleted, moved or replaced while the server was running");
+        Err(self.fail(StoreError::Io { doing: "write to", path: self.path.join(name), source }))
+    }
 }
 
 impl<F: Files> LogStore<F> {

@@ -143,6 +143,11 @@ impl<F: Files> Segments<F> {
         &self.map
     }
 
+    /// The name and the open file of each segment.
+    pub(super) fn files(&self) -> impl Iterator<Item = (String, &F::File)> {
+        self.all.iter().map(|segment| (name_of(segment.number), &segment.file))
+    }
+
     /// Returns the number of snapshots installed so far.
     pub(super) fn installs(&self) -> u64 {
         self.installs

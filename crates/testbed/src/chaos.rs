@@ -15,6 +15,7 @@ pub mod members;
 pub mod network;
 mod rollback;
 pub mod servers;
+pub mod status_watch;
 pub mod workers;
 
 use std::net::SocketAddr;

@@ -350,11 +350,13 @@ impl Cluster {
                 "server {id} is a member of the chat but not in the file: run `ovid chat remove {id}`"
             ));
         }
+        hints.extend(control::failure_tolerances(self.asked.values().flatten()));
+        for problem in control::problems(self.asked.values().flatten()) {
+            is_healthy = false;
+            hints
+                .push(problem.strip_prefix("chat-").map_or(problem.clone(), |rest| format!("server {rest}")));
+        }
         for agent in self.asked.values().flatten().flat_map(|status| &status.agents) {
-            if let Some(problem) = agent.problem() {
-                is_healthy = false;
-                hints.push(format!("server {} {problem}", agent.id.trim_start_matches("chat-")));
-            }
             if let Some((_, state)) =
                 agent.about.as_deref().and_then(|about| about.split_once(ARCHIVE_STATUS))
             {

@@ -21,6 +21,7 @@ use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::{FaultKind, FaultSchedule};
 use ovid_testbed::chaos::network::Network;
 use ovid_testbed::chaos::servers::{Disk, Launch, NetworkLinks, Servers};
+use ovid_testbed::chaos::status_watch::StatusWatch;
 use ovid_testbed::chaos::workers::Workers;
 use ovid_testbed::chaos::{Options, Progress, control_of, create_folder};
 
@@ -68,9 +69,11 @@ pub(crate) fn run(engine: &mut Engine, options: &Options, progress: &Progress<'_
     read_all(&voters).context("the group has not formed")?;
     let workers = start_clients(options, &workload)?;
     let mut schedule = FaultSchedule::new(options.seed, options.servers, &options.kinds);
+    let watch = StatusWatch::start(&voters);
     let faults = engine.inject_faults_during(options, progress, || {
         voters.inject_faults(&mut schedule, options.duration, &AtomicBool::new(false), progress)
     });
+    let false_reports = if faults.is_ok() { watch.finish() } else { Vec::new() };
     workers.finish()?;
     let faults = faults?;
     progress(options.duration, "all voters are running again; reading every key once more");
@@ -78,7 +81,7 @@ pub(crate) fn run(engine: &mut Engine, options: &Options, progress: &Progress<'_
     let mut clients = workload.clients();
     let results =
         [clients.check_exclusion(), clients.check_ttls(), clients.check_linearizable(true), recovered];
-    let violations = results.into_iter().filter_map(Result::err).collect();
+    let violations = results.into_iter().filter_map(Result::err).chain(false_reports).collect();
     Ok(Report { faults, counts: clients.counts, violations, undecided: clients.undecided() })
 }
 

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use ovid_agent::text::print_note;
+use ovid_agent::text::{print_note, printable};
 use ovid_grid::progress;
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ use crate::daemon::quorum::packet::Change;
 
 #[derive(Debug, Subcommand)]
 pub enum VotersCommand {
-    /// List the voters and their leader; the exit status is 1 if there is no leader
+    /// List the voters and their leader; the exit status is 1 if the group has a problem
     List(ListArgs),
     /// Promote a daemon that runs with --voters to a voter, once it has caught up
     Add(NameArgs),
@@ -101,7 +101,20 @@ fn list(ListArgs { daemon, json }: &ListArgs) -> anyhow::Result<ExitCode> {
         rows.extend(answer["voters"].as_array().into_iter().flatten().map(cells));
         print_table(&rows)?;
     }
-    let Some(problem) = answer["problem"].as_str() else { return Ok(ExitCode::SUCCESS) };
-    print_note(&format!("ovid: there is no leader: {problem}"));
-    Ok(ExitCode::FAILURE)
+    if let Some(problem) = answer["problem"].as_str() {
+        print_note(&format!("ovid: there is no leader: {}", printable(problem, "")));
+        return Ok(ExitCode::FAILURE);
+    }
+    if let Some(count) = answer["failure_tolerance"].as_u64().filter(|_| !json) {
+        print_note(&format!(
+            "the group survives {count} more {}",
+            if count == 1 { "failure" } else { "failures" }
+        ));
+    }
+    let problems: Vec<&str> =
+        answer["problems"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    for problem in &problems {
+        print_note(&format!("problem: {}", printable(problem, "")));
+    }
+    Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

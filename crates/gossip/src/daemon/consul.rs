@@ -50,6 +50,7 @@ use serde_json::Value;
 
 use self::blocking_queries::BlockingQueries;
 pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
+pub(super) use self::description::API_VERSION;
 pub(super) use self::responses::{node_id, uuid};
 use super::cluster::Cluster;
 use super::directory::{Directory, Topic};
@@ -293,7 +294,7 @@ fn unsupported(path: &[&str]) -> Option<&'static str> {
         ["kv" | "session" | "txn", ..] | ["catalog", "register" | "deregister"] => NO_VOTERS,
         ["snapshot", ..] => "Consul's snapshots are not supported; use `ovid gossip kv backup` and `restore`",
         ["operator", ..] => {
-            "of the operator endpoints, only those under raft are supported; see `ovid gossip voters list`"
+            "of the operator endpoints, only autopilot/health and those under raft are supported; see `ovid gossip voters list`"
         }
         ["acl", ..] | ["agent", "token", ..] => {
             "ACLs are not supported; the daemon's --token protects the whole port"

@@ -294,6 +294,6 @@ pub(super) enum ProblemKind {
     IncompleteTable,
     /// This member cannot open TCP connections to a live member.
     Connect,
-    /// Keys and sessions are unavailable, or this member's voter has failed.
+    /// The health report of the voters has a problem.
     Quorum,
 }

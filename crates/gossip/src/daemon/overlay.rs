@@ -86,7 +86,7 @@ pub(super) struct Overlay {
     /// The members that run with `--voters`.
     pub(super) adverts: SortedMap<String, Advert>,
     pub(super) has_had_log: bool,
-    pub(super) quorum_problem: Option<Problem>,
+    pub(super) quorum_problems: Vec<Problem>,
     /// Whether this member expects other members.
     pub(super) has_contacts: bool,
 }
@@ -205,7 +205,7 @@ impl Overlay {
             name_taken: None,
             adverts: SortedMap::new(),
             has_had_log: false,
-            quorum_problem: None,
+            quorum_problems: Vec::new(),
             has_contacts,
             cluster,
             settings,
@@ -341,7 +341,7 @@ impl Overlay {
         self.handlers.timeout(now);
         self.streams.timeout(now);
         self.publish_coordinate(now);
-        let problems = self.cluster.problems(now).into_iter().chain(self.quorum_problem.clone()).collect();
+        let problems = self.cluster.problems(now).into_iter().chain(self.quorum_problems.clone()).collect();
         problems::show(now, problems, &mut self.directory, &mut self.page);
         for request in self.page.timeout(now) {
             out.outside(request);

@@ -15,6 +15,7 @@
 
 mod api;
 mod group;
+mod health;
 pub(crate) mod host;
 mod links;
 pub(crate) mod packet;

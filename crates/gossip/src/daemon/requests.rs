@@ -5,6 +5,7 @@
 mod tests;
 
 use log::{error, info};
+use ovid_agent::text::metrics::{CONTENT_TYPE, Page};
 use ovid_agent::time::Time;
 use ovid_agent::{
     Conn, Exchange, HttpRequest, HttpResponse, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox,
@@ -220,7 +221,12 @@ impl Gossip {
     /// Handles a request that concerns all clusters at once. Returns `None` for any other request.
     fn daemon_wide_response(&self, request: &HttpRequest) -> Option<HttpResponse> {
         Some(match request.segments()[..] {
-            ["metrics"] => prometheus::metrics(&self.directories()),
+            ["metrics"] => {
+                let mut page = Page::default();
+                prometheus::add_counts(&mut page, &self.directories());
+                self.quorum.add_metrics(&mut page);
+                HttpResponse::new(CONTENT_TYPE, page.finish())
+            }
             ["ui", "overlays"] => page::choices(&self.directories()),
             ["v1", "catalog", "datacenters"] => {
                 let names: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();

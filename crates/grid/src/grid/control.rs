@@ -6,10 +6,13 @@ use std::io::{self, BufRead, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use ovid_agent::LogStatus;
 use ovid_agent::grid::BoxAddress;
+use ovid_agent::health::{Problem, ProblemKind};
+use ovid_agent::sorted::SortedMap;
+use ovid_agent::text::printable;
 use ovid_server::cli::names::{is_local_host, resolve_host};
 use ovid_server::config::{Configuration, Reported};
+use ovid_server::server::AgentStatus;
 use serde::Deserialize;
 use thiserror::Error;
 
@@ -64,56 +67,9 @@ pub struct Status {
     /// Whether the box may use unencrypted connections to other machines.
     #[serde(default)]
     pub plain: bool,
-}
-
-/// The status of one agent of a box.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct AgentStatus {
-    pub id: String,
-    #[serde(rename = "type")]
-    pub(crate) kind: String,
+    /// The box's health report. Earlier versions send none.
     #[serde(default)]
-    pub counters: BTreeMap<String, u64>,
-    #[serde(default)]
-    pub about: Option<String>,
-    #[serde(default)]
-    pub(crate) log: Option<LogStatus>,
-    /// `false` while the agent's log is being replayed.
-    #[serde(default)]
-    started: Option<bool>,
-    /// The error message, if the agent's local log has failed.
-    #[serde(default)]
-    trouble: Option<String>,
-}
-
-impl AgentStatus {
-    /// Why the agent is not working, as a phrase that follows the agent's name.
-    pub fn problem(&self) -> Option<String> {
-        let log_trouble = self.log.as_ref().and_then(|log| log.trouble.as_ref());
-        if let Some(why) = self.trouble.as_ref().or(log_trouble) {
-            return Some(format!("reports trouble: {why}"));
-        }
-        let lacks_majority = |log: &LogStatus| {
-            let voters = log.members.iter().filter(|member| member.votes);
-            voters.clone().filter(|voter| voter.reachable).count() <= voters.count() / 2
-        };
-        let problem = match &self.log {
-            _ if self.started == Some(false) => "has not started yet",
-            Some(log) if log.role == "failed" => "has failed",
-            Some(log) if log.role == "waiting" => "is waiting for its log",
-            Some(log) if log.role == "repairing" => "is repairing its log",
-            Some(log) if log.leader.is_none() => "knows no leader",
-            Some(log) if log.role == "leader" && lacks_majority(log) => "cannot reach a majority",
-            _ if self.about.as_ref().is_some_and(|about| about.contains("backup=failing")) => {
-                "cannot write its backup"
-            }
-            _ if self.counters.get("disk_full") == Some(&1) => "has a full disk",
-            _ if self.counters.get("archive_failing") == Some(&1) => "cannot write its archive",
-            _ if self.counters.get("port_failing") == Some(&1) => "cannot open its HTTP port",
-            _ => return None,
-        };
-        Some(problem.to_owned())
-    }
+    problems: Option<Vec<Problem>>,
 }
 
 /// One box's view of another box.
@@ -124,7 +80,44 @@ pub(crate) struct PeerStatus {
     pub(crate) state: String,
 }
 
+/// Merges the health reports of boxes. Links are left out, because a command also knows which boxes it has
+/// not reached.
+pub fn problems<'s>(statuses: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
+    let mut problems: Vec<Problem> = statuses.into_iter().flat_map(Status::problems).collect();
+    problems.retain(|problem| problem.kind != ProblemKind::Link);
+    problems.sort();
+    problems.dedup();
+    problems.into_iter().map(|problem| printable(&problem.text, "").into_owned()).collect()
+}
+
+/// Says for each replicated log how many more failures it survives, according to its most cautious member.
+pub fn failure_tolerances<'s>(statuses: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
+    let mut logs = SortedMap::new();
+    for log in statuses.into_iter().flat_map(|status| &status.agents).filter_map(|agent| agent.log.as_ref()) {
+        let Some(tolerance) = log.failure_tolerance.filter(|_| log.leader.is_some()) else { continue };
+        let mut voters: Vec<&str> = log.members.iter().filter(|it| it.votes).map(|it| &*it.name).collect();
+        voters.sort_unstable();
+        let least = logs.entry(voters.join(", ")).or_insert(tolerance);
+        *least = tolerance.min(*least);
+    }
+    let line = |(voters, count): (String, u32)| {
+        let failures = if count == 1 { "failure" } else { "failures" };
+        format!("the log of {} survives {count} more {failures}", printable(&voters, ""))
+    };
+    logs.into_iter().map(line).collect()
+}
+
 impl Status {
+    fn problems(&self) -> Vec<Problem> {
+        if let Some(problems) = &self.problems {
+            return problems.clone();
+        }
+        let closed = self.agents.iter().filter(|agent| agent.counters.get("port_failing") == Some(&1));
+        let closed =
+            closed.map(|agent| Problem::new(ProblemKind::Port, &agent.id, "cannot open its HTTP port"));
+        self.agents.iter().flat_map(AgentStatus::problems).chain(closed).collect()
+    }
+
     /// How many of the other boxes are alive, formatted as `alive/total`.
     pub(crate) fn seen(&self) -> String {
         let alive = self.boxes.iter().filter(|peer| peer.state == "alive").count();

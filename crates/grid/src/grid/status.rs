@@ -22,9 +22,10 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
     let configuration = file::read_running(&args.file, registry)?;
     let responses = control::status_of_all(&configuration);
     show(&describe(&responses))?;
-    let pending = configuration.pending_moves(&control::reports(&responses));
-    if !pending.is_empty() {
-        show(&[String::new(), pending.join("\n")])?;
+    let mut notes = control::failure_tolerances(responses.iter().flat_map(|(_, response)| response));
+    notes.extend(configuration.pending_moves(&control::reports(&responses)));
+    if !notes.is_empty() {
+        show(&[String::new(), notes.join("\n")])?;
     }
     let problems = problems(&configuration, &responses);
     if problems.is_empty() {
@@ -45,7 +46,7 @@ fn problems(
     if statuses.is_empty() {
         return vec!["no box can be queried from this machine".to_owned()];
     }
-    let mut problems = Vec::new();
+    let mut problems = control::problems(statuses.iter().copied());
     for (on, response) in responses {
         match response {
             Ok(status) => {
@@ -54,8 +55,6 @@ fn problems(
                 problems.extend(
                     missing.map(|(id, _)| format!("{id} is in the file, but box {on} does not run it")),
                 );
-                let failing = status.agents.iter().filter_map(|agent| Some((&agent.id, agent.problem()?)));
-                problems.extend(failing.map(|(id, problem)| format!("{id} {problem}")));
             }
             Err(ControlError::NoPort | ControlError::Elsewhere) => {}
             Err(_) => {
@@ -166,10 +165,13 @@ mod tests {
             (log("failed", Some("b"), true, Some("no space")), "a reports trouble: no space"),
             (log("repairing", Some("b"), true, None), "a is repairing its log"),
             (log("follower", None, true, None), "a knows no leader"),
-            (log("leader", Some("a"), false, None), "a cannot reach a majority"),
         ] {
             assert_eq!(problems_with("alive", &fields), [problem]);
         }
+        assert_eq!(
+            problems_with("alive", &log("leader", Some("a"), false, None)),
+            ["a cannot reach a majority", "b is unreachable, so its log survives fewer failures"]
+        );
     }
 
     #[test]

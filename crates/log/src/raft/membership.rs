@@ -79,6 +79,15 @@ impl Membership {
         !self.voters.is_empty() && majority(&self.voters) && majority(&self.outgoing)
     }
 
+    /// Returns how many of the voters for which `counts` holds may fail without the loss of the quorum.
+    pub(super) fn failure_tolerance(&self, counts: impl Fn(MemberId) -> bool) -> u32 {
+        let spare = |side: &BTreeSet<MemberId>| {
+            side.iter().filter(|id| counts(**id)).count().saturating_sub(side.len() / 2 + 1)
+        };
+        let sides = [&self.voters, &self.outgoing].into_iter().filter(|side| !side.is_empty());
+        u32::try_from(sides.map(spare).min().unwrap_or(0)).unwrap_or(u32::MAX)
+    }
+
     /// Returns the highest value that a quorum has reached or exceeded.
     pub(super) fn quorum_value<T: Ord + Copy>(&self, value: impl Fn(MemberId) -> T) -> Option<T> {
         let reached = |side: &BTreeSet<MemberId>| {

@@ -73,9 +73,8 @@ pub enum Message {
         first: u64,
         records: Vec<Bytes>,
     },
-    /// Reports a gap in the session's records: the leader needs record `next` before any later record. If
-    /// `session` is 0, the message instead reports whether the sender's disk is full (see the module
-    /// `space`).
+    /// Reports a gap in the session's records: the leader needs record `next` before any later record. A few
+    /// values of `session` instead mark the reports of the modules `space` and `health`.
     ForwardReply {
         session: u64,
         next: u64,

@@ -24,6 +24,10 @@ pub(super) struct Progress {
     /// advances while the member is under repair.
     pub(super) last_contact: Time,
     pub(super) round: u64,
+    /// The last time at which the member was known to keep up. It keeps up if it reaches `target`, which was
+    /// the commit index at that time.
+    pub(super) current_at: Time,
+    target: Index,
     /// The last commit index that was sent to the member.
     pub(super) commit_sent: Index,
     /// An unanswered heartbeat round, and the value of `next` when that heartbeat was sent. Comparing the
@@ -70,6 +74,8 @@ impl Progress {
             counted: Index(0),
             last_contact: now,
             round: 0,
+            current_at: now,
+            target: Index(1),
             commit_sent: Index(0),
             mark: None,
             removed_at: None,
@@ -83,6 +89,12 @@ impl Progress {
             self.inflight.pop_front();
         }
         self.next = self.next.max(Index(self.matched.0 + 1));
+    }
+
+    pub(super) fn note_if_current(&mut self, committed: Index) {
+        if self.counted >= self.target {
+            (self.current_at, self.target) = (self.last_contact, committed);
+        }
     }
 
     /// Returns a counter that increases whenever the member receives entries or snapshot chunks.

@@ -65,6 +65,10 @@ impl Raft {
         }
     }
 
+    pub(super) fn has_full_disk(&self, member: MemberId) -> bool {
+        if member == self.id { self.space.own.is_full } else { self.space.full.contains(&member) }
+    }
+
     pub(super) fn no_quorum_has_room(&self) -> bool {
         let Space { own, full, .. } = &self.space;
         let has_room =

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use ovid_agent::hash::fnv;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    DiskSpace, Done, Found, Index, Lsn, NetworkEvent, NetworkRequest, RangeRows, RangeScan, Read, Recovered,
-    Refusal, Row, Term, Why, Wire, Work, Write,
+    DiskSpace, Done, Found, Index, LogStatus, Lsn, NetworkEvent, NetworkRequest, RangeRows, RangeScan, Read,
+    Recovered, Refusal, Row, Term, Why, Wire, Work, Write,
 };
 use thiserror::Error;
 
@@ -54,6 +54,9 @@ pub trait ReplicatedLog {
 
     /// Returns this member's status, for operators and checkers.
     fn status(&self) -> Status;
+
+    /// Adds what this member knows about the progress and the disks of all members.
+    fn add_health(&self, _status: &mut LogStatus) {}
 
     /// Sets the desired membership. Called before the first input, and again whenever the configuration
     /// changes.

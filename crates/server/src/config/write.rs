@@ -3,6 +3,7 @@
 use ovid_agent::grid::BoxAddress;
 use ovid_log::replicated::LOG_ROUTE;
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::{BOX_TYPE, BoxSettings, Configuration, Entry, TlsSettings, control};
 
@@ -25,6 +26,25 @@ impl Configuration {
                 .insert(id, json!({"type": BOX_TYPE, "box": on.to_string(), "attrs": attrs(*on, settings)}));
         }
         Value::Object(entries).to_string()
+    }
+}
+
+impl Configuration {
+    /// A digest of the parts that must be the same on every machine: the agents, and who may read the status
+    /// pages. An agent's client addresses are left out, because a command line may set them.
+    pub(crate) fn digest(&self) -> String {
+        let mut hash = Sha256::new();
+        for (id, entry) in &self.agents {
+            let mut entry = entry.clone();
+            entry.attrs.0.retain(|name, value| !(["http", "irc"].contains(&&**name) && value.is_string()));
+            hash.update(format!("{id} {}\n", agent(&entry)));
+        }
+        for (on, settings) in &self.settings {
+            if let Some(http) = &settings.http {
+                hash.update(format!("{on} {}\n", http.to_json()));
+            }
+        }
+        format!("{:016x}", u64::from_be_bytes(*hash.finalize().first_chunk().expect("32 bytes")))
     }
 }
 

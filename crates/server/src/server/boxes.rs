@@ -3,7 +3,7 @@
 //!
 //! This file has the role's state and its implementation of `Role`. The main submodules are `configuration`
 //! (applying a configuration), `messages` (frames between agents), `network` (clients and other servers),
-//! `stores` (logs), `control` (commands) and `status_port` (the status page).
+//! `stores` (logs), `control` (commands), `health` and `status_port` (the status page).
 
 pub(super) mod backups;
 mod configuration;
@@ -12,6 +12,7 @@ mod directory;
 mod factory;
 mod faults;
 mod halt;
+mod health;
 mod http;
 #[cfg(feature = "service")]
 mod jetstream;
@@ -41,6 +42,7 @@ use ovid_trace::What;
 use self::backups::{BackedUp, BackupStatus};
 use self::directory::{Directory, Home};
 use self::faults::FaultInjector;
+use self::health::Digests;
 use self::lab::LabMasters;
 use self::logs::Logs;
 use self::status_port::StatusPort;
@@ -95,6 +97,7 @@ pub(super) struct BoxRole {
     folder: String,
     registry: Registry,
     configuration: Configuration,
+    digests: Digests,
     directory: Directory,
     /// The other boxes, each with the id by which this box refers to it.
     boxes: SortedMap<BoxAddress, ServerId>,
@@ -152,6 +155,7 @@ impl BoxSetup {
             folder: configuration.settings_of(address).folder_of(address),
             registry,
             configuration: Configuration::default(),
+            digests: Digests::default(),
             directory: Directory::default(),
             boxes: SortedMap::new(),
             attached: SortedMap::new(),
@@ -306,11 +310,13 @@ impl Role for BoxRole {
         is_attached && (core.links.congested(now) || core.agents.is_backlogged() || core.lab_is_starting())
     }
 
-    fn link_up(core: &mut Core<Self>, _: ServerId, _: Epoch, now: Time) {
+    fn link_up(core: &mut Core<Self>, other: ServerId, _: Epoch, now: Time) {
+        core.send_digest(other, now);
         core.refresh_links(None, now);
     }
 
-    fn link_down(core: &mut Core<Self>, _: ServerId, _: Epoch, why: Why, now: Time) {
+    fn link_down(core: &mut Core<Self>, other: ServerId, _: Epoch, why: Why, now: Time) {
+        core.role.digests.forget(other);
         core.refresh_links(Some(why), now);
     }
 

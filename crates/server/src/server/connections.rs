@@ -386,6 +386,7 @@ impl Connections {
 
     /// Closes the ports and connections of a removed agent, and forgets its computations.
     pub(super) fn forget(&mut self, agent: Peer, out: &mut Outputs) {
+        self.ports.forget_failures(agent);
         let ports: Vec<PortId> = self.ports_of(agent).map(|port| port.id).collect();
         for port in ports {
             self.shut(agent, port, out);

@@ -95,8 +95,10 @@ pub struct AgentStatus {
     #[serde(rename = "type")]
     pub kind: String,
     /// Whether the agent has started. An agent with a log starts only after the log has been replayed.
+    #[serde(default = "yes")]
     pub started: bool,
     /// The agent's counters.
+    #[serde(default)]
     pub counters: BTreeMap<String, u64>,
     /// A free-form description that the agent provides.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -227,6 +229,10 @@ impl NeighbourStatus {
 
 pub(super) fn line_of(status: &impl Serialize) -> Bytes {
     Bytes::from(serde_json::to_vec(status).expect("a status is always serializable"))
+}
+
+fn yes() -> bool {
+    true
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

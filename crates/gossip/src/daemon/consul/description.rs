@@ -9,7 +9,7 @@ use super::responses::{AgentMember, node_id};
 use super::{Local, coordinates};
 
 /// The version of Consul's API that the daemon reports. Clients disable features if it is too low.
-pub(super) const API_VERSION: &str = "1.20.0";
+pub(in crate::daemon) const API_VERSION: &str = "1.20.0";
 pub(super) const REVISION: &str = concat!("ovid-", env!("CARGO_PKG_VERSION"));
 
 pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {

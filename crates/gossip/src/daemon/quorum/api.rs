@@ -61,6 +61,7 @@ pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
         ["v1", "kv" | "session" | "txn", ..]
             | ["v1", "catalog", "register" | "deregister"]
             | ["v1", "operator", "raft", ..]
+            | ["v1", "operator", "autopilot", "health"]
             | ["api", "voters" | "backup" | "restore"]
     )
 }
@@ -101,6 +102,9 @@ impl Quorum {
             ("PUT", ["catalog", "deregister"]) => catalog::deregister(request, directory),
             ("GET", ["voters"]) => Ok(Call::Respond(self.voter_list())),
             ("POST", ["voters"]) => request.json().map(Call::Change),
+            ("GET", ["operator", "autopilot", "health"]) => {
+                Ok(Call::Respond(self.autopilot_health(directory)))
+            }
             (_, ["operator", "raft", path @ ..]) => self.operator(request, path, directory),
             (_, ["txn"] | ["catalog", _]) => {
                 Err(error(405, "this endpoint needs PUT").with_header("allow", "PUT"))

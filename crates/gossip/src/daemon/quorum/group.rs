@@ -3,7 +3,8 @@
 //! **Bootstrap.** A *candidate* is a daemon that was started with `--voters N`. Once N candidates are
 //! connected and no known candidate has ever had or seen a log, the one whose name sorts first bootstraps
 //! (*founds*) a log with itself as the only voter. It then adds the others by joint consensus, so all agree
-//! on the membership at every step. Additional candidates are standbys until an operator adds them.
+//! on the membership at every step. Additional candidates are standbys until an operator adds them
+//! or a voter leaves.
 //! A single voter needs no other candidate, so it first waits for a response from one of its `--join` hosts.
 
 use std::net::SocketAddr;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Reader, encoded};
+use ovid_agent::health::Problem;
 use ovid_agent::{Port, Wire, WireError};
 use serde::{Deserialize, Serialize};
 
@@ -104,6 +105,11 @@ pub(crate) struct Status {
     pub(crate) seats: Vec<Seat>,
     /// The error, if the candidate's disk has failed.
     pub(crate) trouble: Option<String>,
+    /// The health report of the log, as far as this candidate knows it.
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) failure_tolerance: u32,
+    pub(crate) is_disk_full: bool,
+    pub(crate) disk_free_bytes: Option<u64>,
 }
 
 /// A member of the Raft group.

@@ -13,7 +13,7 @@ use super::packet::{Change, Local, Packet, json_of};
 use super::reaper::Reaper;
 use super::store::{Command, LEAP, Leases, Query, Read};
 use super::{Caller, Quorum, Reply};
-use crate::daemon::model::{Problem, ProblemKind};
+use crate::daemon::model::{MemberState, Problem, ProblemKind};
 use crate::daemon::overlay::Overlay;
 
 #[derive(Default)]
@@ -27,8 +27,10 @@ pub(super) struct Upkeep {
     founding_ticks: u32,
     /// The incarnation of the voter that has been told to bootstrap or join a log.
     begun: Option<u64>,
-    /// The current problem, and for how many ticks it has lasted.
-    problem: (Option<String>, u64),
+    /// For how many ticks the problems have differed from those that are shown.
+    problem_ticks: u64,
+    /// The last replacement of a voter that this daemon has started.
+    replacement: Option<Change>,
     /// The log id and the store index at which the directory's external nodes were read.
     nodes_seen: (Option<u64>, u64),
     /// Whether this daemon has seen the store of an earlier group.
@@ -81,22 +83,46 @@ impl Quorum {
         self.retarget(now);
         self.poll(now, true);
         self.warn_of_size();
-        let trouble = (self.is_unavailable(now) && self.has_voters()).then(|| self.group.trouble());
+        self.replace_left_voter(overlay);
         if self.is_unavailable(now) {
             self.client.give_up(&self.no_leader(), self.target.is_none());
         }
-        let own = self.group.own_status().and_then(|status| status.trouble.as_ref());
-        let text = trouble.map(|why| format!("keys and sessions are unavailable: {why}"));
-        let text =
-            text.or(own.map(|why| format!("this daemon cannot vote: {why}"))).or_else(|| self.replacement());
-        // Report a problem only once its text is stable. The cause changes several times while a group forms,
-        // and each change would log a warning.
-        let (last, ticks) = &mut self.upkeep.problem;
-        *ticks = if *last == text { *ticks + 1 } else { 0 };
-        if text.is_none() || *ticks >= PROBLEM_TICKS {
-            overlay.quorum_problem = text.clone().map(|text| Problem { kind: ProblemKind::Quorum, text });
+        let is_electing = !self.has_leader() && !self.is_unavailable(now);
+        if !is_electing {
+            self.show_problems(overlay);
         }
-        *last = text;
+    }
+
+    /// Shows problems only once they have lasted for a while. Their causes change several times while a group
+    /// forms or a voter restarts, and each change would log a warning.
+    fn show_problems(&mut self, overlay: &mut Overlay) {
+        let problems = self.problems();
+        let is_shown = overlay.quorum_problems.iter().map(|problem| &problem.text).eq(&problems);
+        self.upkeep.problem_ticks = if is_shown { 0 } else { self.upkeep.problem_ticks + 1 };
+        if problems.is_empty() || self.upkeep.problem_ticks > PROBLEM_TICKS {
+            let problem = |text| Problem { kind: ProblemKind::Quorum, text };
+            overlay.quorum_problems = problems.into_iter().map(problem).collect();
+            self.upkeep.problem_ticks = 0;
+        }
+    }
+
+    /// On the leader, replaces a voter that has left the cluster with a standby. A voter that has merely
+    /// failed keeps its seat, because it may come back with its data.
+    fn replace_left_voter(&mut self, overlay: &Overlay) {
+        let Some(own) = self.group.own_status().filter(|own| own.leads && own.is_ready) else { return };
+        let voters = || own.seats.iter().filter(|seat| seat.votes).map(|seat| &seat.name);
+        let state = |name: &str| overlay.directory.member(name).map(|member| member.state);
+        let left = voters().find(|name| state(name) == Some(MemberState::Left));
+        let is_spare = |name: &&String| {
+            let has_room = self.group.status_of(name).is_some_and(|status| !status.is_disk_full);
+            has_room && state(name) == Some(MemberState::Alive) && voters().all(|voter| voter != *name)
+        };
+        let (Some(left), Some(standby)) = (left, self.group.joinable(own.log).find(is_spare)) else { return };
+        let change = Change::Voters { add: vec![standby.clone()], remove: vec![left.clone()] };
+        if self.upkeep.replacement.replace(change.clone()).as_ref() != Some(&change) {
+            warn!("gossip: a standby replaces a voter that has left voter={left} standby={standby}");
+        }
+        self.send(LOCAL, Packet::Change { call: 0, json: json_of(&change).into() });
     }
 
     /// Reports a group that has taken the place of another one without its data. A recovery also creates a new

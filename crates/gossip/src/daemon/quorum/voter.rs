@@ -41,6 +41,7 @@ pub(crate) struct Voter {
     member: Option<Box<Member>>,
     member_out: Outbox<MemberMessage>,
     trouble: Option<String>,
+    space: Option<DiskSpace>,
     /// The links to other candidates.
     links: SortedSet<u32>,
     responses: Responses,
@@ -75,6 +76,7 @@ impl Configure for Voter {
             member: None,
             member_out: Outbox::default(),
             trouble: None,
+            space: None,
             links: SortedSet::new(),
             responses: Responses::default(),
             commits: VecDeque::new(),
@@ -149,6 +151,7 @@ impl Agent for Voter {
     }
 
     fn set_disk_space(&mut self, space: DiskSpace) {
+        self.space = Some(space);
         if let Some(member) = &mut self.member {
             member.set_disk_space(space);
         }
@@ -303,15 +306,21 @@ impl Voter {
     }
 
     pub(crate) fn status(&self) -> Status {
-        let trouble = self.trouble.clone();
+        let (is_disk_full, disk_free_bytes) =
+            (self.space.is_some_and(|space| space.is_full), self.space.map(|space| space.free_bytes));
         let Some(member) = &self.member else {
-            return Status { life: self.life, is_fresh: trouble.is_none(), trouble, ..Status::default() };
+            let (life, is_fresh, trouble) = (self.life, self.trouble.is_none(), self.trouble.clone());
+            return Status { life, is_fresh, trouble, is_disk_full, disk_free_bytes, ..Status::default() };
         };
         let (log, own) = (member.log().status(), MemberId::of(&self.name));
         let shown = member.log_status().unwrap_or_default();
+        let (problems, failure_tolerance) =
+            (shown.problems(&self.name), shown.failure_tolerance.unwrap_or(0));
         let oldest = self.commits.front().map_or(0, |index| index.0);
         let seats = shown.members.into_iter().map(|member| Seat {
-            is_current: member.reachable && member.stored.is_some_and(|stored| stored >= oldest.max(1)),
+            is_current: member.reachable
+                && !member.behind
+                && member.stored.is_some_and(|stored| stored >= oldest.max(1)),
             votes: member.votes,
             name: member.name,
         });
@@ -336,6 +345,10 @@ impl Voter {
             is_ready: has_state && has_leader,
             seats: seats.collect(),
             trouble: log.trouble,
+            problems,
+            failure_tolerance,
+            is_disk_full,
+            disk_free_bytes,
         }
     }
 }

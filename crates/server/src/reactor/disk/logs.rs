@@ -64,14 +64,15 @@ impl Logs {
         }
     }
 
-    /// Checks the free disk space. A periodic check covers all logs. Any other check covers only the logs
+    /// Checks the free disk space. A periodic check covers all logs, and also their files. Any other check covers only the logs
     /// whose disk usage has changed significantly.
     fn check_space(&mut self, is_periodic: bool, responses: &mut Vec<Response>) {
         let mut failed = Vec::new();
         for (log, store) in
             self.open.iter_mut().filter(|(_, store)| is_periodic || store.is_space_check_due())
         {
-            match store.check_space() {
+            let files = if is_periodic { store.check_files() } else { Ok(()) };
+            match files.and_then(|()| store.check_space()) {
                 Ok(space) => {
                     responses.extend(space.and_then(|space| self.space.report(*log, store.path(), space)));
                 }

@@ -58,6 +58,10 @@ impl Core<BoxRole> {
             role.directory.place(id, home);
         }
         let changes = self.apply_agents(&old, &configuration, now);
+        self.role.digests.set_own(&configuration);
+        for other in self.links.up().map(|(other, _)| other).collect::<Vec<_>>() {
+            self.send_digest(other, now);
+        }
         self.role.configuration = configuration;
         self.role.apply_backups();
         self.apply_status_port();
@@ -71,6 +75,7 @@ impl Core<BoxRole> {
         for address in gone {
             if let Some(number) = role.boxes.remove(&address) {
                 links.remove_box(number, now, outputs);
+                role.digests.forget(number);
             }
         }
         for address in wanted.into_iter().filter(|address| *address != role.address) {

@@ -15,7 +15,7 @@ use crate::server::connections::{Connections, Port, Traffic};
 use crate::server::core::{Core, Role};
 use crate::server::master::Batch;
 use crate::server::outputs::Action;
-use crate::server::status::{AgentStatus, BoxStatus, NeighbourStatus, PortStatus, milliseconds};
+use crate::server::status::{AgentStatus, BoxStatus, NeighbourStatus, PortStatus, line_of, milliseconds};
 
 /// The list of commands, for error messages.
 const COMMANDS: &str =
@@ -46,7 +46,7 @@ impl Core<BoxRole> {
         let text = String::from_utf8_lossy(line);
         let (verb, rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
         match (verb, rest.trim()) {
-            ("status", "") => return batch.answer(self.box_status(now).line()),
+            ("status", "") => return batch.answer(line_of(&self.report(now))),
             ("attach", name) if self.attach(batch.conn(), name) => batch.answer(format!("attached {name}")),
             ("attach", name) => batch.answer(format!("error no agent named {name:?} runs on this box")),
             ("reload" | "check", text) => batch.answer(match self.check_change(text, now) {

@@ -14,6 +14,7 @@ use ovid_agent::{AgentBytes, Dest, Input, Peer, Port};
 use ovid_trace::{FRAME, What};
 
 use super::directory::Home;
+use super::health::DIGEST_NAME;
 use super::{BoxRole, NOT_REACHED, NOT_STARTED};
 use crate::server::agents::QueuedInput;
 use crate::server::core::Core;
@@ -98,6 +99,9 @@ impl Core<BoxRole> {
 
     /// Delivers a frame received from another box.
     pub(super) fn received_frame(&mut self, conn: ConnId, from: ServerId, frame: Frame<'_>, now: Time) {
+        if frame.destination == DIGEST_NAME {
+            return self.role.digests.receive(from, frame.body);
+        }
         let ends = self.endpoints_of(from, &frame);
         // A trace matches the n-th frame sent with the n-th frame received, so dropped frames must be traced
         // too.

@@ -4,16 +4,27 @@
 //! Prometheus type `untyped` instead of `counter`.
 
 use ovid_agent::LogStatus;
+use ovid_agent::health::ProblemKind;
 use ovid_agent::sorted::SortedMap;
 pub(super) use ovid_agent::text::metrics::CONTENT_TYPE;
 use ovid_agent::text::metrics::{Kind, Labels, Page};
 
+use super::health::BoxReport;
 use crate::server::link_manager::PeerState;
 use crate::server::status::{AgentStatus, BoxStatus};
 
 /// Renders the metrics of a box.
-pub(super) fn of(status: &BoxStatus) -> String {
+pub(super) fn of(BoxReport { status, problems }: &BoxReport) -> String {
     let mut page = Page::default();
+    let counts = ProblemKind::ALL.iter().map(|(kind, name)| {
+        (vec![("kind", *name)], problems.iter().filter(|problem| problem.kind == *kind).count())
+    });
+    page.family(
+        "ovid_problems",
+        Kind::Gauge,
+        "The problems in the health report of this box, by kind.",
+        counts,
+    );
     boxes(&mut page, status);
     agents(&mut page, &status.agents);
     logs(&mut page, &status.agents);
@@ -124,6 +135,9 @@ fn logs(page: &mut Page, agents: &[AgentStatus]) {
     gauge("ovid_log_applied_entry", "The index of the last entry that a member has applied.", &|log| {
         log.applied
     });
+    let tolerance = logs.iter().filter_map(|(agent, log)| Some((labels(agent), log.failure_tolerance?)));
+    let help = "How many more voters of a replicated log may fail before writes stop.";
+    page.family("ovid_log_failure_tolerance", Kind::Gauge, help, tolerance);
     let mut reachable = Vec::new();
     let mut behind = Vec::new();
     for (agent, log) in &logs {

@@ -113,7 +113,7 @@ impl Core<BoxRole> {
         if self.role.status_port.is(listener) {
             return self.status_port_not_opened(why, now);
         }
-        for port in self.connections.ports.not_opened(listener) {
+        for port in self.connections.ports.not_opened(listener, why) {
             self.report_listen_failure(port.agent, port.id, why);
             self.deliver_event(port.agent, NetworkEvent::NotListening { port: port.id, why }, now);
         }

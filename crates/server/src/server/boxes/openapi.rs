@@ -3,7 +3,7 @@
 use ovid_agent::HttpResponse;
 use utoipa::OpenApi;
 
-use crate::server::status::BoxStatus;
+use super::health::BoxReport;
 
 /// The document as JSON.
 pub(super) fn response() -> HttpResponse {
@@ -18,7 +18,7 @@ pub(super) fn response() -> HttpResponse {
 struct Port;
 
 /// The state of this box, of its agents and of its links to other boxes.
-#[utoipa::path(get, path = "/status", responses((status = 200, description = "The current state", body = BoxStatus)))]
+#[utoipa::path(get, path = "/status", responses((status = 200, description = "The current state", body = BoxReport)))]
 #[expect(dead_code, reason = "only its description is used")]
 fn status() {}
 

@@ -20,6 +20,7 @@ use super::{BoxRole, metrics};
 use crate::config::HttpPort;
 use crate::server::core::Core;
 use crate::server::outputs::{Action, ListenerId, Outputs};
+use crate::server::status::line_of;
 
 /// The maximum number of subscribers to `/events`.
 const WATCHERS_MAX: usize = 64;
@@ -64,6 +65,10 @@ impl StatusPort {
     /// Whether `listener` is the status port.
     pub(super) fn is(&self, listener: ListenerId) -> bool {
         self.listener == Some(listener)
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.retry_at.is_some()
     }
 
     /// The time at which [`Core::status_port_timeout`] must be called.
@@ -203,11 +208,9 @@ impl Core<BoxRole> {
             "/" => &|| web::page(include_str!("status_port/status.html")),
             "/style.css" => &|| web::style(include_str!("status_port/status.css")),
             "/script.js" => &|| web::script(PAGE_SCRIPTS),
-            "/status" => {
-                &|| HttpResponse::json(&self.box_status(now)).with_header("cache-control", "no-store")
-            }
+            "/status" => &|| HttpResponse::json(&self.report(now)).with_header("cache-control", "no-store"),
             "/metrics" => &|| {
-                HttpResponse::new(metrics::CONTENT_TYPE, metrics::of(&self.box_status(now)))
+                HttpResponse::new(metrics::CONTENT_TYPE, metrics::of(&self.report(now)))
                     .with_header("cache-control", "no-store")
             },
             "/events" if self.role.status_port.watchers.len() < WATCHERS_MAX => {
@@ -234,7 +237,7 @@ impl Core<BoxRole> {
     }
 
     fn status_event(&self, now: Time) -> Bytes {
-        HttpResponse::event("status", &String::from_utf8_lossy(&self.box_status(now).line()))
+        HttpResponse::event("status", &String::from_utf8_lossy(&line_of(&self.report(now))))
     }
 }
 

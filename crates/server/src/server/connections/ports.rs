@@ -38,6 +38,8 @@ pub(in crate::server) enum Traffic {
 pub(in crate::server) struct Ports {
     ports: SortedMap<(Peer, PortId), Port>,
     listeners: SortedMap<ListenerId, Listener>,
+    /// The address and the error of each port whose last attempt to open has failed.
+    failures: SortedMap<(Peer, PortId), (SocketAddr, String)>,
 }
 
 #[derive(Debug)]
@@ -152,11 +154,13 @@ impl Ports {
         }
         names.insert(name, (agent, id));
         self.ports.insert((agent, id), Port { agent, id, carries, at, listener });
+        self.failures.remove(&(agent, id));
         at.map_or(ListenOutcome::Pending, ListenOutcome::Open)
     }
 
     /// Removes a port. Returns its listener if no other port uses it.
     pub(in crate::server) fn remove(&mut self, agent: Peer, id: PortId) -> Option<ListenerId> {
+        self.failures.remove(&(agent, id));
         let port = self.ports.remove(&(agent, id))?;
         let listener = self.listeners.get_mut(&port.listener)?;
         if let Target::Shared { names, .. } = &mut listener.target {
@@ -178,20 +182,31 @@ impl Ports {
         theirs
             .map(|port| {
                 port.at = Some(at);
+                self.failures.remove(&(port.agent, port.id));
                 *port
             })
             .collect()
     }
 
     /// Removes a listener that the host could not open, and returns its ports.
-    pub(in crate::server) fn not_opened(&mut self, listener: ListenerId) -> Vec<Port> {
-        self.listeners.remove(&listener);
+    pub(in crate::server) fn not_opened(&mut self, listener: ListenerId, why: &str) -> Vec<Port> {
+        let Some(Listener { requested, .. }) = self.listeners.remove(&listener) else { return Vec::new() };
         let theirs: Vec<Port> =
             self.ports.values().filter(|port| port.listener == listener).copied().collect();
         for port in &theirs {
             self.ports.remove(&(port.agent, port.id));
+            self.failures.insert((port.agent, port.id), (requested, why.to_owned()));
         }
         theirs
+    }
+
+    /// The agent, the address and the error of each port that could not be opened.
+    pub(in crate::server) fn failures(&self) -> impl Iterator<Item = (Peer, SocketAddr, &str)> {
+        self.failures.iter().map(|((agent, _), (at, why))| (*agent, *at, why.as_str()))
+    }
+
+    pub(in crate::server) fn forget_failures(&mut self, agent: Peer) {
+        self.failures.retain(|(owner, _), _| *owner != agent);
     }
 
     /// The destination of connections accepted on a listener.
@@ -282,7 +297,7 @@ mod tests {
             panic!("expected a new listener")
         };
         ports.add(B, at(7), shared(2, false), &mut out);
-        assert_eq!(ports.not_opened(listener).len(), 2);
+        assert_eq!((ports.not_opened(listener, "in use").len(), ports.failures().count()), (2, 2));
         assert!(matches!(ports.add(B, at(7), shared(2, false), &mut out), ListenOutcome::New(_)));
     }
 }

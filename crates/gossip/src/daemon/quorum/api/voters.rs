@@ -71,14 +71,16 @@ impl Quorum {
                 Some(status) if seat.is_some() && leader.is_none() && !status.has_state => {
                     "has no complete copy".to_owned()
                 }
+                Some(Status { is_disk_full: true, .. }) => "disk full".to_owned(),
                 Some(_) => "up".to_owned(),
             };
             json!({ "name": name, "address": self.address_of(name), "role": role, "state": state })
         };
         let problem = (!self.has_leader()).then(|| self.group.trouble());
-        HttpResponse::json(
-            &json!({ "voters": names.into_iter().map(describe).collect::<Value>(), "problem": problem }),
-        )
+        HttpResponse::json(&json!({
+            "voters": names.into_iter().map(describe).collect::<Value>(), "problem": problem,
+            "problems": self.problems(), "failure_tolerance": self.failure_tolerance(),
+        }))
     }
 
     /// Parses a request of `consul operator raft`. `path` follows `/v1/operator/raft`.
@@ -178,11 +180,11 @@ impl Quorum {
         });
     }
 
-    fn leader_name(&self) -> Option<&String> {
+    pub(in crate::daemon::quorum) fn leader_name(&self) -> Option<&String> {
         self.group.leader().filter(|_| self.has_leader()).map(|(_, name, _)| name)
     }
 
-    fn address_of(&self, name: &str) -> String {
+    pub(in crate::daemon::quorum) fn address_of(&self, name: &str) -> String {
         self.group.candidates.get(name).map(|candidate| candidate.address.to_string()).unwrap_or_default()
     }
 }

@@ -69,3 +69,52 @@ fn a_group_that_replaces_another_is_reported_until_a_backup_is_restored() {
     site.wait(2000);
     assert_eq!(site.get(3, "/api/problems"), "[]");
 }
+
+/// Asserts that every view of the group's health on `host` has exactly these problems and this tolerance.
+#[track_caller]
+fn assert_health(site: &mut Site, host: u32, problems: &[&str], tolerance: u32) {
+    let json = |text: String| serde_json::from_str::<Value>(&text).unwrap();
+    let (status, autopilot) = site.ask(host, "GET", "/v1/operator/autopilot/health", "");
+    let (autopilot, voters) = (json(autopilot), json(site.get(host, "/api/voters")));
+    assert_eq!(voters["problems"], Value::from(problems));
+    assert_eq!((status == 200, &autopilot["Healthy"]), (problems.is_empty(), &problems.is_empty().into()));
+    assert_eq!([&autopilot["FailureTolerance"], &voters["failure_tolerance"]], [tolerance; 2]);
+    let (listed, metrics) = (site.get(host, "/api/problems"), site.get(host, "/metrics"));
+    assert!(problems.iter().all(|problem| listed.contains(problem)), "{listed}");
+    assert!(metrics.contains(&format!("state=\"quorum\"}} {}\n", problems.len())), "{metrics}");
+    assert!(metrics.contains(&format!("\novid_log_failure_tolerance {tolerance}\n")), "{metrics}");
+}
+
+#[test]
+fn full_disks_and_missing_voters_show_in_every_view() {
+    let mut site = Site::new(4, 3, 3);
+    assert_health(&mut site, 3, &[], 1);
+    for is_full in [true, false] {
+        [0, 1].into_iter().for_each(|host| drop(site.world.set_disk_full(Peer(host), is_full)));
+        site.wait(6000);
+        let problems: &[&str] =
+            if is_full { &["host0 has a full disk", "host1 has a full disk"] } else { &[] };
+        assert_health(&mut site, 3, problems, (!is_full).into());
+        let metric = format!("ovid_agent_disk_full{{agent=\"voter\"}} {}", u8::from(is_full));
+        assert!(site.get(0, "/metrics").contains(&metric));
+    }
+    site.world.crash(Peer(2));
+    site.wait(12_000);
+    assert_health(&mut site, 3, &["host2 is unreachable, so its log survives fewer failures"], 0);
+}
+
+#[test]
+fn a_standby_replaces_a_voter_that_has_left() {
+    let mut site = Site::new(5, 5, 3);
+    for host in [0, 1] {
+        site.put(host, "/v1/agent/leave");
+        site.world.crash(Peer(host));
+        site.wait(12_000);
+    }
+    let mut voters: Vec<String> =
+        leader(&site.world).unwrap().seats.into_iter().map(|seat| seat.name).collect();
+    voters.sort();
+    assert_eq!(voters, ["host2", "host3", "host4"]);
+    assert_eq!(site.put(2, "/v1/kv/a"), 200);
+    assert_health(&mut site, 2, &[], 1);
+}

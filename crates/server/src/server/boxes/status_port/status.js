@@ -1,12 +1,10 @@
-// The status page of a box (server process). The box sends its status every second (/events), and this
-// script derives a list of problems from it.
+// The status page of a box (server process). The box sends its status every second (/events), with its
+// problems. This script adds warnings about recent traffic.
 
 /** The window over which rates are averaged. */
 const RATE_MS = 10_000;
 /** Drops and refusals count as a problem for this long. */
 const RECENT_MS = 60_000;
-/** A log member that lags by more entries than this is reported. */
-const BEHIND_MAX = 1000;
 /** Send queues larger than this are reported. */
 const QUEUED_BYTES_MAX = 16 * 1024 * 1024;
 /** The grace period after startup, while a box is still connecting to the others. */
@@ -55,7 +53,12 @@ function findProblems(status) {
   const found = [];
   const add = (level, what, why, key = what) => found.push({ level, what, why, key });
   // List symptoms before their causes.
-  status.agents.forEach((agent) => checkAgent(agent, status, add));
+  const level = status.uptime_ms < START_MS ? "warn" : "bad";
+  // `checkBox` says more about links than the report does.
+  for (const { text } of status.problems.filter((problem) => problem.kind !== "link")) {
+    const [what, ...why] = text.split(": ");
+    add(level, what, why.join(": "), text);
+  }
   status.boxes.forEach((box) => checkBox(box, status, add));
   checkTraffic(status, add);
   return found.sort((one, other) => (other.level === "bad") - (one.level === "bad"));
@@ -73,38 +76,6 @@ function checkBox(box, status, add) {
     const isEarly = status.uptime_ms < START_MS;
     const why = `It is down or unreachable. Messages to it are lost.${there}`;
     add(isEarly ? "warn" : "bad", `${box.address} has been absent ${since}`, why, `${box.address} is absent`);
-  }
-}
-
-function checkAgent(agent, status, add) {
-  if (agent.trouble) add("bad", `${agent.id} cannot store anything`, agent.trouble);
-  else if (!agent.started && status.uptime_ms > START_MS) add("warn", `${agent.id} has not started`, "It is still reading its log.");
-  if (agent.log) checkLog(agent, agent.log, status, add);
-}
-
-function checkLog(agent, log, status, add) {
-  const voters = log.members.filter((member) => member.votes);
-  const here = voters.filter((member) => answers(member, status)).length;
-  if (log.trouble) add("bad", `${agent.id} no longer participates in its log`, log.trouble);
-  else if (!log.leader && status.uptime_ms > START_MS) {
-    const isMinority = here * 2 <= voters.length;
-    const why = isMinority
-      ? `${agent.id} reaches ${here} of ${plural(voters.length, "voter")}, itself included. A majority is required.`
-      : "An election is under way. If this persists, check the log output of the boxes.";
-    add("bad", `The log of ${nameOfLog(log)} has no leader: nothing can be stored`, why);
-  }
-  if (log.role === "repairing" || log.role === "waiting") {
-    add("warn", `${agent.id} is ${log.role}`, "It does not vote until it has caught up with the others.");
-  }
-  for (const member of log.members) {
-    const isBoxHere = boxOf(member.name, status)?.state === "alive";
-    if (!member.reachable && isBoxHere && status.uptime_ms > START_MS) {
-      add("warn", `${member.name} is not participating in the log of ${nameOfLog(log)}`, "Its box answers, but this member does not.");
-    }
-    const behind = log.last - (member.stored ?? log.last);
-    if (member.reachable && behind > BEHIND_MAX) {
-      add("warn", `${member.name} is ${plural(behind, "entry", "entries")} behind`, "It is catching up, or its disk is too slow.", `${member.name} is behind`);
-    }
   }
 }
 
@@ -206,10 +177,6 @@ function showBox(row, box) {
   setText(agents, known?.agents.join(", ") ?? "");
 }
 
-function nameOfLog(log) {
-  return log.members.map((member) => member.name).sort(byName((name) => name)).join(", ");
-}
-
 /** The address of the box that hosts an agent. */
 function placeOf(agent) {
   return [...boxes.values()].find((box) => box.agents.includes(agent))?.address;
@@ -226,8 +193,9 @@ function showLog(element, agent) {
   const [line, table] = element.children;
   setState(line.firstChild, log.leader ? "good" : "bad", log.leader ? `${log.leader} leads` : "no leader");
   const changing = log.changing ? ", members are being changed" : "";
+  const spare = log.failure_tolerance === undefined ? "" : `, survives ${plural(log.failure_tolerance, "more failure")}`;
   const role = log.role === "leader" ? "" : `, ${agent.id} is ${log.role}`;
-  setText(line.lastChild, `term ${log.term}, ${plural(log.committed, "entry", "entries")} committed${role}${changing}`);
+  setText(line.lastChild, `term ${log.term}, ${plural(log.committed, "entry", "entries")} committed${role}${changing}${spare}`);
   const make4 = () => make("tr", {}, make("td"), make("td"), make("td", {}, make("span")), make("td", { className: "number" }));
   const members = [...log.members].sort(byName((member) => member.name));
   fill(table.tBodies[0], members, (member) => member.name, make4, (row, member) => showMember(row, member, log));

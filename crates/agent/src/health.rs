@@ -1,0 +1,119 @@
+//! The one definition of health. Every status command, page and metric shows these problems, and a service is
+//! healthy if it has none.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{LogMember, LogStatus};
+
+/// A reason why writes fail, or why the next failure would do more harm than it should.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Problem {
+    /// The kind of the problem.
+    pub kind: ProblemKind,
+    /// A sentence that names the server. It is the same wherever the problem is seen, and does not change
+    /// while the problem lasts.
+    pub text: String,
+}
+
+/// The kinds of problems.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ProblemKind {
+    /// Writes do not commit.
+    Writes,
+    /// A voter does not count towards the quorum.
+    Voter,
+    /// A disk is full.
+    Disk,
+    /// Replicas have different data.
+    Divergence,
+    /// A port could not be opened.
+    Port,
+    /// Boxes run different configurations.
+    Configuration,
+    /// Another box does not respond.
+    Link,
+    /// A backup or an archive cannot be written.
+    Backup,
+    /// An agent has not started, has halted, or has lost its log. Also stands for the kinds of later versions.
+    #[serde(other)]
+    Agent,
+}
+
+impl ProblemKind {
+    /// All kinds, with their names in JSON and metrics.
+    pub const ALL: &[(Self, &str)] = &[
+        (Self::Writes, "writes"),
+        (Self::Voter, "voter"),
+        (Self::Disk, "disk"),
+        (Self::Divergence, "divergence"),
+        (Self::Port, "port"),
+        (Self::Configuration, "configuration"),
+        (Self::Link, "link"),
+        (Self::Backup, "backup"),
+        (Self::Agent, "agent"),
+    ];
+}
+
+impl Problem {
+    /// Creates the problem that the server `name` has. `what` follows the name.
+    pub fn new(kind: ProblemKind, name: &str, what: &str) -> Self {
+        Self { kind, text: format!("{name} {what}") }
+    }
+
+    /// The server `name` has a full disk.
+    pub fn full_disk(name: &str) -> Self {
+        Self::new(ProblemKind::Disk, name, "has a full disk")
+    }
+
+    /// The server `name` has stopped working for the reason `why`.
+    pub fn trouble(name: &str, why: &str) -> Self {
+        Self::new(ProblemKind::Agent, name, &format!("reports trouble: {why}"))
+    }
+}
+
+impl LogStatus {
+    /// The problems of the log, as far as its member `own`, which has reported this status, knows them.
+    pub fn problems(&self, own: &str) -> Vec<Problem> {
+        if let Some(why) = &self.trouble {
+            return vec![Problem::trouble(own, why)];
+        }
+        let voters = self.members.iter().filter(|member| member.votes);
+        let has_majority = voters.clone().filter(|voter| voter.reachable).count() > voters.count() / 2;
+        let problem = match &*self.role {
+            "failed" => Some((ProblemKind::Agent, "has failed")),
+            "waiting" => Some((ProblemKind::Writes, "is waiting for its log")),
+            "repairing" => Some((ProblemKind::Voter, "is repairing its log")),
+            _ if self.leader.is_none() => Some((ProblemKind::Writes, "knows no leader")),
+            "leader" if !has_majority => Some((ProblemKind::Writes, "cannot reach a majority")),
+            _ if self.stalled => Some((ProblemKind::Writes, "has writes that have been waiting for seconds")),
+            _ => None,
+        };
+        let problem = problem.map(|(kind, what)| Problem::new(kind, own, what));
+        problem.into_iter().chain(self.members.iter().flat_map(LogMember::problems)).collect()
+    }
+}
+
+impl LogMember {
+    fn problems(&self) -> impl Iterator<Item = Problem> {
+        let absence = match (self.reachable, self.behind) {
+            (false, _) => Some("is unreachable, so its log survives fewer failures"),
+            (true, true) => Some("does not keep up with its leader, so its log survives fewer failures"),
+            (true, false) => None,
+        };
+        let absence =
+            absence.filter(|_| self.votes).map(|what| Problem::new(ProblemKind::Voter, &self.name, what));
+        let divergence = self.diverged_at.map(|record| {
+            let what = format!(
+                "has diverged from its leader, first at record {record}: stop the replica whose data is wrong, \
+                 and move its data folder away"
+            );
+            Problem::new(ProblemKind::Divergence, &self.name, &what)
+        });
+        [absence, self.disk_full.then(|| Problem::full_disk(&self.name)), divergence].into_iter().flatten()
+    }
+}

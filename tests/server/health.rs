@@ -1,0 +1,129 @@
+//! Tests that `ovid grid status` notices what stops or endangers writes, with real servers.
+
+use std::fs;
+use std::io::Read as _;
+use std::net::TcpListener;
+use std::process::Command;
+
+use crate::server::backups::{lose, moment};
+use crate::server::boxes::Boxes;
+use crate::support::{Run, free_ports, http, localhost, wait_for, wait_until};
+
+/// A store with a client port on each of `n` boxes, starting at `port`.
+fn store(n: u16, port: u16, more: &str) -> String {
+    let list = |item: &dyn Fn(u16) -> String| (0..n).map(item).collect::<Vec<_>>().join(", ");
+    let (boxes, ports) =
+        (list(&|id| format!(r#""{{{id}}}""#)), list(&|id| format!(r#""{}""#, localhost(port + id))));
+    format!(
+        r#""s": {{"type": "kvs", "replicas": {n}, "boxes": [{boxes}], "attrs": {{"http": [{ports}]{more}}}}}"#
+    )
+}
+
+/// Sends a request without a body for a key, and returns the body of the response if its status is 200.
+fn kv(port: u16, method: &str, target: &str) -> Option<String> {
+    let mut response = String::new();
+    let mut stream = http(localhost(port), &format!("{method} /v1/kv/{target}"), "Connection: close\r\n\r\n");
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    head.contains(" 200 ").then(|| body.trim().to_owned())
+}
+
+fn put(port: u16, target: &str) {
+    wait_until("the put succeeds", || kv(port, "PUT", target).as_deref() == Some("true"));
+}
+
+fn wait_for_health(boxes: &Boxes) -> String {
+    wait_for("the grid is healthy", || Some(boxes.ovid("grid status grid.json")).filter(|it| it.is_ok()))
+        .stdout
+}
+
+#[track_caller]
+fn wait_for_problem(boxes: &Boxes, text: &str) {
+    wait_until(text, || {
+        let status = boxes.ovid("grid status grid.json");
+        let is_listed =
+            status.stdout.lines().any(|line| line.starts_with("problem: ") && line.contains(text));
+        is_listed && status.code == Some(1)
+    });
+}
+
+#[test]
+fn a_closed_port_and_a_deleted_folder_are_problems() {
+    let (_, port) = free_ports(1);
+    let (mut boxes, taken) = (Boxes::new(1, &store(1, port, "")), TcpListener::bind(localhost(port)));
+    boxes.start(0, &[]);
+    wait_for_problem(&boxes, &format!("cannot open its port at {}", localhost(port)));
+    drop(taken);
+    wait_for_health(&boxes);
+    put(port, "a");
+    fs::remove_dir_all(boxes.data_of(0)).expect("removed");
+    wait_for_problem(&boxes, "was deleted, moved or replaced");
+    assert_eq!(kv(port, "PUT", "b"), None);
+}
+
+#[test]
+fn an_older_copy_is_repaired_and_a_partial_reload_is_reported() {
+    let (_, port) = free_ports(3);
+    let mut boxes = Boxes::new(3, &store(3, port, ""));
+    (0..3).for_each(|id| boxes.start(id, &[]));
+    wait_until("all three count", || wait_for_health(&boxes).contains("survives 1 more failure"));
+    wait_until("the first box leads", || boxes.control_session(0).ask("status").contains("standing=leader"));
+    let (data, copy) = (boxes.data_of(2), boxes.folder().join("copy"));
+    boxes.kill(2);
+    wait_for_problem(&boxes, "is unreachable, so its log survives fewer failures");
+    Command::new("cp").arg("-R").args([&data, &copy]).run().ok();
+    boxes.start(2, &[]);
+    wait_for_health(&boxes);
+    put(port + 2, "a");
+    boxes.kill(2);
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).expect("replaced");
+    boxes.start(2, &[]);
+    wait_for_health(&boxes);
+    boxes.kill(1);
+    put(port + 2, "b");
+
+    boxes.write(3, &store(3, port, r#", "tokens": ["new"]"#));
+    boxes.start(1, &[]);
+    wait_for_problem(&boxes, "run different configurations");
+    boxes.ovid("grid reload grid.json").ok();
+    wait_for_health(&boxes);
+}
+
+#[test]
+fn an_index_from_before_a_restore_is_never_used_again() {
+    for n in [1, 3] {
+        let (ids, (_, port)) = ((0..n).collect::<Vec<_>>(), free_ports(n));
+        let mut boxes = Boxes::new(n, &store(n, port, r#", "backup": "copies""#));
+        let index = || {
+            let entries = wait_for("the key is read", || kv(port, "GET", "a"));
+            serde_json::from_str::<serde_json::Value>(&entries).expect("JSON")[0]["ModifyIndex"].as_u64()
+        };
+        let wait_for_upload = |boxes: &Boxes| {
+            let now = moment();
+            wait_until("the backup is current", || {
+                let verified = boxes.ovid(&format!("backup verify grid.json --at {now}"));
+                verified.is_ok() && !verified.stdout.contains("has no data between")
+            });
+            now
+        };
+        ids.iter().for_each(|id| boxes.start(*id, &[]));
+        wait_until("there is a backup", || boxes.ovid("backup verify grid.json").is_ok());
+        put(port, "a?flags=1");
+        let at = wait_for_upload(&boxes);
+        put(port, "a?flags=2");
+        // Both restores go back to the same point.
+        for _ in 0..2 {
+            let lost = index();
+            wait_for_upload(&boxes);
+            lose(&mut boxes, &ids);
+            boxes.ovid(&format!("backup restore grid.json --at {at}")).ok();
+            ids.iter().for_each(|id| boxes.start(*id, &[]));
+            put(port, "a?flags=3");
+            assert!(index() > lost, "{:?} after {lost:?}", index());
+            assert_eq!(
+                kv(port, "PUT", &format!("a?cas={}", lost.expect("an index"))).as_deref(),
+                Some("false")
+            );
+        }
+    }
+}

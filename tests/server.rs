@@ -18,6 +18,7 @@ mod gossip_lan;
 mod gossip_page;
 #[cfg(target_os = "linux")]
 mod health;
+#[cfg(target_os = "linux")]
 mod herd_original;
 mod herd_page;
 #[cfg(target_os = "linux")]

@@ -22,7 +22,7 @@ fn store(n: u16, port: u16, more: &str) -> String {
 /// Sends a request without a body for a key, and returns the body of the response if its status is 200.
 fn kv(port: u16, method: &str, target: &str) -> Option<String> {
     let mut response = String::new();
-    let mut stream = http(localhost(port), &format!("{method} /v1/kv/{target}"), "Connection: close\r\n\r\n");
+    let mut stream = http(localhost(port), &format!("{method} /v1/kv/{target}"), "\r\n");
     stream.read_to_string(&mut response).ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
     head.contains(" 200 ").then(|| body.trim().to_owned())

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{Agent, DiskSpace, Input, LogStatus, Outbox, Port, Row, Wire, WireError};
+use super::{Agent, DiskSpace, Input, LogStatus, Outbox, Port, Row, StateDigest, Wire, WireError};
 use crate::time::Time;
 
 /// An encoded message.
@@ -67,6 +67,16 @@ pub trait ErasedAgent: Send {
 
     /// See [`Agent::set_disk_space`].
     fn set_disk_space(&mut self, _space: DiskSpace) {}
+
+    #[doc(hidden)]
+    fn state_digest(&self, _from: &[u8]) -> Option<StateDigest> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn take_result_digest(&mut self) -> Option<u32> {
+        None
+    }
 }
 
 /// Adapts a typed agent to [`ErasedAgent`].
@@ -150,6 +160,14 @@ where
 
     fn set_feature_level(&mut self, level: u8) {
         self.agent.set_feature_level(level);
+    }
+
+    fn state_digest(&self, from: &[u8]) -> Option<StateDigest> {
+        self.agent.state_digest(from)
+    }
+
+    fn take_result_digest(&mut self) -> Option<u32> {
+        self.agent.take_result_digest()
     }
 }
 
@@ -251,5 +269,13 @@ impl Agent for AnyAgent {
 
     fn set_feature_level(&mut self, level: u8) {
         self.agent.set_feature_level(level);
+    }
+
+    fn state_digest(&self, from: &[u8]) -> Option<StateDigest> {
+        self.agent.state_digest(from)
+    }
+
+    fn take_result_digest(&mut self) -> Option<u32> {
+        self.agent.take_result_digest()
     }
 }

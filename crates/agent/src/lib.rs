@@ -56,6 +56,8 @@ pub use self::commands::{Commands, Request, Session, Taken};
 pub use self::division::{Division, Key, Outcome, Routed};
 pub use self::erased::{AgentBytes, AnyAgent, ErasedAgent};
 pub use self::gateway::Gateway;
+#[doc(hidden)]
+pub use self::hash::StateDigest;
 #[cfg(feature = "service")]
 pub use self::http::EVENT_STREAM;
 #[cfg(feature = "service")]
@@ -218,4 +220,20 @@ pub trait Agent {
     /// repeated. Until the first report, assume that the disk has room. An agent that wraps another agent
     /// should forward the report.
     fn set_disk_space(&mut self, _space: DiskSpace) {}
+
+    /// Returns a digest of a bounded part of the replicated state, so that replicas can compare their states.
+    /// `from` is empty for the first part, and otherwise the `next` of the part before. Replicas of the same
+    /// [level](Self::feature_level) must return the same result after the same records. An agent that returns
+    /// `None` is never compared.
+    #[doc(hidden)]
+    fn state_digest(&self, _from: &[u8]) -> Option<StateDigest> {
+        None
+    }
+
+    /// Returns a digest of the results of the record that was just applied, which replicas of all versions
+    /// must agree on. Called once after each record. The result is either always or never `None`.
+    #[doc(hidden)]
+    fn take_result_digest(&mut self) -> Option<u32> {
+        None
+    }
 }

@@ -8,8 +8,8 @@ mod writers;
 
 use std::borrow::Cow;
 
-use ovid_agent::Index;
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::{Index, StateDigest, hash};
 use serde::{Deserialize, Serialize};
 
 use self::entries::Entries;
@@ -17,6 +17,9 @@ use self::indexes::Indexes;
 use self::rows::Changed;
 use self::writers::Writers;
 use super::message::{Answer, Ask, ClientSession, KvsMessage, NOT_TEXT, Operation, VALUE_BYTES_MAX};
+
+/// The number of keys in one part of the digest.
+const DIGEST_KEYS_MAX: usize = 2048;
 
 /// The values by key, and the client sessions with their cached responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,6 +104,16 @@ impl State {
     /// The keys with their values.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
         self.entries.starting_at("").map(|(key, entry)| (key, String::from_utf8_lossy(&entry.value)))
+    }
+
+    /// See [`Agent::state_digest`](ovid_agent::Agent::state_digest). A part starts at a key.
+    pub(super) fn digest(&self, from: &[u8]) -> StateDigest {
+        let mut entries = self.entries.starting_at(&String::from_utf8_lossy(from));
+        let words = entries.by_ref().take(DIGEST_KEYS_MAX).flat_map(|(key, entry)| {
+            [hash::fnv(key), hash::sample(&entry.value), entry.flags, entry.created, entry.modified]
+        });
+        let hash = words.fold(0, hash::chain);
+        StateDigest::new(hash, entries.next().map(|(key, _)| key.into()))
     }
 
     /// The response to the text command `get`.

@@ -7,7 +7,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Configure, Dest, DiskSpace, Division, ErasedAgent, Input, LogKeeper, Mistake, Outbox, Output,
-    Peer, Routed, Row, Setup, WireError,
+    Peer, Routed, Row, Setup, StateDigest, WireError,
 };
 use ovid_log::shard::{self, Divisible, Progress};
 
@@ -95,6 +95,10 @@ impl Agent for Store {
 
     fn halted(&self) -> Option<&str> {
         self.kvs.halted()
+    }
+
+    fn state_digest(&self, from: &[u8]) -> Option<StateDigest> {
+        Some(self.kvs.state.digest(from))
     }
 
     fn keeps_rows(&self) -> bool {

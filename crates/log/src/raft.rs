@@ -81,6 +81,7 @@ use self::bootstrap::LogIdentity;
 use self::change::Changes;
 use self::disk::{Deferred, Disk};
 use self::election::Ballot;
+use self::entry::{AUDIT_SESSION, Payload};
 use self::goal::GoalState;
 use self::health::{BEHIND_REPORT, DIVERGENCE_REPORT, Health};
 use self::leadership::Leadership;
@@ -156,6 +157,7 @@ struct ApplyState {
     /// The number of service records applied since the start of the log.
     records: Index,
     sessions: Sessions,
+    delivers_audits: bool,
     rows: Rows,
     /// The snapshot that is being received from the leader.
     incoming: Option<Incoming>,
@@ -549,6 +551,25 @@ impl ReplicatedLog for Raft {
 
     fn add_health(&self, status: &mut LogStatus) {
         self.describe_health(status);
+    }
+
+    fn enable_audits(&mut self) -> bool {
+        self.applying.delivers_audits = true;
+        true
+    }
+
+    fn append_audit(&mut self, now: Time, audit: &[u8]) -> bool {
+        self.now = self.now.max(now);
+        let may_append = self.leads() && !self.is_unready_leader() && !self.is_transferring();
+        if may_append {
+            let record = bytes::Bytes::copy_from_slice(audit);
+            self.append(Payload::Record { session: AUDIT_SESSION, number: 0, record }.to_bytes());
+        }
+        may_append
+    }
+
+    fn set_divergence(&mut self, record: Option<Index>) {
+        self.health.own_divergence = record;
     }
 
     fn set_goal(&mut self, goal: &Goal) {

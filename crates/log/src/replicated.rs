@@ -25,6 +25,7 @@
 //! - Once the service or the log has [halted](Agent::halted), neither gets any further input.
 //! - Commands whose first word is `log` go to the log, even if the service has a command of that name.
 
+mod audit;
 mod commands;
 mod goal;
 mod level;
@@ -45,6 +46,7 @@ use ovid_agent::{
     Row, Taken, Why,
 };
 
+use self::audit::Audits;
 pub use self::goal::Goal;
 use self::level::Level;
 pub use self::log::{
@@ -107,6 +109,8 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     /// The feature level. `level_reported` is the value last reported to the service.
     level: Level,
     level_reported: Option<u8>,
+    /// `None` unless both the log and the service support audits.
+    audits: Option<Audits>,
     /// Why this member has halted, if the log's feature level is the cause.
     halted: Option<String>,
     log_out: LogOutbox<L::Msg>,
@@ -152,8 +156,10 @@ struct Counts {
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     /// Creates the member `identity`, which runs `service` on `log`.
-    pub fn new(log: L, service: A, mut identity: Identity) -> Self {
+    pub fn new(mut log: L, service: A, mut identity: Identity) -> Self {
         let level = Level::new(service.feature_level());
+        let is_audited = service.state_digest(&[]).is_some() && log.enable_audits();
+        let audits = is_audited.then(|| Audits::new(service.feature_level()));
         identity.life = level.announce_in(identity.life);
         Self {
             log,
@@ -175,6 +181,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             goal: None,
             level,
             level_reported: None,
+            audits,
             halted: None,
             log_out: LogOutbox::new(false),
             service_out: Outbox::new(false),
@@ -255,6 +262,9 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
             self.log_requests.push_back(LogRequest::Propose(record));
         }
         self.flush_log_requests(now, out);
+        if let Some(audits) = self.audits.as_mut().filter(|_| self.leads && self.phase == Phase::Running) {
+            audits.append_if_due(now, |audit| self.log.append_audit(now, audit));
+        }
     }
 
     fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
@@ -272,7 +282,9 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         let service = if self.phase == Phase::Running { self.service.deadline() } else { None };
         let preference = self.preference.as_ref().filter(|_| self.phase == Phase::Running);
         let preference = preference.map(|preference| preference.at);
-        [self.log.deadline(), service, self.members.greet_at(), preference].into_iter().flatten().min()
+        let audits = self.audits.as_ref().filter(|_| self.leads && self.phase == Phase::Running);
+        let audit = audits.and_then(Audits::deadline);
+        [self.log.deadline(), service, self.members.greet_at(), preference, audit].into_iter().flatten().min()
     }
 
     fn keeps_rows(&self) -> bool {
@@ -289,6 +301,7 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         counters.push(("log_early", self.counts.early));
         counters.push(("log_refused", self.counts.refused));
         counters.push(("log_replaced", self.counts.replaced));
+        counters.extend(self.audits.iter().map(|audits| ("log_audits_failed", audits.failures)));
         counters
     }
 
@@ -498,6 +511,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             self.pass_to_log(now, LogInput::MemberDown(down, Why::Closed), out);
         }
         if change.is_up {
+            self.audits.iter_mut().for_each(Audits::on_link_up);
             self.pass_to_log(now, LogInput::MemberUp(member), out);
         }
     }

@@ -486,6 +486,14 @@ impl<A: Divisible> Agent for Shard<A> {
         self.service.set_feature_level(level);
     }
 
+    fn state_digest(&self, from: &[u8]) -> Option<ovid_agent::StateDigest> {
+        self.service.state_digest(from)
+    }
+
+    fn take_result_digest(&mut self) -> Option<u32> {
+        self.service.take_result_digest()
+    }
+
     fn visible_state(&self) -> Vec<(&'static str, String)> {
         let mut state = self.service.visible_state();
         state.push(("frozen keys", self.ownership.frozen(&self.service).collect::<Vec<_>>().join(", ")));

@@ -13,7 +13,7 @@ use ovid_agent::time::Time;
 
 use self::batches::Batches;
 use self::queries::Queries;
-use crate::message::{Command, Message, Query, Response};
+use crate::message::{Command, Message, Needs, Query, Response};
 
 /// The requests in flight. `C` identifies the caller of a request.
 pub struct Client<C> {
@@ -68,8 +68,8 @@ impl<C: Copy + Ord> Client<C> {
         Ok(())
     }
 
-    pub fn command(&mut self, now: Time, caller: C, key: Arc<str>, command: Command) {
-        self.batches.add(now, key, command, caller);
+    pub fn command(&mut self, now: Time, caller: C, key: Arc<str>, command: Command, needs: Needs) {
+        self.batches.add(now, key, command, needs, caller);
         self.sweep_at.get_or_insert(now + SWEEP_INTERVAL);
     }
 

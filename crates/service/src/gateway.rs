@@ -11,7 +11,6 @@ mod settings;
 mod tests;
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +22,7 @@ use ovid_agent::{
 use self::http::Operation;
 use self::settings::Settings;
 use crate::client::{Client, Event, Timing};
-use crate::machine::{StateMachine, key_of};
+use crate::machine::{Inspected, StateMachine, inspect};
 use crate::message::{Command, Message, REQUEST_BYTES_MAX, Response};
 use crate::port::ClientPort;
 
@@ -79,10 +78,16 @@ impl<S: StateMachine> Gateway<S> {
     }
 
     fn on_command(&mut self, now: Time, caller: Caller, command: Command) -> Result<(), Response> {
-        let key: Arc<str> = key_of::<S>(&command.json)
+        let Inspected { key, is_private, needs } = inspect::<S>(&command.json)
             .map_err(|why| Response::error(400, format!("the command is invalid: {why}")))?;
+        if is_private {
+            return Err(Response::error(
+                403,
+                "this command is private: only the service itself can schedule it",
+            ));
+        }
         self.admit(&key, command.json.len())?;
-        self.client.command(now, caller, key, command);
+        self.client.command(now, caller, key, command, needs);
         Ok(())
     }
 

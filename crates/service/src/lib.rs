@@ -12,6 +12,7 @@
 pub mod client;
 pub mod consul_kv;
 pub mod counter;
+mod digest;
 mod gateway;
 mod json;
 mod machine;
@@ -22,6 +23,7 @@ mod sim;
 mod state;
 mod table;
 mod tracked;
+mod watchdog;
 
 pub use schemars;
 

@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::json;
+use crate::message::Needs;
+use crate::watchdog::watched;
 
 /// The state of a replicated service, and the rules that change it.
 ///
@@ -48,12 +50,31 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
         String::new()
     }
 
+    /// Whether only [`Context::schedule`] may issue this command. A client that sends it gets status 403.
+    fn is_private(command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// The first [`VERSION`](Self::VERSION) that can deserialize this command. The command is refused with
+    /// status 503 until all replicas run that version, because it would halt the others.
+    fn version_of(command: &Self::Command) -> u8 {
+        let _ = command;
+        1
+    }
+
+    /// Whether this command can make the state larger. If not, it is accepted even while the disks are full.
+    fn needs_space(command: &Self::Command) -> bool {
+        let _ = command;
+        true
+    }
+
     /// Converts the JSON of a stored state from the earlier version `from` to this version. An error halts
     /// the replica and leaves the stored data unchanged.
     ///
     /// Replicas migrate at different positions in the log, and a replica that replays the whole log does not
     /// migrate at all. The result must therefore equal the state that this version computes from the same
-    /// commands.
+    /// commands. [`Simulation::upgrade_from`](crate::Simulation::upgrade_from) checks this.
     fn migrate(from: u8, state: Value) -> Result<Value, String> {
         let _ = from;
         Ok(state)
@@ -130,7 +151,7 @@ pub(crate) fn apply<S: StateMachine>(
     let shown = || format!("{:.300}", command.trim_end());
     let parsed = serde_json::from_str(command)
         .map_err(|error| format!("this version cannot deserialize the command {}: {error}", shown()))?;
-    let reply = catch(|| state.apply(parsed, &mut cx))
+    let reply = watched(command, || catch(|| state.apply(parsed, &mut cx)))
         .map_err(|panic| format!("`apply` panicked at the command {}: {panic}", shown()))?;
     let scheduled = cx.scheduled.iter().map(|(due_ms, command)| {
         let json = json::to_string(command);
@@ -139,11 +160,26 @@ pub(crate) fn apply<S: StateMachine>(
     Ok(Effect { reply, scheduled: scheduled.collect::<Result<_, String>>()?, changed: cx.changed })
 }
 
-/// Returns the key of a command that is given as JSON, which also validates the command.
-pub(crate) fn key_of<S: StateMachine>(command: &str) -> Result<Arc<str>, String> {
+/// What a state machine says about a command before it is proposed.
+pub(crate) struct Inspected {
+    pub(crate) key: Arc<str>,
+    pub(crate) is_private: bool,
+    pub(crate) needs: Needs,
+}
+
+/// Validates and inspects a command that is given as JSON.
+pub(crate) fn inspect<S: StateMachine>(command: &str) -> Result<Inspected, String> {
     let command: S::Command = serde_json::from_str(command).map_err(|error| error.to_string())?;
     json::check(&command, json::COMMAND_DEPTH_MAX).map_err(|error| error.to_string())?;
-    catch(|| S::KEY.map_or("", |key| key(&command)).into())
+    catch(|| Inspected {
+        key: S::KEY.map_or("", |key| key(&command)).into(),
+        is_private: S::is_private(&command),
+        needs: Needs::of::<S>(&command),
+    })
+}
+
+pub(crate) fn key_of<S: StateMachine>(command: &str) -> Result<Arc<str>, String> {
+    inspect::<S>(command).map(|inspected| inspected.key)
 }
 
 /// Runs the service's own code. If that code panics, returns the panic message as an error.

@@ -56,6 +56,20 @@ pub struct Command {
     pub idempotency_key: Option<Arc<str>>,
 }
 
+/// What a replica requires before it proposes a command. A replica refuses whole batches, so the commands of
+/// a batch have the same needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Needs {
+    pub(crate) version: u8,
+    pub(crate) space: bool,
+}
+
+impl Needs {
+    pub fn of<S: crate::StateMachine>(command: &S::Command) -> Self {
+        Self { version: S::version_of(command), space: S::needs_space(command) }
+    }
+}
+
 /// The metadata that a replica adds to a record before proposing it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
@@ -194,6 +208,8 @@ impl Response {
     }
 }
 
+/// The start of the error for a request that not every replica understands.
+pub(crate) const OTHER_VERSION: &str = "a replica runs another version of the service";
 /// The limit for a request body.
 pub(crate) const REQUEST_BYTES_MAX: usize = 512 * 1024;
 /// The size limit for all replies to one batch together. It is also the default limit for the answer to a

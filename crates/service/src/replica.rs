@@ -19,7 +19,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
     Agent, Configure, DiskSpace, Division, Index, Input, LogKeeper, Mistake, Outbox, Peer, Port, Routed, Row,
-    Setup, Wire as _, WireError, unknown_data,
+    Setup, StateDigest, Wire as _, WireError, unknown_data,
 };
 use ovid_log::shard::{Divisible, Progress, division};
 
@@ -27,7 +27,7 @@ use self::reads::Reads;
 use self::ticks::Ticks;
 use crate::gateway::Gateway;
 use crate::machine::{self, StateMachine};
-use crate::message::{Batch, Message, Response, Stamp};
+use crate::message::{Batch, Message, Needs, OTHER_VERSION, Response, Stamp};
 use crate::state::{Execution, MOVED_BYTES_MAX, State};
 
 /// The agent type of the service `S`. To combine several services, or a service and other agents, in one
@@ -109,25 +109,32 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn propose(&self, now: Time, front: Peer, mut batch: Batch, out: &mut Outbox<Message>) {
-        // The gateway has validated the commands, but it may run another version. A command that cannot be
-        // deserialized would halt every replica.
-        let invalid = batch.commands.iter().find_map(|command| machine::key_of::<S>(&command.json).err());
-        let response = match invalid {
-            Some(why) => {
-                Response::error(503, format!("a replica runs another version of the service: {why}"))
-            }
-            None if self.is_disk_full => {
-                Response::error(507, "the disks of the replicas are almost full: free some space")
-            }
-            None => {
-                batch.stamp = self.stamp(now, front);
-                return out.propose(Message::Batch(batch).encoded());
-            }
+        let Some(response) = batch.commands.iter().find_map(|command| self.refusal(&command.json)) else {
+            batch.stamp = self.stamp(now, front);
+            return out.propose(Message::Batch(batch).encoded());
         };
         out.send(
             front,
             Message::Replies { call: batch.call, responses: vec![response; batch.commands.len()] },
         );
+    }
+
+    /// Why a command must not be proposed now. The gateway has validated it, but may run another version. A
+    /// command that a replica cannot deserialize would halt that replica.
+    fn refusal(&self, command: &str) -> Option<Response> {
+        match machine::inspect::<S>(command).map(|inspected| inspected.needs) {
+            Err(why) => Some(Response::error(503, format!("{OTHER_VERSION}: {why}"))),
+            Ok(Needs { version, .. }) if version > self.version => {
+                let why = format!(
+                    "the command needs version {version} on all replicas, and they must be connected"
+                );
+                Some(Response::error(503, format!("{OTHER_VERSION}: {why}")))
+            }
+            Ok(Needs { space: true, .. }) if self.is_disk_full => {
+                Some(Response::error(507, "the disks of the replicas are almost full: free some space"))
+            }
+            Ok(_) => None,
+        }
     }
 
     fn apply(
@@ -283,6 +290,14 @@ impl<S: StateMachine> Agent for Replica<S> {
 
     fn set_disk_space(&mut self, space: DiskSpace) {
         self.is_disk_full = space.is_full;
+    }
+
+    fn state_digest(&self, from: &[u8]) -> Option<StateDigest> {
+        Some(self.state.digest(from))
+    }
+
+    fn take_result_digest(&mut self) -> Option<u32> {
+        Some(self.state.take_result_digest())
     }
 }
 

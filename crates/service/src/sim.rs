@@ -3,14 +3,17 @@
 
 mod clients;
 mod cluster;
+mod counterexample;
 mod layout;
 mod model;
 mod node;
 mod observer;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,7 +28,8 @@ use ovid_trace::Event;
 
 use self::cluster::Cluster;
 use self::layout::Layout;
-use crate::{Replica, StateMachine};
+use self::upgrade::Previous;
+use crate::{Replica, StateMachine, watchdog};
 
 /// The simulation test of a service.
 ///
@@ -36,6 +40,7 @@ pub struct Simulation<S: StateMachine> {
     name: &'static str,
     configuration: String,
     workload: Workload<S>,
+    previous: Option<Previous>,
     /// Set once the commands of some run have been replayed after a real delay and have given the same
     /// results. This is the check that `apply` does not read the system clock.
     ignores_clock: AtomicBool,
@@ -92,6 +97,7 @@ impl<S: StateMachine> Simulation<S> {
                 invariants: Vec::new(),
                 tamper: |request| request,
             },
+            previous: None,
             ignores_clock: AtomicBool::new(false),
         }
     }
@@ -112,6 +118,25 @@ impl<S: StateMachine> Simulation<S> {
     ) -> Self {
         self.workload.invariants.push((name, Arc::new(holds)));
         self
+    }
+
+    /// Makes the runs with an odd seed start with `Old`, the previous version of the state machine, and
+    /// upgrade one replica after another. They check that both versions compute the same results, that
+    /// [`migrate`](StateMachine::migrate) yields the state that the new version computes, and that
+    /// [`version_of`](StateMachine::version_of) keeps new commands from old replicas.
+    ///
+    /// # Panics
+    /// Panics unless `Old` has a lower `VERSION`.
+    #[must_use]
+    pub fn upgrade_from<Old: StateMachine>(mut self) -> Self {
+        assert!(Old::VERSION < S::VERSION, "increase `VERSION` to {} in the new version", Old::VERSION + 1);
+        self.previous = Some(cluster::replica::<Old>);
+        self
+    }
+
+    /// The version with which the replicas of a run start, if the run is an upgrade.
+    fn previous_in(&self, plan: &Plan) -> Option<Previous> {
+        self.previous.filter(|_| plan.seed % 2 == 1)
     }
 
     /// Runs the seeds from 1 to `runs`, in a `#[test]`.
@@ -163,11 +188,27 @@ impl<S: StateMachine> Scenario for Simulation<S> {
         Layout::boxes(self)
     }
 
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        let (seed, replay) = (plan.seed, replay_command("cargo run --", self, plan));
+        // A thread cannot be stopped, so the process has to end. `eprintln` would be captured in a test.
+        let on_hang = move |command: &str| {
+            let what = format!("`apply` has not returned after {APPLY_TIME_MAX:?} for the command {command}");
+            let _ = writeln!(std::io::stderr(), "seed {seed} failed: {what}\nreplay: {replay}");
+            std::process::exit(1);
+        };
+        watchdog::watch(APPLY_TIME_MAX, on_hang, || self.run_unwatched(plan, trace))
+    }
+}
+
+/// The limit for one call of `apply`, in real time.
+const APPLY_TIME_MAX: Duration = Duration::from_secs(10);
+
+impl<S: StateMachine> Simulation<S> {
     #[expect(
         clippy::disallowed_methods,
         reason = "only real time can reveal that `apply` reads a real clock"
     )]
-    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+    fn run_unwatched(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
         let violation = |checker, what| Some(Violation { checker, step: plan.steps, at_ns: 0, what });
         let mut cluster = match Layout::new(self, plan) {
             Ok(layout) => Cluster::new(self, layout, plan),
@@ -176,6 +217,9 @@ impl<S: StateMachine> Scenario for Simulation<S> {
             }
         };
         let mut outcome = run_service(&mut cluster, plan, trace);
+        if let Some(violation) = &mut outcome.violation {
+            violation.what.extend(cluster.counterexample(violation.checker));
+        }
         // Check that `apply` does not read the system clock. Simulated replicas all apply a command within
         // microseconds of real time, so they would still agree if they read the clock in whole seconds. So
         // wait a second, and apply the commands again.

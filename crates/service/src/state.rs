@@ -7,6 +7,7 @@
 //! - A record changes the state and the timers of only its own key. A key that is frozen for a move
 //!   therefore stays as it was exported.
 
+mod digests;
 mod idempotency;
 mod long_rows;
 mod parcel;
@@ -20,13 +21,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use ovid_agent::hash::fnv;
+use ovid_agent::hash::{chain, fnv};
 
 use self::idempotency::Remembered;
 use self::long_rows::LongRows;
 pub(crate) use self::parcel::MOVED_BYTES_MAX;
+pub(crate) use self::rows::migrate;
 use self::sessions::{Admission, Sessions};
 use self::timers::Timers;
+use crate::digest;
 use crate::machine::{self, Context, StateMachine};
 use crate::message::{Batch, Command, REPLY_BYTES_MAX, Response, Stamp};
 use crate::table::TableStore;
@@ -49,6 +52,8 @@ pub(crate) struct State<S> {
     /// The size of the largest state in any snapshot of this incarnation, excluding its tables.
     largest_bytes: usize,
     applied: u64,
+    /// A digest of the results since the replica last took it.
+    results: u64,
     /// The names of the parts that commands have changed since the replica last drained this list.
     pub(crate) changed: Vec<String>,
     /// The calls of `apply` since the replica last drained this list. Only a simulation records them.
@@ -63,6 +68,8 @@ pub(crate) struct Execution {
     pub(crate) is_scheduled: bool,
     pub(crate) now_ms: u64,
     pub(crate) version: u8,
+    /// The `VERSION` of the replica's program.
+    pub(crate) program: u8,
     pub(crate) results: serde_json::Value,
 }
 
@@ -88,6 +95,7 @@ impl<S: StateMachine> State<S> {
             long_rows: LongRows::default(),
             largest_bytes: 0,
             applied: 0,
+            results: 0,
             changed: Vec::new(),
             executions: None,
         }
@@ -198,9 +206,19 @@ impl<S: StateMachine> State<S> {
         self.applied += 1;
         if let Some(executions) = &mut self.executions {
             let (key, command, results) = (Arc::clone(key), command.to_owned(), effect.results(state)?);
-            executions.push(Execution { key, command, is_scheduled, now_ms, version, results });
+            executions.push(Execution {
+                key,
+                command,
+                is_scheduled,
+                now_ms,
+                version,
+                program: S::VERSION,
+                results,
+            });
         }
+        self.results = chain(self.results, digest::of(&effect.reply));
         for (due_ms, command) in effect.scheduled {
+            self.results = chain(self.results, due_ms);
             self.timers.add(key, due_ms, command);
         }
         self.changed.extend(effect.changed);
@@ -218,10 +236,12 @@ impl<S: StateMachine> State<S> {
     }
 }
 
+/// The end of the error of a replica that has met data of a later version.
+pub(crate) const UPGRADE: &str = "Run the later version on this server";
+
 fn newer_version_error<S: StateMachine>(version: u8) -> String {
     format!(
-        "version {version} of the state machine has written this data, but this program has version {}. Run \
-         the later version on this server",
+        "version {version} of the state machine has written this data, but this program has version {}. {UPGRADE}",
         S::VERSION
     )
 }

@@ -34,7 +34,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{Exchange, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
 use ovid_service::client::{Client, Event, Timing};
-use ovid_service::message::{self, Message, Response};
+use ovid_service::message::{self, Message, Needs, Response};
 
 pub(super) use self::api::is_route;
 use self::api::{Continuation, PendingChange};
@@ -42,7 +42,7 @@ pub(super) use self::group::Advert;
 use self::group::{Group, LOCAL, Target};
 use self::links::{LinkEvent, Links};
 use self::packet::{Local, Packet, Status, encode, json_of};
-use self::store::{Query, UNCHANGED};
+use self::store::{Command, Query, Store, UNCHANGED};
 use self::upkeep::Upkeep;
 use super::Key;
 use super::overlay::Overlay;
@@ -329,8 +329,12 @@ impl Quorum {
         self.to_voter.extend(self.group.size.map(|_| message));
     }
 
-    fn command(&mut self, now: Time, caller: Caller, json: String) {
-        self.client.command(now, caller, "".into(), message::Command { json, idempotency_key: None });
+    fn command(&mut self, now: Time, caller: Caller, command: &Command) {
+        self.submit(now, caller, json_of(command), Needs::of::<Store>(command));
+    }
+
+    fn submit(&mut self, now: Time, caller: Caller, json: String, needs: Needs) {
+        self.client.command(now, caller, "".into(), message::Command { json, idempotency_key: None }, needs);
     }
 
     /// Starts a query. If the result is [`UNCHANGED`], the query blocks for up to `wait` until it changes.

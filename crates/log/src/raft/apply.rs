@@ -2,7 +2,7 @@
 
 use ovid_agent::{Entry, Index, unknown_data};
 
-use super::entry::Payload;
+use super::entry::{AUDIT_SESSION, Payload};
 use super::rows::{Meta, SPANS};
 use super::{Phase, Raft, Readers};
 use crate::replicated::LogOutput;
@@ -57,6 +57,11 @@ impl Raft {
         self.applying.applied = entry.index;
         self.applying.rows.entry_applied(entry.index, entry.record.len(), self.options.compact_bytes / SPANS);
         match payload {
+            Payload::Record { session: AUDIT_SESSION, record, .. } => {
+                if self.applying.delivers_audits {
+                    self.out.push(LogOutput::Committed { index: Index(0), record });
+                }
+            }
             Payload::Record { session, number, record } => {
                 if self.applying.sessions.take(session, number, entry.index) || !self.rules.sessions {
                     self.applying.records.0 += 1;

@@ -41,6 +41,8 @@ encoded! {
     }
 }
 
+/// The session of the records that are audits. No session has this ID, so earlier versions skip them.
+pub(super) const AUDIT_SESSION: u64 = 0;
 const RECORD: u8 = 1;
 const MEMBERS: u8 = 3;
 

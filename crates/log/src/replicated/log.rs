@@ -58,6 +58,24 @@ pub trait ReplicatedLog {
     /// Adds what this member knows about the progress and the disks of all members.
     fn add_health(&self, _status: &mut LogStatus) {}
 
+    /// Asks the log to deliver audits, each as a [`LogOutput::Committed`] with the index 0. An audit has a
+    /// position among the records, but no index, and members of earlier versions skip it. Returns `false` if
+    /// the log has no audits.
+    #[doc(hidden)]
+    fn enable_audits(&mut self) -> bool {
+        false
+    }
+
+    /// On the leader, appends an audit. Returns `false` if that is not possible now.
+    #[doc(hidden)]
+    fn append_audit(&mut self, _now: Time, _audit: &[u8]) -> bool {
+        false
+    }
+
+    /// Tells the log the first record at which this replica differs from its leader, for its health report.
+    #[doc(hidden)]
+    fn set_divergence(&mut self, _record: Option<Index>) {}
+
     /// Sets the desired membership. Called before the first input, and again whenever the configuration
     /// changes.
     fn set_goal(&mut self, _goal: &Goal) {}

@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Dest, Index, Input, Outbox, Output, Port, RangeRows, RangeScan, Refusal, Row};
 
 use super::{
-    HostEvent, HostRequest, LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated,
+    Audits, HostEvent, HostRequest, LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated,
     ReplicatedLog, ReplicatedMessage, commands, level,
 };
 
@@ -66,11 +66,12 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             }
             LogOutput::Write(write) => out.write(write),
             LogOutput::Read(read) => out.read(read),
+            LogOutput::Committed { index: Index(0), record } => self.apply_audit(&record),
             LogOutput::Committed { index, record } => match self.level.apply(&record) {
-                Ok(false) => self.pass_to_service(now, Input::Committed { index, record: &record }, out),
+                Ok(false) => self.apply_record(now, index, &record, out),
                 // The record raised the feature level. The service gets an empty record in its place, because
                 // it expects consecutive indexes.
-                Ok(true) => self.pass_to_service(now, Input::Committed { index, record: &[] }, out),
+                Ok(true) => self.apply_record(now, index, &[], out),
                 Err(why) => self.halted = Some(why),
             },
             LogOutput::Refused { record, .. } if record.starts_with(level::MARK) => {}
@@ -84,6 +85,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 let change = if leads { "became leader" } else { "stepped down" };
                 info!("log: {change} agent={agent} term={term}");
                 self.leads = leads;
+                self.audits.iter_mut().for_each(Audits::on_leadership_change);
                 self.end_standby(now, out);
                 self.report_leadership(now, out);
             }
@@ -111,6 +113,37 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
+    fn apply_record(
+        &mut self,
+        now: Time,
+        index: Index,
+        record: &[u8],
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
+        self.pass_to_service(now, Input::Committed { index, record }, out);
+        if let Some(audits) = &mut self.audits {
+            audits.on_record(index, self.service.take_result_digest());
+        }
+    }
+
+    fn apply_audit(&mut self, audit: &Bytes) {
+        let is_halted = self.halted().is_some();
+        let Some(audits) = self.audits.as_mut().filter(|_| !is_halted) else { return };
+        let before = audits.divergence();
+        audits.apply(audit, |from| self.service.state_digest(from));
+        self.log.set_divergence(audits.divergence());
+        let agent = &self.members.own().name;
+        match (before, audits.divergence()) {
+            (None, Some(record)) => {
+                warn!("log: this replica has diverged from its leader agent={agent} record={record}")
+            }
+            (Some(_), None) => {
+                info!("log: this replica has the same state as its leader again agent={agent}")
+            }
+            _ => {}
+        }
+    }
+
     fn restore(
         &mut self,
         now: Time,
@@ -133,7 +166,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             }
         }
         self.pass_to_service(now, Input::Restore { rows, first, last }, out);
-        if last.is_some() {
+        if let Some(last) = last {
+            self.audits.iter_mut().for_each(|audits| audits.on_restored(last));
+            self.log.set_divergence(None);
             match self.phase {
                 Phase::New { .. } => self.phase = Phase::New { restoring: false },
                 Phase::Restoring => self.start_service(now, out),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 
 use super::{Event, Retry, Timing};
-use crate::message::{Batch, Command, Message, REQUEST_BYTES_MAX, Response, Stamp};
+use crate::message::{Batch, Command, Message, Needs, REQUEST_BYTES_MAX, Response, Stamp};
 
 pub(super) struct Batches<C> {
     session: u64,
@@ -26,6 +26,7 @@ pub(super) struct Batches<C> {
 struct Pending<C> {
     key: Arc<str>,
     commands: Vec<Command>,
+    needs: Needs,
     clients: Vec<C>,
     bytes: usize,
     retry: Retry,
@@ -58,11 +59,12 @@ impl<C> Batches<C> {
         self.flush_at
     }
 
-    pub(super) fn add(&mut self, now: Time, key: Arc<str>, command: Command, client: C) {
+    pub(super) fn add(&mut self, now: Time, key: Arc<str>, command: Command, needs: Needs, client: C) {
         let bytes = command.json.len();
         let has_room = |number: &u64| {
             let batch = &self.pending[number];
             *number > self.last_sent
+                && batch.needs == needs
                 && batch.commands.len() < COMMANDS_MAX
                 && batch.bytes + bytes <= REQUEST_BYTES_MAX
         };
@@ -72,7 +74,7 @@ impl<C> Batches<C> {
             self.last_number
         });
         let retry = Retry::new(now, Duration::ZERO, self.timing);
-        let new = || Pending { key, commands: Vec::new(), clients: Vec::new(), bytes: 0, retry };
+        let new = || Pending { key, commands: Vec::new(), needs, clients: Vec::new(), bytes: 0, retry };
         let batch = self.pending.entry(number).or_insert_with(new);
         batch.commands.push(command);
         batch.clients.push(client);
@@ -93,9 +95,20 @@ impl<C> Batches<C> {
     pub(super) fn finish(&mut self, call: u64, responses: Vec<Response>, out: &mut Vec<Event<C>>) {
         let lost =
             || Response::error(500, "the command was applied, but its reply was lost during resharding");
+        let number = call.wrapping_sub(self.session);
+        let is_refused = responses.first().is_some_and(|response| matches!(response.status, 503 | 507));
+        let refused =
+            self.pending.get(&number).filter(|_| is_refused).map(|it| (Arc::clone(&it.key), it.needs));
         let mut responses = responses.into_iter();
-        for client in self.remove(call.wrapping_sub(self.session)) {
+        for client in self.remove(number) {
             out.push(Event::Replied(client, responses.next().unwrap_or_else(lost)));
+        }
+        // The replicas have dropped the batches that had to follow the refused one. Those with other needs
+        // can succeed now.
+        let Some((key, needs)) = refused else { return };
+        let later = self.by_key.range((Arc::clone(&key), number)..=(key, self.last_sent.max(number)));
+        for (_, number) in later.take_while(|(_, number)| self.pending[number].needs != needs) {
+            self.send(*number, out);
         }
     }
 

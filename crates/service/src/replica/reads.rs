@@ -10,7 +10,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Outbox, Peer};
 
 use crate::machine::{StateMachine, catch};
-use crate::message::{Message, Query, REPLY_BYTES_MAX, Response};
+use crate::message::{Message, OTHER_VERSION, Query, REPLY_BYTES_MAX, Response};
 use crate::state::State;
 
 #[derive(Default)]
@@ -197,9 +197,7 @@ impl Reads {
         match serde_json::from_str(&query.json).map(|parsed| catch(|| state.get(&query.key).query(parsed))) {
             Ok(Ok(reply)) => Response::of(&reply, self.answer_bytes_max.unwrap_or(REPLY_BYTES_MAX)),
             Ok(Err(panic)) => Response::error(500, format!("`query` panicked: {panic}")),
-            Err(error) => {
-                Response::error(503, format!("a replica runs another version of the service: {error}"))
-            }
+            Err(error) => Response::error(503, format!("{OTHER_VERSION}: {error}")),
         }
     }
 }

@@ -11,7 +11,9 @@ use serde_json::Value;
 use super::Workload;
 use super::model::{Failure, Model};
 use super::node::Node;
+use super::upgrade::is_same_reply;
 use crate::machine::{StateMachine, key_of};
+use crate::message::OTHER_VERSION;
 use crate::state::Execution;
 
 pub(super) const LINEARIZABLE: &str = "linearizable";
@@ -20,6 +22,8 @@ pub(super) const PORT: u16 = 80;
 
 pub(super) struct Clients {
     fronts: Vec<Peer>,
+    /// Whether the previous version may answer.
+    pub(super) is_upgrade: bool,
     tamper: fn(HttpRequest) -> HttpRequest,
     calls: Vec<Call>,
     /// The calls that need a response. A client without an idempotency key gives up after one attempt.
@@ -45,7 +49,7 @@ struct Call {
 impl Clients {
     pub(super) fn new(fronts: Vec<Peer>, tamper: fn(HttpRequest) -> HttpRequest) -> Self {
         let (calls, unanswered, attempts, by_body, last_commands) = Default::default();
-        Self { fronts, tamper, calls, unanswered, attempts, by_body, last_commands }
+        Self { fronts, is_upgrade: false, tamper, calls, unanswered, attempts, by_body, last_commands }
     }
 
     /// Sends up to three requests at once, and may retry one that is still in flight.
@@ -126,11 +130,16 @@ impl Clients {
             return Ok(());
         };
         let (call, body) = (&self.calls[number], String::from_utf8_lossy(&response.body));
+        let is_correct = |reply: Value| {
+            call.replies
+                .iter()
+                .any(|known| *known == reply || self.is_upgrade && is_same_reply(known, &reply))
+        };
         match response.status {
             // Another attempt has already answered this query. Its acceptable replies have not been updated
             // since, so this response cannot be checked.
             200 if call.is_query && !self.unanswered.contains(&number) => Ok(()),
-            200 if response.read().is_ok_and(|reply: Value| call.replies.contains(&reply)) => {
+            200 if response.read().is_ok_and(is_correct) => {
                 self.unanswered.remove(&number);
                 Ok(())
             }
@@ -143,6 +152,12 @@ impl Clients {
             }
             // A timeout, or a full disk.
             504 | 507 => Ok(()),
+            // Even a new log has to wait for its feature level. The call ends, because a retry would be refused
+            // at once.
+            503 if body.contains(OTHER_VERSION) && (self.is_upgrade || body.contains("needs version")) => {
+                self.unanswered.remove(&number);
+                Ok(())
+            }
             status => Err((ANSWERED, format!("{} got status {status}: {body}", call.describe()))),
         }
     }

@@ -2,7 +2,7 @@
 //! is a separate server, so the agents of a box can also fail independently.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,12 +17,13 @@ use ovid_server::config::{AgentId, Entry, LogChoice};
 use ovid_sim::{Checker, Delay, HttpReply, Plan, Service, Settings, Severity, World};
 use serde_json::json;
 
-use super::Simulation;
 use super::clients::PORT;
 use super::layout::Layout;
 use super::model::{Failure, Model};
 use super::node::{Node, TypedFront};
 use super::observer::Observer;
+use super::upgrade::Previous;
+use super::{Simulation, counterexample};
 use crate::replica::Journal;
 use crate::{Replica, StateMachine};
 
@@ -35,6 +36,30 @@ pub(super) struct Cluster<S: StateMachine> {
     calendars: Vec<Calendar>,
     retries: Rng,
     observer: Rc<RefCell<Observer<S>>>,
+    previous: Option<Previous>,
+    /// The replicas that still run the previous version.
+    outdated: BTreeSet<Peer>,
+}
+
+/// What is needed to start a replica of any version.
+pub(super) struct Member {
+    name: String,
+    shard: u32,
+    journal: Journal,
+    calendar: Calendar,
+    options: Options,
+    goal: Goal,
+    seed: u64,
+}
+
+pub(super) fn replica<S: StateMachine>(member: Member) -> Node {
+    let (Member { name, shard, journal, calendar, options, goal, seed }, attrs) = (member, Attrs::default());
+    let setup = Setup::new(&name, &attrs, &[], seed).with_calendar(calendar);
+    let replica = Replica::<S>::configure(&mut setup.with_shard(shard)).expect("the configuration is valid");
+    let shard = Shard::new(replica.with_journal(journal), shard, LogKeeper::Members)
+        .with_batch_size(BatchSize { keys: 2, bytes: 10_000 });
+    let raft = Raft::new(options, &name, &goal.voters, seed).with_identity();
+    Node(Box::new(Replicated::new(raft, shard, Identity { name, life: seed, greets: None }).with_goal(goal)))
 }
 
 impl<S: StateMachine> Cluster<S> {
@@ -47,12 +72,32 @@ impl<S: StateMachine> Cluster<S> {
                 None => drop(fronts.insert(peer, layout.shards.0)),
             }
         }
-        let observer = Observer::new(simulation.workload.clone(), fronts.keys().copied().collect(), replicas);
+        let previous = simulation.previous_in(plan);
+        let outdated = replicas.keys().copied().filter(|_| previous.is_some()).collect();
+        let mut observer =
+            Observer::new(simulation.workload.clone(), fronts.keys().copied().collect(), replicas);
+        observer.clients.is_upgrade = previous.is_some();
         let retries = rng.fork();
         let calendars =
             layout.agents.iter().map(|_| Calendar::new(POSSIBLE_FROM_MS + rng.below(SKEW_MS_MAX)));
         let (calendars, observer) = (calendars.collect(), Rc::new(RefCell::new(observer)));
-        Self { layout, seed: plan.seed, fronts, calendars, retries, observer }
+        Self { layout, seed: plan.seed, fronts, calendars, retries, observer, previous, outdated }
+    }
+
+    /// If `checker` is an invariant, describes the few commands that violate it.
+    pub(super) fn counterexample(&self, checker: &str) -> Option<String> {
+        let Observer { workload, model, .. } = &*self.observer.borrow();
+        let (_, invariant) = workload.invariants.iter().find(|(name, _)| *name == checker)?;
+        counterexample::describe(&model.history, invariant)
+    }
+
+    /// Restarts a replica with the new version. One that is down gets it when it restarts.
+    fn upgrade(&mut self, world: &mut World<Node>, peer: Peer) {
+        if self.outdated.remove(&peer) && world.is_alive(peer) {
+            world.crash(peer);
+            let agent = self.make(peer, world.seed_for(peer));
+            world.restart(peer, agent);
+        }
     }
 
     pub(super) fn has_history(&self) -> bool {
@@ -135,16 +180,9 @@ impl<S: StateMachine> Cluster<S> {
             part_bytes_max: 1_000,
             ..options
         };
-        let attrs = Attrs::default();
-        let setup = Setup::new(&name, &attrs, &[], seed).with_calendar(self.calendars[peer.index()].clone());
-        let replica =
-            Replica::<S>::configure(&mut setup.with_shard(shard)).expect("the configuration is valid");
-        let shard = Shard::new(replica.with_journal(journal), shard, LogKeeper::Members)
-            .with_batch_size(BatchSize { keys: 2, bytes: 10_000 });
-        let raft = Raft::new(options, &name, &goal.voters, seed).with_identity();
-        Node(Box::new(
-            Replicated::new(raft, shard, Identity { name, life: seed, greets: None }).with_goal(goal),
-        ))
+        let calendar = self.calendars[peer.index()].clone();
+        let start = self.previous.filter(|_| self.outdated.contains(&peer)).unwrap_or(replica::<S>);
+        start(Member { name, shard, journal, calendar, options, goal, seed })
     }
 
     /// Moves all wall clocks forward, so that long leases also expire during a run.
@@ -194,6 +232,11 @@ impl<S: StateMachine> Service for Cluster<S> {
         if rng.chance(Probability::percent(4)) {
             self.jump(world.now(), &mut rng.fork());
         }
+        if let Some(&peer) = self.outdated.first()
+            && rng.fork().chance(Probability::percent(3))
+        {
+            self.upgrade(world, peer);
+        }
         // The boxes reload the configuration at different times.
         let has_begun = self.fronts.values().any(|shards| *shards > self.layout.shards.0);
         for front in self.fronts.clone().into_keys() {
@@ -212,6 +255,9 @@ impl<S: StateMachine> Service for Cluster<S> {
     }
 
     fn last_act(&mut self, world: &mut World<Node>) {
+        for peer in self.outdated.clone() {
+            self.upgrade(world, peer);
+        }
         for front in self.fronts.clone().into_keys() {
             self.grow(world, front);
         }

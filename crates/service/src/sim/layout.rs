@@ -35,7 +35,12 @@ impl Layout {
         let first = agents(simulation, &id, &entry)?;
         let shards = first.iter().filter_map(|(_, agent)| agent.part()?.shard).max().unwrap_or(1) as usize;
         let can_grow = S::KEY.is_some() && entry.get("replicas").is_some() && !plan.faults.is_empty();
-        let more = if can_grow { [0, 0, 1, 2][Rng::new(plan.seed ^ SEED_SALT).index(4)] } else { 0 };
+        // The number of shards must not change during an upgrade.
+        let more = if can_grow && simulation.previous_in(plan).is_none() {
+            [0, 0, 1, 2][Rng::new(plan.seed ^ SEED_SALT).index(4)]
+        } else {
+            0
+        };
         if more == 0 || shards + more > ovid_log::front::SHARDS_MAX as usize {
             return Ok(Self { agents: first, shards: (shards, shards) });
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::upgrade::{UPGRADE, is_same_reply};
 use super::{Step, Workload};
 use crate::json;
 use crate::machine::{self, Context, StateMachine, catch};
@@ -28,6 +29,7 @@ pub(super) struct Model<S> {
     times: BTreeMap<Arc<str>, u64>,
     /// The commands that are scheduled and not yet applied, by key, each with the time at which it is due.
     scheduled: BTreeMap<Arc<str>, Vec<(u64, String)>>,
+    /// The applied commands, including one that has violated an invariant.
     pub(super) history: Vec<Execution>,
 }
 
@@ -47,7 +49,9 @@ impl<S: StateMachine> Model<S> {
         let effect = applied.map_err(|what| (DETERMINISTIC, what))?;
         let results = effect.results(state).map_err(|what| (SERIALIZABLE, what))?;
         round_trip(state).map_err(|(name, what)| (name, format!("after {execution}, {what}")))?;
-        compare::<S>(replica, execution, "a second execution", &results)?;
+        let own = Execution { program: S::VERSION, results: results.clone(), ..execution.clone() };
+        compare::<S>(replica, execution, "a second execution", &own)?;
+        self.history.push(execution.clone());
         let parsed = serde_json::from_str(command).expect("it has just been applied");
         let step =
             Step { before: &before, command: &parsed, after: state, reply: &effect.reply, now_ms: *now_ms };
@@ -67,7 +71,6 @@ impl<S: StateMachine> Model<S> {
             }
         }
         self.scheduled.entry(Arc::clone(key)).or_default().extend(effect.scheduled);
-        self.history.push(execution.clone());
         Ok(())
     }
 
@@ -101,20 +104,33 @@ impl<S: StateMachine> Model<S> {
     }
 }
 
-/// Checks that `other` got the same `results` as `replica`.
+/// Checks that `other` got the same results as `replica`.
 pub(super) fn compare<S: StateMachine>(
     replica: &str,
     execution: &Execution,
     other: &str,
-    results: &Value,
+    repeated: &Execution,
 ) -> Result<(), Failure> {
+    let (results, is_mixed) = (&repeated.results, execution.program != repeated.program);
     // Equal states can have different JSON, if they contain a `HashSet`.
     let parse = |results: &Value| S::deserialize(&results["state"]).ok();
     let has_same_state = || parse(results).is_some_and(|state| Some(state) == parse(&execution.results));
-    let differs =
-        |part: &&str| execution.results[part] != results[part] && !(*part == "state" && has_same_state());
+    let is_equivalent = |part: &str| match part {
+        "state" => has_same_state(),
+        "reply" => is_mixed && is_same_reply(&execution.results[part], &results[part]),
+        _ => false,
+    };
+    let differs = |part: &&str| execution.results[part] != results[part] && !is_equivalent(part);
     let Some(part) = ["state", "reply", "scheduled"].into_iter().find(differs) else { return Ok(()) };
     let (first, second) = difference(&execution.results[part], &results[part]);
+    if is_mixed {
+        let what = format!(
+            "after {execution}, version {} has {part} {first}, but version {} has {second}. `apply` must keep its \
+             old behaviour while `cx.version()` is {}, and `migrate` must yield the state that it computes",
+            execution.program, repeated.program, execution.version
+        );
+        return Err((UPGRADE, what));
+    }
     let what = format!(
         "the results of {execution} differ: {replica} has {part} {first}, but {other} has {second}. `apply` \
          must not depend on a clock, random numbers, a global variable or the order of a HashMap or HashSet"

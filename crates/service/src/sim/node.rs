@@ -10,6 +10,7 @@ use ovid_log::replicated::ReplicatedMessage;
 use ovid_log::shard::ShardMessage;
 
 use crate::message::Message;
+use crate::state::UPGRADE;
 
 type Msg = ReplicatedMessage<raft::Message, ShardMessage<Message>>;
 
@@ -38,7 +39,8 @@ impl Agent for Node {
     }
 
     fn halted(&self) -> Option<&str> {
-        self.0.halted()
+        // An old replica that receives a snapshot from a new one halts until it is upgraded, as it should.
+        self.0.halted().filter(|why| !why.ends_with(UPGRADE))
     }
 
     fn set_disk_space(&mut self, space: DiskSpace) {

@@ -11,6 +11,7 @@ use super::Workload;
 use super::clients::{ANSWERED, Clients, LINEARIZABLE};
 use super::model::{DETERMINISTIC, Failure, Model, SCHEDULED, SERIALIZABLE, compare};
 use super::node::Node;
+use super::upgrade::{self, UPGRADE};
 use crate::StateMachine;
 use crate::replica::Journal;
 use crate::state::Execution;
@@ -41,7 +42,7 @@ impl<S: StateMachine> Observer<S> {
 
     pub(super) fn checkers(observer: &Rc<RefCell<Self>>) -> Vec<Box<dyn Checker<Node>>> {
         let own: Vec<&str> = observer.borrow().workload.invariants.iter().map(|(name, _)| *name).collect();
-        let names = [DETERMINISTIC, SERIALIZABLE, LINEARIZABLE, SCHEDULED, ANSWERED, RESHARDED]
+        let names = [DETERMINISTIC, SERIALIZABLE, LINEARIZABLE, SCHEDULED, ANSWERED, RESHARDED, UPGRADE]
             .into_iter()
             .chain(own);
         let property =
@@ -52,7 +53,9 @@ impl<S: StateMachine> Observer<S> {
     fn observe(&mut self, world: &World<Node>) -> Result<(), Failure> {
         for peer in &world.happened().touched {
             let Some((name, shard, journal)) = self.replicas.get(peer) else { continue };
-            for (index, executions) in std::mem::take(&mut *journal.lock().expect("there is one thread")) {
+            for (index, mut executions) in std::mem::take(&mut *journal.lock().expect("there is one thread"))
+            {
+                executions.iter_mut().try_for_each(upgrade::convert::<S>)?;
                 let Some((first, expected)) = self.records.get(&(*shard, index)) else {
                     for execution in &executions {
                         self.model.apply(&self.workload, name, execution)?;
@@ -63,7 +66,7 @@ impl<S: StateMachine> Observer<S> {
                 };
                 let first = &self.replicas[first].0;
                 for (expected, execution) in expected.iter().zip(&executions) {
-                    compare::<S>(first, expected, name, &execution.results)?;
+                    compare::<S>(first, expected, name, execution)?;
                 }
                 let input = |it: &Execution| (it.command.clone(), it.now_ms, it.version);
                 if !expected.iter().map(input).eq(executions.iter().map(input)) {
@@ -101,6 +104,12 @@ impl<S: StateMachine> Checker<Node> for Property<S> {
         let observer = self.observer.borrow();
         let pending = match self.name {
             ANSWERED => observer.clients.unanswered(),
+            DETERMINISTIC => observer.replicas.iter().find_map(|(peer, (name, ..))| {
+                let counters = world.agent(*peer)?.0.counters();
+                let has_failed =
+                    counters.iter().any(|(name, count)| *name == "log_audits_failed" && *count > 0);
+                has_failed.then(|| format!("the digests of {name} differ from its leader's"))
+            }),
             SCHEDULED => {
                 let overdue =
                     observer.model.next_scheduled().filter(|(due_ms, _)| *due_ms <= observer.end_ms);

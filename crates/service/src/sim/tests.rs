@@ -1,3 +1,5 @@
+mod jobs;
+
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -230,8 +232,15 @@ fn the_checkers_catch_a_refused_request_and_a_misplaced_scheduled_command() {
     simulation.workload.tamper = |request| HttpRequest { path: "/nowhere".to_owned(), ..request };
     assert_eq!(first_violation(&simulation).checker, "answered");
     let command = r#"{"bank": "b", "from": 0, "to": 1, "amount": 1, "undo_after_ms": null}"#.to_owned();
-    let unscheduled =
-        Execution { key: "b".into(), command, is_scheduled: true, now_ms: 1, version: 1, results: ().into() };
+    let unscheduled = Execution {
+        key: "b".into(),
+        command,
+        is_scheduled: true,
+        now_ms: 1,
+        version: 1,
+        program: 1,
+        results: ().into(),
+    };
     let failure = model::Model::default().apply(&simulation.workload, "a replica", &unscheduled);
     assert_eq!(failure.unwrap_err().0, "scheduled");
 }

@@ -110,7 +110,7 @@ impl<S: StateMachine> State<S> {
 }
 
 /// Deserializes a state that another version has written.
-pub(super) fn migrate<S: StateMachine>(version: u8, json: Value) -> Result<S, String> {
+pub(crate) fn migrate<S: StateMachine>(version: u8, json: Value) -> Result<S, String> {
     if version > S::VERSION {
         return Err(newer_version_error::<S>(version));
     }

@@ -13,12 +13,12 @@ use base64::engine::general_purpose::STANDARD;
 use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse, NoMessage, Outbox};
 use ovid_service::consul_kv::{self, ReadOptions, error, with_index};
-use ovid_service::message::Response;
+use ovid_service::message::{Needs, Response};
 use serde_json::Value;
 
 pub(super) use self::voters::PendingChange;
 use super::packet::{Change, json_of};
-use super::store::{Command, Query, Read};
+use super::store::{Command, Query, Read, Store};
 use super::{Caller, Quorum, Reply};
 use crate::daemon::consul::{self, NO_VOTERS, fields::FieldError};
 use crate::daemon::overlay::Overlay;
@@ -137,7 +137,7 @@ impl Quorum {
                     );
                     return Err(error(413, why));
                 }
-                self.command(now, caller, json);
+                self.submit(now, caller, json, Needs::of::<Store>(&command));
                 if matches!(command, Command::Register(_) | Command::Deregister { .. }) {
                     Continuation::FetchNodes
                 } else {

@@ -231,7 +231,7 @@ impl Quorum {
             // Send `Begin` before any client request in the new term, so that those requests see the effects
             // of a recovery.
             if let Some(log) = term.and(self.group.own_status()).and_then(|status| status.log) {
-                self.command(now, Caller::Nobody, json_of(&Command::Begin(log)));
+                self.command(now, Caller::Nobody, &Command::Begin(log));
             }
         }
         if term.is_some() && (is_tick || is_new) && !self.upkeep.is_polling_leases {
@@ -278,7 +278,7 @@ impl Quorum {
             return;
         };
         for command in reaper.sweep(now, leases, &overlay.directory) {
-            self.command(now, Caller::Nobody, json_of(&command));
+            self.command(now, Caller::Nobody, &command);
         }
     }
 }

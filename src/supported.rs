@@ -32,8 +32,8 @@ pub mod agent {
         HttpSettings, Index, Input, JsonMessage, Key, LogKeeper, LogMember, LogStatus, Lsn, Mistake,
         NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, Outcome, Output, PasswordCost, Peer, Port,
         PortId, QUEUE_BYTES_MAX, RECORD_BYTES_MAX, RangeRows, RangeScan, Read, Recovered, Refusal, Request,
-        Routed, Row, Secret, ServerCertificate, Session, Setup, Stream, StreamLines, Taken, Term, Text, Why,
-        Wire, WireError, Work, Write,
+        Routed, Row, Secret, SecretText, ServerCertificate, Session, Setup, Stream, StreamLines, Taken, Term,
+        Text, Why, Wire, WireError, Work, Write,
     };
     #[cfg(feature = "service")]
     #[doc(inline)]

@@ -33,6 +33,7 @@ mod multicast;
 mod outside;
 mod overlay;
 mod replicated;
+mod secrets;
 mod small_disks;
 mod status_page;
 mod terminal;

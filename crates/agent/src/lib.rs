@@ -33,8 +33,10 @@ mod message;
 mod outbox;
 mod outside;
 mod own_fronts;
+pub mod private;
 mod registry;
 pub mod rng;
+mod secrets;
 mod setup;
 #[doc(hidden)]
 pub mod sorted;
@@ -81,6 +83,7 @@ pub use self::outside::{
 };
 pub use self::own_fronts::{FRONT, OwnFronts, RestoredShard, SHARD, have_same_records};
 pub use self::registry::Registry;
+pub use self::secrets::SecretText;
 pub use self::setup::{Attrs, Configure, LogKeeper, Mistake, Setup};
 #[cfg(feature = "service")]
 pub use self::sql::{Database, SqlStatement, SqlTransaction, SqlValue};

@@ -11,10 +11,11 @@ use thiserror::Error;
 
 use super::{Agent, Division};
 use crate::rng::Rng;
+use crate::secrets::scrub;
 use crate::time::{Calendar, Time};
 
-/// The attributes of an agent: names and JSON values.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// The attributes of an agent: names and JSON values. Its `Debug` output is [redacted](Self::redacted).
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Attrs(pub serde_json::Map<String, Value>);
 
@@ -225,7 +226,9 @@ impl<'a> Setup<'a> {
     pub fn attr<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Mistake> {
         self.attrs_asked.insert(name.to_owned());
         let Some(value) = self.attrs.0.get(name) else { return Ok(None) };
-        T::deserialize(value).map(Some).map_err(|error| Mistake::in_attr(name, error.to_string()))
+        let mistake =
+            |error: serde_json::Error| Mistake::in_attr(name, scrub(error.to_string(), name, value));
+        T::deserialize(value).map(Some).map_err(mistake)
     }
 
     /// Returns the attribute `name`, or `default` if it is not set.

@@ -3,13 +3,13 @@
 
 use std::fs::OpenOptions;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use ovid_agent::private;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -104,9 +104,8 @@ fn generate(args: &CertArgs) -> anyhow::Result<[String; 4]> {
 /// Writes a new file, failing if it exists. A secret file is created with restricted permissions, so it is
 /// never readable by others.
 fn write(path: &Path, text: &str, secret: bool) -> std::io::Result<()> {
-    let mode = if secret { 0o600 } else { 0o644 };
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-    file.write_all(text.as_bytes())
+    let mut options = if secret { private::file() } else { OpenOptions::new() };
+    options.write(true).create_new(true).open(path)?.write_all(text.as_bytes())
 }
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

@@ -64,7 +64,12 @@ pub fn write_trace(reactor: &mut Reactor, path: &Path, server: &str) -> anyhow::
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder).with_context(|| format!("trace folder {}", folder.display()))?;
     }
-    let file = std::fs::File::create(path).with_context(|| format!("trace {}", path.display()))?;
+    // A trace contains the messages.
+    let file = ovid_agent::private::file()
+        .create(true)
+        .truncate(true)
+        .open(path)
+        .with_context(|| format!("trace {}", path.display()))?;
     let unix_ns = u64::try_from(unix_time().as_nanos()).unwrap_or(u64::MAX);
     let unix_ns = unix_ns.saturating_sub(reactor.now().as_nanos());
     let mut writer = Writer::new(file, TRACE_BYTES_MAX);

@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ovid_agent::private;
 use rustix::fs::{FlockOperation, flock};
 
 use super::capacity::Capacity;
@@ -81,12 +82,8 @@ impl Folder {
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         create_folder(path)?;
         let failed = |doing| move |source| StoreError::Io { doing, path: path.join(LOCK), source };
-        let lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .open(path.join(LOCK))
-            .map_err(failed("open"))?;
+        let lock =
+            private::file().create(true).truncate(false).open(path.join(LOCK)).map_err(failed("open"))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: Some(Arc::new(LockedFile(lock))) }),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::InUse(path.to_owned())),
@@ -139,9 +136,7 @@ impl Files for Folder {
 
     fn create(&self, name: &str) -> io::Result<File> {
         let path = self.path.join(name);
-        reserve::draw(&self.path, || {
-            OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)
-        })
+        reserve::draw(&self.path, || private::file().read(true).create(true).truncate(true).open(&path))
     }
 
     fn open(&self, name: &str) -> io::Result<File> {
@@ -202,7 +197,7 @@ impl Files for Folder {
     }
 }
 
-/// Durably creates `folder` and its missing parents.
+/// Durably creates `folder` and its missing parents, for their owner only.
 pub fn create_folder(folder: &Path) -> Result<(), StoreError> {
     if folder.is_dir() {
         return Ok(());
@@ -210,14 +205,12 @@ pub fn create_folder(folder: &Path) -> Result<(), StoreError> {
     if let Some(parent) = folder.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         create_folder(parent)?;
     }
-    match fs::create_dir(folder) {
-        Ok(()) => {}
-        // Another server on this machine may have created it concurrently.
-        Err(error) if error.kind() == ErrorKind::AlreadyExists && folder.is_dir() => {}
-        Err(source) => {
-            return Err(StoreError::Io { doing: "create the folder", path: folder.to_owned(), source });
-        }
-    }
+    // This also succeeds if another server on this machine has created the folder concurrently.
+    private::create_folders(folder).map_err(|source| StoreError::Io {
+        doing: "create the folder",
+        path: folder.to_owned(),
+        source,
+    })?;
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     sync_folder(parent)
 }

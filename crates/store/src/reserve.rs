@@ -7,6 +7,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use ovid_agent::private;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::capacity::Capacity;
@@ -25,7 +26,7 @@ pub(super) fn fill(folder: &Path, bytes: u64) -> bool {
     if possible == held {
         return false;
     }
-    let file = OpenOptions::new().write(true).create(true).truncate(false).open(path);
+    let file = private::file().create(true).truncate(false).open(path);
     // Any other error means that the file system does not support a reserve, not that it is full.
     let lacks_space = file.and_then(|file| allocate(&file, possible)).is_err_and(|error| is_no_space(&error));
     possible == bytes && !lacks_space

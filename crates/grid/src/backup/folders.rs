@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use ovid_agent::grid::BoxAddress;
+use ovid_agent::private;
 use ovid_log::front::SHARDS_MAX;
 use ovid_server::config::{AgentId, Configuration, Entry};
 use ovid_server::reactor::check_backup;
@@ -102,7 +103,7 @@ impl LogFolder {
     /// which backup this log came from.
     pub(super) fn write_receipt(&self, text: &str) -> anyhow::Result<()> {
         let write = || {
-            let mut file = File::create(self.unfinished.join(RECEIPT))?;
+            let mut file = private::file().create(true).truncate(true).open(self.unfinished.join(RECEIPT))?;
             writeln!(file, "{text}")?;
             file.sync_all()?;
             File::open(&self.unfinished)?.sync_all()

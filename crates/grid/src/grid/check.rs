@@ -1,6 +1,8 @@
 //! `ovid grid check`: prints all errors in a configuration or, if it is valid, describes the grid as text or
 //! as a picture.
 
+mod tls;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -42,8 +44,11 @@ pub(super) fn run(args: &CheckArgs, registry: &Registry) -> anyhow::Result<ExitC
             write(path, &draw(&configuration))?;
         }
     }
-    show(&describe(&configuration))?;
-    Ok(ExitCode::SUCCESS)
+    let tls = tls::check(&configuration, &args.file);
+    let notes = tls.notes.iter().map(|note| format!("note: {note}"));
+    let errors = tls.errors.iter().map(|error| format!("problem: {error}"));
+    show(&describe(&configuration).into_iter().chain(notes).chain(errors).collect::<Vec<_>>())?;
+    Ok(if tls.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {
@@ -125,7 +130,8 @@ fn row(id: &AgentId, entry: &Entry) -> Vec<String> {
     let part = entry.part();
     let is_shown =
         |name: &str| part.is_none() || name != PART_ATTR && !(name == LOG_ATTR && entry.is_replicated());
-    let attrs = entry.attrs.0.iter().filter(|(name, _)| is_shown(name));
+    let attrs = entry.attrs.redacted();
+    let attrs = attrs.0.iter().filter(|(name, _)| is_shown(name));
     let attrs = attrs.map(|(name, value)| format!("{name}={value}"));
     let part = part.as_ref().map(|part| match part.shard {
         Some(shard) if entry.is_standby(id) => format!("standby for shard {shard} of {}", part.service),

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use log::{info, warn};
 use ovid_agent::grid::BoxAddress;
+use ovid_agent::private;
 use ovid_server::config::{Configuration, file_name_of};
 use ovid_store::{Folder, create_folder};
 use serde::{Deserialize, Serialize};
@@ -73,6 +74,9 @@ pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress
     }
     folder.check_no_local_log_is_left(data, configuration)?;
     migration::migrate_local_logs(&folder.path, configuration, on)?;
+    if let Some(warning) = private::exposure(&folder.path) {
+        warn!("server: {warning}");
+    }
     if let Err(error) = folder.write_owner() {
         // A warning is enough. If the disk is full, the agents' logs report the error on their next write.
         warn!(
@@ -230,7 +234,7 @@ impl DataFolder {
         }
         create_folder(&self.path)?;
         let unfinished = self.path.join("owner.json.new");
-        let mut file = fs::File::create(&unfinished)?;
+        let mut file = private::file().create(true).truncate(true).open(&unfinished)?;
         file.write_all((serde_json::to_string(&self.owner)? + "\n").as_bytes())?;
         file.sync_all()?;
         fs::rename(&unfinished, self.path.join(OWNER))?;

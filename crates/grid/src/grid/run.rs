@@ -14,7 +14,7 @@ use ovid_agent::grid::{BoxAddress, hosts};
 use ovid_agent::time::Time;
 use ovid_agent::{Registry, Secret};
 use ovid_server::cli::names::resolve_own_address;
-use ovid_server::config::{AgentId, BoxSettings, Configuration};
+use ovid_server::config::{AgentId, BoxSettings, Configuration, TlsSettings};
 use ovid_server::reactor::{Credentials, ListenAddresses, Plaintext, Reactor};
 use ovid_server::server::{BoxSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
 
@@ -203,16 +203,7 @@ fn credentials(
     own: &BoxSettings,
     file: &Path,
 ) -> anyhow::Result<Option<Credentials>> {
-    let folder = file.parent().unwrap_or(Path::new(""));
-    let load = |tls| {
-        let credentials = Credentials::load(tls, folder)?;
-        if let Some(name) = hosts::name_of(on.ip()) {
-            credentials.learn(&name, &[place]);
-        }
-        credentials.check(place)?;
-        anyhow::Ok(credentials)
-    };
-    let credentials = own.tls.as_ref().map(load);
+    let credentials = own.tls.as_ref().map(|tls| load_credentials(on, place, tls, file));
     if !own.tls.as_ref().is_some_and(|tls| tls.links) && !own.plain && !place.is_loopback() {
         warn!(
             "server: links of {on} are not encrypted, so others on the network can read and forge messages: \
@@ -221,6 +212,21 @@ fn credentials(
         );
     }
     credentials.transpose()
+}
+
+/// Reads the files in `tls`, and checks that other boxes would accept the certificate.
+pub(super) fn load_credentials(
+    on: BoxAddress,
+    place: IpAddr,
+    tls: &TlsSettings,
+    file: &Path,
+) -> anyhow::Result<Credentials> {
+    let credentials = Credentials::load(tls, file.parent().unwrap_or(Path::new("")))?;
+    if let Some(name) = hosts::name_of(on.ip()) {
+        credentials.learn(&name, &[place]);
+    }
+    credentials.check(place)?;
+    Ok(credentials)
 }
 
 fn settings(args: &RunArgs, place: SocketAddr, configuration: &Configuration) -> anyhow::Result<Settings> {

@@ -4,12 +4,12 @@ mod folder;
 #[cfg_attr(not(feature = "s3"), path = "bucket/s3/absent.rs")]
 pub(super) mod s3;
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use anyhow::Context;
 use bytes::Bytes;
+use log::warn;
+use ovid_agent::private;
 
 use self::folder::Folder;
 use crate::config::BackupDestination;
@@ -44,11 +44,13 @@ pub(super) trait Store: Send + Sync {
 }
 
 impl Bucket {
-    /// Creates the backup folder, readable only by its owner. Does nothing for S3.
+    /// Creates the backup folder, and warns if others can read its backups. Does nothing for S3.
     pub(crate) fn prepare(place: &BackupDestination) -> anyhow::Result<()> {
         let BackupDestination::Folder(path) = place else { return Ok(()) };
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        created.with_context(|| format!("cannot create the folder {place}"))
+        if let Some(warning) = private::exposure(path) {
+            warn!("backup: {warning}");
+        }
+        private::create_folders(path).with_context(|| format!("cannot create the folder {place}"))
     }
 
     /// Opens the bucket without sending a request. `env_var` looks up an environment variable.

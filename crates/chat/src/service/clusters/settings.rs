@@ -4,33 +4,26 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
-use ovid_agent::{Mistake, Setup};
-use sha2::{Digest, Sha256};
+use ovid_agent::{Mistake, SecretText, Setup};
 
-/// A secret shared by clusters and their clients. It is never displayed. Comparisons use its hash, so that
-/// their timing reveals nothing about the secret.
+/// A secret shared by clusters and their clients. It is never displayed.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SharedSecret {
-    text: String,
-    hash: [u8; 32],
-}
+pub struct SharedSecret(SecretText);
 
 impl SharedSecret {
     /// Wraps `text` as a secret.
     pub fn new(text: impl Into<String>) -> Self {
-        let text = text.into();
-        Self { hash: hash(&text), text }
+        Self(text.into().into())
     }
 
-    /// Whether `given` equals the secret. The running time depends only on the length of `given`.
+    /// Whether `given` equals the secret. The running time does not depend on how similar they are.
     pub fn is(&self, given: &str) -> bool {
-        let differing = self.hash.iter().zip(hash(given)).fold(0, |sum, (one, other)| sum | (one ^ other));
-        differing == 0
+        self.0.matches(given)
     }
 
     /// The secret itself, to be sent to clusters and clients that know it.
     pub(in crate::service) fn reveal(&self) -> &str {
-        &self.text
+        self.0.expose()
     }
 }
 
@@ -38,10 +31,6 @@ impl fmt::Debug for SharedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SharedSecret(...)")
     }
-}
-
-fn hash(text: &str) -> [u8; 32] {
-    Sha256::digest(text.as_bytes()).into()
 }
 
 /// The validated settings for this cluster and its connections to others.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{env, fs, thread};
+use std::{env, thread};
 
 use anyhow::{Context, bail};
 use ovid_agent::text::printable_bytes;
@@ -100,6 +100,6 @@ fn history_file() -> Option<PathBuf> {
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".local/state")))?;
     let folder = state.join("ovid");
-    fs::create_dir_all(&folder).ok()?;
+    ovid_agent::private::create_folders(&folder).ok()?;
     Some(folder.join("attach-history"))
 }

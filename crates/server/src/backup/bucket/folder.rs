@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use bytes::Bytes;
+use ovid_agent::private;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::Store;
@@ -39,7 +40,7 @@ impl Folder {
         let mut number = 1;
         for _ in 0..ATTEMPTS_MAX {
             let path = self.0.join(format!("{name}#{number}"));
-            match File::create_new(&path) {
+            match private::file().create_new(true).open(&path) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
                 Err(error) if error.kind() == ErrorKind::NotFound => create_parents(&path)?,
                 created => return Ok((created?, path)),
@@ -135,7 +136,10 @@ fn entries(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<(S
 /// Creates the missing folders above `path`, durably.
 fn create_parents(path: &Path) -> io::Result<()> {
     let missing: Vec<_> = path.ancestors().skip(1).take_while(|folder| !folder.exists()).collect();
-    missing.iter().rev().try_for_each(|folder| fs::create_dir_all(folder).and_then(|()| sync_parent(folder)))
+    missing
+        .iter()
+        .rev()
+        .try_for_each(|folder| private::create_folders(folder).and_then(|()| sync_parent(folder)))
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

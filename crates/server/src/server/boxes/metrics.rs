@@ -204,15 +204,26 @@ mod tests {
     #[test]
     fn label_values_are_escaped() {
         let status = BoxStatus { agents: vec![agent("a\"} 7\nb\\", &[("n", 1)])], ..BoxStatus::default() };
-        let text = of(&status);
+        let text = of(&BoxReport { status, problems: Vec::new() });
         assert!(text.contains("\novid_agent_n{agent=\"a\\\"} 7\\nb\\\\\",type=\"t\"} 1\n"), "{text}");
+    }
+
+    #[test]
+    fn problems_are_counted_by_kind() {
+        let problems = ["a", "b"].map(ovid_agent::health::Problem::full_disk).into();
+        let text = of(&BoxReport { status: BoxStatus::default(), problems });
+        assert!(
+            text.contains("ovid_problems{kind=\"disk\"} 2\n") && text.contains("{kind=\"port\"} 0\n"),
+            "{text}"
+        );
     }
 
     #[test]
     fn each_counter_is_a_metric_of_its_own() {
         let one = agent("one", &[("a b", 1), ("a-b", 2), ("c", 3)]);
         let other = agent("other", &[("a-b", 4), ("c", 5)]);
-        let text = of(&BoxStatus { agents: vec![one, other], ..BoxStatus::default() });
+        let status = BoxStatus { agents: vec![one, other], ..BoxStatus::default() };
+        let text = of(&BoxReport { status, problems: Vec::new() });
         let counters: Vec<&str> = text.lines().filter(|line| line.starts_with("ovid_agent_")).collect();
         let expected = [
             "ovid_agent_a_b{agent=\"one\",type=\"t\"} 1",

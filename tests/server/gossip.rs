@@ -1,8 +1,9 @@
 //! Tests gossip daemons as processes, through the command line and with the requests of real clients.
 
+use std::io::Write as _;
 use std::path::Path;
 
-use crate::support::{Console, Process, Run, loopback_network, ovid, temp_dir, wait_until};
+use crate::support::{Console, Process, Run, connect, loopback_network, ovid, temp_dir, wait_until};
 
 pub(super) struct Daemon {
     process: Process,
@@ -74,8 +75,40 @@ fn a_host_with_a_duplicate_name_exits() {
     // The longer uptime keeps the name, and a daemon prints its line before its uptime starts.
     first.wait_for(&["members"], |members| members.contains("alive"));
     let (mut second, _) = Daemon::start(network, 12, folder.path(), &words);
-    second.process.wait_for_exit();
+    assert_eq!(second.process.wait_for_exit().code(), Some(2));
     assert!(first.run(&["members"]).contains("alive"));
+}
+
+#[test]
+fn a_voter_with_a_duplicate_name_exits_with_a_failure() {
+    let (network, folder) = (loopback_network(), temp_dir());
+    let (first, line) = Daemon::start(network, 13, folder.path(), &[]);
+    let mut words: Vec<&str> = line.split_whitespace().skip_while(|word| *word != "--join").collect();
+    words.extend(["--name", "host13", "--voters", "3"]);
+    first.wait_for(&["members"], |members| members.contains("alive"));
+    let (mut second, _) = Daemon::start(network, 14, folder.path(), &words);
+    assert_eq!(second.process.wait_for_exit().code(), Some(2));
+}
+
+#[test]
+fn loopback_can_require_the_token_and_accept_another_host_name() {
+    let (network, folder) = (loopback_network(), temp_dir());
+    let flags = ["--voters", "1", "--token", "t", "--require-token", "--origin", "http://consul:8080"];
+    let (daemon, _) = Daemon::start(network, 15, folder.path(), &flags);
+    daemon.wait_for(&["kv", "put", "a", "blue", "--token", "t"], str::is_empty);
+    assert_eq!(daemon.run(&["kv", "get", "a", "--token", "t"]).trim(), "blue");
+    for words in [&["kv", "get", "a"][..], &["kv", "get", "a", "--token", "u"], &["keys", "rotate"]] {
+        let output = daemon.run(words);
+        assert!(output.contains("require this daemon's token"), "{words:?}: {output}");
+    }
+    let leader_at = |host: &str| {
+        let mut stream = connect(format!("{}:8080", daemon.ip).parse().expect("an address"));
+        write!(stream, "GET /v1/status/leader HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")
+            .expect("sent");
+        std::io::read_to_string(stream).expect("a response")
+    };
+    assert!(leader_at("consul:8080").starts_with("HTTP/1.1 200"));
+    assert!(leader_at("other:8080").contains("--origin http://other:8080"));
 }
 
 #[test]

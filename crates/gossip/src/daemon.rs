@@ -57,8 +57,8 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
-    Agent, Carries, Configure, Conn, Exchange, Framing, HttpResponse, HttpSettings, Input, LogKeeper,
-    Mistake, NetworkRequest, NoMessage, Outbox, PortId, Refusal, Row, Setup, Stream,
+    Agent, Carries, Configure, Conn, Exchange, Framing, HttpAccess, HttpResponse, HttpSettings, Input,
+    LogKeeper, Mistake, NetworkRequest, NoMessage, Outbox, PortId, Refusal, Row, Setup, Stream,
 };
 use ovid_log::values::{Change, ReplayCheck};
 
@@ -87,6 +87,8 @@ pub struct Gossip {
     has_log: bool,
     storage: Storage,
     replay: ReplayCheck,
+    /// Why the daemon has stopped its process, which then exits with a failure status.
+    failure: Option<String>,
     overlays: Vec<Overlay>,
     dns: Option<Dns>,
     /// Open DNS-over-TCP connections.
@@ -142,7 +144,7 @@ impl Configure for Gossip {
 impl Gossip {
     /// `voters` is the size of the Raft group, if this process also runs a voter (a Raft member).
     fn with_voters(setup: &mut Setup<'_>, voters: Option<usize>) -> Result<Self, Mistake> {
-        let settings = Settings::read(setup)?;
+        let settings = Settings::read(setup, voters.is_some())?;
         if settings.http_ports().count() > HTTP_PORTS_MAX {
             return Err(Mistake::in_attr("http", format!("expected at most {HTTP_PORTS_MAX} addresses")));
         }
@@ -159,6 +161,7 @@ impl Gossip {
             has_log: setup.log() != LogKeeper::Nothing,
             storage: Storage::new(setup.log_keeps_rows()),
             replay: ReplayCheck::new(storage::is_readable),
+            failure: None,
             overlays: Vec::new(),
             dns,
             dns_connections: SortedMap::new(),
@@ -183,7 +186,7 @@ impl Agent for Gossip {
         match input {
             Input::Start => self.start(now, out),
             Input::Timeout => self.timeout(now, out),
-            Input::Stopping => self.leave(now, out),
+            Input::Stopping if self.settings.leave_on_terminate => self.leave(now, out),
             Input::Outside(event) => self.network(now, event, out),
             Input::Computed { token, done } => {
                 let is_own = self.overlays.iter_mut().any(|overlay| overlay.computed(now, token, &done, out));
@@ -198,10 +201,9 @@ impl Agent for Gossip {
         }
         self.flush(now, out);
         if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
-            error!(
-                "gossip: the member at {by} already has the name {:?}: choose another name",
-                self.settings.name
-            );
+            let name = &self.settings.name;
+            self.failure =
+                Some(format!("the member at {by} already has the name {name:?}: choose another name"));
             out.stop();
         }
     }
@@ -217,7 +219,7 @@ impl Agent for Gossip {
     }
 
     fn halted(&self) -> Option<&str> {
-        self.replay.halted()
+        self.replay.halted().or(self.failure.as_deref())
     }
 
     fn keeps_rows(&self) -> bool {
@@ -288,6 +290,7 @@ impl Gossip {
         for (port, (at, tls)) in (HTTP.0..).zip(self.settings.http_ports()) {
             let http = HttpSettings {
                 tls,
+                access: HttpAccess { origins: self.settings.origins.clone(), ..HttpAccess::default() },
                 time_max: HTTP_TIME_MAX,
                 connections_max: HTTP_CONNECTIONS_MAX,
                 ..HttpSettings::default()

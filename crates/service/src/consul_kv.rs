@@ -93,8 +93,30 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 
-/// Parses a request whose path starts with [`PATH`].
+/// Whether the path starts with [`PATH`], or is that path without its last slash, which Consul redirects.
+pub fn is_route(request: &HttpRequest) -> bool {
+    request.path.starts_with(PATH) || PATH.strip_suffix('/') == Some(&request.path)
+}
+
+/// Refuses a request for a namespace or a partition of Consul Enterprise. Ignoring the name would let tenants
+/// overwrite each other's keys.
+pub fn check_tenant(request: &HttpRequest) -> Result<(), HttpResponse> {
+    for (parameter, header) in [("ns", "x-consul-namespace"), ("partition", "x-consul-partition")] {
+        let given = request.param(parameter);
+        let mut names = given.as_deref().into_iter().chain(request.header(header));
+        if let Some(name) = names.find(|name| !matches!(*name, "" | "default")) {
+            return Err(error(
+                400,
+                format!("{parameter}={name}: namespaces and partitions are not supported"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Parses a request that matches [`is_route`].
 pub fn parse(request: &HttpRequest) -> Result<KvRequest, HttpResponse> {
+    check_tenant(request)?;
     let key = key_of(request)?;
     // As in Consul, these parameters are flags: only their presence matters.
     let has = |name| request.param(name).is_some();

@@ -4,17 +4,15 @@ mod loader;
 mod options;
 mod overlays;
 
-use std::fs;
 use std::io::{IsTerminal as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
-use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
+use ovid_agent::{Registry, private};
 use ovid_grid::daemon::{box_address, own_ip};
 use ovid_grid::grid::{RunArgs, run_box};
 use ovid_server::config::{Format, read};
@@ -47,6 +45,10 @@ pub struct ServeArgs {
     /// for a single host
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(VOTERS_MAX)))]
     voters: Option<u8>,
+    /// Whether SIGTERM and SIGINT make this member leave the cluster, which ends its sessions [default: false
+    /// with --voters, otherwise true]
+    #[arg(long, value_name = "BOOL")]
+    leave_on_terminate: Option<bool>,
     /// Discover members on the local network by multicast; they all need the same --key
     #[arg(long)]
     lan: bool,
@@ -124,6 +126,13 @@ pub struct ServeArgs {
         help_heading = "Clients"
     )]
     token: Option<String>,
+    /// Require the token on loopback too, so that other users of this host cannot read keys or make changes
+    #[arg(long, requires = "token", help_heading = "Clients")]
+    require_token: bool,
+    /// Accept requests for this host name on loopback, and from pages of this site, such as
+    /// `http://consul:8500`; can be repeated
+    #[arg(long, value_name = "URL", help_heading = "Clients")]
+    origin: Vec<String>,
     /// Serve TLS with this certificate on --https and on non-loopback --http addresses; requires --tls-key
     #[arg(long, value_name = "FILE", requires = "tls_key", help_heading = "Clients")]
     tls_certificate: Option<PathBuf>,
@@ -174,9 +183,8 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     }
     print_warnings(&warnings);
     ovid_server::cli::start_log(options.verbose);
-    // The folder contains keys, so only its owner may access it.
-    let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&options.data);
-    folder.with_context(|| format!("data folder {}", options.data.display()))?;
+    private::create_folders(&options.data)
+        .with_context(|| format!("data folder {}", options.data.display()))?;
     check(&options.overlays)?;
     if options.overlays.iter().all(|overlay| overlay.wire == Wire::Gossiperl)
         && !(args.services.is_empty() && args.config_dir.is_empty() && args.tag.is_empty())
@@ -268,6 +276,8 @@ fn configuration(
         "https": options.https,
         "tls": options.tls.is_some(),
         "plain": args.plain,
+        "require_token": args.require_token,
+        "origins": args.origin,
         "domain": options.domain,
         "handlers": args.event_handler,
         "remote_scripts": options.remote_scripts,
@@ -275,6 +285,9 @@ fn configuration(
         "checks": host.checks,
         "overlays": overlays,
     });
+    if let Some(leaves) = options.leave_on_terminate {
+        attrs["leave_on_terminate"] = leaves.into();
+    }
     if let Some(dns) = options.dns {
         attrs["dns"] = json!(dns);
     }

@@ -233,6 +233,11 @@ impl Checks {
         self.checks.get(id).map(|entry| &entry.definition)
     }
 
+    /// A check's latest result, which may not have been announced yet.
+    pub(super) fn result(&self, id: &str) -> Option<&Check> {
+        self.checks.get(id).map(|entry| &entry.check)
+    }
+
     pub(super) fn specs(&self) -> impl Iterator<Item = &CheckSpec> {
         self.checks.values().map(|entry| &entry.definition)
     }

@@ -90,6 +90,8 @@ struct Entry {
     liveness_indexes: Indexes,
     services: SortedMap<String, Indexed<ServiceSpec>>,
     checks: SortedMap<String, Indexed<Check>>,
+    /// How often each check has been announced as critical, if it has been.
+    failures: SortedMap<String, u64>,
     /// Check ids by service id. Member-level checks are under the empty id.
     checks_of: SortedMap<String, SortedSet<String>>,
     index: u64,
@@ -253,6 +255,20 @@ impl Directory {
                 self.names.touch(&service.name, self.index);
             }
         }
+    }
+
+    /// Notes how often a member's check has been announced as critical. Clients do not see this number.
+    pub(super) fn set_failures(&mut self, member: &str, id: &str, failures: u64) {
+        let Some(entry) = self.entries.get_mut(member) else { return };
+        if failures == 0 {
+            entry.failures.remove(id);
+        } else {
+            entry.failures.insert(id.to_owned(), failures);
+        }
+    }
+
+    pub(super) fn failures(&self, member: &str, id: &str) -> u64 {
+        self.entries.get(member).and_then(|entry| entry.failures.get(id)).copied().unwrap_or(0)
     }
 
     /// Stores an event. Returns true if the event is new and its filters match this member.

@@ -5,6 +5,7 @@
 //! directory, the web page and the event handlers, and from the local health checks to membership.
 
 mod aliases;
+mod check_items;
 mod commands;
 mod keys;
 mod lists;
@@ -35,7 +36,7 @@ use super::directory::Directory;
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::model::{Check, ClientNotification, Command, Member, Problem};
+use super::model::{ClientNotification, Command, Member, Problem};
 use super::page::Page;
 use super::problems;
 use super::quorum::Advert;
@@ -161,7 +162,7 @@ impl Overlay {
         let OverlayContext { settings: daemon, calendar, rng, keys, contacts } = context;
         let address = settings.advertise.unwrap_or(settings.at);
         let record = Record { name: daemon.name.as_str().into(), rack: daemon.rack.as_str().into(), address };
-        let configured = Key::read(&settings.key).expect("the key was validated with the settings");
+        let configured = Key::read(settings.key.expose()).expect("the key was validated with the settings");
         let keys = keys
             .and_then(|kept| KeyGeneration::read(&kept))
             .unwrap_or_else(|| KeyGeneration::first(configured));
@@ -279,7 +280,13 @@ impl Overlay {
             ip: self.settings.at.ip(),
             port: self.settings.at.port(),
             rack_name: if rack.is_empty() { "default".to_owned() } else { rack },
-            symmetric_key: self.settings.client_key.clone().unwrap_or_else(|| self.settings.key.clone()),
+            symmetric_key: self
+                .settings
+                .client_key
+                .as_ref()
+                .unwrap_or(&self.settings.key)
+                .expose()
+                .to_owned(),
             ..gossiperl::Settings::default()
         }
     }
@@ -455,9 +462,7 @@ impl Overlay {
             self.page.service_changed(now, &name, service, value.as_deref());
             self.directory.set_service_spec(&name, service, value);
         } else if let Some(check) = key.strip_prefix(CHECK) {
-            let value: Option<Check> = value.and_then(|value| serde_json::from_slice(&value).ok());
-            self.page.check_changed(now, &name, check, value.as_ref());
-            self.directory.set_check(&name, check, value);
+            self.check_changed(now, &name, check, value.as_ref());
         } else if key.starts_with(events::EVENT) {
             if let Some(event) = value.and_then(|value| self.events.read(&name, &value)) {
                 if is_old {
@@ -490,19 +495,8 @@ impl Overlay {
             CheckOutput::Work { token, work } => out.compute(token, work),
             CheckOutput::Network(request) => out.outside(request),
             CheckOutput::Changed { id, check } => {
-                let key = format!("{CHECK}{id}");
-                if check.is_none() {
-                    self.unsaved_reports.insert(id);
-                }
-                let json = |check: &Check| serde_json::to_vec(check).expect("texts");
-                if self.publish_item(now, &key, check.as_ref().map(json)).is_err() {
-                    // The item is too large. The status matters most, so retry without the check's output.
-                    // Removing the check's previous item first always frees enough of the member's item
-                    // quota.
-                    let check = check.map(|check| Check { output: String::new(), ..check });
-                    self.cluster.remove(now, &key);
-                    report(self.publish_item(now, &key, check.as_ref().map(json)));
-                }
+                self.unsaved_reports.extend(check.is_none().then(|| id.clone()));
+                self.publish_check(now, &id, check);
             }
             CheckOutput::Command(command) => {
                 report(self.command(now, command.clone()));

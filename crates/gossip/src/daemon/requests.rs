@@ -9,8 +9,9 @@ use ovid_agent::text::metrics::{CONTENT_TYPE, Page};
 use ovid_agent::time::Time;
 use ovid_agent::{
     Conn, Exchange, HttpRequest, HttpResponse, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox,
-    PortId, is_same_secret,
+    PortId,
 };
+use ovid_service::consul_kv::check_tenant;
 
 use super::bridge::GossiperlBridge;
 use super::consul::{self, Local, Outcome};
@@ -141,6 +142,9 @@ impl Gossip {
                 refused(403, "keys require this daemon's token: send the header Authorization: Bearer TOKEN"),
             );
         }
+        if let Err(response) = check_tenant(request) {
+            return out.respond(exchange, response);
+        }
         if request.method == "PUT" && request.path == "/v1/agent/reload" {
             return self.request_reload(exchange, out);
         }
@@ -261,13 +265,12 @@ impl Gossip {
         }
     }
 
-    /// Whether a request may change state or read keys. A request to a loopback address always may; any other
-    /// needs the token.
+    /// Whether a request may change state or read keys. A request to a loopback address may, unless
+    /// `require_token` is set. Any other needs the token.
     fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
         let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize).map(|(at, _)| at);
-        let Some(token) = self.settings.token.as_deref() else {
-            return at.is_some_and(|at| at.ip().is_loopback());
-        };
+        let is_exempt = !self.settings.require_token && at.is_some_and(|at| at.ip().is_loopback());
+        let Some(token) = &self.settings.token else { return is_exempt };
         let bearer = request
             .header("authorization")
             .and_then(|value| value.split_once(' '))
@@ -280,8 +283,7 @@ impl Gossip {
             request.header("x-session-token"),
             parameter.as_deref(),
         ];
-        at.is_some_and(|at| at.ip().is_loopback())
-            || headers.into_iter().flatten().any(|given| is_same_secret(token, given))
+        is_exempt || headers.into_iter().flatten().any(|given| token.matches(given))
     }
 
     /// The cluster that a request names in its `overlay` parameter or in Consul's `dc` parameter. The default

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ovid_agent::grid::hosts;
 use ovid_agent::sorted::SortedSet;
-use ovid_agent::{Mistake, Setup};
+use ovid_agent::{Mistake, SecretText, Setup};
 use serde::Deserialize;
 
 use super::cluster::keys::Key;
@@ -17,6 +17,7 @@ use super::spec::HostSpec;
 
 /// A daemon's configuration. `ovid gossip serve` generates it from its options.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(super) struct Settings {
     /// This member's name in all clusters.
     pub(super) name: String,
@@ -30,7 +31,13 @@ pub(super) struct Settings {
     /// Allows unencrypted HTTP on non-loopback addresses.
     pub(super) plain: bool,
     /// The token that clients need to make changes through a non-loopback HTTP port.
-    pub(super) token: Option<String>,
+    pub(super) token: Option<SecretText>,
+    /// Whether loopback ports need the token too.
+    pub(super) require_token: bool,
+    /// The sites whose pages may use the HTTP ports, and further names by which clients reach them.
+    pub(super) origins: Vec<String>,
+    /// Whether the daemon leaves its clusters when it is stopped by a signal.
+    pub(super) leave_on_terminate: bool,
     pub(super) dns: Option<SocketAddr>,
     pub(super) domain: String,
     pub(super) handlers: Vec<Handler>,
@@ -65,13 +72,13 @@ pub(super) struct OverlaySettings {
     #[serde(default = "own_protocol")]
     pub(super) wire: Protocol,
     /// The encryption key. It is in base64 with ovid's protocol, and can be any string with gossiperl's.
-    pub(super) key: String,
+    pub(super) key: SecretText,
     /// The shared secret of gossiperl daemons, if it is not gossiperl's default.
     #[serde(default)]
-    pub(super) secret: Option<String>,
+    pub(super) secret: Option<SecretText>,
     /// The symmetric key that gossiperl clients use. The default is the string `key`.
     #[serde(default)]
-    pub(super) client_key: Option<String>,
+    pub(super) client_key: Option<SecretText>,
     /// Members to join through, as `host` or `host:port`.
     #[serde(default)]
     pub(super) join: Vec<String>,
@@ -119,7 +126,7 @@ const TEXT_BYTES_MAX: usize = 255;
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct User {
     name: String,
-    password: String,
+    password: SecretText,
 }
 
 impl Settings {
@@ -132,7 +139,7 @@ impl Settings {
 
     /// The credentials for gossiperl's REST API.
     pub(super) fn access(&self) -> Access {
-        let pair = |user: &User| (user.name.clone(), user.password.clone());
+        let pair = |user: &User| (user.name.clone(), user.password.expose().to_owned());
         Access {
             rest_user: self.rest_user.as_ref().map(pair),
             superuser: self.superuser.as_ref().map(pair),
@@ -140,7 +147,7 @@ impl Settings {
         }
     }
 
-    pub(super) fn read(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+    pub(super) fn read(setup: &mut Setup<'_>, is_voter: bool) -> Result<Self, Mistake> {
         let name: String = setup.attr_or("name", setup.id().to_owned())?;
         check_member_name(&name).map_err(|why| Mistake::in_attr("name", why))?;
         let mut settings = Self {
@@ -151,6 +158,10 @@ impl Settings {
             https: setup.attr_or("https", Vec::new())?,
             plain: setup.attr_or("plain", false)?,
             token: setup.attr("token")?,
+            require_token: setup.attr_or("require_token", false)?,
+            origins: setup.attr_or("origins", Vec::new())?,
+            // As in Consul, a server is expected to come back, and a client is not.
+            leave_on_terminate: setup.attr_or("leave_on_terminate", !is_voter)?,
             dns: setup.attr("dns")?,
             domain: setup.attr_or("domain", "ovid".to_owned())?,
             handlers: Vec::new(),
@@ -175,8 +186,17 @@ impl Settings {
     }
 
     fn check(&self) -> Result<(), Mistake> {
-        if self.token.as_deref() == Some("") {
+        if self.token.as_ref().is_some_and(|token| token.expose().is_empty()) {
             return Err(Mistake::in_attr("token", "the token must not be empty"));
+        }
+        if self.require_token && self.token.is_none() {
+            return Err(Mistake::in_attr("require_token", "it needs a \"token\""));
+        }
+        let is_site =
+            |origin: &&String| origin.split_once("://").is_some_and(|(_, host)| !host.contains('/'));
+        if let Some(origin) = self.origins.iter().find(|origin| !is_site(origin)) {
+            let what = format!("expected a URL without a path, such as http://consul:8500, not {origin:?}");
+            return Err(Mistake::in_attr("origins", what));
         }
         for (at, tls) in self.http_ports().filter(|(at, _)| !at.ip().is_loopback()) {
             if !tls && !self.plain {
@@ -212,7 +232,7 @@ impl OverlaySettings {
     /// The storage key under which the cluster's keyring is persisted. It includes the fingerprint of the
     /// configured encryption key, so configuring a different one starts a new keyring.
     pub(super) fn keys_key(&self) -> String {
-        let configured = Key::read(&self.key).map(|key| key.fingerprint()).unwrap_or_default();
+        let configured = Key::read(self.key.expose()).map(|key| key.fingerprint()).unwrap_or_default();
         format!("keys/{}/{configured}", self.name)
     }
 
@@ -229,7 +249,7 @@ impl OverlaySettings {
         if self.secret.is_some() {
             return Err("a secret is only valid with gossiperl's protocol".to_owned());
         }
-        Key::read(&self.key).map_err(|error| error.to_string())?;
+        Key::read(self.key.expose()).map_err(|error| error.to_string())?;
         let own = self.advertise.unwrap_or(self.at);
         if own.ip().is_unspecified() {
             return Err(format!("others cannot reach this member at {own}: set the address to advertise"));
@@ -241,7 +261,7 @@ impl OverlaySettings {
     }
 
     fn check_gossiperl(&self) -> Result<(), String> {
-        let is_text = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+        let is_text = |text: &SecretText| (1..=TEXT_BYTES_MAX).contains(&text.expose().len());
         if !is_text(&self.key) || !self.secret.iter().all(is_text) {
             return Err(format!("a gossiperl key or secret must have 1 to {TEXT_BYTES_MAX} bytes"));
         }
@@ -264,8 +284,8 @@ impl OverlaySettings {
             ip_hint: self.advertise.map(|at| at.ip()),
             racks: [(rack.clone(), seeds)].into(),
             rack_name: rack,
-            secret: self.secret.clone().unwrap_or(defaults.secret),
-            symmetric_key: self.key.clone(),
+            secret: self.secret.as_ref().map_or(defaults.secret, |secret| secret.expose().to_owned()),
+            symmetric_key: self.key.expose().to_owned(),
             ..gossiperl::Settings::default()
         }
     }

@@ -4,7 +4,7 @@
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::{HttpRequest, HttpResponse};
-use ovid_service::consul_kv::{self, Condition, Entry, KvRequest, Operation, PATH, Shape, error};
+use ovid_service::consul_kv::{self, Condition, Entry, KvRequest, Operation, Shape, error};
 
 use crate::protocol::{Action, Change, Item, Reply, Request, Verdict};
 use crate::quota::FULL;
@@ -51,7 +51,7 @@ pub(super) enum Next {
 impl Job {
     pub(super) fn parse(now: Time, request: &HttpRequest) -> Result<Self, HttpResponse> {
         // Respond with 501, because clients interpret 404 as a missing key or session.
-        if !request.path.starts_with(PATH) {
+        if !consul_kv::is_route(request) {
             return Err(error(501, ONLY_KEYS));
         }
         if request.param("dc").is_some_and(|name| !["", "dc1"].contains(&name.as_str())) {

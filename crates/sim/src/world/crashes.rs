@@ -1,6 +1,6 @@
 //! Crashes, restarts and pauses of agents.
 
-use ovid_agent::Peer;
+use ovid_agent::{Input, Peer};
 use ovid_trace::What;
 
 use super::links::LinkId;
@@ -36,6 +36,16 @@ impl<A: Agent> World<A> {
                 self.end_died(link, peer);
             }
         }
+    }
+
+    /// Stops an agent as SIGTERM stops a server: the agent receives [`Input::Stopping`], and then crashes. A
+    /// paused agent only crashes.
+    pub fn stop(&mut self, peer: Peer) {
+        let node = self.node(peer);
+        if node.started && !node.paused {
+            self.apply_input(peer, Input::Stopping);
+        }
+        self.crash(peer);
     }
 
     /// Restarts a crashed agent with the new instance `agent`. The agent first receives the records on its

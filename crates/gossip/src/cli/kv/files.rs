@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, BufWriter, Read as _, Write, stdin};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
+use ovid_agent::private;
 use ovid_agent::text::{print_note, stdout};
 use ovid_grid::progress;
 use serde::de::DeserializeOwned;
@@ -191,7 +191,7 @@ fn replace(file: &Path, contents: &BackupFile) -> io::Result<()> {
         return write_json(OpenOptions::new().write(true).open(file)?, contents);
     }
     let unfinished = file.with_extension(format!("{}.new", std::process::id()));
-    let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+    let new = private::file().create_new(true).open(&unfinished)?;
     let written =
         write_json(&new, contents).and_then(|()| new.sync_all()).and_then(|()| fs::rename(&unfinished, file));
     written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;

@@ -28,6 +28,7 @@ pub(super) struct Options {
     pub(super) domain: String,
     pub(super) remote_scripts: bool,
     pub(super) voters: Option<u8>,
+    pub(super) leave_on_terminate: Option<bool>,
 }
 
 /// The value of `--advertise`. The port applies to the first cluster.
@@ -101,6 +102,7 @@ impl Options {
             domain: args.domain.as_deref().or(files.domain.as_deref()).unwrap_or(domain).to_owned(),
             remote_scripts: args.remote_scripts || files.remote_scripts,
             voters: args.voters.or_else(|| voters(files, warnings)),
+            leave_on_terminate: args.leave_on_terminate.or(files.leave_on_terminate),
         };
         options.set_https(args, files, warnings)?;
         options.set_http(args, files, warnings);
@@ -278,6 +280,14 @@ mod tests {
             let (read, warnings) = options("", hcl);
             assert_eq!((read.voters, warnings.contains("ignored")), (voters, is_warned), "{hcl}");
         }
+    }
+
+    #[test]
+    fn leaving_is_set_by_a_flag_or_a_file() {
+        let (read, warnings) = options("", "leave_on_terminate = false");
+        assert_eq!((read.leave_on_terminate, &*warnings), (Some(false), ""));
+        let (read, _) = options("--leave-on-terminate true", "leave_on_terminate = false");
+        assert_eq!((read.leave_on_terminate, options("", "").0.leave_on_terminate), (Some(true), None));
     }
 
     #[test]

@@ -4,7 +4,6 @@
 use std::fs;
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -251,8 +250,7 @@ pub(super) fn store_keys(keys: &[FoundKey]) -> anyhow::Result<()> {
 /// Writes a file that only its owner can read.
 fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
     let temporary = path.with_extension("new");
-    let mut file =
-        fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    let mut file = ovid_agent::private::file().create(true).truncate(true).open(&temporary)?;
     writeln!(file, "{text}")?;
     file.sync_all()?;
     fs::rename(temporary, path)

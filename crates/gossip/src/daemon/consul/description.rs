@@ -10,6 +10,8 @@ use super::{Local, coordinates};
 
 /// The version of Consul's API that the daemon reports. Clients disable features if it is too low.
 pub(in crate::daemon) const API_VERSION: &str = "1.20.0";
+/// The member tag `build`. A client that finds no colon in it takes the member for an outdated Consul.
+pub(super) const BUILD: &str = concat!("1.20.0:ovid-", env!("CARGO_PKG_VERSION"));
 pub(super) const REVISION: &str = concat!("ovid-", env!("CARGO_PKG_VERSION"));
 
 pub(super) fn of(directory: &Directory, local: Local<'_>) -> Value {

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 
 use super::super::directory::{Directory, Host, Indexes, Instance, ip, metadata};
 use super::super::model::{self, Member, MemberState, Status};
-use super::description::API_VERSION;
+use super::description::BUILD;
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -267,7 +267,7 @@ impl<'a> AgentMember<'a> {
     pub(super) fn of(directory: &'a Directory, member: &'a Member) -> Self {
         let mut tags: SortedMap<&str, &str> = metadata(member).collect();
         // `consul members` takes its columns from these tags.
-        let columns = [("dc", directory.overlay()), ("role", "node"), ("build", API_VERSION), ("vsn", "2")];
+        let columns = [("dc", directory.overlay()), ("role", "node"), ("build", BUILD), ("vsn", "2")];
         for (name, value) in columns {
             tags.entry(name).or_insert(value);
         }

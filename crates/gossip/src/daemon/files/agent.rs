@@ -28,6 +28,7 @@ pub(crate) struct AgentSettings {
     pub(crate) key: Option<Key>,
     pub(crate) remote_scripts: bool,
     pub(crate) is_server: bool,
+    pub(crate) leave_on_terminate: Option<bool>,
     /// The size of the Raft group, from `bootstrap_expect` or `bootstrap`.
     pub(crate) voters: Option<u8>,
     /// Addresses by the name of their setting. No list is empty.
@@ -138,6 +139,7 @@ impl AgentSettings {
             "retry_join" | "start_join" => self.add_contacts(read(value, "a list of strings")?)?,
             "enable_script_checks" => self.remote_scripts = flag()?,
             "server" => self.is_server = flag()?,
+            "leave_on_terminate" => self.leave_on_terminate = Some(flag()?),
             "bootstrap" => self.voters = if flag()? { Some(1) } else { self.voters },
             "bootstrap_expect" => {
                 let voters =
@@ -203,11 +205,13 @@ fn no_equivalent(name: &str) -> NotApplied {
     }
     let why = match name {
         "watches" => "watches are not supported; run `consul watch`, or use --event-handler",
+        "skip_leave_on_interrupt" => "leave_on_terminate applies to SIGINT too",
         "recursors" => "DNS queries are never forwarded",
         "ui" | "ui_config" => "the web page is always on",
         "enable_local_script_checks" => "script checks in files always run",
         _ if name.starts_with("acl") => {
-            "ACLs are not supported, so anyone who can reach a client port has read access"
+            "ACLs are not supported, so anyone who can reach a client port has read access to the catalog, and \
+             every user of this host can read keys and make changes unless you pass --token and --require-token"
         }
         _ if name.starts_with("verify_incoming") => "clients' certificates are not verified; use --token",
         _ => "ovid has no equivalent",

@@ -114,6 +114,7 @@ impl Overlay {
             }
             Command::Report { check, status, output } => {
                 self.checks.report(now, &check, status, &output).map_err(|error| error.to_string())?;
+                self.show_output(&check);
                 self.unsaved_reports.insert(check);
                 Ok(())
             }

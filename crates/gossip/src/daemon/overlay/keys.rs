@@ -166,7 +166,7 @@ impl Overlay {
 
     /// The keys of a member that has not published a keyring: only the configured key.
     fn first_keys(&self) -> Vec<Key> {
-        Key::read(&self.settings.key).into_iter().collect()
+        Key::read(self.settings.key.expose()).into_iter().collect()
     }
 }
 

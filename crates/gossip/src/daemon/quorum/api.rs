@@ -54,7 +54,7 @@ pub(super) enum Continuation {
 const COMMAND_BYTES_MAX: usize = 1_000_000;
 const LAST_CONTACT: &str = "x-consul-lastcontact";
 
-/// Whether a request is for this module. Except on loopback, these routes need the token even for reads.
+/// Whether a request is for this module. Where changes need the token, these routes need it even for reads.
 pub(in crate::daemon) fn is_route(path: &[&str]) -> bool {
     matches!(
         path,
@@ -86,7 +86,7 @@ impl Quorum {
 
     fn parse(&mut self, request: &HttpRequest, overlay: &Overlay) -> Result<Call, HttpResponse> {
         let directory = &overlay.directory;
-        if request.path.starts_with(consul_kv::PATH) {
+        if consul_kv::is_route(request) {
             return keys::kv(request);
         }
         match (&*request.method, &request.segments()[1..]) {

@@ -204,6 +204,25 @@ impl StateMachine for Store {
         }
     }
 
+    /// A full disk must neither end sessions, nor keep locks from being released or keys from being deleted.
+    fn needs_space(command: &Command) -> bool {
+        match command {
+            Command::Write(op) => op.needs_space(),
+            Command::Txn(ops) => ops.iter().any(Op::needs_space),
+            Command::CreateSession(..)
+            | Command::Register(_)
+            | Command::Stage { .. }
+            | Command::Restore { .. } => true,
+            Command::Begin(_)
+            | Command::Renew(_)
+            | Command::Destroy(_)
+            | Command::Expire { .. }
+            | Command::EndDelay(_)
+            | Command::Deregister { .. }
+            | Command::Abandon { .. } => false,
+        }
+    }
+
     fn watches(query: &Query) -> String {
         let Query::Read { read, .. } = query else { return String::new() };
         match read {

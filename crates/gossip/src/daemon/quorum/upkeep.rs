@@ -17,6 +17,7 @@ use crate::daemon::model::{MemberState, Problem, ProblemKind};
 use crate::daemon::overlay::Overlay;
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Upkeep {
     tick_at: Option<Time>,
     ticks: u64,

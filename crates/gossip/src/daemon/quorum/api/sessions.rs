@@ -71,6 +71,7 @@ fn session_of(value: &Value, directory: &Directory) -> Result<Session, FieldErro
     let node = Some(fields.text("Node")?)
         .filter(|node| !node.is_empty())
         .unwrap_or_else(|| directory.own().to_owned());
+    let node = directory.member_in_any_case(&node).map_or(node, |member| member.name.clone());
     let named = each("ServiceChecks", fields.value("ServiceChecks").unwrap_or(&Value::Null));
     let service_checks = named
         .iter()
@@ -80,10 +81,11 @@ fn session_of(value: &Value, directory: &Directory) -> Result<Session, FieldErro
     if fields.value("Checks").is_none() && fields.value("NodeChecks").is_none() {
         checks.insert(0, LIVENESS.to_owned());
     }
-    let lock_delay = match fields.value("LockDelay").map(Value::as_u64) {
+    let lock_delay = match fields.value("LockDelay").map(Value::as_f64) {
         None => LOCK_DELAY,
         // As in Consul, a small number means seconds, and a large one nanoseconds.
-        Some(Some(seconds @ ..1000)) => Duration::from_secs(seconds),
+        Some(Some(seconds @ 0.0..1000.0)) => Duration::from_secs_f64(seconds),
+        Some(Some(nanoseconds @ 0.0..1e18)) => Duration::from_secs_f64(nanoseconds / 1e9),
         Some(_) => fields.duration("LockDelay")?.unwrap_or_default(),
     };
     let deletes = match &*fields.text("Behavior")? {

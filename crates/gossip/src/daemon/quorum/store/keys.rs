@@ -110,6 +110,15 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 const WRITE_RESULT_BYTES_MAX: usize = 1 << 20;
 const TOMBSTONES_MAX: usize = 4096;
 
+/// Releasing a lock also writes a value. Up to this length, in base64, that is accepted on a full disk.
+const RELEASE_BYTES_MAX: usize = 4096;
+
+impl Op {
+    pub(super) fn needs_space(&self) -> bool {
+        matches!(self.verb, Verb::Set | Verb::Cas | Verb::Lock) || self.value.len() > RELEASE_BYTES_MAX
+    }
+}
+
 impl Verb {
     pub(crate) fn writes(self) -> bool {
         matches!(

@@ -10,10 +10,10 @@ struct Site {
 }
 
 impl Site {
-    /// Starts `hosts` daemons, of which the first `candidates` run with `--voters size`.
-    fn new(hosts: u32, candidates: u32, size: usize) -> Self {
+    /// Starts `hosts` daemons, of which the first `candidates` run with `--voters voters`.
+    fn new(hosts: u32, candidates: u32, voters: usize) -> Self {
         let plan = plan(hosts, 0, &[]);
-        let cluster = Cluster { size, candidates, ..Cluster::new(&plan, |request| request) };
+        let cluster = Cluster { size: voters, candidates, ..Cluster::new(&plan, |request| request) };
         let mut site = Self { world: World::new(Settings::of(&plan)), cluster };
         site.cluster.build(&mut site.world, &plan);
         site.wait(6000);
@@ -40,6 +40,25 @@ impl Site {
 
     fn wipe(&mut self, host: u32) {
         self.cluster.wipe(&mut self.world, Peer(host));
+    }
+
+    /// Creates a session on `host` that holds the lock `lock`, and waits until the leader has seen it.
+    fn lock(&mut self, host: u32, definition: &str) -> String {
+        let created: Value =
+            serde_json::from_str(&self.ask(host, "PUT", "/v1/session/create", definition).1).unwrap();
+        let id = created["ID"].as_str().unwrap().to_owned();
+        assert_eq!(self.ask(host, "PUT", &format!("/v1/kv/lock?acquire={id}"), "").1.trim(), "true");
+        self.wait(1500);
+        id
+    }
+
+    fn holds(&mut self, host: u32, session: &str) -> bool {
+        self.get(host, "/v1/kv/lock").contains(session)
+    }
+
+    fn start(&mut self, host: u32) {
+        let daemon = self.cluster.make(Peer(host), self.world.seed_for(Peer(host)));
+        self.world.restart(Peer(host), daemon);
     }
 }
 
@@ -90,7 +109,9 @@ fn full_disks_and_missing_voters_show_in_every_view() {
     let mut site = Site::new(4, 3, 3);
     assert_health(&mut site, 3, &[], 1);
     for is_full in [true, false] {
-        [0, 1].into_iter().for_each(|host| drop(site.world.set_disk_full(Peer(host), is_full)));
+        for host in [0, 1] {
+            site.world.set_disk_full(Peer(host), is_full);
+        }
         site.wait(6000);
         let problems: &[&str] =
             if is_full { &["host0 has a full disk", "host1 has a full disk"] } else { &[] };
@@ -117,4 +138,99 @@ fn a_standby_replaces_a_voter_that_has_left() {
     assert_eq!(voters, ["host2", "host3", "host4"]);
     assert_eq!(site.put(2, "/v1/kv/a"), 200);
     assert_health(&mut site, 2, &[], 1);
+}
+
+#[test]
+fn a_lock_survives_a_restart_of_each_voter_and_a_pause() {
+    for host in 0..3 {
+        let mut site = Site::new(4, 3, 3);
+        site.ask(
+            host,
+            "PUT",
+            "/v1/agent/check/register",
+            r#"{"Name": "app", "TTL": "1h", "Status": "passing"}"#,
+        );
+        let session = site.lock(host, r#"{"Checks": ["serfHealth", "app"]}"#);
+        site.world.stop(Peer(host));
+        site.wait(4000);
+        site.start(host);
+        site.wait(15_000);
+        assert!(site.holds(3, &session), "after a restart of host{host}");
+        site.world.pause(Peer(host));
+        site.wait(5000);
+        site.world.resume(Peer(host));
+        site.wait(15_000);
+        assert!(site.holds(3, &session), "after a pause of host{host}");
+    }
+}
+
+#[test]
+fn a_lock_ends_soon_if_its_daemon_leaves_and_later_if_it_fails() {
+    let mut site = Site::new(4, 3, 3);
+    let session = site.lock(3, r#"{"LockDelay": "1ms"}"#);
+    site.world.stop(Peer(3));
+    site.wait(1500);
+    assert!(!site.holds(0, &session));
+    let session = site.lock(2, "");
+    site.world.crash(Peer(2));
+    site.wait(10_000);
+    assert!(!site.holds(0, &session));
+}
+
+#[test]
+fn a_check_that_is_critical_for_a_moment_ends_its_sessions() {
+    let mut site = Site::new(2, 1, 1);
+    for host in [0, 1, 0, 1, 0, 1] {
+        site.ask(
+            host,
+            "PUT",
+            "/v1/agent/check/register",
+            r#"{"Name": "app", "TTL": "1h", "Status": "passing"}"#,
+        );
+        let session = site.lock(host, r#"{"Checks": ["app"], "LockDelay": "1ms"}"#);
+        site.put(host, "/v1/agent/check/warn/app");
+        site.wait(1500);
+        assert!(site.holds(0, &session));
+        site.put(host, "/v1/agent/check/fail/app");
+        site.put(host, "/v1/agent/check/pass/app");
+        site.wait(1500);
+        assert!(!site.holds(0, &session), "host{host}");
+    }
+}
+
+#[test]
+fn full_disks_refuse_new_data_but_not_renewals_releases_and_deletions() {
+    let mut site = Site::new(3, 3, 3);
+    assert_eq!(site.put(2, "/v1/kv/a"), 200);
+    let session = site.lock(2, r#"{"TTL": "10s"}"#);
+    for host in [0, 1] {
+        site.world.set_disk_full(Peer(host), true);
+    }
+    for _ in 0..6 {
+        site.wait(5000);
+        assert_eq!(
+            [site.put(2, "/v1/kv/b"), site.put(2, &format!("/v1/session/renew/{session}"))],
+            [507, 200]
+        );
+    }
+    assert!(site.holds(2, &session));
+    assert_eq!(site.put(2, &format!("/v1/kv/lock?release={session}")), 200);
+    assert!(!site.holds(2, &session));
+    assert_eq!([site.ask(2, "DELETE", "/v1/kv/a", "").0, site.ask(2, "GET", "/v1/kv/a", "").0], [200, 404]);
+}
+
+#[test]
+fn requests_are_read_as_consul_reads_them() {
+    let mut site = Site::new(1, 1, 1);
+    assert_eq!([site.put(0, "/v1/kv/mode?ns=team"), site.put(0, "/v1/kv/a?ns=default")], [400, 200]);
+    assert_eq!(site.get(0, "/v1/kv?keys").trim(), r#"["a"]"#);
+    site.lock(0, r#"{"LockDelay": 5.0, "Node": "HOST0"}"#);
+    let sessions = site.get(0, "/v1/session/list");
+    assert!(sessions.contains(r#""Node":"host0","LockDelay":5000000000,"#), "{sessions}");
+    assert!(site.get(0, "/v1/agent/self").contains(r#""build":"1.20.0:ovid-"#));
+    site.ask(0, "PUT", "/v1/agent/check/register", r#"{"Name": "app", "TTL": "1h"}"#);
+    for note in ["first", "second"] {
+        site.put(0, &format!("/v1/agent/check/warn/app?note={note}"));
+        assert!(site.get(0, "/v1/agent/checks").contains(&format!(r#""Output":"{note}""#)));
+    }
 }

@@ -1,9 +1,10 @@
 //! Lists the files that are embedded for `ovid master`, `ovid grade` and `ovid lab`; `src/main.rs` includes
-//! the list.
+//! the list. It also lists the source that `ovid new` copies into a builder's crate.
 //!
-//! This script only has to run when a file is added or removed. The compiler tracks the contents of the
-//! files, so a change in Python does not rebuild the library. In the release profile the folders are tracked,
-//! too; in the others a test fails when `touch build.rs` is needed.
+//! The first list only has to be renewed when a file is added or removed. The compiler tracks the contents of
+//! the files, so a change in Python does not rebuild the library. In the release profile the folders are
+//! tracked, too; in the others a test fails when `touch build.rs` is needed. The folders of the source are
+//! always tracked, because a change in them rebuilds the library anyway.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,6 +25,9 @@ const FOLDERS: [(&str, &[&str]); 10] = [
 ];
 /// The text of the lab for students.
 const FILE: &str = "docs/lab/chatroom.md";
+/// The crates that the features `service` and `s3` need.
+const CRATES: [&str; 11] =
+    ["agent", "grid", "log", "overlay", "server", "service", "sim", "stepper", "store", "testbed", "trace"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -39,6 +43,23 @@ fn main() {
         }
         list(&root, folder, ends, &mut found);
     }
+    write_list(&root, found, "course.rs");
+    write_list(&root, source(&root), "source.rs");
+}
+
+/// The files of the reduced build, without its tests.
+fn source(root: &Path) -> Vec<String> {
+    let mut found = ["Cargo.toml", "LICENSE", "build.rs"].map(str::to_owned).to_vec();
+    found.extend(CRATES.map(|name| format!("crates/{name}/Cargo.toml")));
+    for folder in CRATES.map(|name| format!("crates/{name}/src")).into_iter().chain(["src".to_owned()]) {
+        println!("cargo::rerun-if-changed={folder}");
+        list(root, &folder, &[".rs", ".js", ".css", ".html", ".tsv"], &mut found);
+    }
+    found.retain(|path| !path.ends_with("/tests.rs") && !path.contains("/tests/"));
+    found
+}
+
+fn write_list(root: &Path, mut found: Vec<String>, file: &str) {
     found.sort();
     let mut code = String::from("&[\n");
     for name in found {
@@ -47,7 +68,7 @@ fn main() {
             .expect("a string takes it");
     }
     code += "]\n";
-    fs::write(Path::new(&variable("OUT_DIR")).join("course.rs"), code).expect("cargo has made this folder");
+    fs::write(Path::new(&variable("OUT_DIR")).join(file), code).expect("cargo has made this folder");
 }
 
 /// Adds the files below `folder`, except for build products, which are named in a starter's `.gitignore`.

@@ -128,9 +128,11 @@ fn ovid_new_writes_a_crate_and_overwrites_nothing() {
     new(&["a/my-queue"]).ok();
     let read = |file: &str| fs::read_to_string(folder.path().join("a/my-queue").join(file)).unwrap();
     assert!(read("src/main.rs").contains(r#"::new("my-queue", include_str!("../my-queue.json")"#));
-    assert!(
-        read("my-queue.json").contains(r#""type": "my-queue""#) && read("Cargo.toml").contains("path = ")
-    );
+    assert!(read("my-queue.json").contains(r#""type": "my-queue""#));
+    // `.ci/service` builds such a crate.
+    assert!(read("Cargo.toml").contains(r#"ovid = { path = "vendor/ovid","#));
+    assert_eq!(read("vendor/ovid/crates/service/src/lib.rs"), text("crates/service/src/lib.rs"));
+    assert_eq!(read("Cargo.lock"), text("Cargo.lock"));
     new(&["a"]).fails(2, &["a already exists"]);
     new(&["two words"]).fails(2, &["is not a valid service name"]);
     new(&["b", "--ovid", "a"]).fails(2, &["neither a checkout"]);

@@ -1,28 +1,32 @@
 //! `ovid new`: writes a crate with the lock service of the tutorial, as the starting point for another
 //! service.
 
+mod source;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
 use ovid_grid::grid::{shell_quote, show};
+
+use self::source::{Source, source};
 
 #[derive(Debug, Args)]
 pub(super) struct NewArgs {
     /// The folder to create. Its name is also the name of the crate and of the service
     #[arg(value_name = "NAME")]
     folder: PathBuf,
-    /// A checkout of ovid, or the URL of its Git repository [default: the checkout that this program was
-    /// built from]
+    /// A checkout of ovid, or the URL of its Git repository [default: a copy of this program's source,
+    /// in the crate's folder vendor/ovid]
     #[arg(long, value_name = "DIR|URL")]
     ovid: Option<String>,
 }
 
 pub(super) fn run(args: &NewArgs) -> anyhow::Result<ExitCode> {
     let name = name_of(&args.folder)?;
-    let (dependency, lock_file) = source(args.ovid.as_deref())?;
+    let Source { dependency, lock_file, files: vendored } = source(args.ovid.as_deref())?;
     let named = |text: &str| text.replace("locks", name);
     let mut files = vec![
         ("Cargo.toml".to_owned(), manifest(name, &dependency)),
@@ -32,16 +36,17 @@ pub(super) fn run(args: &NewArgs) -> anyhow::Result<ExitCode> {
         ("rustfmt.toml".to_owned(), include_str!("../../rustfmt.toml").to_owned()),
         (".gitignore".to_owned(), "/target\n/ovid-data\n".to_owned()),
     ];
-    // Copy ovid's lock file, which pins the dependency versions that ovid is tested with. Cargo removes the
-    // entries that are not needed.
-    files.extend(lock_file.map(|text| ("Cargo.lock".to_owned(), text)));
+    files.push(("Cargo.lock".to_owned(), lock_file));
+    files.extend(vendored);
     let folder = args.folder.display();
     let is_free =
         !args.folder.exists() || args.folder.read_dir().is_ok_and(|mut files| files.next().is_none());
     ensure!(is_free, "{folder} already exists: choose another name");
-    fs::create_dir_all(args.folder.join("src")).with_context(|| format!("cannot create {folder}"))?;
     for (file, text) in files {
-        fs::write(args.folder.join(&file), text).with_context(|| format!("cannot write {folder}/{file}"))?;
+        let path = args.folder.join(&file);
+        let written =
+            fs::create_dir_all(path.parent().unwrap_or(&path)).and_then(|()| fs::write(&path, text));
+        written.with_context(|| format!("cannot write {folder}/{file}"))?;
     }
     show(&[
         format!("wrote a replicated lock service to {folder}. Next:"),
@@ -66,24 +71,6 @@ fn name_of(folder: &Path) -> anyhow::Result<&str> {
     Ok(name)
 }
 
-/// Returns the field of Cargo.toml that locates ovid, and the lock file of a checkout.
-fn source(given: Option<&str>) -> anyhow::Result<(String, Option<String>)> {
-    // TOML accepts the escapes of a JSON string.
-    let quote = |text: &str| serde_json::Value::from(text).to_string();
-    if let Some(url) = given.filter(|given| given.contains("://")) {
-        return Ok((format!("git = {}", quote(url)), None));
-    }
-    let checkout = Path::new(given.unwrap_or(env!("CARGO_MANIFEST_DIR"))).canonicalize().ok();
-    match (checkout.filter(|path| path.join("crates/service/Cargo.toml").exists()), given) {
-        (Some(path), _) => {
-            let text = path.to_str().context("Cargo needs a path in UTF-8: move the checkout of ovid")?;
-            Ok((format!("path = {}", quote(text)), fs::read_to_string(path.join("Cargo.lock")).ok()))
-        }
-        (None, Some(given)) => bail!("--ovid {given}: this is neither a checkout of ovid nor a URL"),
-        (None, None) => bail!("the crate needs the source of ovid: pass a checkout or a Git URL with --ovid"),
-    }
-}
-
 fn manifest(name: &str, dependency: &str) -> String {
     format!(
         r#"[package]
@@ -97,6 +84,7 @@ serde = "1"
 
 # This crate is not a member of any workspace in a folder above it.
 [workspace]
+exclude = ["vendor"]
 
 # Debug information doubles the build time. Panics show their line without it.
 [profile.dev]

@@ -202,6 +202,10 @@ impl Agent for Messenger {
         self.front.feature_level = level;
     }
 
+    fn state_digest(&self, from: &[u8]) -> Option<ovid_agent::StateDigest> {
+        Some(self.state.digest(from))
+    }
+
     fn keeps_rows(&self) -> bool {
         true
     }

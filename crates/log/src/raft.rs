@@ -402,10 +402,10 @@ impl Raft {
             Message::Forward { session, first, records } => self.on_forward(from, session, first, records),
             Message::ForwardReply { session: SPACE_REPORT, next } => self.space.set_full(from, next != 0),
             Message::ForwardReply { session: BEHIND_REPORT, next } => {
-                self.on_behind_report(from, MemberId(next))
+                self.on_behind_report(from, MemberId(next));
             }
             Message::ForwardReply { session: DIVERGENCE_REPORT, next } => {
-                self.on_divergence_report(from, next)
+                self.on_divergence_report(from, next);
             }
             Message::ForwardReply { session, next } => self.on_forward_reply(from, session, next),
             Message::Open { nonce } => self.on_open(from, nonce),

@@ -30,6 +30,7 @@ mod changes;
 mod clients;
 mod consent;
 mod conversation;
+mod digest;
 mod file_import;
 mod guests;
 mod imports;

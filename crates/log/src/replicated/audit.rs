@@ -18,6 +18,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Index, StateDigest};
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Audits {
     /// The highest feature level of this replica's program.
     version: u8,

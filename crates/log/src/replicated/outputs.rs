@@ -135,10 +135,10 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         let agent = &self.members.own().name;
         match (before, audits.divergence()) {
             (None, Some(record)) => {
-                warn!("log: this replica has diverged from its leader agent={agent} record={record}")
+                warn!("log: this replica has diverged from its leader agent={agent} record={record}");
             }
             (Some(_), None) => {
-                info!("log: this replica has the same state as its leader again agent={agent}")
+                info!("log: this replica has the same state as its leader again agent={agent}");
             }
             _ => {}
         }

@@ -92,7 +92,7 @@ impl<S: StateMachine> Cluster<S> {
     }
 
     /// Restarts a replica with the new version. One that is down gets it when it restarts.
-    fn upgrade(&mut self, world: &mut World<Node>, peer: Peer) {
+    pub(super) fn upgrade(&mut self, world: &mut World<Node>, peer: Peer) {
         if self.outdated.remove(&peer) && world.is_alive(peer) {
             world.crash(peer);
             let agent = self.make(peer, world.seed_for(peer));

@@ -1,6 +1,7 @@
 //! Reduces a violated invariant to the few commands that matter. An invariant concerns only the state machine,
 //! so the commands are replayed on one state, without a cluster.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use ovid_sim::shrink_list;
@@ -19,6 +20,9 @@ struct Moment {
     command: Option<String>,
 }
 
+/// Integers in commands, each with the JSON pointer of its field.
+type Numbers = BTreeSet<(String, u64)>;
+
 /// Lists the commands that still violate `invariant`. `history` ends with the execution that has violated it.
 pub(super) fn describe<S: StateMachine>(history: &[Execution], invariant: &Invariant<S>) -> Option<String> {
     let key = &history.last()?.key;
@@ -28,50 +32,55 @@ pub(super) fn describe<S: StateMachine>(history: &[Execution], invariant: &Invar
     });
     let fails = |moments: &[Moment]| replay(moments, invariant).is_some();
     let mut moments: Vec<Moment> = moments.collect();
+    let sent = moments.iter().filter_map(|moment| serde_json::from_str(moment.command.as_ref()?).ok());
+    let seen: Numbers = sent.flat_map(|command| numbers(&command, "")).collect();
     loop {
         moments =
             shrink_list(moments, 1, |lists| ControlFlow::Continue(lists.iter().position(|it| fails(it))));
-        let Some(shorter) = renumbered(&moments, 3, &fails) else { break };
+        let Some(shorter) = renumbered(&moments, 3, &seen, &fails) else { break };
         moments = shorter;
     }
     Some(format!("\nthese commands are enough:{}", replay(&moments, invariant)?))
 }
 
 /// Commands often refer to earlier ones by a number, such as the ID of a job. So this removes up to `count`
-/// moments together, and lowers one number in the last command by one.
-fn renumbered(moments: &[Moment], count: usize, fails: &dyn Fn(&[Moment]) -> bool) -> Option<Vec<Moment>> {
+/// moments together, and lowers one number in the last command by one. The new number must be among those that
+/// clients have sent in that field, so that the list stays a run that the workload could produce.
+fn renumbered(
+    moments: &[Moment],
+    count: usize,
+    seen: &Numbers,
+    fails: &dyn Fn(&[Moment]) -> bool,
+) -> Option<Vec<Moment>> {
     let (last, earlier) = moments.split_last().filter(|_| count > 0 && moments.len() <= RENUMBERED_MAX)?;
     let command: Value = serde_json::from_str(last.command.as_ref()?).ok()?;
     let commands: Vec<String> =
-        std::iter::once(command.clone()).chain(lowered(&command)).map(|it| it.to_string()).collect();
+        std::iter::once(command.clone()).chain(lowered(&command, seen)).map(|it| it.to_string()).collect();
     (0..earlier.len()).find_map(|position| {
         let rest = [&moments[..position], &moments[position + 1..]].concat();
         let with = |command: &String| {
             [&rest[..rest.len() - 1], &[Moment { command: Some(command.clone()), ..last.clone() }]].concat()
         };
-        commands.iter().map(with).find(|it| fails(it)).or_else(|| renumbered(&rest, count - 1, fails))
+        commands.iter().map(with).find(|it| fails(it)).or_else(|| renumbered(&rest, count - 1, seen, fails))
     })
 }
 
-/// Every copy of `value` in which one positive integer of an object is lower by one.
-fn lowered(value: &Value) -> Vec<Value> {
-    let Value::Object(fields) = value else {
-        return value
-            .as_u64()
-            .and_then(|number| number.checked_sub(1))
-            .map(Value::from)
-            .into_iter()
-            .collect();
+/// Every copy of `command` in which one integer is lower by one, and is among those `seen`.
+fn lowered(command: &Value, seen: &Numbers) -> Vec<Value> {
+    let lower = |(pointer, number): (String, u64)| {
+        let (pointer, number) = seen.get(&(pointer, number.checked_sub(1)?))?;
+        let mut copy = command.clone();
+        *copy.pointer_mut(pointer)? = (*number).into();
+        Some(copy)
     };
-    let with = |name: &str, field| {
-        let mut copy = value.clone();
-        copy[name] = field;
-        copy
-    };
-    fields
-        .iter()
-        .flat_map(|(name, field)| lowered(field).into_iter().map(move |field| with(name, field)))
-        .collect()
+    numbers(command, "").into_iter().filter_map(lower).collect()
+}
+
+/// The integers in the objects of `value`, which is at `pointer`.
+fn numbers(value: &Value, pointer: &str) -> Numbers {
+    let fields = value.as_object().into_iter().flatten();
+    let inner = fields.flat_map(|(name, field)| numbers(field, &format!("{pointer}/{name}")));
+    inner.chain(value.as_u64().map(|number| (pointer.to_owned(), number))).collect()
 }
 
 /// Applies the commands to the default state. If the invariant is violated, returns one line per command.

@@ -233,7 +233,9 @@ impl Injector for Servers {
     fn inject(&mut self, fault: &Fault) -> anyhow::Result<()> {
         match fault {
             Fault::Kill(servers) => {
-                servers.iter().for_each(|server| self.kill(*server));
+                for server in servers {
+                    self.kill(*server);
+                }
                 servers.iter().try_for_each(|server| self.copy_data(*server))?;
             }
             Fault::Freeze(server) => self.signal(*server, Signal::STOP)?,

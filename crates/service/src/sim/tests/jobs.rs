@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use ovid_agent::{HttpRequest, Peer};
+use ovid_sim::{Service as _, World};
 use serde_json::Value;
 
 use super::*;
@@ -127,6 +129,59 @@ fn each_mistake_of_an_upgrade_is_found() {
         (first_violation(&upgrade::<UNDECLARED_COMMAND>()), "cannot deserialize the command {\"Purge\""),
     ] {
         assert!(violation.what.contains(text), "{violation:?}");
+    }
+}
+
+/// Upgrades the replica `upgraded` of three, sends `commands`, and returns the status of the last response and
+/// the health problems that each replica reports.
+fn half_upgraded<const BUG: u8>(upgraded: usize, commands: &[&str]) -> (u16, Vec<Vec<String>>) {
+    let simulation = upgrade::<BUG>();
+    let plan = Plan { seed: 1, faults: BTreeSet::new(), ..simulation.default_plan() };
+    let mut cluster = Cluster::new(&simulation, Layout::new(&simulation, &plan).unwrap(), &plan);
+    let mut world = World::new(cluster.settings(&plan));
+    cluster.build(&mut world, &plan);
+    let wait = |world: &mut World<node::Node>| world.run_until(world.now() + Duration::from_secs(5));
+    wait(&mut world);
+    let log = |world: &World<node::Node>, peer| world.agent(peer)?.0.log_status();
+    let (replicas, fronts): (Vec<Peer>, Vec<Peer>) =
+        world.peers().partition(|peer| log(&world, *peer).is_some());
+    cluster.upgrade(&mut world, replicas[upgraded]);
+    wait(&mut world);
+    let mut status = 0;
+    for command in commands {
+        let request = HttpRequest::new("POST", "/command").with_body((*command).to_owned());
+        status = world.fetch(fronts[0], clients::PORT, request).unwrap().status;
+    }
+    wait(&mut world);
+    let problems = |peer: &Peer| {
+        assert_eq!(world.agent(*peer).unwrap().0.halted(), None);
+        log(&world, *peer).unwrap().problems("it").into_iter().map(|problem| problem.text).collect()
+    };
+    (status, replicas.iter().map(problems).collect())
+}
+
+#[test]
+fn every_replica_reports_the_first_record_at_which_one_has_diverged() {
+    let (push, urgent) = (r#"{"Push": {"urgent": false}}"#, r#"{"Push": {"urgent": true}}"#);
+    let take = r#"{"Take": {"visibility_ms": 900000}}"#;
+    for upgraded in 0..3 {
+        assert!(half_upgraded::<CORRECT>(upgraded, &[push, urgent, take]).1.concat().is_empty());
+        let record = |commands: &[&str]| {
+            let (_, reports) = half_upgraded::<IGNORES_VERSION>(upgraded, commands);
+            assert!(!reports[0].is_empty() && reports.iter().all(|it| *it == reports[0]), "{reports:?}");
+            let (_, rest) = reports[0][0].split_once("first at record ").unwrap();
+            rest.split(':').next().unwrap().parse::<u64>().unwrap()
+        };
+        // The first `Take` is the first command whose replies differ.
+        assert_eq!(record(&[push, urgent, take, take]) + 1, record(&[push, urgent, push, take]));
+    }
+}
+
+#[test]
+fn a_command_of_the_new_version_is_refused_while_an_old_replica_runs() {
+    for upgraded in 0..3 {
+        let (status, reports) = half_upgraded::<CORRECT>(upgraded, &[r#"{"Purge": null}"#]);
+        assert_eq!((status, reports.concat()), (503, Vec::new()));
     }
 }
 

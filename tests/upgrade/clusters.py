@@ -246,3 +246,40 @@ class Gossip(Cluster):
 
     def read(self, node: int, wanted: list[str]) -> list[str]:
         return list(json.loads(self.request(node, "GET", "catalog/services")))
+
+
+class Keys(Gossip):
+    """An item is a key in the store of three voters. A session on each host holds a lock."""
+
+    def configure(self) -> None:
+        self.sessions: list[str] = []
+        self.old: Path | None = None
+
+    def arguments(self, node: int) -> str:
+        return f"{super().arguments(node)} --voters 3"
+
+    def write(self, node: int, item: str) -> None:
+        self.request(node, "PUT", f"kv/items/{item}", item)
+
+    def read(self, node: int, wanted: list[str]) -> list[str]:
+        return [key.split("/")[1] for key in json.loads(self.request(node, "GET", "kv/items/?keys"))]
+
+    def populate(self, wait_until: WaitUntil) -> None:
+        for node in NODES:
+            # A leader of 0.2.0 would end a session with the default check two seconds after its host stops.
+            session = json.loads(self.request(node, "PUT", "session/create", {"TTL": "1h", "Checks": []}))
+            self.request(node, "PUT", f"kv/locks/{node}?acquire={session['ID']}")
+            self.sessions.append(session["ID"])
+        self.is_populated = True
+
+    def state(self, node: int) -> tuple[object, object]:
+        locks = json.loads(self.request(node, "GET", "kv/locks/?recurse"))
+        return [lock.get("Session") for lock in locks], self.sessions
+
+    def start(self, node: int, program: Path) -> None:
+        self.old = self.old or program
+        super().start(node, program)
+
+    def stop(self, node: int, how: signal.Signals) -> None:
+        """Kills a voter of 0.2.0, because on SIGTERM it would leave the cluster and end its sessions."""
+        super().stop(node, signal.SIGKILL if self.programs[node] == self.old else how)

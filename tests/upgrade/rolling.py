@@ -19,13 +19,23 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Callable
 
-from clusters import NODES, UNAVAILABLE, Chat, Cluster, Gossip, LocalStores, Store
+from clusters import NODES, UNAVAILABLE, Chat, Cluster, Gossip, Keys, LocalStores, Store
 from herd import Herd
 
 import ovid_chat
 
 FIRST_RELEASE = "d053322"
-SERVICES = {"store": Store, "local-stores": LocalStores, "chat": Chat, "gossip": Gossip, "herd": Herd}
+LAST_RELEASE = "5c4e4beb"
+SERVICES = {
+    "store": Store,
+    "local-stores": LocalStores,
+    "chat": Chat,
+    "gossip": Gossip,
+    "keys": Keys,
+    "herd": Herd,
+}
+# The services that a release does not have yet.
+MISSING = {FIRST_RELEASE: ("gossip", "keys", "herd"), "e5f38d5": ("keys",)}
 # The number of writes that each running server must acknowledge in a step.
 WRITES_PER_STEP = 15
 WRITE_INTERVAL_SECONDS = 0.1
@@ -163,21 +173,21 @@ def check_level(load: Load, level: int) -> None:
 
 
 def final_level(load: Load) -> int:
-    """The feature level once all servers are upgraded. No release can open a log above level 1."""
+    """The feature level once all servers are upgraded. No 0.1.0 release can open a log above level 1."""
     return 2 if isinstance(load.cluster, Chat) else 1
 
 
 def rolling(load: Load, release: str, old: Path, new: Path) -> None:
-    is_first = release == FIRST_RELEASE
+    is_first, is_last = release == FIRST_RELEASE, release == LAST_RELEASE
     replace(load, 0, new, signal.SIGTERM)
     replace(load, 1, new, signal.SIGKILL)
-    check_level(load, 0 if is_first else 1)
+    check_level(load, 0 if is_first else final_level(load) if is_last else 1)
     if not is_first:
         replace(load, 1, old, signal.SIGTERM)
         replace(load, 1, new, signal.SIGTERM)
     replace(load, 2, new, signal.SIGTERM)
     check_level(load, final_level(load))
-    replace_all(load, new if is_first or final_level(load) > 1 else old)
+    replace_all(load, old if is_last or (not is_first and final_level(load) == 1) else new)
 
 
 def at_once(load: Load, _release: str, _old: Path, new: Path) -> None:
@@ -198,7 +208,7 @@ def main() -> int:
     parser.add_argument("--service", action="append", choices=SERVICES, help="default: all of the release")
     args = parser.parse_args()
     old, new = args.old.resolve(), args.new.resolve()
-    services = [name for name in SERVICES if args.release != FIRST_RELEASE or name not in ("gossip", "herd")]
+    services = [name for name in SERVICES if name not in MISSING.get(args.release, ())]
     for service in args.service or services:
         for plan in (at_once, rolling):
             folder = Path(tempfile.mkdtemp(prefix="ovid-upgrade-"))

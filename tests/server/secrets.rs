@@ -35,7 +35,8 @@ fn data_and_backups_are_private_and_older_ones_get_a_warning() {
     let mut boxes = Boxes::new(1, store);
     fs::set_permissions(boxes.folder(), Permissions::from_mode(0o755)).expect("changed");
     boxes.start(0, &[]);
-    wait_until("the put succeeds", || boxes.attach(0, "s").ask("put a b").starts_with("ok"));
+    wait_until("the put succeeds", || boxes.attach(0, "s@1").ask("put a b").starts_with("ok"));
+    wait_until("the rows are written", || boxes.data_of(0).join("s-1.store/rows.redb").exists());
     wait_until("there is a backup", || boxes.ovid("backup verify grid.json").is_ok());
     boxes.kill(0);
     let folders = ["data", "copies"].map(|name| boxes.folder().join(name));
@@ -54,13 +55,15 @@ fn data_and_backups_are_private_and_older_ones_get_a_warning() {
 
 #[test]
 fn grid_check_reports_tls_settings_that_cannot_work() {
-    let store = r#""s": {"type": "kvs", "replicas": 1, "boxes": ["{0}"], "attrs": {"http": "127.0.0.1:8511", "tls": true}}"#;
+    let store = r#""s": {"type": "kvs", "replicas": 1, "boxes": ["{0}"],
+        "attrs": {"http": "127.0.0.1:8511", "tls": true}}"#;
     let assert_problem = |boxes: &Boxes, text: &str| {
         let check = boxes.ovid("grid check grid.json");
         assert!(check.code == Some(1) && check.stdout.contains(text), "{check}");
     };
     assert_problem(&Boxes::new(1, store), "the box has no certificate");
-    let files = r#", "tls": {"certificate": "tls/certificate.pem", "key": "tls/key.pem", "authority": "tls/authority.pem"}"#;
+    let files = r#", "tls": {"certificate": "tls/certificate.pem", "key": "tls/key.pem",
+        "authority": "tls/authority.pem"}"#;
     let boxes = Boxes::with(1, store, |_| files.to_owned());
     assert_problem(&boxes, "tls/certificate.pem");
     boxes.ovid("cert --name 127.0.0.1 --out tls").ok();

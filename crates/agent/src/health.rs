@@ -39,7 +39,8 @@ pub enum ProblemKind {
     Link,
     /// A backup or an archive cannot be written.
     Backup,
-    /// An agent has not started, has halted, or has lost its log. Also stands for the kinds of later versions.
+    /// An agent has not started, has halted, or has lost its log. Also stands for the kinds of later
+    /// versions.
     #[serde(other)]
     Agent,
 }
@@ -109,8 +110,8 @@ impl LogMember {
             absence.filter(|_| self.votes).map(|what| Problem::new(ProblemKind::Voter, &self.name, what));
         let divergence = self.diverged_at.map(|record| {
             let what = format!(
-                "has diverged from its leader, first at record {record}: stop the replica whose data is wrong, \
-                 and move its data folder away"
+                "has diverged from its leader, first at record {record}: stop the replica whose data is \
+                 wrong, and move its data folder away"
             );
             Problem::new(ProblemKind::Divergence, &self.name, &what)
         });

@@ -118,8 +118,8 @@ mod tests {
         let attrs: Attrs = serde_json::from_value(json!({
             "tokens": ["SECRET"], "identity": "SECRET", "users": {"ann": "SECRET"}, "apiKey": "SECRET",
             "overlays": [{"key": "SECRET", "at": "127.0.0.1:1"}], "archive": "postgres://chat:SECRET@db/chat",
-            "hook": "https://example.org/?code=SECRET", "odd": "nats://a:SE?CRET@b", "dsn": "host=db password=SECRET",
-            "password": {"passes": 2}, "backup": "s3://bucket/folder",
+            "hook": "https://example.org/?code=SECRET", "odd": "nats://a:SE?CRET@b",
+            "dsn": "host=db password=SECRET", "password": {"passes": 2}, "backup": "s3://bucket/folder",
         }))
         .unwrap();
         let shown = serde_json::to_string(&attrs.redacted()).unwrap();

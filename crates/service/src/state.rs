@@ -241,7 +241,8 @@ pub(crate) const UPGRADE: &str = "Run the later version on this server";
 
 fn newer_version_error<S: StateMachine>(version: u8) -> String {
     format!(
-        "version {version} of the state machine has written this data, but this program has version {}. {UPGRADE}",
+        "version {version} of the state machine has written this data, but this program has version {}. \
+         {UPGRADE}",
         S::VERSION
     )
 }

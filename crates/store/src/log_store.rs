@@ -80,10 +80,12 @@ impl LogStore {
         else {
             return Ok(());
         };
-        let source = std::io::Error::other("it was deleted, moved or replaced while the server was running");
+        let source = std::io::Error::other(format!("it {GONE}"));
         Err(self.fail(StoreError::Io { doing: "write to", path: self.path.join(name), source }))
     }
 }
+
+const GONE: &str = "was deleted, moved or replaced while the server was running";
 
 impl<F: Files> LogStore<F> {
     pub(super) fn open_in(files: F, path: &Path, sizes: Sizes) -> Result<Opened<F>, StoreError> {
@@ -347,10 +349,16 @@ impl<F: Files> LogStore<F> {
         // would allow the log to be reopened, which is unsafe after a failed sync of the rows. An invalid
         // write may be just a consequence of the failed commit.
         let is_secondary = error.is_disk_full() || matches!(error, StoreError::InvalidWrite { .. });
-        let error = match self.rows.abandon() {
+        let mut error = match self.rows.abandon() {
             Err(of_rows) if is_secondary => of_rows.at(&self.path),
             _ => error,
         };
+        // A write may meet a deleted folder before `check_files` does.
+        if let StoreError::Io { source, .. } = &mut error
+            && source.kind() == std::io::ErrorKind::NotFound
+        {
+            *source = std::io::Error::new(source.kind(), format!("it or its folder {GONE}"));
+        }
         self.failed = Some(error.to_string());
         error
     }

@@ -1,5 +1,5 @@
-//! Where a new crate gets ovid from. ovid is in no registry, so by default the crate carries the source of the
-//! program that wrote it, and builds on any machine.
+//! Where a new crate gets ovid from. ovid is in no registry, so by default the crate carries the source of
+//! the program that wrote it, and builds on any machine.
 
 use std::fs;
 use std::path::Path;

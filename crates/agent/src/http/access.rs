@@ -57,8 +57,8 @@ impl HttpSettings {
             && !access.names_this_machine(host)
         {
             let why = format!(
-                "{host} is not a known name of this machine; to allow it, add http://{host} to \"origins\" in the \
-                 configuration, or start a gossip daemon with --origin http://{host}"
+                "{host} is not a known name of this machine; to allow it, add http://{host} to \"origins\" \
+                 in the configuration, or start a gossip daemon with --origin http://{host}"
             );
             return Err(HttpResponse::error(403, why));
         }

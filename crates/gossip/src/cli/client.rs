@@ -29,8 +29,8 @@ pub(super) struct DaemonArgs {
     /// The cluster, if the daemon belongs to several [default: its first cluster]
     #[arg(long, value_name = "NAME")]
     overlay: Option<String>,
-    /// The daemon's token, required to make changes or read keys from another host, or if the daemon runs with
-    /// --require-token
+    /// The daemon's token, required to make changes or read keys from another host, or if the daemon runs
+    /// with --require-token
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }

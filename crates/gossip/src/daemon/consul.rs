@@ -294,7 +294,8 @@ fn unsupported(path: &[&str]) -> Option<&'static str> {
         ["kv" | "session" | "txn", ..] | ["catalog", "register" | "deregister"] => NO_VOTERS,
         ["snapshot", ..] => "Consul's snapshots are not supported; use `ovid gossip kv backup` and `restore`",
         ["operator", ..] => {
-            "of the operator endpoints, only autopilot/health and those under raft are supported; see `ovid gossip voters list`"
+            "of the operator endpoints, only autopilot/health and those under raft are supported; see `ovid \
+             gossip voters list`"
         }
         ["acl", ..] | ["agent", "token", ..] => {
             "ACLs are not supported; the daemon's --token protects the whole port"

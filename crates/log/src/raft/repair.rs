@@ -53,8 +53,8 @@ impl Raft {
             return;
         }
         self.out.push(LogOutput::Warning(format!(
-            "this server acknowledged entry {missing} but no longer has it, so its data folder is probably an \
-             older copy: it votes again once it has copied the log from the leader"
+            "this server acknowledged entry {missing} but no longer has it, so its data folder is probably \
+             an older copy: it votes again once it has copied the log from the leader"
         )));
         self.begin_repair(false);
         self.persist();

@@ -338,8 +338,8 @@ impl Raft {
             Flow::Replicate => rejection.prev > progress.matched,
             Flow::Snapshot(_) => false,
         };
-        // A member that rejects the entry at its match index has been rolled back. Repeating the probe at once
-        // would not help: the next heartbeat makes it ask for a repair.
+        // A member that rejects the entry at its match index has been rolled back. Repeating the probe at
+        // once would not help: the next heartbeat makes it ask for a repair.
         let is_rolled_back =
             !rejection.repairing && progress.matched > Index(0) && rejection.prev == progress.matched;
         if is_current && !is_rolled_back {

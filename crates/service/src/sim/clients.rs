@@ -152,8 +152,8 @@ impl Clients {
             }
             // A timeout, or a full disk.
             504 | 507 => Ok(()),
-            // Even a new log has to wait for its feature level. The call ends, because a retry would be refused
-            // at once.
+            // Even a new log has to wait for its feature level. The call ends, because a retry would be
+            // refused at once.
             503 if body.contains(OTHER_VERSION) && (self.is_upgrade || body.contains("needs version")) => {
                 self.unanswered.remove(&number);
                 Ok(())

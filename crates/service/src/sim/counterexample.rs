@@ -1,5 +1,5 @@
-//! Reduces a violated invariant to the few commands that matter. An invariant concerns only the state machine,
-//! so the commands are replayed on one state, without a cluster.
+//! Reduces a violated invariant to the few commands that matter. An invariant concerns only the state
+//! machine, so the commands are replayed on one state, without a cluster.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -44,8 +44,8 @@ pub(super) fn describe<S: StateMachine>(history: &[Execution], invariant: &Invar
 }
 
 /// Commands often refer to earlier ones by a number, such as the ID of a job. So this removes up to `count`
-/// moments together, and lowers one number in the last command by one. The new number must be among those that
-/// clients have sent in that field, so that the list stays a run that the workload could produce.
+/// moments together, and lowers one number in the last command by one. The new number must be among those
+/// that clients have sent in that field, so that the list stays a run that the workload could produce.
 fn renumbered(
     moments: &[Moment],
     count: usize,

@@ -125,8 +125,9 @@ pub(super) fn compare<S: StateMachine>(
     let (first, second) = difference(&execution.results[part], &results[part]);
     if is_mixed {
         let what = format!(
-            "after {execution}, version {} has {part} {first}, but version {} has {second}. `apply` must keep its \
-             old behaviour while `cx.version()` is {}, and `migrate` must yield the state that it computes",
+            "after {execution}, version {} has {part} {first}, but version {} has {second}. `apply` must \
+             keep its old behaviour while `cx.version()` is {}, and `migrate` must yield the state that it \
+             computes",
             execution.program, repeated.program, execution.version
         );
         return Err((UPGRADE, what));

@@ -122,8 +122,8 @@ impl<A: Agent> World<A> {
         done
     }
 
-    /// Replaces the disk of a crashed agent with `copy`, an earlier result of [`World::durable`], as restoring
-    /// a virtual machine does. The agent finds no sign of damage.
+    /// Replaces the disk of a crashed agent with `copy`, an earlier result of [`World::durable`], as
+    /// restoring a virtual machine does. The agent finds no sign of damage.
     ///
     /// # Panics
     /// If the agent is running.

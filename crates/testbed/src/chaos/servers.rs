@@ -187,8 +187,8 @@ impl Servers {
         copies.take(server, &disk.data, to).with_context(|| format!("cannot copy {}", disk.data.display()))
     }
 
-    /// Kills a server, and rolls its data back or deletes it. Only a leader can detect a rollback, so the data
-    /// of a server that leads is always deleted.
+    /// Kills a server, and rolls its data back or deletes it. Only a leader can detect a rollback, so the
+    /// data of a server that leads is always deleted.
     fn lose_data(&mut self, server: usize) -> anyhow::Result<()> {
         let is_redundant = self.disks.len() > 2 && self.disks().all(|(disk, host)| disk.is_complete(host));
         let follows = self.status(server).is_some_and(|status| !status.contains("standing=leader"));

@@ -210,8 +210,9 @@ fn no_equivalent(name: &str) -> NotApplied {
         "ui" | "ui_config" => "the web page is always on",
         "enable_local_script_checks" => "script checks in files always run",
         _ if name.starts_with("acl") => {
-            "ACLs are not supported, so anyone who can reach a client port has read access to the catalog, and \
-             every user of this host can read keys and make changes unless you pass --token and --require-token"
+            "ACLs are not supported, so anyone who can reach a client port has read access to the catalog, \
+             and every user of this host can read keys and make changes unless you pass --token and \
+             --require-token"
         }
         _ if name.starts_with("verify_incoming") => "clients' certificates are not verified; use --token",
         _ => "ovid has no equivalent",

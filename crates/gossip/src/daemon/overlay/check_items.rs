@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{CHECK, Overlay, report};
 use crate::daemon::model::{Check, Status};
 
-/// A check as gossip carries it. Gossip delivers only an item's latest value, so the number of failures is what
-/// tells the leader that a check was briefly critical. Earlier versions ignore it.
+/// A check as gossip carries it. Gossip delivers only an item's latest value, so the number of failures is
+/// what tells the leader that a check was briefly critical. Earlier versions ignore it.
 #[derive(Serialize, Deserialize)]
 struct CheckItem {
     #[serde(flatten)]
@@ -26,8 +26,8 @@ impl Overlay {
         self.directory.set_failures(&own, id, failures);
         let json = |check| serde_json::to_vec(&CheckItem { check, failures }).expect("texts and numbers");
         if self.publish_item(now, &key, check.clone().map(json)).is_err() {
-            // The item is too large. The status matters most, so retry without the check's output. Removing the
-            // check's previous item first always frees enough of the member's item quota.
+            // The item is too large. The status matters most, so retry without the check's output. Removing
+            // the check's previous item first always frees enough of the member's item quota.
             let check = check.map(|check| Check { output: String::new(), ..check });
             self.cluster.remove(now, &key);
             report(self.publish_item(now, &key, check.map(json)));

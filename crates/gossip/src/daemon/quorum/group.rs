@@ -201,8 +201,8 @@ impl Group {
         if !self.has_log() && joined < size {
             format!("the group needs {size} daemons with --voters {size}, but only {joined} joined so far")
         } else if self.would_be_alone() && !self.has_log() {
-            "none of the hosts in --join has responded, and they may have a group already; to form a new one, \
-             start this daemon without --join"
+            "none of the hosts in --join has responded, and they may have a group already; to form a new \
+             one, start this daemon without --join"
                 .to_owned()
         } else if !self.forming_error.is_empty() && self.own_status().is_some_and(|own| own.leads) {
             format!("the group has not formed yet: {}", self.forming_error)

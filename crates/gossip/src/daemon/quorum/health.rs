@@ -53,8 +53,8 @@ impl Quorum {
             let status = self.group.status_of(&seat.name);
             let is_sound = status.is_some_and(|status| status.is_ready && !status.is_disk_full);
             json!({
-                "ID": node_id(directory, &seat.name), "Name": seat.name, "Address": self.address_of(&seat.name),
-                "SerfStatus": serf_status(directory, &seat.name),
+                "ID": node_id(directory, &seat.name), "Name": seat.name,
+                "Address": self.address_of(&seat.name), "SerfStatus": serf_status(directory, &seat.name),
                 "Version": API_VERSION, "Leader": self.leader_name() == Some(&seat.name),
                 "LastTerm": status.map_or(0, |status| status.term), "Healthy": seat.is_current && is_sound,
                 "Voter": seat.votes,

@@ -27,8 +27,8 @@ pub(super) struct Reaper {
 
 #[derive(Clone, Copy)]
 struct Seen {
-    /// The end of the grace period. Until then, failing checks end the session only if it has been seen healthy
-    /// since its node started.
+    /// The end of the grace period. Until then, failing checks end the session only if it has been seen
+    /// healthy since its node started.
     grace_until: Time,
     renewals: u64,
     renewed_at: Time,
@@ -48,8 +48,8 @@ pub(crate) const GOSSIP_GRACE: Duration = Duration::from_secs(3);
 /// The grace period for the sessions that already exist when a leader is elected. After a restart of the
 /// whole cluster, members need time to rejoin and run their checks.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
-/// How long a session outlives the failure of its node. Gossip declares a member dead after about two seconds,
-/// which suits service discovery, but is shorter than a restart or a pause can be.
+/// How long a session outlives the failure of its node. Gossip declares a member dead after about two
+/// seconds, which suits service discovery, but is shorter than a restart or a pause can be.
 const FAILURE_GRACE: Duration = Duration::from_secs(5);
 
 impl Reaper {

@@ -126,12 +126,12 @@ impl Quorum {
         self.send(LOCAL, Packet::Change { call: 0, json: json_of(&change).into() });
     }
 
-    /// Reports a group that has taken the place of another one without its data. A recovery also creates a new
-    /// log, but it makes the indexes leap, as a restore does.
+    /// Reports a group that has taken the place of another one without its data. A recovery also creates a
+    /// new log, but it makes the indexes leap, as a restore does.
     pub(super) fn replacement(&self) -> Option<String> {
-        let text = "the voters have formed a new group, so all earlier keys and locks are gone: start the voters \
-                    with their former data folders, or run `ovid gossip kv restore`; to accept the loss, restart \
-                    this daemon";
+        let text = "the voters have formed a new group, so all earlier keys and locks are gone: start the \
+                    voters with their former data folders, or run `ovid gossip kv restore`; to accept the \
+                    loss, restart this daemon";
         (self.upkeep.has_seen_other_log && self.upkeep.nodes_seen.1 < LEAP).then(|| text.to_owned())
     }
 
@@ -141,8 +141,8 @@ impl Quorum {
         let Some(size) = self.group.size.filter(|size| size + 1 < voters) else { return };
         if !std::mem::replace(&mut self.upkeep.has_warned_of_size, true) {
             warn!(
-                "gossip: the group has {voters} voters, but this daemon runs with --voters {size}: use --voters \
-                 {voters}, or it may form a second group after it loses its data folder"
+                "gossip: the group has {voters} voters, but this daemon runs with --voters {size}: use \
+                 --voters {voters}, or it may form a second group after it loses its data folder"
             );
         }
     }

@@ -1,7 +1,7 @@
 //! Disk rollback, one of the faults of the kind `damage`: a server restarts from an older copy of its disk.
 //!
-//! Raft cannot detect every rollback (see `repair`), so a disk is rolled back only when all other servers have
-//! everything that it is about to forget.
+//! Raft cannot detect every rollback (see `repair`), so a disk is rolled back only when all other servers
+//! have everything that it is about to forget.
 
 use ovid_agent::Peer;
 use ovid_agent::rng::{Probability, Rng};

@@ -64,8 +64,8 @@ impl Logs {
         }
     }
 
-    /// Checks the free disk space. A periodic check covers all logs, and also their files. Any other check covers only the logs
-    /// whose disk usage has changed significantly.
+    /// Checks the free disk space. A periodic check covers all logs, and also their files. Any other check
+    /// covers only the logs whose disk usage has changed significantly.
     fn check_space(&mut self, is_periodic: bool, responses: &mut Vec<Response>) {
         let mut failed = Vec::new();
         for (log, store) in

@@ -18,7 +18,9 @@ pub(super) fn response() -> HttpResponse {
 struct Port;
 
 /// The state of this box, of its agents and of its links to other boxes.
-#[utoipa::path(get, path = "/status", responses((status = 200, description = "The current state", body = BoxReport)))]
+#[utoipa::path(
+    get, path = "/status", responses((status = 200, description = "The current state", body = BoxReport))
+)]
 #[expect(dead_code, reason = "only its description is used")]
 fn status() {}
 

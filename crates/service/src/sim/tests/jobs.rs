@@ -132,8 +132,8 @@ fn each_mistake_of_an_upgrade_is_found() {
     }
 }
 
-/// Upgrades the replica `upgraded` of three, sends `commands`, and returns the status of the last response and
-/// the health problems that each replica reports.
+/// Upgrades the replica `upgraded` of three, sends `commands`, and returns the status of the last response
+/// and the health problems that each replica reports.
 fn half_upgraded<const BUG: u8>(upgraded: usize, commands: &[&str]) -> (u16, Vec<Vec<String>>) {
     let simulation = upgrade::<BUG>();
     let plan = Plan { seed: 1, faults: BTreeSet::new(), ..simulation.default_plan() };

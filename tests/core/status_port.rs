@@ -138,8 +138,13 @@ fn the_status_matches_the_control_port() {
 fn the_api_description_matches_the_status() {
     let mut host = Host::new();
     let description: Value = serde_json::from_str(&host.get("/openapi.json")).expect("JSON");
-    let status: Value = serde_json::from_str(&host.get("/status")).expect("JSON");
+    let mut status: Value = serde_json::from_str(&host.get("/status")).expect("JSON");
     let schemas = &description["components"]["schemas"];
+    // The response is a `BoxReport`: a `BoxStatus` with one more field.
+    let report = &schemas["BoxReport"]["allOf"];
+    assert_eq!(report[0]["$ref"], "#/components/schemas/BoxStatus");
+    let problems = status.as_object_mut().and_then(|fields| fields.remove("problems"));
+    assert!(problems.is_some() && report[1]["properties"]["problems"].is_object(), "{report}");
     for (schema, value) in [
         ("BoxStatus", &status),
         ("AgentStatus", &status["agents"][0]),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import base64
 import contextlib
+import functools
 import json
 import random
 import signal
@@ -265,11 +266,16 @@ class Keys(Gossip):
         return [key.split("/")[1] for key in json.loads(self.request(node, "GET", "kv/items/?keys"))]
 
     def populate(self, wait_until: WaitUntil) -> None:
+        def lock(node: int) -> str | None:
+            if len(self.sessions) == node:
+                # A leader of 0.2.0 would end a session with the default check 2 s after its host stops.
+                created = self.request(node, "PUT", "session/create", {"TTL": "1h", "Checks": []})
+                self.sessions.append(json.loads(created)["ID"])
+            reply = self.request(node, "PUT", f"kv/locks/{node}?acquire={self.sessions[node]}")
+            return None if json.loads(reply) else f"server {node} cannot take its lock"
+
         for node in NODES:
-            # A leader of 0.2.0 would end a session with the default check two seconds after its host stops.
-            session = json.loads(self.request(node, "PUT", "session/create", {"TTL": "1h", "Checks": []}))
-            self.request(node, "PUT", f"kv/locks/{node}?acquire={session['ID']}")
-            self.sessions.append(session["ID"])
+            wait_until(functools.partial(lock, node))
         self.is_populated = True
 
     def state(self, node: int) -> tuple[object, object]:

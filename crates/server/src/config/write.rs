@@ -27,16 +27,14 @@ impl Configuration {
         }
         Value::Object(entries).to_string()
     }
-}
 
-impl Configuration {
     /// A digest of the parts that must be the same on every machine: the agents, and who may read the status
-    /// pages. An agent's client addresses are left out, because a command line may set them.
+    /// pages. The attributes that the command line of one chat server may set are left out.
     pub(crate) fn digest(&self) -> String {
         let mut hash = Sha256::new();
         for (id, entry) in &self.agents {
             let mut entry = entry.clone();
-            entry.attrs.0.retain(|name, value| !(["http", "irc"].contains(&&**name) && value.is_string()));
+            entry.attrs.0.retain(|name, _| entry.kind != "messenger" || !PER_SERVER.contains(&&**name));
             hash.update(format!("{id} {}\n", agent(&entry)));
         }
         for (on, settings) in &self.settings {
@@ -47,6 +45,8 @@ impl Configuration {
         format!("{:016x}", u64::from_be_bytes(*hash.finalize().first_chunk().expect("32 bytes")))
     }
 }
+
+const PER_SERVER: [&str; 4] = ["http", "irc", "quirks", "discovery"];
 
 fn agent(entry: &Entry) -> Value {
     let targets = |(name, targets): (&String, &super::RouteTargets)| {
@@ -103,4 +103,20 @@ fn attrs(on: BoxAddress, settings: &BoxSettings) -> Value {
         attrs["name"] = name.as_str().into();
     }
     attrs
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Format, read};
+
+    #[test]
+    fn the_digest_covers_secrets_but_not_the_flags_of_one_chat_server() {
+        let digest = |more: &str| {
+            let attrs = format!(r#"{{"log": "local", "clients": "127.0.0.1:2"{more}}}"#);
+            let text = format!(r#"{{"c": {{"type": "messenger", "box": "127.0.0.1:1", "attrs": {attrs}}}}}"#);
+            read(&text, Format::Json, &ovid::agent::Registry::builtin()).expect("valid").digest()
+        };
+        assert_eq!(digest(""), digest(r#", "quirks": true, "http": "127.0.0.1:3""#));
+        assert_ne!(digest(r#", "secret": "old""#), digest(r#", "secret": "new""#));
+    }
 }

@@ -46,9 +46,10 @@ fn lost_writes_of_a_store_are_found() {
     let mut run = chaos(3, "--servers 1 --faults kill --seconds 5 --dir").arg(folder.path()).start();
     let mut lost = 0;
     wait_until("it has ended", || {
-        // The running server keeps writing to its deleted files, and finds no log after the next kill.
-        for log in logs_in(&folder.path().join("data")) {
-            lost += usize::from(fs::remove_dir_all(log).is_ok());
+        // The server finds no log after the next kill. A deletion after the last kill would only make the log
+        // fail, so there is just one.
+        if lost == 0 {
+            lost = logs_in(&folder.path().join("data")).iter().flat_map(fs::remove_dir_all).count();
         }
         run.has_ended()
     });

@@ -116,6 +116,17 @@ class Comparing(unittest.TestCase):
         self.assertEqual(lines[1:3], ["  expected: messages·a", "  actual:   messages·b"])
         self.assertEqual(lines[3], "  the first difference is at character 10")
 
+    def test_an_empty_log_is_not_taken_for_a_missing_answer(self) -> None:
+        said = record(*({"event": "answer", "line": line, "text": ""} for line in (5, 7)))
+        for came, line, actual in (
+            ("\n\n", 5, "log or list was empty"),
+            ("river\n\n", 7, "log or list was empty"),
+            ("\nriver\n", None, "the answer to script line 5 was empty"),
+        ):
+            lines = explain("river\nriver\n", came, said, False)
+            self.assertIn(f"script line {line}:" if line else "line 2", lines[0])
+            self.assertIn(actual, lines[-1])
+
     def test_long_lines_are_cut_around_the_difference(self) -> None:
         lines = explain("x" * 1000 + "A" + "y" * 1000, "x" * 1000 + "B" + "y" * 1000, Record(), False)
         self.assertEqual(
@@ -279,9 +290,13 @@ class Running(unittest.TestCase):
         self.assertIn("also wrong at the lab's pace", result.line())
 
     def test_a_rerun_that_fails_differently_is_explained_and_traced(self) -> None:
+        patch = mock.patch("ovid_grader.judge.run.mark_failure")
+        mark = patch.start()
+        self.addCleanup(patch.stop)
+
         def grade(*failures: tuple[int, str]) -> list[str]:
             traces = mock.Mock(
-                show=lambda _name, folder, line: Finding("trace", f"trace of {folder} at {line}")
+                show=lambda _name, folder: Finding("trace", f"trace of {folder} at {mark.call_args.args[1]}")
             )
             runner = make_runner(traces=traces)
             attempts = [
@@ -289,7 +304,7 @@ class Running(unittest.TestCase):
                 for pace, (line, _) in zip(("ready", "lab"), failures)
             ]
             for attempt, (_, promise) in zip(attempts, failures):
-                attempt.violation = Violation(promise, "", is_timing=True)
+                attempt.violation, attempt.is_hurried = Violation(promise, "", is_timing=True), True
             with mock.patch.object(runner.tester, "attempt", side_effect=attempts):
                 with mock.patch("ovid_grader.judge.tester.remove_tree") as remove:
                     result = runner.grade(cases.Case("name", "", SCRIPT, "alive 0\n"))

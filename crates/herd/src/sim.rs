@@ -1,5 +1,6 @@
 //! The `herd` scenario: users follow and leave groups, write to groups and to each other, and create and
 //! moderate groups. Nodes 0 and 1 are the relays, and each other node is behind NAT in half of the runs.
+//! Users also go offline, restore older data folders and run copies of them ([`machines`]).
 //!
 //! The checked properties are:
 //! - *once*: a node shows each message at most once between restarts. After a restart, it does not show the
@@ -19,6 +20,8 @@
 //!   someone readmits the user, and the invitation stays closed.
 //! - *delivered*: a direct message is eventually reported as delivered, but never before its recipient's node
 //!   has shown it.
+//! - *held*: the recipients read every message that was reported as held, and every member learns of a
+//!   removal that a relay has stored, whatever the author does afterwards.
 //! - *agree*: all followers of a group have the same settings, and know who is online under which nickname.
 //!
 //! As an exception to *kept*, a message does not have to reach all followers if its author is not allowed to
@@ -28,6 +31,7 @@
 
 mod checkers;
 mod journal;
+mod machines;
 #[cfg(test)]
 mod tests;
 mod workload;
@@ -49,14 +53,19 @@ use ovid_sim::{
 use ovid_trace::Event;
 use serde_json::json;
 
-use self::checkers::{Agree, Delivered, Kept, Members, Once, Order, Privacy, RecipientFollows, Revoked};
+use self::checkers::{
+    Agree, Delivered, Held, Kept, Members, Once, Order, Privacy, RecipientFollows, Revoked,
+};
 use self::journal::{Entry, Journal, add};
+use self::machines::{MachineEvent, Machines};
 use crate::groups::Herd;
 use crate::groups::console::Answer;
 use crate::groups::group::{GroupRef, INVITATION_PREFIX};
 use crate::groups::person::{Identity, PersonId};
 
 const PORT: u16 = 7870;
+/// The number of nodes that the others join.
+const RELAYS: u32 = 2;
 /// The initial wall-clock time, in Unix milliseconds.
 const NOON: u64 = 1_800_000_000_000;
 const HOUR_MS: u64 = 3_600_000;
@@ -109,7 +118,9 @@ impl HasHerd for Herd {
 /// The users, each with one node.
 struct People<A> {
     journal: Journal,
-    /// The users' secret keys and the corresponding ids.
+    users: usize,
+    /// The secret key on each machine, and the corresponding id. A spare machine follows the users' own, and
+    /// belongs to the last user.
     seeds: Vec<[u8; 32]>,
     ids: Vec<PersonId>,
     /// Each machine's initial wall-clock time, in Unix milliseconds.
@@ -119,6 +130,9 @@ struct People<A> {
     has_nat: Vec<bool>,
     /// Whether the run injects disk loss.
     loses_disks: bool,
+    /// Whether users are offline for about half of the run.
+    takes_turns: bool,
+    machines: Machines,
     /// The public groups, both open and founded.
     groups: Vec<String>,
     /// All invitations to private groups so far, including closed ones.
@@ -138,7 +152,7 @@ fn watched(mut herd: Herd, peer: Peer, journal: &Journal) -> Herd {
 impl<A> People<A> {
     fn new(plan: &Plan, host: Host<A>) -> Self {
         let mut rng = Rng::new(plan.seed ^ CLOCKS);
-        let seeds: Vec<[u8; 32]> = (0..plan.servers).map(seed_of).collect();
+        let seeds: Vec<[u8; 32]> = (0..plan.servers).chain([plan.servers - 1]).map(seed_of).collect();
         let ids: Vec<PersonId> = seeds.iter().map(|seed| Identity::of_seed(*seed).id()).collect();
         let has_drift = plan.faults.contains(&Fault::Drift);
         let drifts = (0..plan.servers).map(|_| {
@@ -159,8 +173,24 @@ impl<A> People<A> {
         let loses_disks = plan.faults.contains(&Fault::Damage);
         let (journal, invitations) = (Arc::default(), Vec::new());
         let has_nat =
-            (0..plan.servers).map(|peer| peer >= 2 && rng.chance(Probability::percent(50))).collect();
-        Self { journal, seeds, ids, clocks, drifts, has_nat, loses_disks, groups, invitations, host }
+            (0..=plan.servers).map(|peer| peer >= RELAYS && rng.chance(Probability::percent(50))).collect();
+        let (users, takes_turns) = (clocks.len(), rng.chance(Probability::percent(50)));
+        clocks.push(NOON);
+        Self {
+            journal,
+            users,
+            seeds,
+            ids,
+            clocks,
+            drifts,
+            has_nat,
+            loses_disks,
+            takes_turns,
+            machines: Machines::default(),
+            groups,
+            invitations,
+            host,
+        }
     }
 }
 
@@ -175,6 +205,11 @@ fn seed_of(person: u32) -> [u8; 32] {
     [u8::try_from(person).unwrap_or(u8::MAX).wrapping_add(1); 32]
 }
 
+/// The number of the user who owns a machine.
+fn user_of(ids: &[PersonId], machine: Peer) -> Peer {
+    (0..).map(Peer).find(|user| ids[user.index()] == ids[machine.index()]).expect("the machine has an owner")
+}
+
 impl<A: HasHerd + 'static> Service for People<A> {
     type Agent = A;
 
@@ -185,7 +220,7 @@ impl<A: HasHerd + 'static> Service for People<A> {
         let attrs = json!({
             "advertise": if self.has_nat[peer.index()] { home } else { at(peer) },
             "identity": BASE32_NOPAD.encode(&self.seeds[peer.index()]),
-            "nick": format!("n{peer}"),
+            "nick": format!("n{}", user_of(&self.ids, peer)),
             "at": at(peer),
             "join": [at(Peer(0)).to_string(), at(Peer(1)).to_string()],
             "puzzle_bits": 0,
@@ -209,18 +244,18 @@ impl<A: HasHerd + 'static> Service for People<A> {
     }
 
     fn act(&mut self, world: &mut World<A>, step: u64, rng: &mut Rng) {
-        let peer = Peer(u32::try_from(rng.index(self.ids.len())).expect("few"));
-        let loses_disk = rng.chance(Probability::percent(1));
+        let peer = Peer(u32::try_from(rng.index(world.peers().count())).expect("few"));
         let Some(agent) = world.agent(peer) else { return };
-        if loses_disk && self.loses_disks {
-            return self.replace_disk(world, peer);
+        if let Some(event) = self.machine_event(peer, rng) {
+            return self.handle_machine(world, peer, event);
         }
+        let user = user_of(&self.ids, peer);
         let groups = agent.herd().node().groups().map(|(_, group)| group.label().to_string());
         let followed: Vec<String> = groups.filter(|label| !label.is_empty()).collect();
         let line = if rng.chance(Probability::percent(30)) {
-            self.private_command(agent.herd().node(), peer, &followed, step, rng)
+            self.private_command(agent.herd().node(), user, &followed, step, rng)
         } else {
-            self.command(peer, &followed, step, rng)
+            self.command(user, &followed, step, rng)
         };
         self.run(world, peer, step, &line);
     }
@@ -237,7 +272,15 @@ impl<A: HasHerd + 'static> Service for People<A> {
             Box::new(RecipientFollows),
             Box::new(Delivered::new(journal(), self.ids.clone())),
             Box::new(Agree),
+            Box::new(Held::new(journal(), self.ids.clone())),
         ]
+    }
+
+    fn last_act(&mut self, world: &mut World<A>) {
+        for peer in world.peers() {
+            self.handle_machine(world, peer, MachineEvent::Online);
+        }
+        self.handle_machine(world, Peer(0), MachineEvent::StopCopy);
     }
 
     fn pace(&self) -> Delay {
@@ -273,14 +316,5 @@ impl<A: HasHerd + 'static> People<A> {
                 _ => {}
             }
         }
-    }
-
-    /// Wipes a node's disk. The user keeps their key.
-    fn replace_disk(&mut self, world: &mut World<A>, peer: Peer) {
-        world.crash(peer);
-        world.log_mut(peer).clear();
-        add(&self.journal, Entry::DiskLost(peer));
-        let agent = self.make(peer, world.seed_for(peer));
-        world.restart(peer, agent);
     }
 }

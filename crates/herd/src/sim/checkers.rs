@@ -3,6 +3,7 @@
 
 mod delivered;
 mod followers;
+mod held;
 mod members;
 mod revoked;
 
@@ -17,10 +18,11 @@ use ovid_sim::{Checker, World};
 pub(super) use self::delivered::Delivered;
 pub(super) use self::followers::{Agree, Kept, RecipientFollows};
 use self::followers::{Followers, followers};
+pub(super) use self::held::Held;
 pub(super) use self::members::Members;
 pub(super) use self::revoked::Revoked;
-use super::HasHerd;
 use super::journal::{Entry, Journal, Reader};
+use super::{HasHerd, user_of};
 use crate::groups::message::{Content, GroupId, Message, MessageId};
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
@@ -229,6 +231,10 @@ impl Privacy {
         format!("{GROUP_SECRET}s{step}")
     }
 
+    fn is_for_group(text: &str) -> bool {
+        text.starts_with(GROUP_SECRET)
+    }
+
     /// Whether this is a direct message between two other users.
     fn is_between_others(peer: Peer, text: &str) -> bool {
         let Some(people) = text.strip_prefix(PRIVATE) else { return false };
@@ -244,8 +250,8 @@ impl<A: HasHerd> Checker<A> for Privacy {
     fn check(&mut self, _: &World<A>) -> Result<(), String> {
         for entry in self.journal.new_entries() {
             if let Entry::Event(peer, NodeEvent::Message { message, content, .. }) = entry
-                && Self::is_between_others(peer, &content.text)
-                && !content.text.starts_with(GROUP_SECRET)
+                && Self::is_between_others(user_of(&self.ids, peer), &content.text)
+                && !Self::is_for_group(&content.text)
             {
                 let author = message.id.stream.author;
                 let author = self.ids.iter().position(|id| *id == author);
@@ -265,7 +271,7 @@ impl<A: HasHerd> Checker<A> for Privacy {
                 new.windows(PRIVATE.len()).enumerate().filter(|(_, part)| *part == PRIVATE.as_bytes())
             {
                 let text = String::from_utf8_lossy(&new[place..new.len().min(place + 32)]).into_owned();
-                if Self::is_between_others(peer, &text) {
+                if Self::is_between_others(user_of(&self.ids, peer), &text) {
                     return Err(format!("the disk of node {peer} has {text:?}"));
                 }
             }

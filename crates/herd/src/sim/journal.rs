@@ -16,7 +16,7 @@ pub(super) type Journal = Arc<Mutex<Vec<Entry>>>;
 pub(super) enum Entry {
     /// A node starts.
     Start(Peer),
-    /// A node's disk was wiped.
+    /// A node's disk was wiped, or replaced with an older copy.
     DiskLost(Peer),
     Event(Peer, NodeEvent),
     /// A user gives this command.

@@ -7,7 +7,7 @@ use ovid_agent::rng::Rng;
 
 use super::checkers::Privacy;
 use super::journal::Secret;
-use super::{DEN, People};
+use super::{DEN, People, RELAYS};
 use crate::groups::Herd;
 use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::node::Node;
@@ -16,14 +16,15 @@ use crate::groups::person::PersonId;
 impl<A> People<A> {
     /// The next random command of a user who follows these groups.
     pub(super) fn command(&self, peer: Peer, followed: &[String], step: u64, rng: &mut Rng) -> String {
-        let (kind, other) = (rng.below(100), rng.index(self.ids.len()));
+        let (kind, other) = (rng.below(100), rng.index(self.users));
         let (key, any) = (self.ids[other], rng.pick(&self.groups).expect("there are some"));
         let Some(group) = rng.pick(followed) else { return format!("follow {any}") };
         let court = followed.iter().find(|group| group.contains('.')).unwrap_or(group);
         match kind {
             0..45 if group.starts_with(DEN) => format!("say {group} {}", Privacy::group_text(step)),
             0..45 => format!("say {group} m{step}"),
-            45..65 => format!("to {key} {}", Privacy::text(peer, other, step)),
+            45..62 => format!("to {key} {}", Privacy::text(peer, other, step)),
+            62..65 => format!("leave @{key}"),
             65..75 => format!("follow {any}"),
             75..80 => format!("leave {group}"),
             80..84 => format!("nick n{peer}-{}", step % 4),
@@ -46,11 +47,13 @@ impl<A> People<A> {
         step: u64,
         rng: &mut Rng,
     ) -> String {
-        let (kind, key) = (rng.below(100), self.ids[rng.index(self.ids.len())]);
+        let (kind, key) = (rng.below(100), self.ids[rng.index(self.users)]);
         let dens: Vec<&String> = followed.iter().filter(|label| label.starts_with(DEN)).collect();
         let latest = &self.invitations[self.invitations.len().saturating_sub(3)..];
         match (rng.pick(&dens), rng.pick(latest)) {
-            (None, _) if peer.0 < 2 => format!("found private {DEN}"),
+            (None, _) if peer.0 < RELAYS && (kind < 50 || latest.is_empty()) => {
+                format!("found private {DEN}")
+            }
             (None, _) if kind < 50 && is_invited(node) => format!("follow {DEN}"),
             (None, None) => self.command(peer, followed, step, rng),
             (None, Some(invitation)) => format!("follow {invitation}"),
@@ -61,7 +64,8 @@ impl<A> People<A> {
                 let members: Vec<PersonId> = members.iter().map(|member| member.person).collect();
                 let member = rng.pick(&members).unwrap_or(&key);
                 match kind {
-                    0..42 => format!("say {den} {}", Privacy::group_text(step)),
+                    0..38 => format!("say {den} {}", Privacy::group_text(step)),
+                    38..42 => format!("leave {den}"),
                     42..47 => format!("topic {den} t{step}"),
                     47..59 => format!("invite {den}"),
                     59..63 => format!("invite {den} uses 1 minutes 1"),

@@ -12,9 +12,12 @@ use ovid_log::values::under;
 
 use super::writes::Deferred;
 use super::{Node, StatusEvent};
+use crate::groups::group::GroupRef;
 use crate::groups::keys::Envelope;
 use crate::groups::message::GroupId;
+use crate::groups::packet::Packet;
 use crate::groups::person::to_base32;
+use crate::groups::policy::Setting;
 use crate::groups::relay::{OWN, PORT, RELAYS_MAX, RelayEvent, Relays, Topic};
 use crate::groups::stored::read;
 
@@ -127,6 +130,16 @@ impl Node {
                 return self.update_connection();
             }
         }
+    }
+
+    /// The settings of a group that this node's own relay has stored, for the simulation's checker.
+    pub(crate) fn relayed_settings(&self, group: &GroupRef) -> Vec<Setting> {
+        let Some(envelope) = Envelope::of(group) else { return Vec::new() };
+        let items = self.relay.stored_in(Topic(envelope.topic_key().id()));
+        let packets = items.filter_map(|item| read(envelope.open(item).as_ref()));
+        packets
+            .flat_map(|it| if let Packet::Settings { settings, .. } = it { settings } else { Vec::new() })
+            .collect()
     }
 
     pub(in crate::groups) fn are_relays_settled(&self) -> bool {

@@ -109,13 +109,17 @@ impl Mailbox {
         all.take_while(move |(of, _)| *of == writer).map(|(_, key)| *key)
     }
 
+    /// The items of a topic that follow the item `after`.
+    pub(super) fn after(&self, topic: Topic, after: Option<ItemKey>) -> impl Iterator<Item = &Item> {
+        let last = ItemKey { topic, slot: Slot([255; 16]), writer: PersonId([255; 32]) };
+        let first = after.map_or(Included(ItemKey::first(topic)), Excluded);
+        self.items.range((first, Included(last))).map(|(_, item)| item)
+    }
+
     /// The next items of a topic, except the reader's own.
     pub(super) fn page(&self, topic: Topic, after: Option<ItemKey>, reader: PersonId) -> Vec<&Item> {
-        let last = ItemKey { topic, slot: Slot([255; 16]), writer: PersonId([255; 32]) };
-        let items =
-            self.items.range((after.map_or(Included(ItemKey::first(topic)), Excluded), Included(last)));
         let mut bytes = 0;
-        let others = items.map(|(_, item)| item).filter(|item| item.key.writer != reader);
+        let others = self.after(topic, after).filter(|item| item.key.writer != reader);
         let fitting = others.take_while(|item| {
             bytes += item.size();
             bytes <= PAGE_BYTES_MAX

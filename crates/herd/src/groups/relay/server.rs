@@ -108,6 +108,12 @@ impl Relay {
         (self.mailbox.len(), self.mailbox.bytes())
     }
 
+    /// The items of a topic that are on disk.
+    pub(in crate::groups) fn stored_in(&self, topic: Topic) -> impl Iterator<Item = &Bytes> {
+        let items = self.mailbox.after(topic, None);
+        items.filter(|item| !self.unsynced.contains(&item.key)).map(|item| &item.body)
+    }
+
     pub(in crate::groups) fn holds(&self, conn: Conn) -> bool {
         self.sessions.contains_key(&conn)
     }

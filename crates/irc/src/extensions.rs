@@ -53,6 +53,8 @@ pub enum Registration {
 pub enum Delivery {
     /// Only the user's own node has it.
     Waiting,
+    /// A relay holds it, but a recipient is not known to use that relay.
+    Unreachable,
     /// A relay holds it for a recipient.
     Held,
     /// Some members of the channel have it.

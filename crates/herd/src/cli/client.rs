@@ -174,12 +174,11 @@ pub(super) fn close(args: &CloseArgs) -> anyhow::Result<()> {
     revoke(&args.group.node, &format!("close {} {invitation}", args.group.group))
 }
 
-/// Sends a command that revokes a permission. Warns if the node is disconnected, because the other members
-/// then cannot learn of the change yet.
+/// Sends a command that revokes a permission, and prints the node's warning, if there is one.
 fn revoke(node: &NodeArgs, line: &str) -> anyhow::Result<()> {
-    show_done(node.send(line)?)?;
-    if matches!(node.send("status"), Ok(Answer::Done(line)) if line.contains(" connected=0")) {
-        print_note("waiting: this node is not connected, so the other members do not know of this yet");
+    let Answer::Done(warning) = node.send(line)? else { bail!(NO_NODE) };
+    if !warning.is_empty() {
+        print_note(&warning);
     }
     Ok(())
 }
@@ -227,7 +226,8 @@ fn report_delivery(node: &NodeArgs, group: &str, id: &str) {
     poll(|| {
         let mut states = node.deliveries(group, 20);
         state = states.remove(id);
-        !is_connected || state.as_ref() != Some(&waiting) || states.values().any(|other| *other == waiting)
+        let is_waiting = |state: &String| state.starts_with(&waiting);
+        !is_connected || !state.as_ref().is_some_and(is_waiting) || states.values().any(is_waiting)
     });
     match state {
         Some(state) if state != waiting => print_note(&state),

@@ -1,21 +1,61 @@
-//! The file that holds the user's secret key.
+//! The file that holds the user's secret key, and the file that says whose data a folder holds.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use log::warn;
 use ovid_grid::grid::random_bytes;
 
-use crate::groups::person::{Identity, read_seed, seed_letters};
+use super::serve::BOX_NAME;
+use crate::groups::person::{Identity, PersonId, read_seed, seed_letters};
 
 const HEADER: &str = "# The key of a person in ovid herd. Whoever has this file is you: copy it to your \
     other machines, and give it to nobody.";
 
-/// Reads the key, or generates one if the file does not exist. Returns the key in text form.
-pub(super) fn find(path: &Path) -> anyhow::Result<String> {
+/// Returns the key of the owner of the folder `data`, in text form. A folder without a recorded owner, which
+/// is new or was written by an earlier version, becomes the property of the key in `path`.
+pub(super) fn find(path: &Path, data: &Path) -> anyhow::Result<String> {
+    let file = data.join("owner.txt");
+    let (shown, folder, record) = (path.display(), data.display(), file.display());
+    let owner: Option<PersonId> = match fs::read_to_string(&file) {
+        Ok(text) => Some(text.trim().parse().with_context(|| {
+            format!("{record} is damaged: if {shown} is your key, delete the damaged file")
+        })?),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => return Err(error).with_context(|| format!("cannot read {record}")),
+    };
+    let remedy = "restore the key, name it with --key, or start as a new user in another folder with --data";
+    let is_used = owner.is_some() || data.join(BOX_NAME).exists();
+    ensure!(
+        !is_used || !matches!(path.try_exists(), Ok(false)),
+        "{folder} has a user's data, but the key file {shown} is missing: {remedy}"
+    );
+    let seed = read_or_create(path)?;
+    let user = Identity::of_seed(seed).id();
+    match owner {
+        Some(owner) => ensure!(
+            owner == user,
+            "{folder} belongs to the user {owner} (see {record}), but {shown} is another user's key: {remedy}"
+        ),
+        None => record_owner(&file, user).with_context(|| format!("cannot write {record}"))?,
+    }
+    Ok(seed_letters(seed))
+}
+
+fn record_owner(path: &Path, owner: PersonId) -> std::io::Result<()> {
+    // Rename a complete file, so that a crash cannot leave half of one.
+    let draft = path.with_extension("new");
+    let mut file = fs::File::create(&draft)?;
+    writeln!(file, "{owner}")?;
+    file.sync_all()?;
+    fs::rename(draft, path)
+}
+
+/// Reads the key, or generates one if the file does not exist.
+fn read_or_create(path: &Path) -> anyhow::Result<[u8; 32]> {
     let shown = path.display();
     match fs::read_to_string(path) {
         Ok(text) => {
@@ -29,7 +69,7 @@ pub(super) fn find(path: &Path) -> anyhow::Result<String> {
                     "herd: other users of this machine can read the key in {shown}: fix this with `chmod 600`"
                 );
             }
-            Ok(seed_letters(seed))
+            Ok(seed)
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let seed = random_bytes()?;
@@ -44,8 +84,33 @@ pub(super) fn find(path: &Path) -> anyhow::Result<String> {
                 .context("cannot write the key file")?;
             file.sync_all().context("cannot write the key file")?;
             log::info!("herd: created a key file={shown} person={}", Identity::of_seed(seed).id());
-            Ok(letters)
+            Ok(seed)
         }
         Err(error) => Err(error).with_context(|| format!("cannot read the key file {shown}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_refuses_another_key_and_a_missing_one() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (data, path) = (folder.path(), folder.path().join("herd.key"));
+        let refusal = || find(&path, data).expect_err("the key is refused").to_string();
+        let key = find(&path, data).expect("a new key");
+        fs::write(&path, seed_letters([7; 32])).expect("a file");
+        assert!(refusal().contains("is another user's key"));
+        fs::remove_file(&path).expect("a file");
+        assert!(refusal().contains("is missing"));
+        // An earlier version has used the folder.
+        fs::remove_file(data.join("owner.txt")).expect("a file");
+        fs::create_dir(data.join(BOX_NAME)).expect("a folder");
+        assert!(refusal().contains("is missing") && !path.exists());
+        fs::write(&path, &key).expect("a file");
+        assert_eq!(find(&path, data).expect("the right key"), key);
+        fs::write(&path, seed_letters([7; 32])).expect("a file");
+        assert!(refusal().contains("is another user's key"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,8 +10,10 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use ovid_agent::Registry;
+use ovid_agent::grid::{BoxAddress, hosts};
 use ovid_grid::daemon::{box_address, multicast_interface, own_ip};
 use ovid_grid::grid::{RunArgs, run_box};
+use ovid_grid::nodes::{address_of, resolve_all};
 use ovid_server::config::{Format, read};
 use ovid_server::reactor::Plaintext;
 use serde_json::json;
@@ -96,6 +98,9 @@ impl std::str::FromStr for Port {
     }
 }
 
+/// The name of the node's box, and of the box's folder in the data folder.
+pub(super) const BOX_NAME: &str = "herd";
+
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     ovid_server::cli::start_log(args.verbose);
     let data = match &args.data {
@@ -105,16 +110,19 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     // The folder holds a key and private messages, so only its owner may access it.
     let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&data);
     folder.with_context(|| format!("data folder {}", data.display()))?;
+    let identity = key::find(&args.key.clone().unwrap_or_else(|| data.join("herd.key")), &data)?;
     let join = bootstrap_nodes(args, &data)?;
-    let at = listening(args, &join)?;
+    let contacts = current_addresses(&join);
+    let at = listening(args, &contacts)?;
     let http =
         args.http.unwrap_or_else(|| Port(Some(TcpListener::bind(HTTP).map_or(HTTP_FALLBACK, |_| HTTP))));
     check_ports(args, at)?;
-    let advertised = args.advertise.unwrap_or_else(|| own_ip(at.ip(), join.iter().map(SocketAddr::ip)));
+    let advertised = args
+        .advertise
+        .unwrap_or_else(|| own_ip(at.ip(), contacts.into_iter().filter(|ip| hosts::name_of(*ip).is_none())));
     if args.lan && advertised.is_loopback() {
         bail!("--lan: this machine has no network address yet; set one with --advertise");
     }
-    let identity = key::find(&args.key.clone().unwrap_or_else(|| data.join("herd.key")))?;
     let on = box_address(at);
     let mut attrs = json!({
         "log": "local",
@@ -153,7 +161,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         "host": {
             "type": "box",
             "box": on.to_string(),
-            "attrs": { "control": false, "name": "herd", "data": data, "plain": true },
+            "attrs": { "control": false, "name": BOX_NAME, "data": data, "plain": true },
         },
     });
     let configuration = read(&configuration.to_string(), Format::Json, registry).map_err(|findings| {
@@ -173,13 +181,13 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
 /// listen only on loopback and could not reach the peers that it remembers. A `--join` that comes with
 /// `--listen` is not saved, because reusing it alone would make the node listen on addresses that the user
 /// had excluded.
-fn bootstrap_nodes(args: &ServeArgs, data: &Path) -> anyhow::Result<Vec<SocketAddr>> {
+fn bootstrap_nodes(args: &ServeArgs, data: &Path) -> anyhow::Result<Vec<BoxAddress>> {
     let file = data.join("join.txt");
     let last = fs::read_to_string(&file).unwrap_or_default();
     if args.join.is_empty() && args.listen.is_none() && !args.lan {
-        return Ok(last.lines().filter_map(|line| line.parse().ok()).collect());
+        return Ok(last.lines().filter_map(|line| BoxAddress::read(line).ok()).collect());
     }
-    let join = addresses(&args.join)?;
+    let join: Vec<BoxAddress> = args.join.iter().map(|host| contact(host)).collect::<Result<_, _>>()?;
     let repeated = join.iter().filter(|_| args.listen.is_none()).map(ToString::to_string);
     let text = repeated.collect::<Vec<_>>().join("\n");
     if text != last {
@@ -188,27 +196,28 @@ fn bootstrap_nodes(args: &ServeArgs, data: &Path) -> anyhow::Result<Vec<SocketAd
     Ok(join)
 }
 
-/// Resolves the `--join` hosts.
-fn addresses(join: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
-    let mut found = Vec::new();
-    for host in join {
-        let with_port = (host.as_str(), PORT_DEFAULT).to_socket_addrs();
-        let addresses = host.to_socket_addrs().or(with_port);
-        let addresses = addresses.with_context(|| format!("--join {host}: cannot resolve the host"))?;
-        found.extend(addresses);
-    }
-    Ok(found)
+/// Parses `host` or `host:port`. A name is resolved at each attempt to connect.
+fn contact(text: &str) -> anyhow::Result<BoxAddress> {
+    let address = hosts::socket_of(text).or_else(|| Some((address_of(text).ok()?, PORT_DEFAULT).into()));
+    address.map(BoxAddress::new).with_context(|| format!("--join {text}: expected `host` or `host:port`"))
+}
+
+/// The IP addresses that the nodes to join have now. A name that does not resolve keeps its placeholder, and
+/// so counts as another machine.
+fn current_addresses(join: &[BoxAddress]) -> Vec<IpAddr> {
+    let found = resolve_all(&join.iter().map(|contact| contact.ip()).collect());
+    join.iter().map(|it| found.get(&it.ip()).and_then(|at| at.first().copied()).unwrap_or(it.ip())).collect()
 }
 
 /// The address on which to listen for other nodes. It is on loopback unless an option requires otherwise.
-fn listening(args: &ServeArgs, join: &[SocketAddr]) -> anyhow::Result<SocketAddr> {
+fn listening(args: &ServeArgs, join: &[IpAddr]) -> anyhow::Result<SocketAddr> {
     if let Some(listen) = &args.listen {
         let ip = listen.parse().map(|ip: IpAddr| SocketAddr::new(ip, PORT_DEFAULT));
         return ip
             .or_else(|_| listen.parse())
             .map_err(|_| anyhow!("--listen {listen}: expected `address:port`"));
     }
-    let is_open = args.lan || join.iter().any(|at| !at.ip().is_loopback());
+    let is_open = args.lan || join.iter().any(|ip| !ip.is_loopback());
     let ip = if is_open { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
     Ok((ip, PORT_DEFAULT).into())
 }
@@ -290,7 +299,8 @@ mod tests {
             let Command { args } =
                 Command::parse_from(["herd"].into_iter().chain(options.split_whitespace()));
             let join = bootstrap_nodes(&args, data.path()).expect("valid addresses");
-            format!("{} {join:?}", listening(&args, &join).expect("a valid address"))
+            let at = listening(&args, &join.iter().map(|it| it.ip()).collect::<Vec<_>>()).expect("valid");
+            format!("{at} [{}]", join.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
         };
         assert_eq!(start(""), "127.0.0.1:7870 []");
         for other in ["--listen 127.0.0.1", "--lan", "--join 192.0.2.1 --listen 192.0.2.2"] {
@@ -299,6 +309,9 @@ mod tests {
             }
             start(other);
             assert_eq!(start(""), "127.0.0.1:7870 []", "after {other}");
+        }
+        for options in ["--join Hub.example --join hub.example:9 --join ::2", ""] {
+            assert_eq!(start(options), "0.0.0.0:7870 [hub.example:7870, hub.example:9, [::2]:7870]");
         }
     }
 }

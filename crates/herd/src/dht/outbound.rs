@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use ovid_agent::codec::Encoded;
+use ovid_agent::grid::hosts;
 use ovid_agent::time::Time;
 
 use super::id::{Id, Node, ShortId};
@@ -70,12 +71,17 @@ impl Dht {
                 return;
             }
         };
-        // Only the queried node knows the nonce, and its response must come from the queried address.
-        if self.requests.of(nonce).is_none_or(|pending| pending.node.address != from) {
+        // Only the queried node knows the nonce, and its response must come from the queried address. For a
+        // bootstrap node that is given by name, only the server knows that address.
+        let is_named = |pending: &Pending| {
+            pending.purpose == Purpose::Bootstrap && hosts::name_of(pending.node.address.ip()).is_some()
+        };
+        if self.requests.of(nonce).is_none_or(|pending| pending.node.address != from && !is_named(pending)) {
             self.traffic.refused += 1;
             return;
         }
-        let Some(pending) = self.requests.answered(now, nonce) else { return };
+        let Some(mut pending) = self.requests.answered(now, nonce) else { return };
+        pending.node.address = from;
         let Some((proof, signature)) = proved else {
             if pending.prove {
                 self.traffic.refused += 1;

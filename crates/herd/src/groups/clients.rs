@@ -5,8 +5,8 @@
 //! - A new client immediately joins the channels of all groups that the node follows. It then receives each
 //!   message that the user has not seen in any client, exactly once ([`read_state`]). A message counts as
 //!   seen once a client has confirmed receiving it.
-//! - Closing a client does not unfollow any group. `PART` unfollows a group unless it is private. A private
-//!   group is only hidden in that client, because rejoining would need a new invitation.
+//! - Closing a client does not unfollow any group. `PART` unfollows a group. An IRC client only hides a
+//!   private group, because closing a window sends `PART`, and rejoining would need a new invitation.
 //! - Clients receive changes in the order in which the node reports them, so they can lag behind the node's
 //!   state, for example on a nickname. [`State::people`] holds the nicknames that the clients have been told
 //!   so far.

@@ -1,7 +1,9 @@
 //! The text commands that a Herd node accepts from the `ovid herd` subcommands, from terminals and from
-//! simulations.
+//! simulations. The requests of IRC and web clients call the same functions, and so get the same warnings.
 
 mod moderation;
+
+use std::ops::Bound::Unbounded;
 
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
@@ -122,17 +124,25 @@ impl Node {
         })
     }
 
-    fn leave_command(&mut self, now: Time, name: &str) -> Result<String, CommandError> {
-        let id = self.find_group(name)?;
+    /// Leaves a group, and returns a warning if some of the user's messages there are undelivered.
+    pub(super) fn leave(&mut self, now: Time, id: GroupId) -> Result<String, CommandError> {
+        self.post_mail(now, id);
         let has_readers = self.members(id).len() > 1;
-        let undelivered = self.latest_lines(id, usize::MAX, |message, _| {
-            (has_readers && matches!(self.delivery(id, message)?, Delivery::Waiting | Delivery::Held))
-                .then(String::new)
+        let own = self.group(id).into_iter().flat_map(|group| group.messages(Unbounded, Unbounded));
+        let undelivered = own.map(|(message, _)| message.id).filter(|message| {
+            has_readers
+                && self.delivery(id, *message).is_some_and(|it| !matches!(it, Delivery::Delivered { .. }))
         });
+        let (posted, lost): (Vec<_>, Vec<_>) = undelivered.partition(|message| self.is_posted(id, *message));
         self.unfollow(now, id)?;
-        Ok(match undelivered.len() {
-            0 => String::new(),
-            count => format!("{count} of your messages there had not been delivered, and may never arrive"),
+        Ok(match (posted.len(), lost.len()) {
+            (0, 0) => String::new(),
+            (count, 0) => {
+                format!("{count} of your messages there are undelivered: this node keeps sending them")
+            }
+            (_, count) => {
+                format!("{count} of your messages there had not been delivered, and may never arrive")
+            }
         })
     }
 
@@ -144,7 +154,7 @@ impl Node {
                 let id = self.follow_command(now, rest)?;
                 done(format!("you follow {}", self.label(id)))
             }
-            "leave" => done(self.leave_command(now, rest).map_err(text_of)?),
+            "leave" => done(self.find_group(rest).and_then(|id| self.leave(now, id)).map_err(text_of)?),
             "found" => {
                 let (name, is_private) = if first == "private" { (second, true) } else { (rest, false) };
                 let id = self.found(now, name, is_private).map_err(text_of)?;
@@ -261,7 +271,6 @@ impl Node {
         count: usize,
         text_of: impl Fn(MessageId, String) -> Option<String>,
     ) -> Vec<MessageLine> {
-        use std::ops::Bound::Unbounded;
         let Some(group) = self.group(id) else { return Vec::new() };
         let shown = group
             .messages(Unbounded, Unbounded)

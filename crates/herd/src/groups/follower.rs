@@ -12,6 +12,7 @@
 mod encryption;
 mod inputs;
 mod mail;
+mod posting;
 mod repair;
 #[cfg(test)]
 mod tests;
@@ -257,6 +258,9 @@ impl Follower {
             self.publish_settings(at, settings);
         }
         let messages = self.history.take_back(me.identity.id(), latest_ms);
+        self.mail
+            .redated
+            .extend(messages.iter().map(|message| message.id).filter(|_| self.group.is_sealed()));
         self.last_own = None;
         // Messages that were rejected under the old time may be acceptable now.
         self.repair.reset_backoff(at.now);

@@ -14,6 +14,8 @@
 //! - Newcomers can read the history, and get the keys for it from any node that follows the group (a
 //!   follower). A key is given only to members, and never to a user whose removal was in effect when the key
 //!   was created. A readmitted user therefore cannot read the messages written during their absence.
+//! - A writer who leaves messages at a relay also leaves their key there, encrypted for the same members who
+//!   could request it.
 //! - Keys are kept as long as the messages that use them. An attacker who steals a member's disk can read the
 //!   messages on it.
 //! - Settings, requests and presence are encrypted with a key derived from the secret salt in the group's
@@ -118,6 +120,13 @@ const KEYS_MAX: usize = 1_000;
 /// The bytes that encryption and framing add to a text.
 const TEXT_OVERHEAD: usize = 1 + size_of::<KeyId>() + OVERHEAD;
 
+impl KeyId {
+    /// The key of a text in a private group.
+    pub(super) fn of_body(body: &Bytes) -> Option<Self> {
+        if let Ok(Body::Text { key, .. }) = Reader::new(body).read_all() { Some(key) } else { None }
+    }
+}
+
 impl Keyring {
     pub fn new(group: GroupRef) -> Self {
         Self { group, keys: Vec::new() }
@@ -193,11 +202,16 @@ impl Keyring {
     /// history.
     pub fn keep_used<'b>(&mut self, policy: &GroupPolicy, bodies: impl IntoIterator<Item = &'b Bytes>) {
         let mut used: SortedSet<_> = self.current(policy).map(|key| key.id).into_iter().collect();
-        used.extend(bodies.into_iter().filter_map(|body| match Reader::new(body).read_all() {
-            Ok(Body::Text { key, .. }) => Some(key),
-            _ => None,
-        }));
+        used.extend(bodies.into_iter().filter_map(KeyId::of_body));
         self.keys.retain(|key| used.contains(&key.id));
+    }
+
+    pub(super) fn contains(&self, id: KeyId) -> bool {
+        self.keys.iter().any(|key| key.id == id)
+    }
+
+    pub(super) fn is_current(&self, policy: &GroupPolicy, id: KeyId) -> bool {
+        self.current(policy).is_some_and(|key| key.id == id)
     }
 
     /// The key for new messages. Followers with the same keys and policy pick the same one.

@@ -13,6 +13,7 @@ mod groups;
 mod inputs;
 mod invitations;
 mod machines;
+mod relay_users;
 mod relaying;
 mod status;
 mod subscriptions;
@@ -36,6 +37,7 @@ pub(super) use self::contacts::Contact;
 pub use self::groups::Group;
 pub use self::invitations::InvitationLimits;
 pub(super) use self::invitations::Limited;
+use self::relay_users::RelayUsers;
 pub(crate) use self::status::NOT_ADMITTED;
 pub use self::status::{Connection, Delivery, Membership, StatusEvent};
 use self::writes::Deferred;
@@ -119,8 +121,7 @@ pub struct Node {
     by_topic: SortedMap<Topic, GroupId>,
     /// How many of the groups in `by_topic` are public.
     public_topics: usize,
-    /// The groups with undelivered messages, which share the node's quota at the relays.
-    mailing: SortedSet<GroupId>,
+    relay_users: RelayUsers,
     /// The relay topic through which the user's machines share their group lists. `list_at` is the time at
     /// which this machine next updates its list.
     machines: Option<Topic>,
@@ -275,7 +276,7 @@ impl Node {
             relays: Relays::default(),
             by_topic: SortedMap::new(),
             public_topics: 0,
-            mailing: SortedSet::new(),
+            relay_users: RelayUsers::default(),
             machines: None,
             list_at: None,
             abandoned: SortedSet::new(),
@@ -443,7 +444,7 @@ fn dht_key(stored: Option<&Bytes>, secret: [u8; 32], puzzle_bits: u32) -> NodeKe
 }
 
 fn dht_settings(settings: &NodeSettings, calendar: Calendar) -> DhtSettings {
-    let contacts = settings.join.iter().filter(|contact| !contact.is_named()).map(|contact| contact.socket());
+    let contacts = settings.join.iter().map(|contact| contact.socket());
     DhtSettings { puzzle_bits: settings.puzzle_bits, ..DhtSettings::new(contacts.collect(), calendar) }
 }
 

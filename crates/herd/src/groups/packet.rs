@@ -79,9 +79,11 @@ pub(super) enum Extension {
     /// Sent before a `Missed` packet, to vouch for the messages whose authors have since lost write
     /// permission. Contains the hashes of those messages.
     Vouch(Signed<Vec<[u8; 32]>>),
+    /// Mail: the settings that allow the sender to write, and the key of the sender's messages.
+    Grant(Vec<Setting>, Bytes),
 }
 
-encoded! { enum Extension { 11 => Receipt(receipt), 12 => Vouch(hashes) } }
+encoded! { enum Extension { 11 => Receipt(receipt), 12 => Vouch(hashes), 13 => Grant(settings, key) } }
 
 /// A value that a user has signed for one purpose in one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -218,6 +218,14 @@ impl GroupPolicy {
         self.settings.values().map(|stored| &stored.setting)
     }
 
+    /// Whether the policy has this setting, or one by the same author that overwrites it. A setting that is
+    /// dated in the future is overwritten by any other, as [`Self::set_again`] does.
+    pub(super) fn includes(&self, setting: &Setting, now_ms: u64) -> bool {
+        self.settings.get(&(setting.ruling.register(), setting.author)).is_some_and(|stored| {
+            stored.version() >= (setting.time_ms, setting.hash()) || setting.time_ms > now_ms + AHEAD_MS_MAX
+        })
+    }
+
     /// A hash of the valid settings, which followers compare to detect differences.
     pub fn fingerprint(&self) -> u64 {
         self.effective_settings().fold(0, |sum, stored| {

@@ -21,12 +21,15 @@
 //! - Only an item's writer can delete it. Fetching an item does not delete it, so one reader cannot take mail
 //!   from another.
 //! - An item is acknowledged once it is on the relay's disk. It is never evicted to make room for another.
+//! - A writer deletes mail only once it is delivered or replaced ([`outbox`]).
 //! - A relay is trusted only for availability. Only a recipient's signed receipt marks a message as
 //!   delivered, and the author keeps the message even after delivery. Receivers discard replayed items as
 //!   duplicates.
 
 mod client;
+mod login;
 mod mailbox;
+mod outbox;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -39,7 +42,9 @@ use ovid_agent::wire::length_frame;
 use ovid_agent::{Conn, NetworkRequest, PortId, Stream};
 
 pub(super) use self::client::{RELAYS_MAX, RelayEvent, Relays, is_relayed};
+pub(super) use self::login::Logins;
 pub(super) use self::mailbox::{Item, ItemKey};
+pub(super) use self::outbox::{Entry, Outbox, Purpose};
 pub(super) use self::server::Relay;
 use super::person::{PersonId, Signature};
 
@@ -50,6 +55,18 @@ pub(super) struct Topic(pub PersonId);
 /// Identifies one of a writer's items in a topic. A relay sends a topic's mail in the order of the slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Slot(pub [u8; 16]);
+
+impl Slot {
+    /// The first byte, which says what kind of item the slot holds.
+    fn rank(self) -> u8 {
+        self.0[0]
+    }
+
+    /// Whether readers need this item in order to find or read messages.
+    fn is_prerequisite(self) -> bool {
+        self.rank() == 0
+    }
+}
 
 /// A frame from a client to a relay.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use super::message::{Message, MessageId};
 use super::node::{Contact, GroupRecord, Limited};
 use super::person::PersonId;
 use super::policy::{SealedTopic, Setting};
-use super::relay::Item;
+use super::relay::{Entry, Item, Slot, Topic};
 
 #[derive(Debug)]
 pub struct Stored {
@@ -116,6 +116,10 @@ pub(super) fn is_readable(name: &str, value: &Bytes) -> bool {
         "message" => is::<Message>(value),
         "nick" | "nick-given" => std::str::from_utf8(value).is_ok(),
         "nick-of" => is::<PersonId>(value),
+        "outbox" => is::<((Topic, Slot), Entry)>(value),
+        "relay-logins" => is::<(Vec<u64>, BTreeMap<SocketAddr, u64>)>(value),
+        "relay-names" => is::<Vec<String>>(value),
+        "relay-user" => is::<((PersonId, SocketAddr), u64)>(value),
         "peers" | "relays" => is::<Vec<SocketAddr>>(value),
         "receipts" => is::<Receipts>(value),
         "seen" => is::<ReadMarker>(value),

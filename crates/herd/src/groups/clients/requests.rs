@@ -36,7 +36,7 @@ impl Chat<'_> {
             Request::Invite { nick, channel } => return self.invite(client, &nick, &channel, events),
             Request::Join { channel, key } => self.join(client, &channel, key.as_deref(), events),
             Request::Part { channel, .. } => self.part(client, &channel, events),
-            Request::Topic { channel, text } => self.change_policy(&channel, PolicyChange::Topic(text)),
+            Request::Topic { channel, text } => self.moderate(&channel, PolicyChange::Topic(text), events),
             Request::Modes { channel, changes } => {
                 for change in changes {
                     self.change_mode(&channel, &change, events);
@@ -44,7 +44,7 @@ impl Chat<'_> {
                 Ok(())
             }
             Request::Kick { channel, nick, .. } => match self.find_person(&nick) {
-                Some(person) => self.change_policy(&channel, PolicyChange::Removed { person, yes: true }),
+                Some(person) => self.moderate(&channel, PolicyChange::Removed { person, yes: true }, events),
                 None => Err((nick, CommandError::NobodyKnown)),
             },
             request => {
@@ -233,8 +233,8 @@ impl Chat<'_> {
         let refused = |error| (channel.to_owned(), error);
         let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
         let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
-        if !is_private {
-            return self.node.unfollow(self.now, id).map_err(refused);
+        if !is_private || client >= WEB_CLIENTS_FROM {
+            return self.node.leave(self.now, id).map(|warning| warn(warning, events)).map_err(refused);
         }
         let is_new = self.state.sessions.get_mut(&client).is_some_and(|session| {
             session.missed.retain(|(_, group)| *group != id);
@@ -255,10 +255,15 @@ impl Chat<'_> {
     }
 
     /// Changes the policy of a channel's group.
-    fn change_policy(&mut self, channel: &str, change: PolicyChange) -> Result<(), (String, CommandError)> {
+    fn moderate(
+        &mut self,
+        channel: &str,
+        change: PolicyChange,
+        events: &mut Events,
+    ) -> Result<(), (String, CommandError)> {
         let refused = |error| (channel.to_owned(), error);
         let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
-        self.node.change_policy(self.now, id, change).map_err(refused)
+        self.node.moderate(self.now, id, change).map(|warning| warn(warning, events)).map_err(refused)
     }
 
     fn change_mode(&mut self, channel: &str, change: &ModeChange, events: &mut Events) {
@@ -286,7 +291,7 @@ impl Chat<'_> {
                 );
             }
         };
-        if let Err((about, error)) = self.change_policy(channel, change) {
+        if let Err((about, error)) = self.moderate(channel, change, events) {
             refuse(&about, &error, events);
         }
     }
@@ -406,11 +411,17 @@ impl Chat<'_> {
         Progress::Done
     }
 
-    /// Sends a user a direct message that explains how to join a group.
+    /// Sends a user a direct message that explains how to join a group. A removed user is readmitted, since
+    /// the invitation would not admit them.
     fn invite(&mut self, client: Conn, nick: &str, channel: &str, events: &mut Events) -> Progress {
         let invitation = self.find_channel(channel).ok_or(CommandError::NotFollowed).and_then(|id| {
             let is_private = self.node.group(id).is_some_and(|group| group.follower().group().is_sealed());
             let name = self.channel_name(id).unwrap_or_default();
+            let is_removed =
+                |person| self.node.group(id).is_some_and(|it| it.follower().policy().is_removed(person));
+            if let Some(person) = self.find_person(nick).filter(|person| is_removed(*person)) {
+                self.node.moderate(self.now, id, PolicyChange::Removed { person, yes: false })?;
+            }
             let word =
                 if is_private { self.node.invite(self.now, id)?.to_string() } else { name.to_string() };
             Ok((name, word))
@@ -439,6 +450,12 @@ impl Chat<'_> {
             self.state.writers.remove(&writer);
         }
         progress
+    }
+}
+
+fn warn(warning: String, events: &mut Events) {
+    if !warning.is_empty() {
+        events.reply(Event::Remark(warning));
     }
 }
 

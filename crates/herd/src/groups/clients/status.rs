@@ -5,10 +5,12 @@
 //! [`NOTICE_DELAY`].
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::ops::Bound::Unbounded;
 use std::time::Duration;
 
 use ovid_agent::Conn;
+use ovid_agent::grid::hosts;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_irc::web_client::WebFrontEnd;
@@ -126,7 +128,9 @@ impl Chat<'_> {
         let (mut overview, connection) = (Overview::default(), self.node.connection());
         overview.connection = Some((connection.is_connected, connection.to_string()));
         let relays = self.node.relay_addresses();
-        let connect = match relays.iter().find(|address| !address.ip().is_loopback()) {
+        let is_local =
+            |ip: IpAddr| hosts::name_of(ip).map_or(ip.is_loopback(), |name| hosts::is_localhost(&name));
+        let connect = match relays.into_iter().find(|address| !is_local(address.ip())).map(hosts::shown) {
             Some(address) => format!("Your friend joins the same node as you: `ovid herd --join {address}`"),
             None => "Connect your nodes. On the same local network, you both start with `ovid herd --lan`. \
                 Otherwise, a machine that you both can reach runs `ovid herd --listen 0.0.0.0`, and \
@@ -198,6 +202,7 @@ fn is_final(delivery: Option<Delivery>) -> bool {
 fn shown(delivery: Delivery) -> irc::Delivery {
     match delivery {
         Delivery::Waiting => irc::Delivery::Waiting,
+        Delivery::Unreachable => irc::Delivery::Unreachable,
         Delivery::Held => irc::Delivery::Held,
         Delivery::Delivered { to, of } if to < of => irc::Delivery::Partial,
         Delivery::Delivered { .. } => irc::Delivery::Delivered,

@@ -30,10 +30,37 @@ impl Node {
                 }
                 self.close_invitations(now, id, Some(&invitation))
             }
-            "topic" => self.change_policy(now, id, PolicyChange::Topic(rest.to_owned())),
+            "topic" => return self.moderate(now, id, PolicyChange::Topic(rest.to_owned())).map_err(text_of),
             _ => return self.person_command(now, id, verb, rest),
         };
-        result.map(|()| String::new()).map_err(text_of)
+        result.map(|()| self.revocation_warning()).map_err(text_of)
+    }
+
+    /// Changes a group's policy, and returns a warning if the change does not have its full effect yet.
+    pub(in crate::groups) fn moderate(
+        &mut self,
+        now: Time,
+        id: GroupId,
+        change: PolicyChange,
+    ) -> Result<String, CommandError> {
+        self.change_policy(now, id, change.clone())?;
+        Ok(match change {
+            PolicyChange::Removed { yes: true, .. }
+            | PolicyChange::Muted { until_ms: 1.., .. }
+            | PolicyChange::Moderator { yes: false, .. } => self.revocation_warning(),
+            PolicyChange::Removed { person, yes: false }
+                if self.group(id).is_some_and(|it| it.role(person) == Role::Outsider) =>
+            {
+                let name = self.name_of(person);
+                format!("{name} is no longer removed, but is not a member yet: send them a new invitation")
+            }
+            _ => String::new(),
+        })
+    }
+
+    fn revocation_warning(&self) -> String {
+        let warning = "waiting: this node is not connected, so the other members do not know of this yet";
+        if self.connection().is_connected { String::new() } else { warning.to_owned() }
     }
 
     fn person_command(&mut self, now: Time, id: GroupId, verb: &str, rest: &str) -> Result<String, String> {
@@ -56,24 +83,16 @@ impl Node {
             }
             "dismiss" if option == "revert" => {
                 let changes = group.follower().policy().dismissal(person, false);
-                return self.change_policy_exactly(now, id, changes).map(|()| String::new()).map_err(text_of);
+                let result = self.change_policy_exactly(now, id, changes);
+                return result.map(|()| self.revocation_warning()).map_err(text_of);
             }
             _ => PolicyChange::Moderator { person, yes: verb == "moderator" },
         };
-        match self.change_policy(now, id, change) {
+        match self.moderate(now, id, change) {
             Err(error @ CommandError::Ruling(PolicyError::Full(_))) if is_moderator => Err(format!(
                 "{error}: use `dismiss GROUP {name} revert`, which also undoes this moderator's removals"
             )),
-            Err(error) => Err(text_of(error)),
-            Ok(())
-                if verb == "readmit"
-                    && self.group(id).is_some_and(|it| it.role(person) == Role::Outsider) =>
-            {
-                Ok(format!(
-                    "{name} is no longer removed, but is not a member yet: send them a new invitation"
-                ))
-            }
-            Ok(()) => Ok(String::new()),
+            result => result.map_err(text_of),
         }
     }
 }

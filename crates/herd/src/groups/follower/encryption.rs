@@ -25,7 +25,7 @@ use crate::groups::secrets::Secrets;
 
 #[derive(Debug)]
 pub(super) struct Encryption {
-    keys: Keyring,
+    pub(super) keys: Keyring,
     /// Encrypts every packet between followers.
     envelope: Option<Envelope>,
     secrets: Secrets,
@@ -123,6 +123,10 @@ impl Encryption {
     pub(super) fn answer(&mut self, policy: &GroupPolicy, request: &[u8]) -> Vec<Bytes> {
         let Self { keys, secrets, .. } = self;
         keys.answer(policy, request, &mut || secrets.fresh())
+    }
+
+    pub(super) fn grant(&mut self, policy: &GroupPolicy, key: KeyId) -> Bytes {
+        self.keys.grant(policy, key, self.secrets.fresh())
     }
 
     /// Drops the keys that no message needs.
@@ -242,6 +246,12 @@ impl Follower {
 
     pub(super) fn take_keys(&mut self, now: Time, me: &Me, keys: &[u8]) {
         if !self.encryption.keys.take_answer(&me.identity, keys).is_empty() {
+            self.keys_learned(now, me);
+        }
+    }
+
+    pub(super) fn take_grant(&mut self, now: Time, me: &Me, grant: &[u8]) {
+        if !self.encryption.keys.take_grant(&me.identity, grant).is_empty() {
             self.keys_learned(now, me);
         }
     }

@@ -122,11 +122,25 @@ impl Follower {
     /// function handles itself.
     pub(super) fn read_packet(&mut self, at: Moment, me: &Me, bytes: &Bytes) -> Option<Packet> {
         let bytes = self.encryption.open_packet(bytes).unwrap_or_default();
+        self.mail.sender = None;
         if let Ok(packet) = Reader::copying(&bytes).read_all() {
+            self.mail.sender = match &packet {
+                Packet::Message(message) => Some(message.id.stream.author),
+                Packet::Presence(presence) => Some(presence.from.author),
+                Packet::Settings { settings, .. } => settings.first().map(|setting| setting.author),
+                _ => None,
+            };
             return Some(packet);
         }
         match Reader::copying(&bytes).read_all() {
-            Ok(Extension::Receipt(receipt)) => self.take_receipt(me.identity.id(), &receipt),
+            Ok(Extension::Receipt(receipt)) => {
+                self.mail.sender = Some(receipt.author);
+                self.take_receipt(me.identity.id(), &receipt);
+            }
+            Ok(Extension::Grant(settings, key)) => {
+                self.take_settings(at, settings);
+                self.take_grant(at.now, me, &key);
+            }
             Ok(Extension::Vouch(vouch)) => self.take_vouch(at, vouch),
             Err(_) => self.counts.misunderstood += 1,
         }

@@ -2,8 +2,8 @@
 //!
 //! A *receipt* is a reader's signed list of the messages that it has stored on disk and can decrypt. *Mail*
 //! is the data that a follower stores at its relays, for other followers that are never online at the same
-//! time. It consists of the user's settings, key requests and their responses, the messages that some member
-//! lacks, and a receipt.
+//! time. The user's settings and messages go through the outbox ([`posting`](super::posting)). The rest of the
+//! mail describes the follower's current state: a receipt, a key request, and responses to such requests.
 
 use std::collections::VecDeque;
 use std::ops::Bound::Unbounded;
@@ -20,7 +20,7 @@ use crate::groups::keys::Envelope;
 use crate::groups::message::{Message, MessageId};
 use crate::groups::packet::{Extension, Packet, Signed};
 use crate::groups::person::PersonId;
-use crate::groups::policy::{Role, Setting};
+use crate::groups::policy::Role;
 use crate::groups::relay::Slot;
 
 #[derive(Debug, Default)]
@@ -36,14 +36,21 @@ pub(super) struct Mail {
     /// responses is empty until the request can be answered.
     answers: VecDeque<(PersonId, Bytes, Vec<Bytes>)>,
     pub(super) has_changed: bool,
+    /// The fingerprint of the policy when mail was last posted.
+    pub(super) posted_policy: u64,
+    /// The messages that were replaced after a clock correction, and may still be in the outbox.
+    pub(super) redated: Vec<MessageId>,
+    pub(super) lacks_room: bool,
+    pub(super) sender: Option<PersonId>,
 }
 
 pub(in crate::groups) type Receipts = SortedMap<PersonId, Vec<Run>>;
 
 /// The kinds of mail items, in the order in which a reader needs them.
 #[derive(Clone, Copy)]
-enum Class {
-    Settings,
+pub(super) enum Class {
+    /// Settings and grants.
+    Prerequisite,
     Keys,
     Message,
     Receipt,
@@ -60,55 +67,50 @@ const READERS_MAX: usize = 1_024;
 /// have several machines.
 const REQUESTS_MAX: usize = 32;
 const USER_REQUESTS_MAX: usize = 3;
-const ITEM_SETTINGS_MAX: usize = 100;
-/// An upper bound on the bytes of relay quota that a message uses in addition to its size in the history.
-const HELD_OVERHEAD: usize = 512;
 
 impl Follower {
     /// For one of the local user's messages, returns how many other users have confirmed it and how many
     /// members have not.
     pub(in crate::groups) fn readers(&self, id: MessageId) -> (usize, usize) {
-        let receipts = &self.mail.receipts;
-        let lacks = |person: &&PersonId| {
-            **person != id.stream.author && receipts.get(person).is_none_or(|runs| !covers(runs, id))
-        };
-        let lacking = match self.group.access() {
-            Access::Direct { people: (one, other), .. } => [one, other].into_iter().filter(lacks).count(),
-            _ => self.policy.members().keys().filter(lacks).count(),
-        };
-        (receipts.values().filter(|runs| covers(runs, id)).count(), lacking)
+        (self.mail.receipts.values().filter(|runs| covers(runs, id)).count(), self.lacking(id).count())
     }
 
-    /// The user's undelivered messages, newest first. A message is delivered once it has at least one receipt
-    /// and all other members have confirmed it.
-    pub(in crate::groups) fn undelivered(&self, me: PersonId) -> impl Iterator<Item = &Message> {
-        let own = self.history.written_by(me).rev();
-        own.filter(|message| !matches!(self.readers(message.id), (1.., 0)))
+    /// The recipients who have not confirmed one of the local user's messages.
+    pub(in crate::groups) fn lacking(&self, id: MessageId) -> impl Iterator<Item = PersonId> {
+        let pair = match self.group.access() {
+            Access::Direct { people, .. } => Some([people.0, people.1]),
+            _ => None,
+        };
+        pair.into_iter().flatten().chain(self.policy.members().keys().copied()).filter(move |person| {
+            *person != id.stream.author && self.mail.receipts.get(person).is_none_or(|runs| !covers(runs, id))
+        })
     }
 
-    /// The items that the relays should hold, unencrypted. Older messages are left out once the newer ones
-    /// have reached `bytes_max`.
-    pub(in crate::groups) fn mail(&self, me: &Me, bytes_max: usize) -> SortedMap<Slot, Vec<u8>> {
-        let Some(envelope) = self.encryption.envelope() else { return SortedMap::new() };
-        let id = me.identity.id();
-        let own: Vec<Setting> = self.policy.all_settings().filter(|it| it.author == id).cloned().collect();
-        let settings = own.chunks(ITEM_SETTINGS_MAX).map(|part| {
-            (Class::Settings, Packet::Settings { settings: part.to_vec(), wants_yours: false }.encoded())
-        });
+    /// Whether a message has at least one receipt, and all other members have confirmed it.
+    pub(super) fn is_delivered(&self, id: MessageId) -> bool {
+        matches!(self.readers(id), (1.., 0))
+    }
+
+    /// The unencrypted items that describe this follower's state, by the rank of the items that they replace.
+    /// A follower that has just started has no receipt or responses yet, so it leaves the old ones in place.
+    pub(in crate::groups) fn state_mail(&self, me: &Me) -> Vec<(u8, SortedMap<Slot, Vec<u8>>)> {
+        let Some(envelope) = self.encryption.envelope() else { return Vec::new() };
         let answers = self.mail.answers.iter().flat_map(|(.., answers)| answers);
-        let keys = answers.map(|keys| (Class::Keys, Packet::Keys(keys.clone()).encoded()));
-        let mut bytes = 0;
-        let fitting = self.undelivered(id).take_while(|message| {
-            let fits = bytes < bytes_max;
-            bytes += message.size() + HELD_OVERHEAD;
-            fits
-        });
-        let messages = fitting.map(|message| (Class::Message, Packet::Message(message.clone()).encoded()));
-        let receipt = self.mail.receipt.clone().map(|it| (Class::Receipt, Extension::Receipt(it).encoded()));
-        let request = self.encryption.standing_request(&me.identity);
-        let request = request.map(|request| (Class::KeyRequest, Packet::KeyRequest(request).encoded()));
-        let items = settings.chain(keys).chain(messages).chain(receipt).chain(request);
-        items.map(|(class, packet)| (envelope.slot(class as u8, &packet), packet)).collect()
+        let keys: Vec<_> = answers.map(|keys| Packet::Keys(keys.clone()).encoded()).collect();
+        let receipt = self.mail.receipt.iter().map(|it| Extension::Receipt(it.clone()).encoded()).collect();
+        let request = self.encryption.standing_request(&me.identity).into_iter();
+        let request = request.map(|request| Packet::KeyRequest(request).encoded()).collect();
+        let known =
+            [(Class::Keys, keys), (Class::Receipt, receipt)].into_iter().filter(|it| !it.1.is_empty());
+        let slots = |(class, packets): (Class, Vec<Vec<u8>>)| {
+            (class as u8, packets.into_iter().map(|it| (envelope.slot(class as u8, &it), it)).collect())
+        };
+        known.chain([(Class::KeyRequest, request)]).map(slots).collect()
+    }
+
+    /// The user whom the last broadcast or item of mail names as its sender. The name is not verified.
+    pub(in crate::groups) fn sender(&self) -> Option<PersonId> {
+        self.mail.sender
     }
 
     /// The slot in which the relays hold a message.

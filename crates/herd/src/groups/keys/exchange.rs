@@ -1,10 +1,10 @@
 //! Key requests, with which a member of a private group obtains keys that were created before the member
-//! joined.
+//! joined, and *grants*, which pass on such a key without a request.
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, Reader, Rest, encoded};
 
-use super::key::GroupKey;
+use super::key::{GroupKey, NewKey};
 use super::seal::Secret;
 use super::{Envelope, KEYS_MAX, KeyId, Keyring};
 use crate::groups::message::GroupId;
@@ -32,6 +32,8 @@ encoded! { struct Response { ephemeral, sealed as Rest } }
 const WANTED_MAX: usize = 100;
 /// The maximum number of keys in one response. More keys take several responses.
 const ANSWER_KEYS_MAX: usize = 16;
+/// More parts of a grant would not fit into an item at a relay.
+const GRANT_PARTS_MAX: usize = 5;
 
 impl Keyring {
     /// Builds a request for the keys in `wanted`, or for all keys if the list is empty. Any node in the group
@@ -87,12 +89,30 @@ impl Keyring {
         };
         let keys = answer_key(me, ephemeral).and_then(|secret| secret.open(b"", &sealed));
         let keys = keys.and_then(|bytes| Reader::copying(&bytes).read_all::<Vec<GroupKey>>().ok());
+        self.take_keys(keys.unwrap_or_default())
+    }
+
+    /// Encrypts a key for each member who could request it.
+    pub(in crate::groups) fn grant(&self, policy: &GroupPolicy, id: KeyId, fresh: [u8; 32]) -> Bytes {
+        let Some(key) = self.keys.iter().find(|key| key.id == id) else { return Bytes::new() };
+        let entitled = policy.members().iter().filter(|(id, _)| !key.epoch.removed.contains(&Mark::of(**id)));
+        (key.creator, key.sealed_for(entitled, fresh)).encoded().into()
+    }
+
+    /// Adds the key from a grant, and returns it if it is new.
+    pub(in crate::groups) fn take_grant(&mut self, me: &Identity, grant: &[u8]) -> Vec<KeyId> {
+        let Ok((creator, parts)) = Reader::copying(grant).read_all::<(PersonId, Vec<NewKey>)>() else {
+            return Vec::new();
+        };
+        let mut new = parts.into_iter().take(GRANT_PARTS_MAX).filter(|part| !self.contains(part.id));
+        let key = new.find_map(|part| part.open(self.group.id(), me, creator));
+        self.take_keys(key.into_iter().collect())
+    }
+
+    fn take_keys(&mut self, keys: Vec<GroupKey>) -> Vec<KeyId> {
         let mut learned = Vec::new();
-        for key in keys.unwrap_or_default() {
-            if self.keys.len() < KEYS_MAX
-                && self.keys.iter().all(|other| other.id != key.id)
-                && key.is_genuine(self.group.id())
-            {
+        for key in keys {
+            if self.keys.len() < KEYS_MAX && !self.contains(key.id) && key.is_genuine(self.group.id()) {
                 learned.push(key.id);
                 self.keep(key);
             }

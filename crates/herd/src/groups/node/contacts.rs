@@ -3,16 +3,16 @@
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, Reader, encoded};
-use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 
 use super::Node;
 use crate::groups::keys::Envelope;
-use crate::groups::message::GroupId;
+use crate::groups::message::{GroupId, MessageId};
 use crate::groups::names::is_nick;
 use crate::groups::packet::Signed;
 use crate::groups::person::{BoxKey, Identity, PersonId};
-use crate::groups::relay::Topic;
+use crate::groups::relay::{Purpose, Topic};
 
 /// A user's encryption key and nickname, taken from data that the user signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,9 +120,10 @@ impl Node {
         }
     }
 
-    /// Keeps a knock in the other user's inbox for as long as a direct conversation has undelivered messages.
-    pub(super) fn hold_knock(&mut self, now: Time, id: GroupId) {
-        let me = &self.me.identity;
+    /// Keeps a knock in the other user's inbox for as long as a direct conversation has messages in the outbox.
+    /// `latest` is the last of them.
+    pub(super) fn post_knock(&mut self, now: Time, id: GroupId, latest: Option<MessageId>) {
+        let (me, unix_ms) = (&self.me.identity, self.clock.at(now).unix_ms);
         let Some(group) = self.groups.get(&id) else { return };
         let Some(other) = group.other(me.id()).filter(|other| *other != me.id()) else { return };
         let (Some(contact), Some(envelope)) = (self.contacts.get(&other), group.follower.envelope()) else {
@@ -130,18 +131,19 @@ impl Node {
         };
         // Send a new knock for each message, because the other user may have left the conversation since the
         // last knock.
-        let knock = group.follower.undelivered(me.id()).next().map(|latest| {
-            let own = Contact { box_key: me.box_key(), nick: self.me.nick.clone() };
-            (envelope.slot(0, &latest.id.encoded()), Signed::new(KNOCK, GroupId(other.0), me, own).encoded())
-        });
-        let wanted: SortedMap<_, _> = knock.into_iter().collect();
-        self.relays.hold(now, (Topic(other), true), &wanted, |knock| {
-            let ephemeral = Identity::of_seed(self.secrets.fresh());
-            let Some(secret) = ephemeral.common_secret(contact.box_key) else { return Bytes::new() };
-            (ephemeral.box_key(), Envelope::of_secret(secret).seal(knock, self.secrets.fresh()))
-                .encoded()
-                .into()
-        });
+        let (inbox, newest) = (Topic(other), latest.map(|latest| envelope.slot(0, &latest.encoded())));
+        if let Some(slot) = newest {
+            self.relays.outbox.post((inbox, slot), Purpose::Knock, unix_ms, || {
+                let own = Contact { box_key: me.box_key(), nick: self.me.nick.clone() };
+                let knock = Signed::new(KNOCK, GroupId(other.0), me, own).encoded();
+                let ephemeral = Identity::of_seed(self.secrets.fresh());
+                let Some(secret) = ephemeral.common_secret(contact.box_key) else { return Bytes::new() };
+                let sealed = Envelope::of_secret(secret).seal(&knock, self.secrets.fresh());
+                (ephemeral.box_key(), sealed).encoded().into()
+            });
+        }
+        self.relays.outbox.retire(inbox, |slot, _| Some(slot) != newest);
+        self.relays.send_mail(now, inbox);
     }
 
     pub(super) fn knocked(&mut self, now: Time, item: &Bytes) {

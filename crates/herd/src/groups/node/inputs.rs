@@ -92,6 +92,7 @@ impl Node {
             self.sample_dht_time(now);
             self.call_others(now);
             self.renew_topics(now);
+            self.sweep_outbox(now);
         }
         while let Some((_, id)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             if self.groups.get(&id).is_some_and(|group| group.find_at <= now) {

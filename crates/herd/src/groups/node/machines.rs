@@ -74,7 +74,10 @@ impl Node {
             (envelope.slot(place, &list), list)
         });
         let wanted: SortedMap<_, _> = parts.collect();
-        self.relays.hold(now, (topic, true), &wanted, |list| envelope.seal(list, self.secrets.fresh()));
+        // The last rank belongs to the markers of the relay logins.
+        self.relays.replace(now, (topic, true), 0..=u8::MAX - 1, &wanted, |list| {
+            envelope.seal(list, self.secrets.fresh())
+        });
     }
 
     /// Follows the groups in another machine's list, except those that the user has left here.

@@ -6,29 +6,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ovid_agent::codec::Encoded as _;
+use ovid_agent::grid::hosts;
 use ovid_agent::time::Time;
 use ovid_agent::{NetworkEvent, NetworkRequest, Opening};
 use ovid_log::values::under;
 
+use super::relay_users::RelayUsers;
 use super::writes::Deferred;
 use super::{Node, StatusEvent};
 use crate::groups::group::GroupRef;
 use crate::groups::keys::Envelope;
 use crate::groups::message::GroupId;
 use crate::groups::packet::Packet;
-use crate::groups::person::to_base32;
+use crate::groups::person::{PersonId, to_base32};
 use crate::groups::policy::Setting;
-use crate::groups::relay::{OWN, PORT, RELAYS_MAX, RelayEvent, Relays, Topic};
+use crate::groups::relay::{Logins, OWN, Outbox, PORT, RELAYS_MAX, RelayEvent, Relays, Topic};
 use crate::groups::stored::read;
 
 /// The maximum number of relay subscriptions for private groups and direct conversations. Public groups have
 /// a separate limit.
 const SEALED_TOPICS_MAX: usize = 800;
 const PUBLIC_TOPICS_MAX: usize = 200;
-/// How much of its quota at a relay a node uses for messages, in total and per group. The rest is for
-/// settings, keys and receipts.
-const HELD_BYTES_MAX: usize = 3 << 20;
-const GROUP_HELD_BYTES_MAX: usize = 512 << 10;
 /// How long changes are collected before the mail is updated.
 pub(super) const MAIL_DELAY: Duration = Duration::from_millis(50);
 /// The size of a frame's length prefix.
@@ -40,21 +38,35 @@ impl Node {
     pub(super) fn start_relaying(&mut self, now: Time, former: &BTreeMap<String, Bytes>, secret: [u8; 32]) {
         let items = under(former, "mail/").filter_map(|(_, item)| read(Some(item)));
         self.relay.start(self.settings.at, self.tls_links, items);
+        let relays = self.choose_relays(former);
+        self.relays.subscribe(self.me.identity.clone());
+        let machines = self.relays.subscribe(self.machines_envelope().topic_key());
+        let logins = Logins::restore(former.get("relay-logins"), secret, machines, self.me.start);
+        self.relays.start(now, logins, &relays, self.tls_links);
+        self.relays.outbox = Outbox::restore(former);
+        (self.machines, self.relay_users) = (Some(machines), RelayUsers::restore(former));
+    }
+
+    fn choose_relays(&mut self, former: &BTreeMap<String, Bytes>) -> Vec<SocketAddr> {
         let mut relays: Vec<SocketAddr> = Vec::new();
-        for contact in self.settings.join.iter().filter(|contact| !contact.is_named()) {
+        if self.settings.join.is_empty() {
+            let names: Vec<String> = read(former.get("relay-names")).unwrap_or_default();
+            relays = read(former.get("relays")).unwrap_or_default();
+            relays.extend(names.iter().filter_map(|name| hosts::socket_of(name)));
+            return relays;
+        }
+        for contact in &self.settings.join {
             if !relays.contains(&contact.socket()) && contact.socket() != self.address() {
                 relays.push(contact.socket());
             }
         }
         relays.truncate(RELAYS_MAX);
-        if self.settings.join.is_empty() {
-            relays = read(former.get("relays")).unwrap_or_default();
-        } else {
-            self.stored.set("relays".to_owned(), Some(relays.encoded().into()));
-        }
-        self.relays.start(now, secret, &relays, self.tls_links);
-        self.relays.subscribe(self.me.identity.clone());
-        self.machines = Some(self.relays.subscribe(self.machines_envelope().topic_key()));
+        let (named, plain): (Vec<SocketAddr>, _) =
+            relays.iter().partition(|it| hosts::name_of(it.ip()).is_some());
+        let names: Vec<String> = named.into_iter().map(hosts::shown).collect();
+        self.stored.set("relays".to_owned(), Some(plain.encoded().into()));
+        self.stored.set("relay-names".to_owned(), Some(names.encoded().into()));
+        relays
     }
 
     /// Subscribes to a group's relay topic, unless the node has reached its subscription limit for that kind
@@ -78,7 +90,7 @@ impl Node {
     }
 
     pub(super) fn unsubscribe(&mut self, now: Time, topic: Topic, is_sealed: bool) {
-        self.relays.unsubscribe(topic);
+        self.relays.unsubscribe(now, topic);
         self.by_topic.remove(&topic);
         self.public_topics -= usize::from(!is_sealed);
         self.list_at.get_or_insert(now + MAIL_DELAY);
@@ -101,6 +113,11 @@ impl Node {
             {
                 let at = self.at(now);
                 for frame in frames.clone() {
+                    // A host name or a forwarded port may lead back to this node, which cannot hold its own
+                    // mail while it is offline.
+                    if self.relays.holds(conn) && self.relay.has_sent(frame) {
+                        self.relays.hang_up(now, conn);
+                    }
                     self.relay.received(at, &mut self.stored, conn, frame);
                     self.relays.received(now, conn, frame);
                 }
@@ -172,38 +189,52 @@ impl Node {
         let Some(id) = self.by_topic.get(&topic).copied() else { return self.user_event(now, topic, event) };
         let at = self.at(now);
         let Some(group) = self.groups.get_mut(&id) else { return };
+        let (is_sealed, mut senders) = (group.follower.group().is_sealed(), Vec::new());
         match event {
             RelayEvent::LinkUp(peer) => group.follower.link_up(at, &self.me, peer),
             RelayEvent::LinkDown(peer) => group.follower.link_down(peer),
             RelayEvent::Packet(from, bytes) => group.follower.received(at, &self.me, from, &bytes),
-            RelayEvent::Broadcast(bytes) => group.follower.received_by_all(at, &self.me, &bytes),
-            RelayEvent::Mail(items) => {
-                let is_sealed = group.follower.group().is_sealed();
+            RelayEvent::Broadcast(bytes, relay) => {
+                group.follower.received_by_all(at, &self.me, &bytes);
+                senders.extend(group.follower.sender().zip(relay));
+            }
+            RelayEvent::Mail(items, relay) => {
                 for item in items.iter().filter(|_| is_sealed) {
                     group.follower.received_mail(at, &self.me, item);
+                    senders.extend(group.follower.sender().zip(relay));
                 }
             }
             RelayEvent::Held => _ = self.status.insert(StatusEvent::Delivery(id)),
             RelayEvent::Stale => self.plan_mail(id, now + MAIL_DELAY),
         }
         self.settle_group(now, id);
+        // Anyone can invent users in a public group.
+        senders.retain(|(person, _)| is_sealed || self.contacts.contains_key(person));
+        for (person, relay) in senders {
+            self.seen_at_relay(now, person, relay);
+        }
+    }
+
+    fn seen_at_relay(&mut self, now: Time, person: PersonId, relay: SocketAddr) {
+        if self.relay_users.note(person, relay, self.clock.at(now).unix_ms, &mut self.stored) {
+            let private =
+                self.groups.iter().filter(|(_, it)| it.follower.policy().members().contains_key(&person));
+            let ids = private.map(|(id, _)| *id).chain(self.find_direct(person));
+            self.status.extend(ids.map(StatusEvent::Delivery).collect::<Vec<_>>());
+        }
     }
 
     /// Handles an event in a user's inbox, or in the topic of the local user's machines.
     fn user_event(&mut self, now: Time, topic: Topic, event: RelayEvent) {
         let is_machines = self.machines == Some(topic);
         match event {
-            RelayEvent::Mail(items) => {
+            RelayEvent::Mail(items, _) => {
                 for item in &items {
                     if is_machines { self.adopt_list(now, item) } else { self.knocked(now, item) }
                 }
             }
             RelayEvent::Stale if is_machines => _ = self.list_at.get_or_insert(now + MAIL_DELAY),
-            RelayEvent::Stale => {
-                if let Some(id) = self.find_direct(topic.0) {
-                    self.plan_mail(id, now + MAIL_DELAY);
-                }
-            }
+            RelayEvent::Held => self.status.extend(self.find_direct(topic.0).map(StatusEvent::Delivery)),
             _ => {}
         }
     }
@@ -216,22 +247,25 @@ impl Node {
         }
     }
 
-    /// Returns a group's share of the quota. If the shares change, the other groups update their mail too.
-    fn share_quota(&mut self, now: Time, id: GroupId) -> usize {
-        let share = |groups: usize| (HELD_BYTES_MAX / groups.next_power_of_two()).min(GROUP_HELD_BYTES_MAX);
-        let (before, me) = (share(self.mailing.len()), self.me.identity.id());
-        if self.groups.get(&id).is_some_and(|group| group.follower.undelivered(me).next().is_some()) {
-            self.mailing.insert(id);
-        } else {
-            self.mailing.remove(&id);
+    /// Forgets old mail, and offers the free room to the groups whose messages wait for it.
+    pub(super) fn sweep_outbox(&mut self, now: Time) {
+        let unix_ms = self.at(now).unix_ms;
+        self.relays.sweep(unix_ms);
+        self.relay_users.sweep(unix_ms, &mut self.stored);
+        let waiting = self.groups.iter().filter(|(_, group)| group.follower.lacks_room());
+        for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.plan_mail(id, now);
         }
-        let after = share(self.mailing.len());
-        if after != before {
-            for other in self.mailing.clone() {
-                self.plan_mail(other, now + MAIL_DELAY);
-            }
+    }
+
+    /// Gives a group that the user follows again the mail that this node still has for it. Relays do not
+    /// return a node's own mail, and it may hold a removal that no other node has seen.
+    pub(super) fn reread_outbox(&mut self, now: Time, id: GroupId) {
+        let at = self.at(now);
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        for (_, entry) in group.topic.into_iter().flat_map(|topic| self.relays.outbox.pending(topic)) {
+            group.follower.received_mail(at, &self.me, &entry.body);
         }
-        after
     }
 
     pub(super) fn update_mail(&mut self, now: Time, id: GroupId) {
@@ -243,16 +277,25 @@ impl Node {
         if let Some(receipt) = group.follower.sign_receipt(&self.me) {
             self.defer(now, Deferred::Receipt(id, receipt));
         }
-        let bytes_max = self.share_quota(now, id);
-        // Store the knock before the messages, since the recipient needs the knock to learn of the
-        // conversation.
-        self.hold_knock(now, id);
+        self.post_mail(now, id);
         let Some(group) = self.groups.get(&id) else { return };
         if let (Some(topic), Some(envelope)) = (group.topic, group.follower.envelope()) {
-            let wanted = group.follower.mail(&self.me, bytes_max);
-            self.relays.hold(now, (topic, false), &wanted, |item| envelope.seal(item, self.secrets.fresh()));
+            for (rank, wanted) in group.follower.state_mail(&self.me) {
+                let seal = |item: &[u8]| envelope.seal(item, self.secrets.fresh());
+                self.relays.replace(now, (topic, false), rank..=rank, &wanted, seal);
+            }
         }
         self.status.insert(StatusEvent::Delivery(id));
+    }
+
+    /// Moves a group's new mail into the outbox, and sends it.
+    pub(in crate::groups) fn post_mail(&mut self, now: Time, id: GroupId) {
+        let unix_ms = self.at(now).unix_ms;
+        let Some(group) = self.groups.get_mut(&id) else { return };
+        let Some(topic) = group.topic else { return };
+        let latest = group.follower.post(unix_ms, &self.me, topic, &mut self.relays.outbox);
+        self.post_knock(now, id, latest);
+        self.relays.send_mail(now, topic);
     }
 }
 

@@ -8,6 +8,7 @@ use crate::groups::group::Access;
 use crate::groups::message::{GroupId, MessageId};
 use crate::groups::person::PersonId;
 use crate::groups::policy::Role;
+use crate::groups::relay::Topic;
 
 /// Whether a node can reach other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,8 +25,11 @@ pub struct Connection {
 pub enum Delivery {
     /// No other node is known to have the message.
     Waiting,
-    /// A relay says that it has stored the message.
+    /// For each recipient, a relay that the recipient uses says that it has stored the message, with
+    /// everything that is needed to read it.
     Held,
+    /// A relay has stored the message, but a recipient is not known to use that relay.
+    Unreachable,
     /// `to` is the number of users who have signed a receipt for the message, and `of` is the number of
     /// intended recipients.
     Delivered { to: usize, of: usize },
@@ -59,7 +63,8 @@ impl Node {
         self.connection
     }
 
-    /// The other nodes that this node uses as relays, whether or not they are reachable.
+    /// The other nodes that this node uses as relays, whether or not they are reachable. A host name appears as
+    /// its [placeholder](ovid_agent::grid::hosts).
     pub fn relay_addresses(&self) -> Vec<SocketAddr> {
         self.relays.addresses().collect()
     }
@@ -74,10 +79,27 @@ impl Node {
         let Some(slot) = follower.slot_of(message) else {
             return group.alone_since_ms.filter(|since| *since <= message.time_ms).map(|_| Delivery::Waiting);
         };
-        Some(match follower.readers(message.id) {
-            (to @ 1.., lacking) => Delivery::Delivered { to, of: to + lacking },
-            _ if group.topic.is_some_and(|topic| self.relays.is_held(topic, slot)) => Delivery::Held,
-            _ => Delivery::Waiting,
+        if let (to @ 1.., lacking) = follower.readers(message.id) {
+            return Some(Delivery::Delivered { to, of: to + lacking });
+        }
+        let (topic, inbox) =
+            (group.topic.filter(|_| follower.has_posted_policy()), group.other(me).map(Topic));
+        let relays = topic.map(|topic| self.relays.holders(topic, slot, inbox)).unwrap_or_default();
+        let is_served = |person| relays.iter().any(|relay| self.relay_users.contains(person, *relay));
+        Some(if relays.is_empty() {
+            Delivery::Waiting
+        } else if follower.lacking(message.id).all(is_served) {
+            Delivery::Held
+        } else {
+            Delivery::Unreachable
+        })
+    }
+
+    /// Whether one of the user's messages is in the outbox.
+    pub(in crate::groups) fn is_posted(&self, id: GroupId, message: MessageId) -> bool {
+        self.groups.get(&id).is_some_and(|group| {
+            let slot = group.follower.history().get(message).and_then(|it| group.follower.slot_of(it));
+            group.topic.zip(slot).is_some_and(|(topic, slot)| self.relays.outbox.is_pending(topic, slot))
         })
     }
 
@@ -160,6 +182,7 @@ impl fmt::Display for Delivery {
         match *self {
             Self::Waiting => f.write_str("waiting"),
             Self::Held => f.write_str("held by a relay"),
+            Self::Unreachable => f.write_str("waiting: a recipient is not known to use your relay"),
             Self::Delivered { to, of } if to < of => write!(f, "delivered to {to} of {of}"),
             Self::Delivered { .. } => f.write_str("delivered"),
         }

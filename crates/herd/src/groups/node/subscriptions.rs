@@ -137,6 +137,8 @@ impl Node {
         self.set_abandoned(id, false);
         self.announce_in(now, id);
         self.events.push_back(NodeEvent::Followed(id));
+        self.reread_outbox(now, id);
+        self.settle_group(now, id);
         // Publish the founder's membership setting, which holds the public key that members need to send the
         // founder group keys. Do not rely on an earlier setting: the disk may have been lost before any other
         // node accepted that setting.
@@ -206,12 +208,13 @@ impl Node {
         Ok(())
     }
 
-    /// Unfollows a group and deletes its messages.
+    /// Unfollows a group and deletes its messages. The mail in the outbox is still delivered.
     pub fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
         group.follower.leave(at, &self.me);
         self.settle_group(now, id);
+        self.post_mail(now, id);
         let group = self.groups.remove(&id).expect("the group was found above");
         self.left.insert(id, group.follower.written());
         self.due.remove(&(group.due_at, id));
@@ -228,11 +231,13 @@ impl Node {
             self.stored.set(name(id), None);
         }
         if let Some(topic) = group.topic {
+            if group.follower.group().is_private() {
+                self.relays.outbox.pin(topic);
+            }
             self.unsubscribe(now, topic, group.follower.group().is_sealed());
         }
         self.set_abandoned(id, true);
         self.linked.remove(&id);
-        self.mailing.remove(&id);
         self.status.remove(&StatusEvent::Delivery(id));
         self.events.push_back(NodeEvent::Unfollowed { group: id, label: group.label });
         Ok(())

@@ -119,6 +119,7 @@ impl Node {
 
     /// The next log record, which holds all pending changes.
     pub fn take_record(&mut self, now: Time) -> Option<Vec<u8>> {
+        self.relays.store(&mut self.stored);
         if !self.has_log {
             self.stored.forget();
             return None;

@@ -68,6 +68,19 @@ impl GroupPolicy {
         self.settings.get(&(Register::Member(person), person)).filter(|_| is_pending).map(|it| &it.setting)
     }
 
+    /// The settings by others on which a user's permission to write depends.
+    pub(in crate::groups) fn credentials(&self, person: PersonId) -> Vec<Setting> {
+        let invitation = self.own_ticket(person).map(|ticket| Register::Invitation(ticket.invitation));
+        let own = [Register::Member(person), Register::Removed(person), Register::Muted(person)];
+        let needed = self.settings().filter(|it| {
+            let register = it.ruling.register();
+            own.contains(&register)
+                || Some(register) == invitation
+                || matches!(register, Register::Moderator(_))
+        });
+        needed.filter(|it| it.author != person).cloned().collect()
+    }
+
     /// The changes that admit the outsiders who hold this invitation, earliest first.
     pub(in crate::groups) fn applicants(&self, invitation: PersonId) -> Vec<PolicyChange> {
         let holders = self.all_settings().filter(|setting| {

@@ -1,30 +1,36 @@
 //! A node's connections to its relays.
 //!
-//! The node declares which items the relays should hold in a topic ([`Relays::hold`]). This module then
-//! uploads the missing items and deletes the obsolete ones. Each relay lists the node's items at login, so
-//! the node does not have to persist that list. If a relay has lost an item, the node uploads it again.
+//! Each relay lists the node's items at login. The node uploads the entries of its [`Outbox`] that the relay
+//! lacks or has lost, and deletes the retired ones. Items that describe the node's current state, such as
+//! its receipt, are not in the outbox: each [replaces](Relays::replace) its predecessor.
 
 use std::collections::VecDeque;
 use std::net::{Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ovid_agent::codec::{Encoded as _, Reader};
+use ovid_agent::codec::Reader;
+use ovid_agent::grid::hosts;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, NetworkRequest};
 
+use super::login::MARKER;
 use super::{
-    HANDSHAKE_TIMEOUT, NEIGHBOURS_MAX, OWN, PACKET_BYTES_MAX, PING_PERIOD, PORT_NAME, Refusal, Reply,
-    Request, SILENCE_MAX, Slot, Topic, frame, proof, stream,
+    HANDSHAKE_TIMEOUT, Logins, NEIGHBOURS_MAX, OWN, Outbox, PACKET_BYTES_MAX, PING_PERIOD, PORT_NAME,
+    Refusal, Reply, Request, SILENCE_MAX, Slot, Topic, frame, proof, stream,
 };
-use crate::groups::keys::Envelope;
 use crate::groups::person::Identity;
+use crate::groups::stored::Stored;
 
 #[derive(Debug, Default)]
 pub(in crate::groups) struct Relays {
     /// The first link leads to the node's own relay.
     links: Vec<Link>,
+    logins: Option<Logins>,
+    /// After changing a topic's entries, call [`Relays::send_mail`].
+    pub outbox: Outbox,
     tls: bool,
     /// The subscribed topics, with their secret keys.
     topics: SortedMap<Topic, Identity>,
@@ -67,11 +73,12 @@ pub(in crate::groups) enum RelayEvent {
     LinkUp(SocketAddr),
     LinkDown(SocketAddr),
     Packet(SocketAddr, Bytes),
-    Broadcast(Bytes),
-    Mail(Vec<Bytes>),
+    /// A broadcast, and the relay through which it came. This node's own relay has no address.
+    Broadcast(Bytes, Option<SocketAddr>),
+    Mail(Vec<Bytes>, Option<SocketAddr>),
     /// The relay has acknowledged an item.
     Held,
-    /// The node must call [`Relays::hold`] for the topic again.
+    /// The node must call [`Relays::replace`] for the topic again.
     Stale,
 }
 
@@ -93,12 +100,11 @@ pub(in crate::groups) fn is_relayed(address: SocketAddr) -> bool {
 }
 
 impl Relays {
-    /// `secret` must belong to this machine alone, and stay the same across restarts.
-    pub(in crate::groups) fn start(&mut self, now: Time, secret: [u8; 32], others: &[SocketAddr], tls: bool) {
+    pub(in crate::groups) fn start(&mut self, now: Time, logins: Logins, others: &[SocketAddr], tls: bool) {
         let own = SocketAddr::from(([0, 0, 0, 0], 0));
         let link = |address: &SocketAddr| Link {
             address: *address,
-            key: Identity::of_seed(Envelope::of_secret(secret).hash(b"relay key", &address.encoded())),
+            key: logins.key(*address),
             state: State::Idle,
             due_at: now,
             heard_at: now,
@@ -110,7 +116,13 @@ impl Relays {
             retry_at: None,
         };
         self.links = [own].iter().chain(others).map(link).collect();
-        self.tls = tls;
+        (self.logins, self.tls) = (Some(logins), tls);
+    }
+
+    /// Persists the changes since the last call.
+    pub(in crate::groups) fn store(&mut self, stored: &mut Stored) {
+        self.outbox.store(stored);
+        self.logins.iter_mut().for_each(|logins| logins.store(stored));
     }
 
     pub(in crate::groups) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
@@ -122,9 +134,20 @@ impl Relays {
         self.links.iter().skip(1).filter(|link| link.up().is_some()).count()
     }
 
-    /// Whether another node's relay has acknowledged this item.
-    pub(in crate::groups) fn is_held(&self, topic: Topic, slot: Slot) -> bool {
-        self.links.iter().skip(1).any(|link| link.items.get(&(topic, slot)) == Some(&None))
+    /// The other nodes' relays that have acknowledged a message and everything that is needed to read it.
+    /// `inbox` is the recipient's inbox, if this is a direct message.
+    pub(in crate::groups) fn holders(
+        &self,
+        topic: Topic,
+        slot: Slot,
+        inbox: Option<Topic>,
+    ) -> Vec<SocketAddr> {
+        let others = self.links.iter().skip(1).filter(|_| self.outbox.is_pending(topic, slot));
+        let holders = others.filter(|link| {
+            link.has_acknowledged(topic, slot)
+                && inbox.into_iter().chain([topic]).all(|topic| link.has_prerequisites(&self.outbox, topic))
+        });
+        holders.map(|link| link.address).collect()
     }
 
     pub(in crate::groups) fn has_requests(&self) -> bool {
@@ -146,9 +169,10 @@ impl Relays {
         topic
     }
 
-    /// Ends a subscription. The node's items stay at the relays, so that they are still delivered.
-    pub(in crate::groups) fn unsubscribe(&mut self, topic: Topic) {
+    /// Ends a subscription. The topic's mail is still delivered.
+    pub(in crate::groups) fn unsubscribe(&mut self, now: Time, topic: Topic) {
         self.topics.remove(&topic);
+        self.send_mail(now, topic);
         for link in &mut self.links {
             link.neighbours.remove(&topic);
             self.requests.extend(link.up().map(|conn| frame(conn, &Request::Unsubscribe { topic })));
@@ -168,39 +192,62 @@ impl Relays {
         }
     }
 
-    /// Replaces this node's items in a topic with `wanted`. `seal` encrypts the items that have to be sent.
-    /// This node's own relay goes offline together with the node, so it is skipped unless `includes_own` is
-    /// set.
-    pub(in crate::groups) fn hold(
+    /// Uploads a topic's entries of the outbox, and deletes the retired ones.
+    pub(in crate::groups) fn send_mail(&mut self, now: Time, topic: Topic) {
+        for (place, link) in self.links.iter_mut().enumerate() {
+            // An item must stay until its replacement is safe.
+            let is_replaced = place == 0 || link.has_prerequisites(&self.outbox, topic);
+            for slot in self.outbox.retired(topic).filter(|slot| is_replaced || !slot.is_prerequisite()) {
+                self.requests.extend(link.delete(topic, slot));
+            }
+            // The node's own relay is online only while the node is, and a subscriber answers for itself.
+            for (slot, entry) in
+                self.outbox.pending(topic).filter(|_| place > 0 || !self.topics.contains_key(&topic))
+            {
+                self.requests.extend(link.put(now, topic, slot, || entry.body.clone()));
+            }
+        }
+    }
+
+    /// Replaces this node's items that have these ranks with `wanted`. `seal` encrypts the items that have to
+    /// be sent. This node's own relay is skipped unless `includes_own` is set.
+    pub(in crate::groups) fn replace(
         &mut self,
         now: Time,
         (topic, includes_own): (Topic, bool),
+        ranks: RangeInclusive<u8>,
         wanted: &SortedMap<Slot, Vec<u8>>,
         mut seal: impl FnMut(&[u8]) -> Bytes,
     ) {
+        let (mut first, mut last) = ([0; 16], [255; 16]);
+        (first[0], last[0]) = ranks.into_inner();
         for link in self.links.iter_mut().skip(usize::from(!includes_own)) {
-            let Some(conn) = link.up() else { continue };
-            let all = link.items.range((topic, Slot([0; 16]))..=(topic, Slot([255; 16])));
-            let old: Vec<Slot> =
-                all.map(|((_, slot), _)| *slot).filter(|slot| !wanted.contains_key(slot)).collect();
-            for slot in old {
-                link.forget(topic, slot);
-                self.requests.push_back(frame(conn, &Request::Delete { topic, slot }));
+            let all =
+                link.items.range((topic, Slot(first))..=(topic, Slot(last))).map(|((_, slot), _)| *slot);
+            for slot in all.filter(|slot| !wanted.contains_key(slot)).collect::<Vec<_>>() {
+                self.requests.extend(link.delete(topic, slot));
             }
             for (&slot, item) in wanted {
-                if link.items.contains_key(&(topic, slot)) {
-                    continue;
-                }
-                if link.postponed.contains(&topic) || link.unacknowledged_bytes > UNACKNOWLEDGED_BYTES_MAX {
-                    link.postpone(topic, now + RETRY_BUSY);
-                    break;
-                }
-                let body = seal(item);
-                link.unacknowledged_bytes += body.len();
-                link.items.insert((topic, slot), Some(body.len()));
-                self.requests.push_back(frame(conn, &Request::Put { topic, slot, body }));
+                self.requests.extend(link.put(now, topic, slot, || seal(item)));
             }
         }
+    }
+
+    /// Forgets the entries of the outbox that are no longer needed.
+    pub(in crate::groups) fn sweep(&mut self, unix_ms: u64) {
+        let lacks = |link: &Link, key: &(Topic, Slot)| link.up().is_some() && !link.items.contains_key(key);
+        self.outbox.sweep(unix_ms, |key| self.links.iter().all(|link| lacks(link, key)));
+    }
+
+    /// Sends everything that a relay may lack in a topic.
+    fn refresh(&mut self, now: Time, topic: Topic) {
+        if let Some(marker) = self.logins.as_ref().filter(|it| it.topic == topic).map(Logins::marker) {
+            self.replace(now, (topic, false), MARKER..=MARKER, &[(marker, Vec::new())].into(), |_| {
+                Bytes::new()
+            });
+        }
+        self.send_mail(now, topic);
+        self.events.push_back((topic, RelayEvent::Stale));
     }
 }
 
@@ -213,11 +260,12 @@ impl Relays {
 
     pub(in crate::groups) fn timeout(&mut self, now: Time) {
         for place in 0..self.links.len() {
-            let link = &mut self.links[place];
-            if link.retry_at.take_if(|due| *due <= now).is_some() {
-                let topics = std::mem::take(&mut link.postponed);
-                self.events.extend(topics.into_iter().map(|topic| (topic, RelayEvent::Stale)));
+            if self.links[place].retry_at.take_if(|due| *due <= now).is_some() {
+                for topic in std::mem::take(&mut self.links[place].postponed) {
+                    self.refresh(now, topic);
+                }
             }
+            let link = &mut self.links[place];
             match link.state {
                 _ if link.due_at > now => {}
                 State::Dialling => {}
@@ -278,12 +326,26 @@ impl Relays {
                 self.requests.push_back(frame(conn, &Request::Hello { key, signature }));
             }
             (Ok(Reply::Welcome { held }), State::Greeted(_, nonce)) => {
-                log::info!("herd: connected to a relay at={}", link.address);
+                let at = hosts::shown(link.address);
+                if let Some(logins) = &mut self.logins
+                    && logins.change_if_shared(link.address, &held)
+                {
+                    log::warn!(
+                        "herd: this data folder was copied or restored, so it takes a new key at={at}"
+                    );
+                    link.key = logins.key(link.address);
+                    return self.hang_up(now, conn);
+                }
+                log::info!("herd: connected to a relay at={at}");
                 (link.state, link.due_at, link.backoff) =
                     (State::Up(conn, nonce), now + PING_PERIOD, BACKOFF_MIN);
                 link.items = held.into_iter().map(|item| (item, None)).collect();
                 self.requests.extend(self.topics.values().filter_map(|key| link.subscription(key)));
-                self.events.extend(self.topics.keys().map(|topic| (*topic, RelayEvent::Stale)));
+                let mut topics = self.outbox.topics();
+                topics.extend(self.topics.keys());
+                for topic in topics {
+                    self.refresh(now, topic);
+                }
             }
             (Ok(reply), State::Up(..)) => self.reply(now, place, conn, reply),
             _ => self.hang_up(now, conn),
@@ -292,15 +354,19 @@ impl Relays {
 
     fn reply(&mut self, now: Time, place: usize, conn: Conn, reply: Reply) {
         let link = &mut self.links[place];
+        let relay = (place > 0).then_some(link.address);
         match reply {
             Reply::Mail { topic, bodies, is_page } => {
                 self.requests.extend(is_page.then(|| frame(conn, &Request::Next)));
-                self.events.push_back((topic, RelayEvent::Mail(bodies)));
+                self.events.push_back((topic, RelayEvent::Mail(bodies, relay)));
             }
             Reply::Held { topic, slot } => {
                 if link.forget(topic, slot) {
                     link.items.insert((topic, slot), None);
                     self.events.push_back((topic, RelayEvent::Held));
+                    if slot.is_prerequisite() {
+                        self.send_mail(now, topic);
+                    }
                 }
             }
             Reply::NotHeld { topic, slot, why } => {
@@ -308,7 +374,10 @@ impl Relays {
                     return;
                 }
                 if why == Refusal::Full && link.postponed.is_empty() {
-                    log::warn!("herd: a relay has no room for more mail from this node at={}", link.address);
+                    log::warn!(
+                        "herd: a relay has no room for more mail from this node at={}",
+                        hosts::shown(link.address)
+                    );
                 }
                 link.postpone(topic, now + if why == Refusal::Full { RETRY_FULL } else { RETRY_BUSY });
             }
@@ -316,7 +385,7 @@ impl Relays {
                 self.set_neighbours(place, topic, sessions.into_iter().take(NEIGHBOURS_MAX).collect());
             }
             Reply::Forwarded { topic, is_broadcast: true, body, .. } => {
-                self.events.push_back((topic, RelayEvent::Broadcast(body)));
+                self.events.push_back((topic, RelayEvent::Broadcast(body, relay)));
             }
             Reply::Forwarded { topic, from, body, .. } => {
                 self.events.push_back((topic, RelayEvent::Packet(address_of(place, from), body)));
@@ -337,7 +406,7 @@ impl Relays {
         }
     }
 
-    fn hang_up(&mut self, now: Time, conn: Conn) {
+    pub(in crate::groups) fn hang_up(&mut self, now: Time, conn: Conn) {
         self.closed(now, conn);
         self.requests.push_back(NetworkRequest::HangUp { conn });
     }
@@ -347,7 +416,7 @@ impl Relays {
     fn down(&mut self, now: Time, place: usize) {
         let link = &mut self.links[place];
         if link.up().is_some() {
-            log::info!("herd: lost the connection to a relay at={}", link.address);
+            log::info!("herd: lost the connection to a relay at={}", hosts::shown(link.address));
         }
         (link.state, link.due_at) = (State::Idle, now + link.backoff);
         link.backoff = (link.backoff * 2).min(BACKOFF_MAX);
@@ -374,6 +443,39 @@ impl Link {
         let State::Up(conn, nonce) = self.state else { return None };
         let signature = key.sign(&proof(&nonce, self.key.id()));
         Some(frame(conn, &Request::Subscribe { topic: Topic(key.id()), signature }))
+    }
+
+    fn has_acknowledged(&self, topic: Topic, slot: Slot) -> bool {
+        self.items.get(&(topic, slot)) == Some(&None)
+    }
+
+    fn has_prerequisites(&self, outbox: &Outbox, topic: Topic) -> bool {
+        outbox.prerequisites(topic).all(|slot| self.has_acknowledged(topic, slot))
+    }
+
+    /// The request that uploads an item, unless the relay has the item or cannot take it now.
+    fn put(
+        &mut self,
+        now: Time,
+        topic: Topic,
+        slot: Slot,
+        body: impl FnOnce() -> Bytes,
+    ) -> Option<NetworkRequest> {
+        let conn = self.up().filter(|_| !self.items.contains_key(&(topic, slot)))?;
+        if self.postponed.contains(&topic) || self.unacknowledged_bytes > UNACKNOWLEDGED_BYTES_MAX {
+            self.postpone(topic, now + RETRY_BUSY);
+            return None;
+        }
+        let body = body();
+        self.unacknowledged_bytes += body.len();
+        self.items.insert((topic, slot), Some(body.len()));
+        Some(frame(conn, &Request::Put { topic, slot, body }))
+    }
+
+    /// The request that deletes an item, if the relay has it.
+    fn delete(&mut self, topic: Topic, slot: Slot) -> Option<NetworkRequest> {
+        let conn = self.up()?;
+        self.forget(topic, slot).then(|| frame(conn, &Request::Delete { topic, slot }))
     }
 
     /// Forgets an item, and returns whether it was known.

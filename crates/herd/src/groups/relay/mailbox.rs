@@ -58,7 +58,7 @@ pub(super) const SOURCE_BYTES_MAX: usize = 16 << 20;
 const ALL_BYTES_MAX: usize = 128 << 20;
 pub(super) const AGE_MS_MAX: u64 = 30 * 86_400_000;
 /// The bytes charged for an item in addition to its body. This also bounds the number of items.
-const ITEM_OVERHEAD: usize = 512;
+pub(super) const ITEM_OVERHEAD: usize = 512;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 impl Mailbox {

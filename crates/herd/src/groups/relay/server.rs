@@ -114,6 +114,14 @@ impl Relay {
         items.filter(|item| !self.unsynced.contains(&item.key)).map(|item| &item.body)
     }
 
+    /// Whether a frame is a challenge of this relay. A node that receives one has connected to itself.
+    pub(in crate::groups) fn has_sent(&self, frame: &[u8]) -> bool {
+        let is_own = |nonce| self.sessions.values().any(|session| session.nonce == nonce);
+        // Avoid decoding the frames that are too long to be a challenge.
+        frame.len() < 64
+            && matches!(Reader::copying(frame).read_all(), Ok(Reply::Challenge { nonce }) if is_own(nonce))
+    }
+
     pub(in crate::groups) fn holds(&self, conn: Conn) -> bool {
         self.sessions.contains_key(&conn)
     }

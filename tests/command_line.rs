@@ -110,6 +110,21 @@ fn chat_init_writes_a_private_file_with_a_new_secret_and_replaces_nothing() {
 }
 
 #[test]
+fn a_mistake_in_the_chats_account_settings_is_reported_once_with_its_line() {
+    let folder = temp_dir();
+    let run = |arguments: &[&str]| ovid(arguments).current_dir(folder.path()).run();
+    run(&["chat", "init"]).ok();
+    let path = folder.path().join("nodes.conf");
+    let text = fs::read_to_string(&path).expect("a nodes file");
+    fs::write(&path, text.replace(r#"Min": 8"#, r#"Min": "8""#)).expect("a nodes file");
+    for command in [&["chat", "serve", "--id", "1"][..], &["chat", "status"], &["chat", "admin", "users"]] {
+        let error = run(command);
+        error.fails(2, &["nodes.conf:4:", "accounts.passwordLengthMin: invalid type"]);
+        assert_eq!(error.stderr.matches("invalid type").count(), 1, "{error}");
+    }
+}
+
+#[test]
 fn a_closed_pipe_ends_a_command_quietly() {
     let folder = temp_dir();
     for (line, codes) in [

@@ -1,11 +1,11 @@
-//! Tests the chat's web page: conversations, invitations, blocking and restarts.
+//! Tests the chat's web page: conversations, invitations, blocking, restarts and accounts.
 
 use serde_json::Value;
 
 use crate::server::boxes::Boxes;
 use crate::server::replicated::{MEMBERS, configuration_with, start};
 use crate::support::browser::{Browser, browser};
-use crate::support::{free_ports, localhost, wait_for, wait_until};
+use crate::support::{Run, free_ports, localhost, ovid, wait_for, wait_until};
 
 const ATTRS: &str = r#", "clients": "127.0.0.1:0", "http": "127.0.0.1:0", "group_tag": "east", "password": {"memory_kib": 64, "passes": 1}"#;
 
@@ -156,4 +156,48 @@ fn a_draft_outlasts_a_session_only_for_the_same_user() {
         see(&mut page, "#name", "bob");
         assert_eq!(page.evaluate("document.querySelector('#text').value"), draft);
     }
+}
+
+#[test]
+fn a_user_changes_a_reset_password_and_keeps_the_conversation_with_a_deleted_user() {
+    let (Some(mut ann), Some(mut bob)) = (browser(), browser()) else { return };
+    let agent =
+        format!(r#""s0": {{"type": "messenger", "box": "{{0}}", "attrs": {{"log": "local"{ATTRS}}}}}"#);
+    let mut boxes = Boxes::new(1, &agent);
+    boxes.start(0, &[]);
+    let admin = |words: [&str; 2]| {
+        ovid(&["chat", "admin", "--nodes", "grid.json"]).args(words).current_dir(boxes.folder()).run().ok()
+    };
+    let log_in = |page: &mut Browser, password: &str| {
+        see(page, "#enter", "Password");
+        page.evaluate("document.querySelector('#nick').value = 'ann'");
+        submit(page, "#password", password);
+        see(page, "#own", "ann");
+    };
+    register(&boxes, 0, &mut ann, "ann");
+    let mut reset = String::new();
+    ann.load_after(|_| reset = admin(["reset-password", "ann"]));
+    log_in(&mut ann, reset.trim());
+    press(&mut ann, "#to-password");
+    ann.evaluate(&format!("document.querySelector('#old-password').value = {:?}", reset.trim()));
+    ann.load_after(|ann| submit(ann, "#new-password", "only mine"));
+    log_in(&mut ann, "only mine");
+
+    let write_as_bob = |bob: &mut Browser, text| {
+        register(&boxes, 0, bob, "bob");
+        submit(bob, "#open-name", "ann");
+        see(bob, "#name", "ann");
+        submit(bob, "#text", text);
+    };
+    write_as_bob(&mut bob, "from the first bob");
+    press(&mut ann, "#conversations a[href$=bob]");
+    see(&mut ann, "#messages", "from the first bob");
+    bob.load_after(|_| drop(admin(["delete", "bob"])));
+    write_as_bob(&mut bob, "from the second bob");
+    see(&mut ann, "#remark", "bob is a new user");
+    see(&mut ann, "#messages", "from the second bob");
+    assert!(!ann.text("#messages").contains("first"));
+    press(&mut ann, "#conversations a[href*='bob~']");
+    see(&mut ann, "#messages", "from the first bob");
+    assert!(!ann.text("#messages").contains("second"));
 }

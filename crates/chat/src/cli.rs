@@ -9,6 +9,7 @@ mod export;
 mod import;
 mod init;
 mod members;
+mod nodes_file;
 mod passwords;
 mod serve;
 mod server;

@@ -76,6 +76,7 @@ use self::operator::Operator;
 pub(crate) use self::operator::{AdminStatus, UserStatus};
 pub use self::record::{ClientInstance, Command, Imported, Origin, Record, Target};
 use self::settings::Settings;
+pub(crate) use self::settings::check_accounts;
 pub(crate) use self::state::BLOCKED_MAX;
 pub use self::state::{
     Conversation, ConversationId, Effect, GroupChange, Home, Kind, Limits, MessageNumber, Messages, Outcome,

@@ -1,12 +1,14 @@
 //! Dispatches the commands of an IRC client. Most commands become requests to the chat [`Service`], while
 //! queries are answered immediately.
 
+use ovid_agent::Secret;
+
 use super::caps::Cap;
 use super::client::{Client, Stage};
 use super::extensions::Action;
 use super::limits::{CHANGES_MAX, REALNAME_BYTES_MAX, TARGETS_MAX, TEXT_BYTES_MAX};
 use super::service::{Kind, ModeChange, Moment, Request, Rules, Service, Tags};
-use crate::wire::{Line, Reply, beginning};
+use crate::wire::{Line, Reply, beginning, unescaped};
 
 impl Client {
     pub(super) fn command(&mut self, at: Moment, line: &Line<'_>, service: &dyn Service) {
@@ -39,6 +41,7 @@ impl Client {
                 self.requests.push_back(Request::Away(why));
             }
             "SILENCE" => self.silence(line, service),
+            "PASSWORD" if service.overview(self.conn).changes_password => self.change_password(line, rules),
             "SETNAME" if !rules.without.contains(&Cap::Setname) => match line.params.first() {
                 None => self.needs_more(rules, "SETNAME"),
                 Some(name) if name.is_empty() || name.len() > REALNAME_BYTES_MAX => {
@@ -209,6 +212,16 @@ impl Client {
             let nick = nick.strip_suffix("!*@*").unwrap_or(nick).to_owned();
             self.actions.push_back(Action::Block { nick, yes: !mask.starts_with('-') });
         }
+    }
+
+    /// `PASSWORD old :new`. Only the last parameter can have spaces, so `old` is escaped like a tag's value.
+    fn change_password(&mut self, line: &Line<'_>, rules: &Rules) {
+        let [old, new] = line.params[..] else {
+            let usage = "Use PASSWORD old :new. In the old password, write \\s for a space and \\\\ for \\";
+            return self.numeric(rules, 461, &["PASSWORD"], usage);
+        };
+        let [old, new] = [&*unescaped(old), new].map(|text| Secret(text.to_owned().into()));
+        self.actions.push_back(Action::ChangePassword { old, new });
     }
 
     fn mode(&mut self, line: &Line<'_>, service: &dyn Service) {

@@ -31,6 +31,11 @@ pub enum Action {
         nick: String,
         yes: bool,
     },
+    /// Changes the password of the user's account. On success, a web client's session ends.
+    ChangePassword {
+        old: Secret,
+        new: Secret,
+    },
 }
 
 /// Who can create an account.
@@ -79,4 +84,6 @@ pub struct Overview {
     pub founds: bool,
     /// Whether the service supports [`Action::NewInvitation`].
     pub writes_invitations: bool,
+    /// Whether the service supports [`Action::ChangePassword`].
+    pub changes_password: bool,
 }

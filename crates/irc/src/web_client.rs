@@ -354,6 +354,8 @@ impl WebFrontEnd {
                     session.note_posted(id, response.clone());
                 }
             }
+            // A stolen cookie names this same session, so the new password must end it too.
+            Answer::PasswordChanged if is_done => self.end(at, conn, "The password was changed", service),
             // The login failed or the client has disconnected, so nobody will receive the token. End the
             // unusable session.
             Answer::Session { .. } if has_left || !is_done => {

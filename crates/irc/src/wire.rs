@@ -192,7 +192,7 @@ fn escape(value: &str, out: &mut String) {
     }
 }
 
-fn unescaped(value: &str) -> Cow<'_, str> {
+pub(crate) fn unescaped(value: &str) -> Cow<'_, str> {
     if !value.contains('\\') {
         return Cow::Borrowed(value);
     }

@@ -86,6 +86,18 @@ fn an_admin_invites_resets_and_deletes_while_a_server_is_down() {
 }
 
 #[test]
+fn an_admin_command_without_a_majority_says_so() {
+    let mut nodes = start("east", 3, json!({}));
+    let file = nodes.write();
+    admin(&file, &["users"]).ok();
+    nodes.kill(1);
+    nodes.kill(2);
+    let refusal = admin(&file, &["users"]);
+    refusal.fails(2, &["nothing was changed", "no majority"]);
+    assert!(!refusal.stderr.contains("does not answer"), "the first timeout ends the command: {refusal}");
+}
+
+#[test]
 fn bans_and_blocks_survive_a_restart_an_export_and_an_import_into_a_sharded_chat() {
     let mut nodes = start("east", 1, json!({}));
     let (file, at) = (nodes.write(), nodes.at(0));

@@ -20,7 +20,7 @@ use ovid_agent::sorted::SortedMap;
 use ovid_grid::grid::control::{self, Control, ControlError, Status};
 use ovid_grid::grid::{read_as, shell_quote, show, table};
 use ovid_grid::nodes::{ServeOptions, configuration_of};
-use ovid_server::config::{AgentId, Configuration, Nodes, NodesFile, read_nodes_file};
+use ovid_server::config::{AgentId, Configuration, Nodes, NodesFile};
 
 use super::serve::serve_also;
 use crate::service::{ARCHIVE_STATUS, CLASS_CLIENT_SERVED, IRC_SERVED, PAGE_SERVED};
@@ -154,7 +154,7 @@ fn succeed(line: &str) -> anyhow::Result<ExitCode> {
 impl Cluster {
     /// Reads the nodes file and queries every server that can be reached.
     fn ask(file: &Path, registry: &Registry) -> anyhow::Result<Self> {
-        let nodes = read_as(file, read_nodes_file)?;
+        let nodes = read_as(file, super::nodes_file::read)?;
         let mut configuration = configuration_of(file, &nodes, ServeOptions::default(), registry)?;
         let asked: SortedMap<_, _> = control::status_of_all(&configuration).into_iter().collect();
         // `Cluster::reload` may later send this configuration to the servers. Build it with the options that

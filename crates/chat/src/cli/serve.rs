@@ -12,7 +12,7 @@ use ovid_agent::Registry;
 use ovid_grid::grid::{RunArgs, read_as, run_box};
 use ovid_grid::nodes::{ServeOptions, address_of, configuration_of, resolve_all};
 use ovid_server::cli::names::resolve_own_address;
-use ovid_server::config::{AgentId, Configuration, Nodes, read_nodes_file};
+use ovid_server::config::{AgentId, Configuration, Nodes};
 
 #[derive(Debug, Args)]
 pub struct ServeArgs {
@@ -50,7 +50,7 @@ pub struct ServeArgs {
 
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     ovid_server::cli::start_log(args.verbose);
-    let nodes = read_as(&args.nodes, read_nodes_file)?;
+    let nodes = read_as(&args.nodes, super::nodes_file::read)?;
     let Some(own) = nodes.nodes.iter().find(|node| node.id == args.id) else {
         let known: Vec<&str> = nodes.nodes.iter().map(|node| node.id.as_str()).collect();
         bail!("{} names no server {:?}; it names {}", args.nodes.display(), args.id, known.join(", "));

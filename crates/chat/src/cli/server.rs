@@ -11,16 +11,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use ovid_agent::Registry;
 use ovid_agent::codec::Encoded as _;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
+use ovid_agent::{LogStatus, Registry};
 use ovid_grid::grid::control::{Control, ControlError};
 use ovid_grid::grid::read_running;
 use ovid_server::config::{AgentId, Configuration};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::export::remark;
+use super::nodes_file;
 use crate::service::AccessCommand;
 use crate::service::file_import::{Destination, Part};
 
@@ -36,9 +38,22 @@ pub(super) struct Server {
     control: Option<Control>,
 }
 
+/// The part of a box's status that describes its agents' logs.
+#[derive(Deserialize)]
+struct Logs {
+    agents: Vec<AgentLog>,
+}
+
+#[derive(Deserialize)]
+struct AgentLog {
+    id: String,
+    log: Option<LogStatus>,
+}
+
 impl Server {
     pub(super) fn connect(file: &Path, only: Option<&str>, registry: &Registry) -> anyhow::Result<Self> {
-        let configuration = read_running(file, registry)?;
+        let configuration =
+            read_running(file, registry).map_err(|error| nodes_file::explained(file, error))?;
         let all = configuration.agents.iter().filter(|(id, entry)| {
             [CHAT, CHAT_FRONT].contains(&entry.kind.as_str())
                 && !entry.is_standby(id)
@@ -122,7 +137,8 @@ impl Server {
 
     /// Submits an admin's command, and waits until it is committed and applied.
     pub(super) fn administer(&mut self, command: &AccessCommand) -> anyhow::Result<()> {
-        self.ask(&format!("admin apply {}", BASE64_STANDARD.encode(command.encoded()))).map(drop)
+        let line = format!("admin apply {}", BASE64_STANDARD.encode(command.encoded()));
+        self.ask_unless(&line, Self::lacks_majority).map(drop)
     }
 
     /// Submits a part of the import, and waits until it is committed and applied.
@@ -139,8 +155,37 @@ impl Server {
         serde_json::from_str(&self.ask(line)?).context(INVALID_RESPONSE)
     }
 
-    /// Retries a command until a server responds. All commands are idempotent.
+    /// Whether each server that answers reports a log without a majority, after a command has failed for
+    /// `waited`. A server that is frozen still counts as reachable, so a long time without a leader counts too.
+    fn lacks_majority(&self, waited: Duration) -> bool {
+        let is_stuck = |log: &LogStatus| {
+            let voters = log.members.iter().filter(|member| member.votes);
+            let (reachable, all) = (voters.clone().filter(|voter| voter.reachable).count(), voters.count());
+            all > 0 && (reachable <= all / 2 || (log.leader.is_none() && waited >= CONFIRM_TIMEOUT))
+        };
+        let service = |id: &AgentId| Some(self.configuration.agents.get(id)?.part()?.service);
+        let is_cut_off = |agent: &AgentId| {
+            let mut control =
+                Control::connect(&self.configuration, self.configuration.agents[agent].on).ok()?;
+            let Logs { agents } = serde_json::from_str(&control.ask("status").ok()?).ok()?;
+            let is_own =
+                |id: AgentId| id == *agent || service(&id).is_some_and(|it| Some(it) == service(agent));
+            let own = agents.iter().filter(|it| it.id.parse().is_ok_and(is_own));
+            Some(own.filter_map(|it| it.log.as_ref()).any(is_stuck))
+        };
+        waited >= MAJORITY_TIMEOUT && self.agents.iter().filter_map(is_cut_off).min() == Some(true)
+    }
+
     fn ask(&mut self, line: &str) -> anyhow::Result<String> {
+        self.ask_unless(line, |_, _| false)
+    }
+
+    /// Retries a command until a server responds or `lacks_majority` holds. All commands are idempotent.
+    fn ask_unless(
+        &mut self,
+        line: &str,
+        lacks_majority: fn(&Self, Duration) -> bool,
+    ) -> anyhow::Result<String> {
         let (start, mut is_reported) = (Instant::now(), false);
         loop {
             let agent = self.agents.front().context("no server is left")?;
@@ -155,6 +200,11 @@ impl Server {
                 }
                 Err(ControlError::Refused(why)) if why.starts_with("refused ") => {
                     bail!(Refusal(why.replacen("refused ", "", 1)))
+                }
+                Err(_) if lacks_majority(self, start.elapsed()) => {
+                    bail!(
+                        "the chat has no majority: start more of its servers, which `ovid chat status` lists"
+                    )
                 }
                 // The log's feature level is too low for the command. Keep retrying, because the level rises
                 // about a second after the last server has started.
@@ -180,6 +230,8 @@ fn attach(configuration: &Configuration, agent: &AgentId) -> Result<Control, Con
 }
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the servers of a chat that has just started may take to connect.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const INVALID_RESPONSE: &str = "cannot parse the server's response";

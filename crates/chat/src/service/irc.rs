@@ -14,6 +14,7 @@
 //! display, so unread messages are not pushed to them. And leaving a channel removes the user from the group.
 
 mod access;
+mod former;
 mod login;
 mod names;
 mod requests;
@@ -258,6 +259,7 @@ fn rules(group_tag: &str) -> Rules {
         "/join #name creates a private group or accepts an invitation to it, and /invite invites someone.",
         "/list shows your groups. /quote SILENCE +name blocks a user, and -name unblocks them.",
         "/part hides a group until you join it again. To leave it permanently, /kick yourself.",
+        "/quote PASSWORD old :new changes your password.",
     ];
     Rules {
         server: format!("{}.chat", names::short_tag(group_tag)).into(),

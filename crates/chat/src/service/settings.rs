@@ -91,10 +91,7 @@ impl Settings {
             return Err(Mistake::in_attr("password", what));
         }
         let accounts: AccountSettings = setup.attr_or("accounts", AccountSettings::default())?;
-        if accounts.password_length_min > PASSWORD_LENGTH_MIN_LIMIT {
-            let what = format!("password_length_min: expected at most {PASSWORD_LENGTH_MIN_LIMIT}");
-            return Err(Mistake::in_attr("accounts", what));
-        }
+        check_limit(accounts).map_err(|what| Mistake::in_attr("accounts", what))?;
         let tls = setup.attr_or("tls", false)?;
         let attr: LimitsAttr = setup.attr_or("limits", LimitsAttr::default())?;
         let clusters = ClusterSettings::configure(setup, &own, tls)?;
@@ -118,6 +115,18 @@ impl Settings {
             calendar: setup.calendar(),
         })
     }
+}
+
+/// Validates a value of the attribute `accounts`.
+pub(crate) fn check_accounts(accounts: serde_json::Value) -> Result<(), String> {
+    check_limit(serde_json::from_value(accounts).map_err(|error| error.to_string())?)
+}
+
+fn check_limit(accounts: AccountSettings) -> Result<(), String> {
+    if accounts.password_length_min > PASSWORD_LENGTH_MIN_LIMIT {
+        return Err(format!("password_length_min: expected at most {PASSWORD_LENGTH_MIN_LIMIT}"));
+    }
+    Ok(())
 }
 
 /// Fails unless the agent's log can store rows.

@@ -35,6 +35,8 @@ pub(super) enum Answer {
     },
     /// The current state of the session's user.
     Own,
+    /// Like `Own`, but the session ends.
+    PasswordChanged,
     Channel(String),
     /// The channel that was joined with this name or invitation.
     Joined(String),
@@ -106,7 +108,7 @@ impl Job {
                 let credential = resumed.clone().or_else(|| service.credential(client));
                 cookie.set(HttpResponse::json(&session).with_status(201), token, credential.as_ref())
             }
-            Answer::Own => HttpResponse::json(&own(client, nick, service)),
+            Answer::Own | Answer::PasswordChanged => HttpResponse::json(&own(client, nick, service)),
             Answer::Channel(name) => channel(client, name, service),
             Answer::Joined(name) => self.joined(client, nick, name, service),
             Answer::Channels => channels(client, service),

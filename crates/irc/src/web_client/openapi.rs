@@ -90,8 +90,8 @@ fn service() {}
 ))]
 fn enter() {}
 
-/// Change your nickname or away status.
-#[utoipa::path(patch, path = "/v1/session", request_body = OwnChanges, responses((status = 200, body = PersonView)))]
+/// Change your nickname, away status or password.
+#[utoipa::path(patch, path = "/v1/session", request_body = OwnChanges, responses((status = 200, body = PersonView), (status = 400, body = ErrorView), (status = 403, description = "The old password is wrong", body = ErrorView)))]
 fn change() {}
 
 /// End the session.

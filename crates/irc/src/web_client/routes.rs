@@ -100,11 +100,15 @@ pub(super) struct NewTopic {
 }
 
 /// Changes to your own user.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct OwnChanges {
     pub(super) nick: Option<String>,
     /// Your away message. An empty text marks you as back.
     pub(super) away: Option<String>,
+    /// Your new password. Send it with `old_password` and no other field. It ends all your sessions.
+    pub(super) password: Option<String>,
+    pub(super) old_password: Option<String>,
 }
 
 impl NewSession {
@@ -352,7 +356,15 @@ fn search(at: Moment, request: &HttpRequest, service: &dyn Service) -> Result<Pl
 }
 
 fn change_own(request: &HttpRequest, service: &dyn Service) -> Result<Plan, HttpResponse> {
-    let OwnChanges { nick, away } = request.json()?;
+    let OwnChanges { nick, away, password, old_password } = request.json()?;
+    if password.is_some() || old_password.is_some() {
+        let (Some(old), Some(new), None, None) = (old_password, password, nick, away) else {
+            let why = "to change the password, send `password` and `old_password`, and no other field";
+            return Err(HttpResponse::error(400, why));
+        };
+        let (old, new) = (Secret(old.into()), Secret(new.into()));
+        return Ok(Plan::Act(Action::ChangePassword { old, new }, Answer::PasswordChanged));
+    }
     let nick = nick.map(|nick| valid_nick(&nick, service).map(|()| Request::Nick(nick))).transpose()?;
     let away = away.map(|why| words(&why)).transpose()?;
     let away = away.map(|why| Request::Away(Some(why).filter(|why| !why.is_empty())));

@@ -307,9 +307,11 @@ fn a_service_without_the_optional_actions_refuses_them() {
         ("PUT", "/v1/people/bob/block", Value::Null),
         ("POST", "/v1/channels", json!({ "name": "family" })),
         ("POST", "/v1/channels/tea/invitations", Value::Null),
+        ("PATCH", "/v1/session", json!({ "password": "new", "old_password": "old" })),
         ("POST", "/v1/session", json!({ "resume": true })),
     ] {
         assert_eq!(lab.ask(&ann, method, target, &body).0, 403, "{target}");
     }
     assert!(lab.say(bob, "SILENCE +ann")[0].contains(" 421 bob SILENCE "));
+    assert!(lab.say(bob, "PASSWORD old new")[0].contains(" 421 bob PASSWORD "));
 }

@@ -49,6 +49,8 @@ pub(super) struct OverviewView {
     founds: bool,
     /// Whether you can create shareable invitations.
     writes_invitations: bool,
+    /// Whether you can change your password.
+    changes_password: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -140,7 +142,15 @@ pub(super) struct ConversationView {
 
 impl OverviewView {
     pub(super) fn of(overview: Overview) -> Self {
-        let Overview { connection, guide, invitations, blocked, founds, writes_invitations } = overview;
+        let Overview {
+            connection,
+            guide,
+            invitations,
+            blocked,
+            founds,
+            writes_invitations,
+            changes_password,
+        } = overview;
         let invitations = invitations
             .iter()
             .map(|(channel, by)| InvitationView { channel: channel.to_string(), by: by.to_string() });
@@ -151,6 +161,7 @@ impl OverviewView {
             blocked: blocked.map(|nicks| nicks.iter().map(ToString::to_string).collect()),
             founds,
             writes_invitations,
+            changes_password,
         }
     }
 }

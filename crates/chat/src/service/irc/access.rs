@@ -16,6 +16,7 @@ impl Chat<'_, '_> {
     pub(super) fn perform(&mut self, client: Conn, action: Action, events: &mut Events) -> Progress {
         match action {
             Action::Resume { credential } => return self.resume(client, &credential, events),
+            Action::ChangePassword { old, new } => return self.change_password(client, &old, &new),
             Action::Block { nick, yes } => return self.block(client, nick, yes),
             Action::Found { channel }
                 if Names::of(client).find_group(self.turn.state, &channel).is_some() =>
@@ -38,7 +39,7 @@ impl Chat<'_, '_> {
         overview.invitations = invitations.collect();
         overview.blocked =
             Some(state.blocked(user).map(|name| Arc::from(names.nick_of(name, None))).collect());
-        overview.founds = true;
+        (overview.founds, overview.changes_password) = (true, true);
         overview
     }
 

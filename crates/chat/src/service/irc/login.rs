@@ -1,4 +1,4 @@
-//! Registers and logs in IRC and web clients.
+//! Registers and logs in IRC and web clients, and changes their passwords.
 
 use bytes::Bytes;
 use ovid_agent::{Conn, Secret};
@@ -8,7 +8,7 @@ use super::super::Place as Position;
 use super::Chat;
 use super::names::Names;
 use super::session::{Numbers, Pending};
-use crate::proto::{Login, Position as ProtoPosition, Route, User, route, user};
+use crate::proto::{Login, PasswordChange, Position as ProtoPosition, Route, User, route, user};
 
 const NO_ACCOUNT: &str = "Log in by SASL or with a server password. For a new user, put register: before the \
     password, or invite:CODE: if you have an invitation code";
@@ -101,6 +101,12 @@ impl Chat<'_, '_> {
             self.log_in(client, name, &password, None, user::Action::Access, Pending::Enter);
         }
         Progress::Later
+    }
+
+    pub(super) fn change_password(&mut self, client: Conn, old: &Secret, new: &Secret) -> Progress {
+        let [old, new] = [old, new].map(|password| String::from_utf8_lossy(&password.0).into_owned());
+        let password_change = Some(PasswordChange { old, new });
+        self.ask(client, Route { password_change, ..Route::default() }, Pending::ChangePassword)
     }
 
     /// The credential that the web page keeps in its cookie: the user's name and log-in token. A ban or a

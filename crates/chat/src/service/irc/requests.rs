@@ -11,6 +11,7 @@ use super::super::{
     Conversation, ConversationId, Kind as ChatKind, Place as Position, ReadRequest, Sequence,
 };
 use super::Chat;
+use super::former::FORMER_MARK;
 use super::names::Names;
 use super::session::Pending;
 use crate::proto::{Group, Message, MessagesRequest, Route, group, message, messages_request, route, user};
@@ -207,6 +208,9 @@ impl Chat<'_, '_> {
                 return Progress::Done;
             };
             (name.to_string(), self.channel_name(client, id).unwrap_or_default())
+        } else if to.contains(FORMER_MARK) {
+            events.numeric(401, &[to], "This user was deleted");
+            return Progress::Done;
         } else {
             // Send the message even if the recipient is unknown here, because they may exist in another
             // cluster.

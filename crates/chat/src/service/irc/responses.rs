@@ -103,6 +103,7 @@ impl Chat<'_, '_> {
                     self.show_group(client, id, events);
                 }
             }
+            Pending::ChangePassword => events.reply(Event::Remark("Your password is changed".to_owned())),
             Pending::Search => self.found(client, route, events),
             Pending::Change { answer: Some(answer), .. } => events.reply(answer),
             Pending::Change { .. } | Pending::History { .. } => {}
@@ -172,6 +173,9 @@ impl Chat<'_, '_> {
                 self.acknowledge(client, vec![place]);
             }
         }
+        if let Some(place) = place {
+            self.report_new_owner(client, place, events);
+        }
         let Some(from) = self.user(client).and_then(|user| self.person(client, user)) else { return };
         let stamp = Stamp { id: place.map(id_of), time_ms: time_ms.unwrap_or(self.turn.unix_ms) };
         let other = if is_channel { None } else { Names::of(client).find_user(self.turn.state, &to) };
@@ -213,6 +217,7 @@ impl Chat<'_, '_> {
                     if self.sessions.get_mut(&client).is_some_and(|session| session.receives(place))
                         && let Some(said) = self.said(client, &message)
                     {
+                        self.report_new_owner(client, place, events);
                         events.send([client], Event::Said(said));
                     }
                 }
@@ -294,16 +299,24 @@ impl Chat<'_, '_> {
     pub(super) fn said(&self, client: Conn, message: &Message) -> Option<Arc<Said>> {
         let cluster = message.cluster.as_deref();
         let own = &self.sessions.get(&client)?.user.as_ref()?.1;
-        let from = match cluster {
-            Some(_) => Arc::new(self.named(client, &message.sender_id, cluster)),
-            None => self.by_name(client, &message.sender_id),
+        let former = message.position.and_then(|at| self.former_nick(client, Place::from(at).conversation));
+        let is_own = message.sender_id == **own;
+        let from = match (cluster, &former) {
+            (Some(_), _) => Arc::new(self.named(client, &message.sender_id, cluster)),
+            (None, Some(nick)) if !is_own => {
+                let person = self.named(client, &message.sender_id, None);
+                Arc::new(Person { nick: nick.as_str().into(), account: None, ..person })
+            }
+            (None, _) => self.by_name(client, &message.sender_id),
         };
         let names = Names::of(client);
         let to = match message.r#type() {
             message::Type::Group => names.channel_of(&message.receiver_id, cluster),
             // A direct message from another cluster is always addressed to the client's own user.
             message::Type::Single if cluster.is_some() => names.nick_of(own, None),
-            message::Type::Single => names.nick_of(&message.receiver_id, None),
+            message::Type::Single => {
+                former.filter(|_| is_own).unwrap_or_else(|| names.nick_of(&message.receiver_id, None))
+            }
         };
         // Replace the CTCP delimiter, so that another user's text cannot be interpreted as a CTCP command.
         let text = message.payload.replace('\u{1}', " ");
@@ -336,6 +349,15 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         // Report any other error as temporary. For example, the server may have just started and not found
         // the leader yet.
         Pending::Resume => events.numeric(437, &["*"], &why),
+        Pending::ChangePassword if code == ErrorCode::WrongPassword => {
+            events.numeric(464, &[], "The current password is wrong");
+        }
+        Pending::ChangePassword if code == ErrorCode::Forbidden => events.numeric(484, &[], &why),
+        Pending::ChangePassword => {
+            let code =
+                if code == ErrorCode::Invalid { "UNACCEPTABLE_PASSWORD" } else { "TEMPORARILY_UNAVAILABLE" };
+            events.reply(Event::Fail { command: "PASSWORD", code, about: Vec::new(), text: why });
+        }
         Pending::Say { to, is_channel, .. } => {
             let number = match code {
                 // Web clients get the numeric reply 437, which makes the web page tell the user that the

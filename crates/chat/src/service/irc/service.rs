@@ -80,7 +80,11 @@ impl Chat<'_, '_> {
         }
         let (state, user) = (self.turn.state, self.user(client)?);
         let other = Names::of(client).find_user(state, target);
-        other.and_then(|other| state.direct(user, other)).or_else(|| {
+        let direct = match other {
+            Some(other) => state.direct(user, other),
+            None => self.latest_former(client, target),
+        };
+        direct.or_else(|| {
             let is_match = |name: String| name.eq_ignore_ascii_case(target);
             state.conversations_of(user).find(|id| self.place_name(client, *id).is_some_and(is_match))
         })
@@ -91,6 +95,7 @@ impl Chat<'_, '_> {
         let state = self.turn.state;
         self.channel_name(client, id).or_else(|| match state.conversation(id)?.kind() {
             Kind::Foreign { cluster, name, .. } => Some(Names::of(client).nick_of(name, Some(cluster))),
+            Kind::Former { .. } => self.former_nick(client, id),
             _ => Some(Names::of(client).nick_of(&state.name_of(id, self.user(client)?)?, None)),
         })
     }

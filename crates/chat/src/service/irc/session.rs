@@ -56,6 +56,7 @@ pub(super) enum Pending {
         name: String,
         password: Secret,
     },
+    ChangePassword,
     Say {
         to: Arc<str>,
         is_channel: bool,

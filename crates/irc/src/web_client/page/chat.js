@@ -170,7 +170,7 @@ function showPeople() {
   const isOperator = members.some(({ nick, operator }) => operator && isOwn(nick));
   const create = ({ nick }) => {
     const remove = make("button", { type: "button", title: `Remove ${nick}`, ariaLabel: `Remove ${nick}` }, "✕");
-    remove.addEventListener("click", () => attempt(() => ask("DELETE", `${pathOf(open.name)}/members/${encodeURIComponent(nick)}`)).then(loadWho));
+    remove.addEventListener("click", () => removeMember(chat.open.name, nick));
     return make("li", {}, make("a", { href: addressOf(nick) }, faceOf(nick), make("span", { className: "name" }, nick), make("small")), remove);
   };
   const sorted = [...members].sort((one, other) => other.online - one.online || byName(({ nick }) => nick)(one, other));
@@ -223,6 +223,12 @@ async function openName(name) {
   if (location.hash === addressOf(name)) await followAddress();
   else location.hash = addressOf(name);
   return true;
+}
+
+async function removeMember(channel, nick) {
+  // A removal closes all invitations.
+  if (await attempt(() => ask("DELETE", `${pathOf(channel)}/members/${encodeURIComponent(nick)}`))) byId("invitation").hidden = true;
+  loadWho();
 }
 
 async function leave() {
@@ -314,6 +320,7 @@ const listeners = {
     changed(channel);
   },
   async left({ nick, channel, by }) {
+    if (by && chat.open?.name === channel) byId("invitation").hidden = true;
     if (channel && isOwn(nick)) {
       if (by) remark(`${by} has removed you from ${channel}.`);
       await attempt(loadConversations);
@@ -367,7 +374,15 @@ const listeners = {
     conversationOf(conversation).unread = 0;
     show();
   },
-  remark: ({ text }) => remark(text),
+  async remark({ text }) {
+    remark(text);
+    // The remark may say that a nickname has a new owner, whose conversation is not the one that is loaded.
+    const loaded = [...chat.conversations.values()].filter(({ name, messages }) => messages && !isChannel(name));
+    for (const conversation of loaded) conversation.messages = null;
+    await attempt(loadConversations);
+    if (loaded.includes(chat.open)) await attempt(() => loadMessages(chat.open));
+    show();
+  },
   beat() {},
   ended: () => begin(),
 };

@@ -1,4 +1,4 @@
-// Logging in and out.
+// Logging in and out, and changing the password.
 
 const RESUME_RETRY_MS = 1000;
 
@@ -74,7 +74,21 @@ async function logOut() {
   else remark(`You are still logged in: ${error.message}`);
 }
 
+function togglePasswordForm() {
+  const form = byId("change-password");
+  form.hidden = !form.hidden;
+  byId("to-password").ariaExpanded = String(!form.hidden);
+  // Password managers need to know the account.
+  byId("account").value = chat.own;
+  byId("old-password").focus();
+}
+
+/** On success the server ends the session, and the page asks for the new password. */
+const changePassword = () => ask("PATCH", "session", { old_password: byId("old-password").value, password: byId("new-password").value });
+
 function listenToLogin() {
+  byId("to-password").addEventListener("click", togglePasswordForm);
+  onSubmit("change-password", () => attempt(changePassword));
   onSubmit("enter", () => {
     const valueOf = (id) => byId(id).value || null;
     const [nick, invitation] = [byId("nick").value.trim(), byId("code").value.trim()];

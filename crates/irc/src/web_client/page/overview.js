@@ -10,13 +10,14 @@ async function loadOverview() {
 }
 
 function showOverview() {
-  const { open, search, overview: { connection, guide, invitations, blocked, founds, writes_invitations } } = chat;
+  const { open, search, overview: { connection, guide, invitations, blocked, founds, writes_invitations, changes_password } } = chat;
   byId("node").hidden = !connection;
   if (connection) setState(byId("node"), connection.connected ? "good" : "warn", connection.text);
   // A phone has no room for the second pane, so it shows the guide in the list.
   showGuide(byId("guide"), open || search ? [] : guide);
   showGuide(byId("side-guide"), guide);
   byId("new-group").hidden = !founds;
+  byId("to-password").hidden = !changes_password;
   if (writes_invitations) byId("open-name").placeholder = "#group or invitation";
   byId("to-invite").hidden = !open?.channel;
   byId("new-invitation").hidden = !writes_invitations || !open?.channel?.by_invitation;

@@ -262,3 +262,74 @@ fn a_web_client_registers_with_an_invitation_code() {
         assert_eq!(log_in(&mut cluster, 0, &body).err(), error, "{invitation}");
     }
 }
+
+#[test]
+fn web_and_irc_clients_change_a_password_that_an_admin_has_reset() {
+    let mut cluster = TestCluster::with(2, WEB);
+    register(&mut cluster, 0, "ann");
+    cluster
+        .admin(AccessCommand::ResetPassword { user: cluster.user_id("ann"), hash: "hash of reset".into() });
+    let enter =
+        |cluster: &mut _, password| log_in(cluster, 0, &json!({ "nick": "ann", "password": password }));
+    let [ann, other] = [(); 2].map(|()| enter(&mut cluster, "reset").expect("a log-in"));
+    for (body, status) in [
+        (json!({ "password": "my own" }), 400),
+        (json!({ "pasword": "my own" }), 400),
+        (json!({ "password": "my own", "old_password": "reset", "away": "lunch" }), 400),
+        (json!({ "password": "", "old_password": "reset" }), 400),
+        (json!({ "password": "my own", "old_password": "wrong" }), 403),
+        (json!({ "password": "my own", "old_password": "reset" }), 200),
+    ] {
+        assert_eq!(ann.ask(&mut cluster, "PATCH", "/v1/session", &body).0, status, "{body}");
+    }
+    for session in [ann, other] {
+        assert_eq!(session.ask(&mut cluster, "GET", "/v1/channels", &Value::Null).0, 401);
+    }
+    assert_eq!(enter(&mut cluster, "reset").err(), Some(403));
+
+    let irc = cluster.connect_irc(1);
+    cluster.irc(irc, "PASS :my own\nNICK ann\nUSER ann 0 * :x");
+    for (line, reply) in [
+        ("PASSWORD my own new", " 461 "),
+        ("PASSWORD wrong :a third", " 464 "),
+        (r"PASSWORD my\sown :a third", "Your password is changed"),
+    ] {
+        let lines = cluster.irc(irc, line);
+        assert!(lines.iter().any(|line| line.contains(reply)), "{line}: {lines:?}");
+    }
+    assert_eq!(
+        [enter(&mut cluster, "a third").err(), enter(&mut cluster, "my own").err()],
+        [None, Some(403)]
+    );
+}
+
+#[test]
+fn the_conversations_with_a_deleted_user_and_with_the_new_owner_of_the_name_stay_apart() {
+    let mut cluster = TestCluster::with(1, WEB);
+    let ann = register(&mut cluster, 0, "ann");
+    let irc = cluster.connect_irc(0);
+    cluster.irc(irc, "PASS sesame\nNICK ann\nUSER ann 0 * :x");
+    let say = |cluster: &mut _, to: &str| {
+        ann.ask(cluster, "POST", &format!("/v1/people/{to}/messages"), &json!({ "text": "hello" })).0
+    };
+    let old = cluster.user(0, "bob");
+    cluster.ask(old, post("ann", "first bob", None));
+    assert_eq!(say(&mut cluster, "bob"), 201);
+    cluster.admin(AccessCommand::Delete { user: cluster.user_id("bob") });
+    assert_eq!(ann.texts(&mut cluster, "/v1/people/bob/messages"), ["first bob", "hello"]);
+    let new = cluster.user(0, "bob");
+    cluster.ask(new, post("ann", "second bob", None));
+
+    let listed = ann.get(&mut cluster, "/v1/conversations");
+    assert_eq!([&listed[0]["name"], &listed[1]["name"]], ["bob", "bob~1"]);
+    assert_eq!(ann.texts(&mut cluster, "/v1/people/bob/messages"), ["second bob"]);
+    let old = ann.get(&mut cluster, "/v1/people/bob~1/messages")["messages"].take();
+    assert_eq!([&old[0]["text"], &old[0]["from"], &old[1]["to"]], ["first bob", "bob~1", "bob~1"]);
+    assert_eq!(say(&mut cluster, "bob~1"), 404);
+    let lines = cluster.irc(irc, "");
+    assert_eq!(
+        lines.iter().filter(|line| line.ends_with("the deleted bob is bob~1")).count(),
+        1,
+        "{lines:?}"
+    );
+}

@@ -20,7 +20,7 @@ import time
 from pathlib import Path
 
 from machines import Machines, run_in_namespaces, wait
-from overlay import Failed, host, ip
+from overlay import NETWORK, Failed, host, ip
 
 # Machines 1 and 2 are the routers of the two homes.
 HUB, ANN, BEN = 0, 3, 4
@@ -131,11 +131,38 @@ def search_hub(homes: Homes) -> None:
             raise Failed(f"the relay's {place} has plaintext")
 
 
+def follow_name(homes: Homes) -> None:
+    """The hub's name does not exist at first, and later gets another address."""
+    hosts, machines = Path("hosts"), homes.machines
+    for name, text in (("hosts", ""), ("nsswitch.conf", "hosts: files\n")):
+        Path(name).write_text(text)
+        # The test has its own mount namespace.
+        subprocess.run(["mount", "--bind", name, f"/etc/{name}"], check=True)
+    homes.kill(ANN)
+    homes.nodes[ANN] = machines.start(ANN, "herd --data ann --join hub.test")
+    homes.expect(ANN, "status", "groups=")
+    hosts.write_text(f"{host(HUB)} hub.test\n")
+    homes.expect(ANN, "status", "with 1 relay")
+    homes.kill(HUB)
+    if not wait(lambda: "with 1 relay" not in homes.run(ANN, "status")):
+        raise Failed("the node does not notice that its relay is gone")
+    moved = f"{NETWORK}99"
+    ip("-n", f"server{HUB}", "address", "add", f"{moved}/24", "dev", "eth0")
+    homes.nodes[HUB] = machines.start(HUB, f"herd --data hub --listen {moved}")
+    hosts.write_text(f"{moved} hub.test\n")
+    homes.expect(ANN, "status", "with 1 relay")
+    homes.kill(ANN)
+    homes.start(ANN)
+    if not wait(lambda: "table_contacts=0" not in homes.run(ANN, "status")):
+        raise Failed("a node that joins by name has no contacts in the DHT")
+
+
 def test(machines: Machines, options: argparse.Namespace) -> None:
     homes = Homes(machines)
     talk(homes, options.within)
     take_turns(homes)
     search_hub(homes)
+    follow_name(homes)
 
 
 def main() -> int:

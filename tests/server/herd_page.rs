@@ -2,28 +2,52 @@
 
 use std::process::Stdio;
 
+use tempfile::TempDir;
+
 use crate::server::chat_page::{press, see, submit};
 use crate::support::browser::browser;
-use crate::support::{Run, connect, free_ports, localhost, ovid, temp_dir};
+use crate::support::{Process, Run, connect, free_ports, localhost, ovid, temp_dir, wait_until};
+
+/// The folders and ports of two nodes. The second joins the first.
+struct Friends {
+    folder: TempDir,
+    links: u16,
+    pages: u16,
+}
+
+impl Friends {
+    fn new() -> Self {
+        Self { folder: temp_dir(), links: free_ports(2).0, pages: free_ports(2).1 }
+    }
+
+    fn start(&self, number: u16, nick: &str) -> Process {
+        let [link, first, http] =
+            [self.links + number, self.links, self.pages + number].map(|port| localhost(port).to_string());
+        let mut command =
+            ovid(&["herd", "serve", "--nick", nick, "--listen", &link, "--http", &http, "--irc", "none"]);
+        command.arg("--data").arg(self.folder.path().join(nick)).stdout(Stdio::null());
+        let node = command.args(if number == 0 { vec![] } else { vec!["--join", &first] }).start();
+        connect(localhost(self.pages + number));
+        node
+    }
+
+    fn page(&self, number: u16) -> String {
+        format!("http://{}/", localhost(self.pages + number))
+    }
+
+    /// Runs a subcommand of `ovid herd` on a node, and returns its output.
+    fn run(&self, number: u16, words: &[&str]) -> String {
+        let node = localhost(self.pages + number).to_string();
+        ovid(&["herd"]).args(words).env("OVID_HERD", node).run().ok()
+    }
+}
 
 #[test]
 fn a_newcomer_founds_a_private_group_invites_a_friend_and_sees_the_delivery() {
     let Some(mut page) = browser() else { return };
-    let (folder, links, pages) = (temp_dir(), free_ports(2).0, free_ports(2).1);
-    let start = |number: u16, nick: &str| {
-        let [link, first, http] =
-            [links + number, links, pages + number].map(|port| localhost(port).to_string());
-        let mut command =
-            ovid(&["herd", "serve", "--nick", nick, "--listen", &link, "--http", &http, "--irc", "none"]);
-        command.arg("--data").arg(folder.path().join(nick)).stdout(Stdio::null());
-        let node = command.args(if number == 0 { vec![] } else { vec!["--join", &first] }).start();
-        connect(localhost(pages + number));
-        node
-    };
-    let address = |number: u16| format!("http://{}/", localhost(pages + number));
-
-    let _ann = start(0, "ann");
-    page.open_address(&address(0));
+    let friends = Friends::new();
+    let _ann = friends.start(0, "ann");
+    page.open_address(&friends.page(0));
     see(&mut page, "#guide", "ovid herd --join");
     see(&mut page, "#node", "not connected");
     submit(&mut page, "#open-name", "#town");
@@ -35,15 +59,15 @@ fn a_newcomer_founds_a_private_group_invites_a_friend_and_sees_the_delivery() {
     see(&mut page, "#copy", "Copy");
     let invitation = page.evaluate("document.querySelector('#invitation-text').value");
 
-    let bob = start(1, "bob");
+    let bob = friends.start(1, "bob");
     see(&mut page, "#node.good", "connected");
-    page.open_address(&address(1));
+    page.open_address(&friends.page(1));
     see(&mut page, "#own", "bob");
     submit(&mut page, "#open-name", invitation.as_str().expect("text"));
     see(&mut page, "#members", "founder");
     see(&mut page, "#access", "Private");
 
-    page.open_address(&address(0));
+    page.open_address(&friends.page(0));
     press(&mut page, "#conversations a[href$=family]");
     see(&mut page, "#members", "bob");
     submit(&mut page, "#text", "one");
@@ -51,7 +75,44 @@ fn a_newcomer_founds_a_private_group_invites_a_friend_and_sees_the_delivery() {
     drop(bob);
     submit(&mut page, "#text", "two");
     see(&mut page, "#messages li:last-child .delivery:not(.delivered)", " ");
-    let _bob = start(1, "bob");
+    let _bob = friends.start(1, "bob");
     see(&mut page, "#messages li:last-child .delivery", "Delivered");
     assert_eq!(page.problems(), Vec::<serde_json::Value>::new());
+}
+
+#[test]
+fn a_founder_removes_a_member_while_disconnected_readmits_her_and_leaves() {
+    let Some(mut page) = browser() else { return };
+    let friends = Friends::new();
+    let (eve, _ann) = (friends.start(0, "eve"), friends.start(1, "ann"));
+    friends.run(1, &["found", "--private", "tea"]);
+    page.open_address(&friends.page(1));
+    press(&mut page, "#conversations a[href$=tea]");
+    press(&mut page, "#new-invitation");
+    see(&mut page, "#copy", "Copy");
+    let invitation = page.evaluate("document.querySelector('#invitation-text').value");
+    friends.run(0, &["follow", invitation.as_str().expect("text")]);
+    see(&mut page, "#members", "eve");
+
+    drop(eve);
+    see(&mut page, "#node", "not connected");
+    press(&mut page, "#members button[title='Remove eve']");
+    see(&mut page, "#remark", "the other members do not know of this yet");
+    wait_until("eve and the closed invitation are gone", || {
+        !page.text("#members").contains("eve")
+            && page.evaluate("document.querySelector('#invitation').hidden") == true
+    });
+
+    let _eve = friends.start(0, "eve");
+    submit(&mut page, "#invite-name", "eve");
+    see(&mut page, "#remark", "You have invited eve");
+    see(&mut page, "#members", "eve");
+    submit(&mut page, "#text", "welcome back");
+    wait_until("eve reads the group again", || friends.run(0, &["log", "tea"]).contains("welcome back"));
+
+    press(&mut page, "#leave");
+    see(&mut page, "#remark", "new invitation");
+    press(&mut page, "#remark button");
+    wait_until("the node has left the group", || !friends.run(1, &["groups"]).contains("tea"));
+    wait_until("the page drops the group", || !page.text("#conversations").contains("tea"));
 }

@@ -217,6 +217,12 @@ impl Herd {
         &self.node
     }
 
+    /// Injects the bug that the simulation's checker for held mail must catch.
+    #[cfg(test)]
+    pub(crate) fn withdraw_mail(&mut self, now: Time) {
+        self.node.withdraw_mail(now);
+    }
+
     /// Registers `watcher`, which is then called with each event of the node.
     pub fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
         self.watcher = Some(Box::new(watcher));

@@ -1,6 +1,7 @@
 //! Tests complete Herd nodes in the simulator.
 
 mod homes;
+mod outbox;
 mod privacy;
 
 use std::time::Duration;

@@ -46,6 +46,8 @@ enum FailsTo {
     FollowCalls,
     /// After 30 s, ignores all timeouts. Only every second node has this bug.
     StayAwake,
+    /// Deletes its mail at the relays when its user leaves a group.
+    KeepMail,
 }
 
 struct Broken {
@@ -136,6 +138,13 @@ impl Agent for Broken {
                     self.command(now, &format!("to {person} {text}"), request, out);
                 }
                 self.command(now, &line, commands.will_answer(), out);
+            }
+            (FailsTo::KeepMail, Input::Commands { commands }) => {
+                let is_leaving = commands.peek().is_some_and(|line| line.starts_with(b"leave "));
+                self.herd.handle(now, Input::Commands { commands }, out);
+                if is_leaving {
+                    self.herd.withdraw_mail(now);
+                }
             }
             (FailsTo::FollowCalls, Input::Start) => {
                 self.herd.handle(now, Input::Start, out);
@@ -269,7 +278,7 @@ fn nodes_that_stop_announcing_their_presence_are_caught() {
 }
 
 /// Runs a script on three nodes, with 3 s between commands, and returns the first checker that fails. In a
-/// command, `INVITATION` stands for the latest invitation.
+/// command, `INVITATION` stands for the latest invitation. `OFFLINE` and `ONLINE` cut and restore a node's links.
 fn scripted<A: HasHerd + 'static>(host: Host<A>, script: &[(u32, &str)]) -> Option<&'static str> {
     let plan = Plan { servers: 3, faults: BTreeSet::new(), ..HerdScenario.default_plan() };
     let mut people = People::new(&plan, host);
@@ -278,7 +287,11 @@ fn scripted<A: HasHerd + 'static>(host: Host<A>, script: &[(u32, &str)]) -> Opti
     let mut checkers = people.checkers();
     for (step, (peer, line)) in (0..).zip(script) {
         let line = line.replace("INVITATION", people.invitations.last().map_or("", String::as_str));
-        people.run(&mut world, Peer(*peer), step, &line);
+        match &*line {
+            "OFFLINE" => people.handle_machine(&mut world, Peer(*peer), MachineEvent::Offline),
+            "ONLINE" => people.handle_machine(&mut world, Peer(*peer), MachineEvent::Online),
+            line => people.run(&mut world, Peer(*peer), step, line),
+        }
         world.forget_happened();
         world.run_until(world.now() + Duration::from_secs(3));
         if let Some(failed) = checkers.iter_mut().find_map(|it| it.check(&world).err().map(|_| it.name())) {
@@ -323,4 +336,19 @@ fn a_node_that_confirms_messages_without_showing_them_is_caught() {
     let script = [&DEN_OF_THREE[..], &[(1, "to n2 hello")]].concat();
     let host = |herd, peer, journal: &Journal| Broken::new(herd, peer, journal, FailsTo::ShowMessages);
     assert_eq!(scripted(host, &script), Some("delivered"));
+}
+
+#[test]
+fn a_node_that_withdraws_a_held_message_or_a_removal_is_caught() {
+    let den = [(1, "found private den"), (1, "invite den"), (2, "follow INVITATION"), (2, "to n1 question")];
+    let remove = format!("remove den {}", Identity::of_seed(seed_of(0)).id());
+    for (write, leave) in [("to n2 answer", "leave n2"), (&remove, "leave den")] {
+        // Stay offline until the connections have timed out, or they would deliver the mail later.
+        let (before, after) = ([(2, "OFFLINE")], [(1, write), (1, "status"), (1, leave), (2, "ONLINE")]);
+        let wait = [(0, "status"); 15];
+        let script = [&den[..], &before, &wait, &after, &wait].concat();
+        assert_eq!(scripted(watched, &script), None, "{write}");
+        let host = |herd, peer, journal: &Journal| Broken::new(herd, peer, journal, FailsTo::KeepMail);
+        assert_eq!(scripted(host, &script), Some("held"), "{write}");
+    }
 }

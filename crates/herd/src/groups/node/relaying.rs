@@ -159,6 +159,14 @@ impl Node {
             .collect()
     }
 
+    #[cfg(test)]
+    pub(in crate::groups) fn withdraw_mail(&mut self, now: Time) {
+        for topic in self.relays.outbox.topics() {
+            self.relays.outbox.retire(topic, |_, _| true);
+            self.relays.send_mail(now, topic);
+        }
+    }
+
     pub(in crate::groups) fn are_relays_settled(&self) -> bool {
         !self.relays.has_requests()
     }

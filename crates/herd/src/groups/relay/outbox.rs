@@ -100,7 +100,7 @@ impl Outbox {
         self.all_of(topic).filter(|(_, entry)| entry.purpose == Purpose::Retired).map(|(slot, _)| slot)
     }
 
-    pub(super) fn topics(&self) -> SortedSet<Topic> {
+    pub(in crate::groups) fn topics(&self) -> SortedSet<Topic> {
         self.entries.keys().map(|(topic, _)| *topic).collect()
     }
 

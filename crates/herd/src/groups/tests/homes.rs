@@ -4,13 +4,13 @@ use super::*;
 use crate::groups::person::seed_letters;
 
 /// Creates nodes. All except node 0 advertise an unreachable address, as if they were behind NAT.
-fn homes(count: u32) -> Nodes {
+pub(super) fn homes(count: u32) -> Nodes {
     let attrs = (1..count).map(|peer| (peer, json!({ "advertise": format!("192.168.{peer}.10:7870") })));
     Nodes::with_attrs(vec![NOON; count as usize], false, attrs.collect())
 }
 
 impl Nodes {
-    fn states(&mut self, peer: u32, group: &str) -> Vec<String> {
+    pub(super) fn states(&mut self, peer: u32, group: &str) -> Vec<String> {
         let Answer::Messages(lines) = self.ask(peer, &format!("delivery {group}")) else {
             panic!("no states")
         };
@@ -18,7 +18,7 @@ impl Nodes {
     }
 
     /// Stops `last` and then starts `next`, so that the two are not online at the same time.
-    fn take_turns(&mut self, last: u32, next: u32) {
+    pub(super) fn take_turns(&mut self, last: u32, next: u32) {
         self.world.crash(Peer(last));
         self.restart(next);
     }
@@ -57,7 +57,10 @@ fn a_first_direct_message_arrives_although_the_two_are_never_online_together() {
     assert_eq!(nodes.log(2, "n1"), ["n1 hello"]);
     nodes.take_turns(2, 1);
     assert_eq!(nodes.states(1, "n2"), ["delivered"]);
-    assert!(nodes.done(0, "status").contains("relay_items=3 "), "two lists of groups and a receipt remain");
+    assert!(
+        nodes.done(0, "status").contains("relay_items=5 "),
+        "each node has a list of groups and a marker, and one receipt remains"
+    );
     nodes.world.crash(Peer(0));
     nodes.restart(1);
     assert_eq!(nodes.states(1, "n2"), ["delivered"]);

@@ -276,6 +276,11 @@ impl Dht {
         self.clock.unix_ms(now)
     }
 
+    /// Whether another node has told this one its time.
+    pub(crate) fn has_compared_clocks(&self) -> bool {
+        self.clock.has_samples()
+    }
+
     /// The number of responsive contacts in the routing table.
     pub fn contacts(&self) -> usize {
         self.table.contacts().count()

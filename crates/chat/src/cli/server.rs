@@ -156,7 +156,8 @@ impl Server {
     }
 
     /// Whether each server that answers reports a log without a majority, after a command has failed for
-    /// `waited`. A server that is frozen still counts as reachable, so a long time without a leader counts too.
+    /// `waited`. A server that is frozen still counts as reachable, so a long time without a leader counts
+    /// too.
     fn lacks_majority(&self, waited: Duration) -> bool {
         let is_stuck = |log: &LogStatus| {
             let voters = log.members.iter().filter(|member| member.votes);

@@ -48,6 +48,10 @@ impl Clock {
         self.correction_s(now).abs_diff(before_s) > TOLERATED.as_secs()
     }
 
+    pub(super) fn has_samples(&self) -> bool {
+        !self.ahead_s.is_empty()
+    }
+
     /// The uncorrected local time, which is sent to peers. If nodes sent corrected times, one wrong clock
     /// could spread.
     pub(super) fn own_ms(&self, now: Time) -> u64 {

@@ -156,6 +156,10 @@ pub struct Node {
     /// re-signed messages, which must not be shown a second time.
     redate_at: Option<Time>,
     redated: SortedSet<(GroupId, MessageId)>,
+    /// The corrected Unix time at the last check of the clock, or 0 before the first.
+    checked_ms: u64,
+    /// Whether a relay was connected at the last periodic check.
+    had_relay: bool,
     /// The messages that must be written to disk before they are sent. The key is the storage token, a
     /// sequence number.
     unsent: SortedMap<u64, (GroupId, Message)>,
@@ -296,6 +300,8 @@ impl Node {
             left: SortedMap::new(),
             written_ms: 0,
             redate_at: None,
+            checked_ms: 0,
+            had_relay: false,
             redated: SortedSet::new(),
             unsent: SortedMap::new(),
             deferred: SortedMap::new(),

@@ -13,9 +13,10 @@ use crate::sim::journal::Secret;
 
 #[test]
 fn correct_nodes_pass_all_checkers_under_all_faults() {
-    // Two seeds are regression tests. With seed 127, a follower rejects a reply's predecessor and must keep
-    // waiting for it. With seed 922, a restarted node must not show a message again.
-    for seed in tiers::sample([1, 2, 127, 922]) {
+    // Three seeds are regression tests. With seed 127, a follower rejects a reply's predecessor and must keep
+    // waiting for it. With seed 922, a restarted node must not show a message again. With seed 9, a message
+    // that was written with a wrong clock must not be called held.
+    for seed in tiers::sample([1, 2, 9, 127, 922]) {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
     }
@@ -278,7 +279,8 @@ fn nodes_that_stop_announcing_their_presence_are_caught() {
 }
 
 /// Runs a script on three nodes, with 3 s between commands, and returns the first checker that fails. In a
-/// command, `INVITATION` stands for the latest invitation. `OFFLINE` and `ONLINE` cut and restore a node's links.
+/// command, `INVITATION` stands for the latest invitation. `OFFLINE` and `ONLINE` cut and restore a node's
+/// links.
 fn scripted<A: HasHerd + 'static>(host: Host<A>, script: &[(u32, &str)]) -> Option<&'static str> {
     let plan = Plan { servers: 3, faults: BTreeSet::new(), ..HerdScenario.default_plan() };
     let mut people = People::new(&plan, host);

@@ -1,5 +1,5 @@
-//! Names the direct conversations with deleted users. Someone else can register a deleted user's name, so such
-//! a conversation is called `bob~7`, with its id.
+//! Names the direct conversations with deleted users. Someone else can register a deleted user's name, so
+//! such a conversation is called `bob~7`, with its id.
 
 use ovid_agent::Conn;
 use ovid_irc::{Event, Events};

@@ -2,8 +2,8 @@
 //!
 //! A *receipt* is a reader's signed list of the messages that it has stored on disk and can decrypt. *Mail*
 //! is the data that a follower stores at its relays, for other followers that are never online at the same
-//! time. The user's settings and messages go through the outbox ([`posting`](super::posting)). The rest of the
-//! mail describes the follower's current state: a receipt, a key request, and responses to such requests.
+//! time. The user's settings and messages go through the outbox ([`posting`](super::posting)). The rest of
+//! the mail describes the follower's current state: a receipt, a key request, and responses to such requests.
 
 use std::collections::VecDeque;
 use std::ops::Bound::Unbounded;

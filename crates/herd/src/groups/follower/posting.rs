@@ -79,8 +79,9 @@ impl Follower {
 
     fn post_messages(&mut self, post: &mut Post<'_>) {
         let redated = std::mem::take(&mut self.mail.redated);
-        post.outbox.retire(post.topic, |_, entry| {
-            matches!(entry.purpose, Purpose::Message { id, .. } if self.is_delivered(id) || redated.contains(&id))
+        post.outbox.retire(post.topic, |_, entry| match entry.purpose {
+            Purpose::Message { id, .. } => self.is_delivered(id) || redated.contains(&id),
+            _ => false,
         });
         let posted: SortedSet<MessageId> = post.messages().map(|(id, _)| id).collect();
         let waiting = self.history.written_by(post.me);

@@ -120,8 +120,8 @@ impl Node {
         }
     }
 
-    /// Keeps a knock in the other user's inbox for as long as a direct conversation has messages in the outbox.
-    /// `latest` is the last of them.
+    /// Keeps a knock in the other user's inbox for as long as a direct conversation has messages in the
+    /// outbox. `latest` is the last of them.
     pub(super) fn post_knock(&mut self, now: Time, id: GroupId, latest: Option<MessageId>) {
         let (me, unix_ms) = (&self.me.identity, self.clock.at(now).unix_ms);
         let Some(group) = self.groups.get(&id) else { return };

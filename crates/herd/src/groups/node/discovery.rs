@@ -124,6 +124,7 @@ impl Node {
                 self.dht_heard_at = dht.has_joined().then_some(now);
             }
         }
+        self.check_clock(now, false);
     }
 
     /// Runs the DHT's timers. While the node is part of the DHT, persists some of its contacts. Otherwise,

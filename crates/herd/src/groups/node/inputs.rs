@@ -90,6 +90,9 @@ impl Node {
         if self.call_at <= now {
             self.call_at = now + CALL_PERIOD;
             self.sample_dht_time(now);
+            // A node whose datagrams are blocked has to trust its own clock in the end.
+            let had_relay = std::mem::replace(&mut self.had_relay, self.relays.connected() > 0);
+            self.check_clock(now, had_relay && self.had_relay);
             self.call_others(now);
             self.renew_topics(now);
             self.sweep_outbox(now);

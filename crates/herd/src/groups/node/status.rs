@@ -3,8 +3,11 @@
 use std::fmt;
 use std::net::SocketAddr;
 
+use ovid_agent::time::{POSSIBLE_FROM_MS, Time};
+
 use super::Node;
 use crate::groups::group::Access;
+use crate::groups::history::AHEAD_MS_MAX;
 use crate::groups::message::{GroupId, MessageId};
 use crate::groups::person::PersonId;
 use crate::groups::policy::Role;
@@ -63,8 +66,8 @@ impl Node {
         self.connection
     }
 
-    /// The other nodes that this node uses as relays, whether or not they are reachable. A host name appears as
-    /// its [placeholder](ovid_agent::grid::hosts).
+    /// The other nodes that this node uses as relays, whether or not they are reachable. A host name appears
+    /// as its [placeholder](ovid_agent::grid::hosts).
     pub fn relay_addresses(&self) -> Vec<SocketAddr> {
         self.relays.addresses().collect()
     }
@@ -86,7 +89,9 @@ impl Node {
             (group.topic.filter(|_| follower.has_posted_policy()), group.other(me).map(Topic));
         let relays = topic.map(|topic| self.relays.holders(topic, slot, inbox)).unwrap_or_default();
         let is_served = |person| relays.iter().any(|relay| self.relay_users.contains(person, *relay));
-        Some(if relays.is_empty() {
+        // Recipients refuse a message with a wrong date, and only its author can sign it again.
+        let is_dated = (POSSIBLE_FROM_MS..=self.checked_ms + AHEAD_MS_MAX).contains(&message.time_ms);
+        Some(if relays.is_empty() || !is_dated {
             Delivery::Waiting
         } else if follower.lacking(message.id).all(is_served) {
             Delivery::Held
@@ -145,6 +150,19 @@ impl Node {
             _ => "",
         };
         format!("{label} is private: only its members can read it{inviter}{standing}")
+    }
+
+    /// Notes the time that other nodes confirm, which bounds the dates of the messages that count as held.
+    pub(super) fn check_clock(&mut self, now: Time, trusts_own: bool) {
+        let dht = self.dht.as_ref().filter(|dht| dht.has_compared_clocks());
+        let unix_ms = match dht {
+            Some(dht) if self.clock.correction_ms() == 0 => dht.unix_ms(now),
+            None if !trusts_own => return,
+            _ => self.at(now).unix_ms,
+        };
+        if std::mem::replace(&mut self.checked_ms, unix_ms).abs_diff(unix_ms) > AHEAD_MS_MAX / 2 {
+            self.status.extend(self.by_topic.values().copied().map(StatusEvent::Delivery));
+        }
     }
 
     /// Recomputes the connection state, and emits an event if it has changed.

@@ -3,8 +3,8 @@
 //!
 //! **Invariants.**
 //! - An entry is [retired](Outbox::retire) only because its recipients have confirmed it, or because another
-//!   entry replaces it. Only retired entries are deleted at a relay. An item that the outbox does not know may
-//!   come from a later state or a copy of this folder, so it stays at the relay until it expires there.
+//!   entry replaces it. Only retired entries are deleted at a relay. An item that the outbox does not know
+//!   may come from a later state or a copy of this folder, so it stays at the relay until it expires there.
 //! - A message enters only if there is [room](Outbox::has_room). Nothing is evicted for it.
 //! - An entry that has expired by the local clock is forgotten but not retired, since the clock may be wrong.
 

@@ -207,7 +207,8 @@ fn seed_of(person: u32) -> [u8; 32] {
 
 /// The number of the user who owns a machine.
 fn user_of(ids: &[PersonId], machine: Peer) -> Peer {
-    (0..).map(Peer).find(|user| ids[user.index()] == ids[machine.index()]).expect("the machine has an owner")
+    let user = ids.iter().position(|id| *id == ids[machine.index()]).expect("the machine has an owner");
+    Peer(u32::try_from(user).expect("few"))
 }
 
 impl<A: HasHerd + 'static> Service for People<A> {

@@ -43,17 +43,21 @@ impl Node {
         id: GroupId,
         change: PolicyChange,
     ) -> Result<String, CommandError> {
-        self.change_policy(now, id, change.clone())?;
-        Ok(match change {
+        let revokes = matches!(
+            change,
             PolicyChange::Removed { yes: true, .. }
-            | PolicyChange::Muted { until_ms: 1.., .. }
-            | PolicyChange::Moderator { yes: false, .. } => self.revocation_warning(),
-            PolicyChange::Removed { person, yes: false }
-                if self.group(id).is_some_and(|it| it.role(person) == Role::Outsider) =>
-            {
+                | PolicyChange::Muted { until_ms: 1.., .. }
+                | PolicyChange::Moderator { yes: false, .. }
+        );
+        let readmitted =
+            if let PolicyChange::Removed { person, yes: false } = change { Some(person) } else { None };
+        self.change_policy(now, id, change)?;
+        Ok(match readmitted {
+            Some(person) if self.group(id).is_some_and(|it| it.role(person) == Role::Outsider) => {
                 let name = self.name_of(person);
                 format!("{name} is no longer removed, but is not a member yet: send them a new invitation")
             }
+            _ if revokes => self.revocation_warning(),
             _ => String::new(),
         })
     }

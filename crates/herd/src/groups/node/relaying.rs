@@ -61,9 +61,9 @@ impl Node {
             }
         }
         relays.truncate(RELAYS_MAX);
-        let (named, plain): (Vec<SocketAddr>, _) =
+        let (by_name, plain): (Vec<SocketAddr>, _) =
             relays.iter().partition(|it| hosts::name_of(it.ip()).is_some());
-        let names: Vec<String> = named.into_iter().map(hosts::shown).collect();
+        let names: Vec<String> = by_name.into_iter().map(hosts::shown).collect();
         self.stored.set("relays".to_owned(), Some(plain.encoded().into()));
         self.stored.set("relay-names".to_owned(), Some(names.encoded().into()));
         relays

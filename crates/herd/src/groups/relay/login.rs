@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use ovid_agent::codec::Encoded as _;
+use ovid_agent::codec::Encoded;
 
 use super::{Slot, Topic};
 use crate::groups::keys::Envelope;
@@ -56,7 +56,7 @@ impl Logins {
     }
 
     pub(super) fn key(&self, relay: SocketAddr) -> Identity {
-        let change = self.changed_at.get(&relay).map(|start| start.encoded()).unwrap_or_default();
+        let change = self.changed_at.get(&relay).map(Encoded::encoded).unwrap_or_default();
         Identity::of_seed(
             Envelope::of_secret(self.secret).hash(b"relay key", &[relay.encoded(), change].concat()),
         )

@@ -102,7 +102,7 @@ impl<A: HasHerd> Checker<A> for Held {
                     },
                 ) => _ = self.restricted.insert((group, person)),
                 Entry::DiskLost(peer) if peer.0 < RELAYS => {
-                    (self.messages, self.removals) = Default::default()
+                    (self.messages, self.removals) = Default::default();
                 }
                 Entry::DiskLost(peer) => self.excuse(peer, None),
                 Entry::Command(_) => is_due = true,

@@ -13,6 +13,7 @@ mod groups;
 mod inputs;
 mod invitations;
 mod machines;
+mod relay_users;
 mod relaying;
 mod status;
 mod subscriptions;
@@ -36,6 +37,7 @@ pub(super) use self::contacts::Contact;
 pub use self::groups::Group;
 pub use self::invitations::InvitationLimits;
 pub(super) use self::invitations::Limited;
+use self::relay_users::RelayUsers;
 pub(crate) use self::status::NOT_ADMITTED;
 pub use self::status::{Connection, Delivery, Membership, StatusEvent};
 use self::writes::Deferred;
@@ -119,8 +121,7 @@ pub struct Node {
     by_topic: SortedMap<Topic, GroupId>,
     /// How many of the groups in `by_topic` are public.
     public_topics: usize,
-    /// The groups with undelivered messages, which share the node's quota at the relays.
-    mailing: SortedSet<GroupId>,
+    relay_users: RelayUsers,
     /// The relay topic through which the user's machines share their group lists. `list_at` is the time at
     /// which this machine next updates its list.
     machines: Option<Topic>,
@@ -155,6 +156,10 @@ pub struct Node {
     /// re-signed messages, which must not be shown a second time.
     redate_at: Option<Time>,
     redated: SortedSet<(GroupId, MessageId)>,
+    /// The corrected Unix time at the last check of the clock, or 0 before the first.
+    checked_ms: u64,
+    /// Whether a relay was connected at the last periodic check.
+    had_relay: bool,
     /// The messages that must be written to disk before they are sent. The key is the storage token, a
     /// sequence number.
     unsent: SortedMap<u64, (GroupId, Message)>,
@@ -275,7 +280,7 @@ impl Node {
             relays: Relays::default(),
             by_topic: SortedMap::new(),
             public_topics: 0,
-            mailing: SortedSet::new(),
+            relay_users: RelayUsers::default(),
             machines: None,
             list_at: None,
             abandoned: SortedSet::new(),
@@ -295,6 +300,8 @@ impl Node {
             left: SortedMap::new(),
             written_ms: 0,
             redate_at: None,
+            checked_ms: 0,
+            had_relay: false,
             redated: SortedSet::new(),
             unsent: SortedMap::new(),
             deferred: SortedMap::new(),
@@ -443,7 +450,7 @@ fn dht_key(stored: Option<&Bytes>, secret: [u8; 32], puzzle_bits: u32) -> NodeKe
 }
 
 fn dht_settings(settings: &NodeSettings, calendar: Calendar) -> DhtSettings {
-    let contacts = settings.join.iter().filter(|contact| !contact.is_named()).map(|contact| contact.socket());
+    let contacts = settings.join.iter().map(|contact| contact.socket());
     DhtSettings { puzzle_bits: settings.puzzle_bits, ..DhtSettings::new(contacts.collect(), calendar) }
 }
 

@@ -58,7 +58,7 @@ pub(super) const SOURCE_BYTES_MAX: usize = 16 << 20;
 const ALL_BYTES_MAX: usize = 128 << 20;
 pub(super) const AGE_MS_MAX: u64 = 30 * 86_400_000;
 /// The bytes charged for an item in addition to its body. This also bounds the number of items.
-const ITEM_OVERHEAD: usize = 512;
+pub(super) const ITEM_OVERHEAD: usize = 512;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 impl Mailbox {
@@ -109,13 +109,17 @@ impl Mailbox {
         all.take_while(move |(of, _)| *of == writer).map(|(_, key)| *key)
     }
 
+    /// The items of a topic that follow the item `after`.
+    pub(super) fn after(&self, topic: Topic, after: Option<ItemKey>) -> impl Iterator<Item = &Item> {
+        let last = ItemKey { topic, slot: Slot([255; 16]), writer: PersonId([255; 32]) };
+        let first = after.map_or(Included(ItemKey::first(topic)), Excluded);
+        self.items.range((first, Included(last))).map(|(_, item)| item)
+    }
+
     /// The next items of a topic, except the reader's own.
     pub(super) fn page(&self, topic: Topic, after: Option<ItemKey>, reader: PersonId) -> Vec<&Item> {
-        let last = ItemKey { topic, slot: Slot([255; 16]), writer: PersonId([255; 32]) };
-        let items =
-            self.items.range((after.map_or(Included(ItemKey::first(topic)), Excluded), Included(last)));
         let mut bytes = 0;
-        let others = items.map(|(_, item)| item).filter(|item| item.key.writer != reader);
+        let others = self.after(topic, after).filter(|item| item.key.writer != reader);
         let fitting = others.take_while(|item| {
             bytes += item.size();
             bytes <= PAGE_BYTES_MAX

@@ -108,6 +108,20 @@ impl Relay {
         (self.mailbox.len(), self.mailbox.bytes())
     }
 
+    /// The items of a topic that are on disk.
+    pub(in crate::groups) fn stored_in(&self, topic: Topic) -> impl Iterator<Item = &Bytes> {
+        let items = self.mailbox.after(topic, None);
+        items.filter(|item| !self.unsynced.contains(&item.key)).map(|item| &item.body)
+    }
+
+    /// Whether a frame is a challenge of this relay. A node that receives one has connected to itself.
+    pub(in crate::groups) fn has_sent(&self, frame: &[u8]) -> bool {
+        let is_own = |nonce| self.sessions.values().any(|session| session.nonce == nonce);
+        // Avoid decoding the frames that are too long to be a challenge.
+        frame.len() < 64
+            && matches!(Reader::copying(frame).read_all(), Ok(Reply::Challenge { nonce }) if is_own(nonce))
+    }
+
     pub(in crate::groups) fn holds(&self, conn: Conn) -> bool {
         self.sessions.contains_key(&conn)
     }

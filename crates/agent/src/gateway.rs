@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use super::registry::Make;
-use super::{Agent, Configure, ErasedAgent, HttpAccess, HttpSettings, Mistake, Setup};
+use super::{Agent, Configure, ErasedAgent, HttpAccess, HttpSettings, Mistake, SecretText, Setup};
 use crate::rng::Rng;
 
 /// An agent that runs inside each front of a service, and turns clients' requests into the service's
@@ -55,12 +55,10 @@ impl Gateway {
         let at: Option<SocketAddr> = setup.attr("http").map_err(|_| {
             Mistake::in_attr("http", "expected an IP address and a port, such as \"127.0.0.1:8080\"")
         })?;
-        // Use a fixed message, because serde's errors would quote the secret token.
         let invalid = || Mistake::in_attr("tokens", "expected a list of tokens without spaces");
-        let tokens: Option<Vec<String>> = setup.attr("tokens").map_err(|_| invalid())?;
-        let is_token =
-            |token: &String| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-        if !tokens.iter().flatten().all(is_token) {
+        let tokens: Option<Vec<SecretText>> = setup.attr("tokens").map_err(|_| invalid())?;
+        let is_token = |token: &str| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        if !tokens.iter().flatten().map(SecretText::expose).all(is_token) {
             return Err(invalid());
         }
         if tokens.is_none() && at.is_some_and(|at| !at.ip().is_loopback()) {
@@ -69,7 +67,7 @@ impl Gateway {
             return Err(Mistake::in_attr("http", what));
         }
         let access = HttpAccess {
-            tokens: tokens.unwrap_or_default(),
+            tokens: tokens.iter().flatten().map(|token| token.expose().to_owned()).collect(),
             origins: setup.attr_or("origins", Vec::new())?,
             ..HttpAccess::default()
         };

@@ -2,7 +2,7 @@
 //! the umask is. This module is for hosts and commands: an agent touches no file.
 
 use std::fs::{self, DirBuilder, OpenOptions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
@@ -11,6 +11,11 @@ pub fn file() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
     options
+}
+
+/// Like [`fs::write`], but a new file is private.
+pub fn write(path: &Path, text: &str) -> io::Result<()> {
+    file().create(true).truncate(true).open(path)?.write_all(text.as_bytes())
 }
 
 /// Creates a folder and its missing parents with mode 700. Existing folders keep their mode.

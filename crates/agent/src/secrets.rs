@@ -33,6 +33,12 @@ impl From<String> for SecretText {
     }
 }
 
+impl From<SecretText> for Secret {
+    fn from(text: SecretText) -> Self {
+        text.0
+    }
+}
+
 impl<'de> Deserialize<'de> for SecretText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer).map(Self::from).map_err(|_| D::Error::custom("expected a string"))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
     Agent, Carries, Configure, Framing, Input, Mistake, NetworkEvent, NetworkRequest, NoMessage, Opening,
-    Outbox, PasswordCost, PortId, Secret, Setup, Stream,
+    Outbox, PasswordCost, PortId, Secret, SecretText, Setup, Stream,
 };
 use serde::Deserialize;
 
@@ -69,7 +69,7 @@ impl Configure for IrcServer {
             ));
         }
         let network: String = setup.attr_or("network", "ovid".to_owned())?;
-        let password: Option<String> = setup.attr("password")?;
+        let password: Option<SecretText> = setup.attr("password")?;
         let cost = setup.attr_or("password_cost", Cost { memory_kib: 19 * 1024, passes: 2 })?;
         if cost.memory_kib < 8 || cost.passes < 1 {
             return Err(Mistake::in_attr("password_cost", "expected at least 8 KiB of memory and 1 pass"));
@@ -92,7 +92,7 @@ impl Configure for IrcServer {
             any_page: false,
             changes_account: true,
         };
-        let password = password.map(|password| Secret(Bytes::from(password)));
+        let password = password.map(Secret::from);
         let cost = PasswordCost { memory_kib: cost.memory_kib, passes: cost.passes };
         let tls = setup.attr_or("tls", false)?;
         Ok(Self {

@@ -1,6 +1,6 @@
 //! `ovid chat demo`: a demonstration with two clusters, five servers and two users.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use ovid_agent::private;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::printable;
@@ -94,7 +95,8 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
         .as_deref()
         .or(scratch.as_ref().map(Folder::path))
         .context("there is no folder for the demonstration")?;
-    fs::create_dir_all(folder).with_context(|| format!("cannot create the folder {}", folder.display()))?;
+    private::create_folders(folder)
+        .with_context(|| format!("cannot create the folder {}", folder.display()))?;
     let authority = folder.join("tls/authority.pem");
     if args.tls {
         ovid_grid::cert::create_for_this_machine(&folder.join("tls"))?;
@@ -149,7 +151,7 @@ fn start(args: &DemoArgs, folder: &Path) -> anyhow::Result<Vec<(String, Group)>>
             nodes["tls"] = json!("tls");
         }
         let text = serde_json::to_string_pretty(&nodes).context("cannot write JSON")?;
-        fs::write(&path, text + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+        private::write(&path, &(text + "\n")).with_context(|| format!("cannot write {}", path.display()))?;
         for number in cluster.servers.clone() {
             let name = format!("{}-{number}", cluster.tag);
             let log = folder.join(format!("{name}.log"));

@@ -1,8 +1,6 @@
 //! `ovid chat init`: writes a nodes file for three servers on this machine.
 
-use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -37,7 +35,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
 "#
     );
     // The file contains the secret, so only its owner may read it.
-    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.path) {
+    match ovid_agent::private::file().create_new(true).open(&args.path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             bail!("{path} already exists and was not changed; give another file name")
         }

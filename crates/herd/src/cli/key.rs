@@ -1,12 +1,13 @@
 //! The file that holds the user's secret key, and the file that says whose data a folder holds.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use log::warn;
+use ovid_agent::private;
 use ovid_grid::grid::random_bytes;
 
 use super::serve::BOX_NAME;
@@ -48,7 +49,7 @@ pub(super) fn find(path: &Path, data: &Path) -> anyhow::Result<String> {
 fn record_owner(path: &Path, owner: PersonId) -> std::io::Result<()> {
     // Rename a complete file, so that a crash cannot leave half of one.
     let draft = path.with_extension("new");
-    let mut file = fs::File::create(&draft)?;
+    let mut file = private::file().create(true).truncate(true).open(&draft)?;
     writeln!(file, "{owner}")?;
     file.sync_all()?;
     fs::rename(draft, path)
@@ -74,10 +75,8 @@ fn read_or_create(path: &Path) -> anyhow::Result<[u8; 32]> {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let seed = random_bytes()?;
             let letters = seed_letters(seed);
-            let mut file = OpenOptions::new()
-                .write(true)
+            let mut file = private::file()
                 .create_new(true)
-                .mode(0o600)
                 .open(path)
                 .with_context(|| format!("cannot create the key file {shown}"))?;
             file.write_all(format!("{HEADER}\n{letters}\n").as_bytes())

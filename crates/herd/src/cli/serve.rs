@@ -3,14 +3,13 @@
 use std::fs;
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
-use ovid_agent::Registry;
 use ovid_agent::grid::{BoxAddress, hosts};
+use ovid_agent::{Registry, private};
 use ovid_grid::daemon::{box_address, multicast_interface, own_ip};
 use ovid_grid::grid::{RunArgs, run_box};
 use ovid_grid::nodes::{address_of, resolve_all};
@@ -107,9 +106,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         Some(data) => data.clone(),
         None => default_data()?,
     };
-    // The folder holds a key and private messages, so only its owner may access it.
-    let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&data);
-    folder.with_context(|| format!("data folder {}", data.display()))?;
+    private::create_folders(&data).with_context(|| format!("data folder {}", data.display()))?;
     let identity = key::find(&args.key.clone().unwrap_or_else(|| data.join("herd.key")), &data)?;
     let join = bootstrap_nodes(args, &data)?;
     let contacts = current_addresses(&join);
@@ -191,7 +188,7 @@ fn bootstrap_nodes(args: &ServeArgs, data: &Path) -> anyhow::Result<Vec<BoxAddre
     let repeated = join.iter().filter(|_| args.listen.is_none()).map(ToString::to_string);
     let text = repeated.collect::<Vec<_>>().join("\n");
     if text != last {
-        fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+        private::write(&file, &text).with_context(|| format!("cannot write {}", file.display()))?;
     }
     Ok(join)
 }

@@ -37,7 +37,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{
     Carries, Conn, Exchange, Framing, HttpRequest, Mistake, NetworkEvent, NetworkRequest, NoMessage, Opening,
-    Outbox, PortId, Secret, Setup, Stream,
+    Outbox, PortId, Secret, SecretText, Setup, Stream,
 };
 use ovid_irc::web_client::WebFrontEnd;
 use ovid_irc::{Cap, Events, Irc, Moment, Rules};
@@ -142,12 +142,12 @@ impl Clients {
     pub(super) fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let at: Option<SocketAddr> = setup.attr("irc")?;
         let http: Option<SocketAddr> = setup.attr("http")?;
-        let password: Option<String> = setup.attr("password")?;
+        let password: Option<SecretText> = setup.attr("password")?;
         if [at, http].into_iter().flatten().any(|at| !at.ip().is_loopback()) && password.is_none() {
             let what = "is required, because anyone who can reach a client port could otherwise write as you";
             return Err(Mistake::in_attr("password", what));
         }
-        let password = password.map(|password| Secret(password.into()));
+        let password = password.map(Secret::from);
         let has_nick = setup.attr::<String>("nick")?.is_some();
         let web = WebFrontEnd::new(setup.secret(), false);
         Ok(Self { at, irc: Irc::default(), web, state: State::new(password, has_nick), listen_at: None })

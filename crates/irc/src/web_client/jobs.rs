@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use ovid_agent::sorted::SortedMap;
-use ovid_agent::{Conn, Exchange, HttpResponse, Secret};
+use ovid_agent::{Conn, Exchange, HttpResponse, Secret, SecretText};
 
 use super::search::{self, Search};
 use super::session;
@@ -28,7 +28,7 @@ pub(super) struct Job {
 pub(super) enum Answer {
     /// A new session, with its token and the cookie that holds the token.
     Session {
-        token: String,
+        token: SecretText,
         cookie: Cookie,
         /// The credential, if the session resumes an earlier login.
         resumed: Option<Secret>,
@@ -101,7 +101,7 @@ impl Job {
     fn respond(&mut self, client: Conn, nick: &str, service: &dyn Service) -> HttpResponse {
         match &self.answer {
             Answer::Session { token, cookie, resumed } => {
-                let own = own(client, nick, service);
+                let (own, token) = (own(client, nick, service), token.expose());
                 let begin = session::event_id(client, 0);
                 let session = serde_json::json!({ "token": token, "own": own, "events": begin });
                 // Reuse the old credential when resuming, since a new one would extend the login's lifetime.

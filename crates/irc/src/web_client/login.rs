@@ -57,7 +57,7 @@ impl WebFrontEnd {
         let no_login = || HttpResponse::error(403, "Your login has ended. Log in again");
         let resumed = form.resume.then(|| tokens::credential_of(request).ok_or_else(no_login)).transpose()?;
         let answer = |tokens: &tokens::Tokens, conn| Answer::Session {
-            token: tokens.token(conn),
+            token: tokens.token(conn).into(),
             cookie: tokens.cookie(request),
             resumed: resumed.clone(),
         };

@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use bytes::Bytes;
-use ovid_agent::{Conn, HttpRequest, HttpResponse, Secret};
+use ovid_agent::{Conn, HttpRequest, HttpResponse, Secret, SecretText};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
@@ -37,14 +36,16 @@ pub(super) struct NewSession {
     /// The account name, if it differs from the nickname.
     pub(super) account: Option<String>,
     /// The account's password.
-    pub(super) password: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub(super) password: Option<SecretText>,
     /// Whether to create the account.
     #[serde(default)]
     pub(super) register: bool,
     /// The invitation code, if creating an account requires one.
     pub(super) invitation: Option<String>,
     /// The server password, if one is required.
-    pub(super) server_password: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub(super) server_password: Option<SecretText>,
     /// Whether to resume the login in the cookie, for example after a restart of the server. The other fields
     /// are then ignored.
     #[serde(default)]
@@ -107,8 +108,10 @@ pub(super) struct OwnChanges {
     /// Your away message. An empty text marks you as back.
     pub(super) away: Option<String>,
     /// Your new password. Send it with `old_password` and no other field. It ends all your sessions.
-    pub(super) password: Option<String>,
-    pub(super) old_password: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub(super) password: Option<SecretText>,
+    #[schema(value_type = Option<String>)]
+    pub(super) old_password: Option<SecretText>,
 }
 
 impl NewSession {
@@ -125,15 +128,14 @@ impl NewSession {
         let nick = given.map(|nick| nick.to_string()).or(nick).or_else(|| account.clone());
         let nick =
             nick.ok_or_else(|| HttpResponse::error(400, "a nickname is required: set the field `nick`"))?;
-        let secret = |password: String| Secret(Bytes::from(password));
         let mut requests = VecDeque::new();
-        match password.filter(|password| !password.is_empty()) {
+        match password.filter(|password| !password.expose().is_empty()) {
             _ if accounts == Accounts::None => {}
-            Some(password) if password.len() > PASSWORD_BYTES_MAX => {
+            Some(password) if password.expose().len() > PASSWORD_BYTES_MAX => {
                 return Err(HttpResponse::error(413, "the password is too long"));
             }
             Some(password) => {
-                let (account, password) = (account.unwrap_or_else(|| nick.clone()), secret(password));
+                let (account, password) = (account.unwrap_or_else(|| nick.clone()), Secret::from(password));
                 requests.push_back(if register {
                     Request::Register {
                         account: Some(account),
@@ -159,7 +161,7 @@ impl NewSession {
             nick,
             username: "web".to_owned(),
             host: peer.to_canonical().to_string(),
-            password: server_password.filter(|_| is_closed).map(secret),
+            password: server_password.filter(|_| is_closed).map(Secret::from),
         })));
         Ok(requests)
     }
@@ -362,7 +364,7 @@ fn change_own(request: &HttpRequest, service: &dyn Service) -> Result<Plan, Http
             let why = "to change the password, send `password` and `old_password`, and no other field";
             return Err(HttpResponse::error(400, why));
         };
-        let (old, new) = (Secret(old.into()), Secret(new.into()));
+        let (old, new) = (old.into(), new.into());
         return Ok(Plan::Act(Action::ChangePassword { old, new }, Answer::PasswordChanged));
     }
     let nick = nick.map(|nick| valid_nick(&nick, service).map(|()| Request::Nick(nick))).transpose()?;

@@ -2,12 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use ovid_agent::text;
+use ovid_agent::{private, text};
 
 use super::lines::{End, Line};
 
@@ -121,7 +120,7 @@ fn open_file(path: &Path, force: bool) -> anyhow::Result<(Box<dyn Write>, Target
     name.push(format!(".{}.unfinished", std::process::id()));
     let unfinished = path.with_file_name(name);
     // Only the owner may read the file, because messages are private.
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished);
+    let file = private::file().create_new(true).open(&unfinished);
     Ok((Box::new(file.with_context(opening)?), Target::File { unfinished, path, force }))
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use ovid_agent::SecretText;
 use ovid_server::reactor::Trust;
 
 use crate::blocking::{Line, user_route};
@@ -22,7 +23,7 @@ use crate::service::client::error;
 /// A user's session, which fails over to another server if the connection is lost.
 pub(super) struct Session {
     pub(super) name: String,
-    password: String,
+    password: SecretText,
     trust: Option<Trust>,
     servers: Vec<SocketAddr>,
     /// The index of the server that is tried next.
@@ -47,7 +48,7 @@ impl Session {
     pub(super) fn log_in(
         server: &str,
         name: &str,
-        password: String,
+        password: SecretText,
         trust: Option<Trust>,
     ) -> anyhow::Result<Self> {
         let found =
@@ -236,7 +237,7 @@ impl Session {
     /// Logs in at `server`. Returns the error code and reason if the server rejects the log-in.
     fn try_server(&mut self, server: SocketAddr) -> anyhow::Result<Option<(ErrorCode, String)>> {
         let mut line = Line::connect(server, DIAL_TIMEOUT, self.trust.as_ref())?;
-        let mut request = user_route(&self.name, &self.password, user::Action::Access);
+        let mut request = user_route(&self.name, self.password.expose(), user::Action::Access);
         if let (Some(_), Some(Payload::User(user))) = (&self.token, &mut request.payload) {
             user.password = None;
         }

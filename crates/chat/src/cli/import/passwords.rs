@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use ovid_agent::{PasswordCost, text};
+use ovid_agent::{PasswordCost, private, text};
 
 use super::progress;
 use crate::cli::passwords::{hash, random};
@@ -33,7 +33,7 @@ pub(super) fn complete<'n>(
     path: &Path,
     names: impl Iterator<Item = &'n str>,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
+    let mut file = private::file().read(true).append(true).create(true).open(path)?;
     let found = file.metadata()?;
     ensure!(found.is_file(), "it is not a file");
     ensure!(

@@ -27,6 +27,13 @@ impl Daemon {
         ovid(&["gossip"]).args(words).env("OVID_GOSSIP", format!("{}:8080", self.ip)).run().to_string()
     }
 
+    /// Sends an HTTP request without a body, and returns the whole response.
+    fn fetch(&self, target: &str, host: &str) -> String {
+        let mut stream = connect(format!("{}:8080", self.ip).parse().expect("an address"));
+        write!(stream, "{target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").expect("sent");
+        std::io::read_to_string(stream).expect("a response")
+    }
+
     /// Runs a command until its output is as expected.
     #[track_caller]
     fn wait_for(&self, words: &[&str], expected: impl Fn(&str) -> bool) {
@@ -101,14 +108,28 @@ fn loopback_can_require_the_token_and_accept_another_host_name() {
         let output = daemon.run(words);
         assert!(output.contains("require this daemon's token"), "{words:?}: {output}");
     }
-    let leader_at = |host: &str| {
-        let mut stream = connect(format!("{}:8080", daemon.ip).parse().expect("an address"));
-        write!(stream, "GET /v1/status/leader HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")
-            .expect("sent");
-        std::io::read_to_string(stream).expect("a response")
-    };
+    let leader_at = |host: &str| daemon.fetch("GET /v1/status/leader", host);
     assert!(leader_at("consul:8080").starts_with("HTTP/1.1 200"));
     assert!(leader_at("other:8080").contains("--origin http://other:8080"));
+}
+
+#[test]
+fn a_backup_ends_no_session() {
+    let (network, folder) = (loopback_network(), temp_dir());
+    let (leader, line) = Daemon::start(network, 16, folder.path(), &["--voters", "1"]);
+    let join: Vec<&str> = line.split_whitespace().skip_while(|word| *word != "--join").collect();
+    let (other, _) = Daemon::start(network, 17, folder.path(), &join);
+    other.wait_for(&["kv", "put", "a", "blue"], str::is_empty);
+    let value = "x".repeat(100_000);
+    for key in 0..100 {
+        leader.wait_for(&["kv", "put", &key.to_string(), &value], str::is_empty);
+    }
+    let sessions = [&leader, &other].map(|daemon| daemon.fetch("PUT /v1/session/create", "localhost"));
+    let file = folder.path().join("keys.json");
+    other.wait_for(&["kv", "backup", file.to_str().expect("text")], |output| output.contains("keys: 101"));
+    other.wait_for(&["members"], |members| members.matches("alive").count() == 2);
+    let listed = leader.fetch("GET /v1/session/list", "localhost");
+    assert_eq!(listed.matches("serfHealth").count(), 2, "{sessions:?} {listed}");
 }
 
 #[test]

@@ -32,10 +32,9 @@ impl Registry {
     /// A registry with the built-in agent types.
     #[cfg(feature = "full")]
     pub fn builtin() -> Self {
-        Self::empty()
+        Self(ovid_service::counter::register(ovid_agent::Registry::empty(), "bench-counter"))
             .with::<ovid_labs::bayou::Server>("bayou")
             .with::<ovid_labs::bayou::client::Client>("bayou-client")
-            .with::<ovid_service::Replica<ovid_service::counter::Counter>>("bench-counter")
             .with::<ovid_labs::chain::Chain>("chain")
             .with::<ovid_grid::talk_demo::Chat>("talk-demo")
             .with_former_name("chat", "talk-demo")

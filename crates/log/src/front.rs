@@ -55,6 +55,7 @@ pub struct Front {
     /// The console: a built-in client that executes the text commands that users send to the front. If the
     /// service has a [`Gateway`], the gateway acts as the console, and may also open ports.
     console: Option<Box<dyn ErasedAgent>>,
+    console_out: Outbox<AgentBytes>,
     counts: Counts,
 }
 
@@ -90,6 +91,7 @@ impl Front {
             probe_at: None,
             calls: Calls::default(),
             console: (division.console)(setup.rng()),
+            console_out: Outbox::new(false),
             counts: Counts::default(),
         };
         front.reroute(setup.all_routes());
@@ -240,7 +242,10 @@ impl Front {
     /// Passes an input to the console and executes its outputs.
     fn console(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
         let Some(console) = &mut self.console else { return };
-        let mut outbox = Outbox::new(out.tracing());
+        let mut outbox = std::mem::take(&mut self.console_out);
+        if outbox.tracing() != out.tracing() {
+            outbox = Outbox::new(out.tracing());
+        }
         if console.handle(now, input, &mut outbox).is_err() {
             self.counts.dropped += 1;
         }
@@ -254,6 +259,7 @@ impl Front {
                 other => out.push(other),
             }
         }
+        self.console_out = outbox;
     }
 
     fn commands(&mut self, now: Time, commands: Commands<'_>, out: &mut Outbox<AgentBytes>) {

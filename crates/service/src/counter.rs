@@ -1,9 +1,16 @@
 //! A minimal service. `ovid bench log` compares it with the ledger, which is written directly as an agent.
 
+use ovid_agent::Registry;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Context, StateMachine};
+use crate::{Context, Replica, StateMachine};
+
+/// Adds the counter as the agent type `name`. Generic code is compiled in the crate that instantiates it, and
+/// this crate, like a builder's and the ledger's, is optimised for speed.
+pub fn register(registry: Registry, name: &str) -> Registry {
+    registry.with::<Replica<Counter>>(name)
+}
 
 /// The number of events with a given name.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -145,6 +145,13 @@ impl Message {
 
 impl Wire for Message {
     fn encode(&self, bytes: &mut Vec<u8>) {
+        let payload = match self {
+            Self::Batch(batch) => {
+                batch.key.len() + batch.commands.iter().map(|it| it.json.len()).sum::<usize>()
+            }
+            _ => 0,
+        };
+        bytes.reserve(payload + 64);
         self.put(bytes);
     }
 
@@ -178,6 +185,10 @@ impl Response {
     /// Serializes a reply, unless it is longer than `bytes_max`.
     pub fn of(reply: &impl serde::Serialize, bytes_max: usize) -> Self {
         match serde_json::to_vec(reply) {
+            // Sessions keep the reply, so it must not hold on to spare capacity.
+            Ok(json) if json.len() <= bytes_max.min(128) => {
+                Self { status: 200, body: Bytes::copy_from_slice(&json) }
+            }
             Ok(json) if json.len() <= bytes_max => Self { status: 200, body: json.into() },
             Ok(json) => {
                 let why =

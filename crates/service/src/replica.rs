@@ -151,7 +151,8 @@ impl<S: StateMachine> Replica<S> {
                 if let Some(responses) = self.state.apply_batch(&batch).map_err(at_record)?
                     && batch.stamp.replica == self.incarnation
                 {
-                    out.send(Peer(batch.stamp.front), Message::Replies { call: batch.call, responses });
+                    let replies = Message::Replies { call: batch.call, responses: responses.into_owned() };
+                    out.send(Peer(batch.stamp.front), replies);
                 }
                 batch.key
             }

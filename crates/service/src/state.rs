@@ -13,11 +13,12 @@ mod long_rows;
 mod parcel;
 mod rows;
 mod sessions;
+mod states;
 #[cfg(test)]
 mod tests;
 mod timers;
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -28,19 +29,21 @@ use self::long_rows::LongRows;
 pub(crate) use self::parcel::MOVED_BYTES_MAX;
 pub(crate) use self::rows::migrate;
 use self::sessions::{Admission, Sessions};
+use self::states::States;
 use self::timers::Timers;
 use crate::digest;
 use crate::machine::{self, Context, StateMachine};
 use crate::message::{Batch, Command, REPLY_BYTES_MAX, Response, Stamp};
 use crate::table::TableStore;
-use crate::tracked::Tracked;
 
 pub(crate) struct State<S> {
     /// Must be dropped before `states`. Otherwise each dropped table would needlessly list all its rows for
     /// deletion.
     tables: TableStore,
-    states: Tracked<Arc<str>, S>,
+    states: States<S>,
     default: S,
+    /// Whether the last command has left the default state behind, so that its key may have to be pruned.
+    is_emptied: bool,
     /// The agreed time: the latest timestamp of any record.
     now_ms: u64,
     /// The agreed time in the snapshot.
@@ -85,8 +88,9 @@ impl<S: StateMachine> State<S> {
     pub(crate) fn new(seed: u64, keeps_rows: bool) -> Self {
         Self {
             tables: TableStore::new(seed),
-            states: Tracked::new(BTreeMap::new(), keeps_rows),
+            states: States::new(keeps_rows),
             default: S::default(),
+            is_emptied: false,
             now_ms: 0,
             stored_ms: 0,
             timers: Timers::new(keeps_rows),
@@ -106,7 +110,7 @@ impl<S: StateMachine> State<S> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &S)> {
-        self.states.iter()
+        self.states.iter_from("")
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -124,10 +128,10 @@ impl<S: StateMachine> State<S> {
 
     /// Applies a batch unless it is a duplicate, and returns its responses. Returns `None` if the batch is
     /// obsolete or out of order. An error means that the replica must halt.
-    pub(crate) fn apply_batch(&mut self, batch: &Batch) -> Result<Option<Vec<Response>>, String> {
+    pub(crate) fn apply_batch(&mut self, batch: &Batch) -> Result<Option<Cow<'_, [Response]>>, String> {
         self.tick(&batch.key, batch.stamp)?;
         match self.sessions.admit(batch, self.now_ms) {
-            Admission::Duplicate(responses) => return Ok(Some(responses)),
+            Admission::Duplicate(responses) => return Ok(Some(responses.into())),
             Admission::Dropped => return Ok(None),
             Admission::New => {}
         }
@@ -138,9 +142,10 @@ impl<S: StateMachine> State<S> {
             bytes_left = bytes_left.saturating_sub(response.body.len());
             responses.push(response);
         }
-        self.prune(&batch.key);
-        self.sessions.finish(batch, responses.clone());
-        Ok(Some(responses))
+        if self.is_emptied {
+            self.prune(&batch.key);
+        }
+        Ok(Some(self.sessions.finish(batch, responses).into()))
     }
 
     /// Advances the agreed time, and applies the scheduled commands of `key` that are due.
@@ -201,9 +206,10 @@ impl<S: StateMachine> State<S> {
         version: u8,
         is_scheduled: bool,
     ) -> Result<S::Reply, String> {
-        let (state, now_ms) = (self.states.get_or_default(Arc::clone(key)), self.now_ms);
+        let (state, now_ms) = (self.states.get_or_default(key), self.now_ms);
         let effect = machine::apply(state, command, Context::new(now_ms, version))?;
         self.applied += 1;
+        self.is_emptied = *state == self.default;
         if let Some(executions) = &mut self.executions {
             let (key, command, results) = (Arc::clone(key), command.to_owned(), effect.results(state)?);
             executions.push(Execution {

@@ -17,7 +17,8 @@ pub(super) struct Batches<C> {
     /// The number of the last batch that was sent. Commands can still be added to later batches.
     last_sent: u64,
     flush_at: Option<Time>,
-    pending: BTreeMap<u64, Pending<C>>,
+    /// Boxing keeps the nodes of the map small, which makes them much cheaper to allocate and to split.
+    pending: BTreeMap<u64, Box<Pending<C>>>,
     by_key: BTreeSet<(Arc<str>, u64)>,
     bytes: usize,
     pub(super) timeouts: u64,
@@ -74,7 +75,10 @@ impl<C> Batches<C> {
             self.last_number
         });
         let retry = Retry::new(now, Duration::ZERO, self.timing);
-        let new = || Pending { key, commands: Vec::new(), needs, clients: Vec::new(), bytes: 0, retry };
+        let new = || {
+            let (commands, clients) = (Vec::with_capacity(1), Vec::with_capacity(1));
+            Box::new(Pending { key, commands, needs, clients, bytes: 0, retry })
+        };
         let batch = self.pending.entry(number).or_insert_with(new);
         batch.commands.push(command);
         batch.clients.push(client);
@@ -83,12 +87,14 @@ impl<C> Batches<C> {
         self.flush_at.get_or_insert(now);
     }
 
-    /// Sends the new batches.
+    /// Sends some of the new batches. The rest follow in the next turns, so that the log already replicates
+    /// the first ones while this server prepares the others.
     pub(super) fn flush(&mut self, out: &mut Vec<Event<C>>) {
-        for number in self.last_sent + 1..=self.last_number {
+        let last = self.last_number.min(self.last_sent + BATCHES_PER_TURN);
+        for number in self.last_sent + 1..=last {
             self.send(number, out);
         }
-        (self.last_sent, self.flush_at) = (self.last_number, None);
+        (self.last_sent, self.flush_at) = (last, self.flush_at.filter(|_| last < self.last_number));
     }
 
     /// Passes a shard's responses to the clients.
@@ -117,7 +123,8 @@ impl<C> Batches<C> {
         let (mut expired, mut due) = (Vec::new(), Vec::new());
         // If a batch is lost, replicas drop the later batches for its key, so resend those too.
         let mut lost = BTreeMap::new();
-        for (number, Pending { key, retry, .. }) in &mut self.pending {
+        for (number, pending) in &mut self.pending {
+            let Pending { key, retry, .. } = &mut **pending;
             if retry.give_up_at <= now {
                 expired.push(*number);
             } else if let Some(&first) = lost.get(key) {
@@ -192,3 +199,4 @@ impl<C> Batches<C> {
 }
 
 const COMMANDS_MAX: usize = 64;
+const BATCHES_PER_TURN: u64 = 32;

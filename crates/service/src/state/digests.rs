@@ -1,6 +1,5 @@
 //! The digests with which the log compares replicas.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use ovid_agent::StateDigest;
@@ -29,7 +28,7 @@ impl<S: StateMachine> State<S> {
     pub(crate) fn digest(&self, from: &[u8]) -> StateDigest {
         let from: Cursor = Reader::copying(from).read_all().unwrap_or_default();
         let (mut hash, mut values) = (0, 0);
-        let states = self.states.range::<str, _>((Bound::Included(&*from.key), Bound::Unbounded));
+        let states = self.states.iter_from(&from.key);
         // A migration can leave a default state behind, which a replay would have removed.
         for (key, state) in states.filter(|(_, state)| **state != self.default) {
             let offset = if *key == from.key { from.offset } else { 0 };

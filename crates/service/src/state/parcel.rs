@@ -1,7 +1,6 @@
 //! Moves keys to another shard, with their timers and remembered replies.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,7 +43,7 @@ impl<S: StateMachine> State<S> {
     /// The keys from `first` on, each with the size of its data. A key that cannot be exported counts as too
     /// large to move, so it stays in service on this shard.
     pub(crate) fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
-        self.states.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(key, state)| {
+        self.states.iter_from(first).map(|(key, state)| {
             let timers: usize = self.timers.of(key).map(|(_, command)| command.len() + 10).sum();
             let replies: usize =
                 self.remembered.of(key).map(|(at, reply)| idempotency::size(at, reply)).sum();
@@ -55,7 +54,8 @@ impl<S: StateMachine> State<S> {
     /// `keys` must be sorted. Returns an error if a state cannot be serialized.
     pub(crate) fn export(&self, keys: &[&str]) -> serde_json::Result<Vec<u8>> {
         let mut moved = Vec::new();
-        for (key, state) in keys.iter().filter_map(|key| self.states.get_key_value(*key)) {
+        for (key, state) in keys.iter().filter_map(|key| Some((Arc::from(*key), self.states.get(key)?))) {
+            let key = &key;
             let timers = self.timers.of(key);
             moved.push(MovedKey {
                 key: Arc::clone(key),
@@ -69,7 +69,7 @@ impl<S: StateMachine> State<S> {
         // Also export the batches of keys that have no stored state. Such keys are not listed in `keys`, but
         // may be moving too.
         let sessions =
-            self.sessions.export(|key| keys.binary_search(&key).is_ok() || !self.states.contains_key(key));
+            self.sessions.export(|key| keys.binary_search(&key).is_ok() || self.states.get(key).is_none());
         Ok(Parcel { version: S::VERSION, now_ms: self.now_ms, sessions, keys: moved }.encoded())
     }
 
@@ -91,7 +91,7 @@ impl<S: StateMachine> State<S> {
             for (at, reply) in replies {
                 self.remembered.insert(at, reply);
             }
-            self.states.insert(key, state);
+            *self.states.get_or_default(&key) = state;
         }
         Ok(())
     }

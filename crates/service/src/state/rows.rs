@@ -38,15 +38,16 @@ impl<S: StateMachine> State<S> {
     /// Returns the rows that have changed. After an error, the replica must halt.
     pub(crate) fn take_rows(&mut self) -> Result<Vec<Row>, String> {
         let mut rows = Vec::new();
-        for key in self.states.take_changed() {
-            let saved = self.states.get(&key).map(|state| self.tables.save_state(state)).transpose();
+        self.states.save_changed(|key, state| {
+            let saved = state.map(|state| self.tables.save_state(state)).transpose();
             let saved = saved.map_err(|error| format!("cannot serialize the state of {key:?}: {error}"))?;
             let value = saved.map(|(json, tables)| {
                 self.largest_bytes = self.largest_bytes.max(json.len());
                 StoredState { version: S::VERSION, tables, json: json.into() }.encoded().into()
             });
-            rows.push(row(STATE, &key, value));
-        }
+            rows.push(row(STATE, key, value));
+            Ok::<_, String>(())
+        })?;
         let tables = self.tables.take_changes().into_iter();
         rows.extend(tables.map(|((table, json), value)| row(TABLE, &TableRowKey { table, json }, value)));
         push_changed(TIMER, &self.timers.commands, &mut rows);
@@ -98,13 +99,13 @@ impl<S: StateMachine> State<S> {
     fn restore_state(&mut self, key: &Arc<str>, stored: &StoredState) -> Result<(), String> {
         if stored.version == S::VERSION {
             let state = self.tables.load_state(&stored.json, &stored.tables);
-            self.states.load(Arc::clone(key), state.map_err(|error| format!("{error}; {UNVERSIONED}"))?);
+            self.states.load(key, state.map_err(|error| format!("{error}; {UNVERSIONED}"))?);
             return Ok(());
         }
         let mut json = serde_json::from_slice(&stored.json).map_err(|error| error.to_string())?;
         self.tables.inline(&mut json, &stored.tables).map_err(|error| error.to_string())?;
         // The next snapshot replaces the old rows of all migrated states in one atomic write.
-        self.states.insert(Arc::clone(key), migrate(stored.version, json)?);
+        *self.states.get_or_default(key) = migrate(stored.version, json)?;
         Ok(())
     }
 }

@@ -53,10 +53,9 @@ impl Sessions {
         }
     }
 
-    pub(super) fn finish(&mut self, batch: &Batch, responses: Vec<Response>) {
-        self.open(batch.session())
-            .applied
-            .insert(batch.number, Applied { key: Arc::clone(&batch.key), responses });
+    pub(super) fn finish(&mut self, batch: &Batch, responses: Vec<Response>) -> &[Response] {
+        let applied = Applied { key: Arc::clone(&batch.key), responses };
+        &self.open(batch.session()).applied.entry(batch.number).or_insert(applied).responses
     }
 
     /// Copies the sessions for another shard, keeping only the batches whose key satisfies `may_move`.

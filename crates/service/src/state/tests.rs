@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -252,7 +253,7 @@ fn a_long_value_takes_several_rows() {
 #[test]
 fn values_that_json_cannot_restore_are_never_stored() {
     let mut state = State::<Shop>::new(1, true);
-    state.states.get_or_default("k".into()).price = f64::INFINITY;
+    state.states.get_or_default(&"k".into()).price = f64::INFINITY;
     assert_eq!(state.take_rows().unwrap_err(), "cannot serialize the state of \"k\": JSON cannot store inf");
     let nested = |depth| (0..depth).fold(Value::Null, |inner, _| json!([inner]));
     let json = crate::json::to_string(&nested(crate::json::DEPTH_MAX)).unwrap();
@@ -274,9 +275,9 @@ fn a_key_that_cannot_be_exported_is_too_large_to_move() {
         fn query(&self, (): ()) {}
     }
     let mut state = State::<Cells>::new(1, true);
-    state.states.get_or_default("finite".into()).1 = 1.0;
-    state.states.get_or_default("infinite".into()).1 = f64::INFINITY;
-    state.states.get_or_default("tuple".into()).0.insert((1, 2), 3);
+    state.states.get_or_default(&"finite".into()).1 = 1.0;
+    state.states.get_or_default(&"infinite".into()).1 = f64::INFINITY;
+    state.states.get_or_default(&"tuple".into()).0.insert((1, 2), 3);
     let verdicts =
         state.keys_from("").map(|(key, bytes)| (bytes <= MOVED_BYTES_MAX, state.export(&[key]).is_ok()));
     assert_eq!(verdicts.collect::<Vec<_>>(), [(true, true), (false, false), (false, false)]);

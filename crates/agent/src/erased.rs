@@ -77,6 +77,14 @@ pub trait ErasedAgent: Send {
     fn take_result_digest(&mut self) -> Option<u32> {
         None
     }
+
+    #[doc(hidden)]
+    fn schema(&self) -> Option<String> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn set_older_schema(&mut self, _level: u8, _schema: &str) {}
 }
 
 /// Adapts a typed agent to [`ErasedAgent`].
@@ -168,6 +176,14 @@ where
 
     fn take_result_digest(&mut self) -> Option<u32> {
         self.agent.take_result_digest()
+    }
+
+    fn schema(&self) -> Option<String> {
+        self.agent.schema()
+    }
+
+    fn set_older_schema(&mut self, level: u8, schema: &str) {
+        self.agent.set_older_schema(level, schema);
     }
 }
 
@@ -277,5 +293,13 @@ impl Agent for AnyAgent {
 
     fn take_result_digest(&mut self) -> Option<u32> {
         self.agent.take_result_digest()
+    }
+
+    fn schema(&self) -> Option<String> {
+        self.agent.schema()
+    }
+
+    fn set_older_schema(&mut self, level: u8, schema: &str) {
+        self.agent.set_older_schema(level, schema);
     }
 }

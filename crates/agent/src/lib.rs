@@ -239,4 +239,14 @@ pub trait Agent {
     fn take_result_digest(&mut self) -> Option<u32> {
         None
     }
+
+    /// Describes the records that this version understands, for the replicas of later versions.
+    #[doc(hidden)]
+    fn schema(&self) -> Option<String> {
+        None
+    }
+
+    /// Passes on the [`schema`](Self::schema) of a replica that supports only the feature level `level`.
+    #[doc(hidden)]
+    fn set_older_schema(&mut self, _level: u8, _schema: &str) {}
 }

@@ -138,8 +138,8 @@ enum Phase {
 #[derive(Debug)]
 enum LogRequest {
     Propose(Bytes),
-    /// A proposal that must not reach the log, because it looks like a change of the feature level.
-    Refuse(Vec<u8>),
+    /// A proposal that must not reach the log.
+    Refuse(Vec<u8>, Refusal),
     Barrier(u64),
     Scan(RangeScan),
 }
@@ -157,7 +157,8 @@ struct Counts {
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     /// Creates the member `identity`, which runs `service` on `log`.
     pub fn new(mut log: L, service: A, mut identity: Identity) -> Self {
-        let level = Level::new(service.feature_level());
+        let mut level = Level::new(service.feature_level());
+        level.awaits_schemas = service.feature_level() > 1 && service.schema().is_some();
         let is_audited = service.state_digest(&[]).is_some() && log.enable_audits();
         let audits = is_audited.then(|| Audits::new(service.feature_level()));
         identity.life = level.announce_in(identity.life);
@@ -479,12 +480,18 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     ) {
         match message {
             ReplicatedMessage::Hello { name, life, answer } => {
-                self.level.on_hello(MemberId::of(&name), life);
+                if self.level.on_hello(MemberId::of(&name), life)
+                    && let Some(schema) = self.service.schema()
+                {
+                    let level = self.service.feature_level();
+                    out.send((from, Port::LOG), ReplicatedMessage::Schema { level, schema });
+                }
                 self.update_member(now, from, MemberId::of(&name), Some((name, life)), out);
                 if !answer {
                     self.greet(Greeting::One(from), true, out);
                 }
             }
+            ReplicatedMessage::Schema { level, schema } => self.service.set_older_schema(level, &schema),
             ReplicatedMessage::Log { from: member, message } => {
                 self.update_member(now, from, member, None, out);
                 self.pass_to_log(now, LogInput::Message { from: member, message }, out);

@@ -494,6 +494,14 @@ impl<A: Divisible> Agent for Shard<A> {
         self.service.take_result_digest()
     }
 
+    fn schema(&self) -> Option<String> {
+        self.service.schema()
+    }
+
+    fn set_older_schema(&mut self, level: u8, schema: &str) {
+        self.service.set_older_schema(level, schema);
+    }
+
     fn visible_state(&self) -> Vec<(&'static str, String)> {
         let mut state = self.service.visible_state();
         state.push(("frozen keys", self.ownership.frozen(&self.service).collect::<Vec<_>>().join(", ")));

@@ -19,6 +19,7 @@ mod machine;
 pub mod message;
 pub mod port;
 mod replica;
+mod schema;
 mod sim;
 mod state;
 mod table;

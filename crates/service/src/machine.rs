@@ -57,7 +57,9 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
     }
 
     /// The first [`VERSION`](Self::VERSION) that can deserialize this command. The command is refused with
-    /// status 503 until all replicas run that version, because it would halt the others.
+    /// status 503 until all replicas run that version, because it would halt the others. Replicas also refuse
+    /// a command that the `JsonSchema` of an older replica rejects, so you need this only for differences
+    /// that the schema does not show.
     fn version_of(command: &Self::Command) -> u8 {
         let _ = command;
         1

@@ -12,9 +12,9 @@ mod reads;
 mod tests;
 mod ticks;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use ovid_agent::codec::Encoded as _;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
@@ -28,6 +28,7 @@ use self::ticks::Ticks;
 use crate::gateway::Gateway;
 use crate::machine::{self, StateMachine};
 use crate::message::{Batch, Message, Needs, OTHER_VERSION, Response, Stamp};
+use crate::schema;
 use crate::state::{Execution, MOVED_BYTES_MAX, State};
 
 /// The agent type of the service `S`. To combine several services, or a service and other agents, in one
@@ -42,6 +43,8 @@ pub struct Replica<S> {
     keeps_rows: bool,
     /// The version that all members support.
     version: u8,
+    /// The command schemas of the earlier versions that other members have run since this one started.
+    older_schemas: BTreeMap<u8, serde_json::Value>,
     progress: Option<Progress>,
     is_disk_full: bool,
     has_failed: bool,
@@ -71,6 +74,7 @@ impl<S: StateMachine> Configure for Replica<S> {
             calendar: setup.calendar(),
             keeps_rows,
             version: S::VERSION.max(1),
+            older_schemas: BTreeMap::new(),
             progress: None,
             is_disk_full: false,
             has_failed: false,
@@ -111,7 +115,9 @@ impl<S: StateMachine> Replica<S> {
     fn propose(&self, now: Time, front: Peer, mut batch: Batch, out: &mut Outbox<Message>) {
         let Some(response) = batch.commands.iter().find_map(|command| self.refusal(&command.json)) else {
             batch.stamp = self.stamp(now, front);
-            return out.propose(Message::Batch(batch).encoded());
+            let mut record = Vec::new();
+            Message::Batch(batch).encode(&mut record);
+            return out.propose(record);
         };
         out.send(
             front,
@@ -128,6 +134,12 @@ impl<S: StateMachine> Replica<S> {
                 let why = format!(
                     "the command needs version {version} on all replicas, and they must be connected"
                 );
+                Some(Response::error(503, format!("{OTHER_VERSION}: {why}")))
+            }
+            Ok(_)
+                if self.older_schemas.range(self.version..).any(|(_, it)| !schema::accepts(it, command)) =>
+            {
+                let why = "that version does not know this command, so upgrade all replicas first";
                 Some(Response::error(503, format!("{OTHER_VERSION}: {why}")))
             }
             Ok(Needs { space: true, .. }) if self.is_disk_full => {
@@ -299,6 +311,15 @@ impl<S: StateMachine> Agent for Replica<S> {
 
     fn take_result_digest(&mut self) -> Option<u32> {
         Some(self.state.take_result_digest())
+    }
+
+    fn schema(&self) -> Option<String> {
+        Some(schema::of_commands::<S>().to_string())
+    }
+
+    fn set_older_schema(&mut self, level: u8, schema: &str) {
+        let schema = serde_json::from_str(schema).ok().filter(|it| *it != schema::of_commands::<S>());
+        self.older_schemas.extend(schema.map(|schema| (level, schema)));
     }
 }
 

@@ -5,6 +5,9 @@
 //! level. The level is then stored as a snapshot row, and never decreases. A member halts if the log's level
 //! is higher than the member supports.
 //!
+//! **Schemas.** A member that meets one of a later version sends it its service's schema, before any message
+//! of the log. So once the later member knows a leader, its service can tell which records the others reject.
+//!
 //! **Compatibility.** Members that run version 0.1.0 announce no level, which counts as level 1. The level
 //! cannot rise while they are members, so they never receive the level's record or row. The first release of
 //! 0.1.0 (commit d053322) supports only level 0, and is detected in another way: a log gets its ID only when
@@ -30,12 +33,21 @@ pub(super) struct Level {
     /// The levels that the connected members support.
     announced: BTreeMap<MemberId, u8>,
     check_at: Time,
+    /// Whether proposals are refused, because the schemas of older members may not have arrived yet.
+    pub(super) awaits_schemas: bool,
 }
 
 impl Level {
     pub(super) fn new(supported: u8) -> Self {
         let (supported, announced) = (supported.max(FIRST), BTreeMap::new());
-        Self { supported, applied: FIRST, is_changed: false, announced, check_at: Time::ZERO }
+        Self {
+            supported,
+            applied: FIRST,
+            is_changed: false,
+            announced,
+            check_at: Time::ZERO,
+            awaits_schemas: false,
+        }
     }
 
     pub(super) fn current(&self, predates_ids: bool) -> u8 {
@@ -54,9 +66,11 @@ impl Level {
         u64::from_be_bytes(bytes)
     }
 
-    pub(super) fn on_hello(&mut self, member: MemberId, life: u64) {
+    /// Returns whether the member runs a later version.
+    pub(super) fn on_hello(&mut self, member: MemberId, life: u64) -> bool {
         let level = life.to_be_bytes().strip_prefix(&ANNOUNCEMENT).map_or(FIRST, |rest| rest[0]);
         self.announced.insert(member, level);
+        level > self.supported
     }
 
     /// Forgets a member's level, because the member may come back with another version.

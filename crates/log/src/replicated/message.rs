@@ -15,6 +15,8 @@ pub enum ReplicatedMessage<L, S> {
         /// Whether this is a reply to another `Hello`. Replies are not answered.
         answer: bool,
     },
+    /// The response to the `Hello` of a member that supports more than the sender's feature `level`.
+    Schema { level: u8, schema: String },
     /// A message for the log.
     Log { from: MemberId, message: L },
     /// A message for the service.
@@ -30,6 +32,11 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
                 bytes.push(if *answer { ANSWER } else { HELLO });
                 bytes.extend_from_slice(&life.to_le_bytes());
                 bytes.extend_from_slice(name.as_bytes());
+            }
+            Self::Schema { level, schema } => {
+                bytes.push(SCHEMA);
+                bytes.extend_from_slice(&u64::from(*level).to_le_bytes());
+                bytes.extend_from_slice(schema.as_bytes());
             }
             Self::Log { from, message } => {
                 bytes.push(LOG);
@@ -54,6 +61,10 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
                     std::str::from_utf8(rest).map_err(|_| WireError::new("the member name is not UTF-8"))?;
                 Ok(Self::Hello { name: name.to_owned(), life: number, answer: *tag == ANSWER })
             }
+            SCHEMA => Ok(Self::Schema {
+                level: number.to_le_bytes()[0],
+                schema: String::from_utf8_lossy(rest).into_owned(),
+            }),
             LOG => Ok(Self::Log { from: MemberId(number), message: L::decode(port, rest)? }),
             other => Err(WireError::new(format!("unknown log message tag: {other}"))),
         }
@@ -62,6 +73,7 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
     fn kind(&self) -> &'static str {
         match self {
             Self::Hello { .. } => "hello",
+            Self::Schema { .. } => "schema",
             Self::Log { message, .. } => message.kind(),
             Self::Service(message) => message.kind(),
         }
@@ -71,6 +83,7 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
 const HELLO: u8 = 0;
 const ANSWER: u8 = 1;
 const LOG: u8 = 2;
+const SCHEMA: u8 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -87,6 +100,7 @@ mod tests {
             let from = MemberId(life);
             let messages = [
                 (Port::LOG, Message::Hello { name: name.clone(), life, answer }),
+                (Port::LOG, Message::Schema { level: answer.into(), schema: name.clone() }),
                 (Port::LOG, Message::Log { from, message: Text(name.clone()) }),
                 (Port(port), Message::Service(Text(name.clone()))),
             ];

@@ -216,11 +216,18 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         if self.level_reported.replace(level) != Some(level) {
             self.service.set_feature_level(level);
         }
+        self.level.awaits_schemas = self.level.awaits_schemas
+            && level < self.service.feature_level()
+            && self.log.status().leader.is_none();
         self.service.handle(now, input, &mut self.service_out);
         for output in self.service_out.drain() {
             match output {
                 Output::Propose { record } if record.starts_with(level::MARK) => {
-                    self.log_requests.push_back(LogRequest::Refuse(record));
+                    let why = Refusal::Failed("the record starts with a reserved prefix".to_owned());
+                    self.log_requests.push_back(LogRequest::Refuse(record, why));
+                }
+                Output::Propose { record } if self.level.awaits_schemas => {
+                    self.log_requests.push_back(LogRequest::Refuse(record, Refusal::Busy));
                 }
                 Output::Propose { record } => {
                     self.log_requests.push_back(LogRequest::Propose(Bytes::from(record)));
@@ -257,8 +264,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 Some(LogRequest::Propose(record)) => self.pass_to_log(now, LogInput::Propose { record }, out),
                 Some(LogRequest::Barrier(token)) => self.pass_to_log(now, LogInput::Barrier { token }, out),
                 Some(LogRequest::Scan(scan)) => self.pass_to_log(now, LogInput::Scan(scan), out),
-                Some(LogRequest::Refuse(record)) => {
-                    let why = Refusal::Failed("the record starts with a reserved prefix".to_owned());
+                Some(LogRequest::Refuse(record, why)) => {
                     self.pass_to_service(now, Input::NotCommitted { record: &record, why: &why }, out);
                 }
                 None if self.rows_wanted => {}

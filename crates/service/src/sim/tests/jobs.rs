@@ -25,6 +25,21 @@ enum Command<const VERSION: u8> {
     Ack { id: u64, attempt: u32 },
     Expire { id: u64, attempt: u32 },
     Purge(Since2<VERSION>),
+    Clear(InSchema2<VERSION>),
+}
+
+/// Like [`Since2`], but the schema of version 1 shows that it is unknown, as it does for a new variant.
+#[derive(Serialize, Deserialize)]
+struct InSchema2<const VERSION: u8>(Since2<VERSION>);
+
+impl<const VERSION: u8> JsonSchema for InSchema2<VERSION> {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "InSchema2".into()
+    }
+
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        (VERSION >= 2).into()
+    }
 }
 
 /// A value that version 1 cannot deserialize.
@@ -42,6 +57,7 @@ const IGNORES_VERSION: u8 = 1;
 const WRONG_MIGRATE: u8 = 2;
 const UNDECLARED_COMMAND: u8 = 3;
 const STALE_ACK: u8 = 4;
+const HANGS: u8 = 5;
 
 impl<const V: u8, const BUG: u8> StateMachine for Queue<V, BUG> {
     type Command = Command<V>;
@@ -58,6 +74,9 @@ impl<const V: u8, const BUG: u8> StateMachine for Queue<V, BUG> {
                 self.ready.insert(if is_first { 0 } else { self.ready.len() }, self.pushed);
                 Some(self.pushed)
             }
+            Command::Take { .. } if BUG == HANGS => loop {
+                std::thread::park();
+            },
             Command::Take { visibility_ms } => {
                 let id = self.ready.pop_front()?;
                 let attempt = self.jobs[&id].0 + 1;
@@ -76,7 +95,9 @@ impl<const V: u8, const BUG: u8> StateMachine for Queue<V, BUG> {
                 self.ready.push_back(id);
                 None
             }
-            Command::Purge(_) => self.ready.pop_back().inspect(|id| assert!(self.jobs.remove(id).is_some())),
+            Command::Purge(_) | Command::Clear(_) => {
+                self.ready.pop_back().inspect(|id| assert!(self.jobs.remove(id).is_some()))
+            }
         }
     }
 
@@ -179,9 +200,27 @@ fn every_replica_reports_the_first_record_at_which_one_has_diverged() {
 
 #[test]
 fn a_command_of_the_new_version_is_refused_while_an_old_replica_runs() {
-    for upgraded in 0..3 {
-        let (status, reports) = half_upgraded::<CORRECT>(upgraded, &[r#"{"Purge": null}"#]);
-        assert_eq!((status, reports.concat()), (503, Vec::new()));
+    // `version_of` names only the first command, and only the schema rejects the second.
+    for command in [r#"{"Purge": null}"#, r#"{"Clear": null}"#] {
+        for upgraded in 0..3 {
+            let (status, reports) = half_upgraded::<CORRECT>(upgraded, &[command]);
+            assert_eq!((status, reports.concat()), (503, Vec::new()));
+        }
+    }
+}
+
+/// Runs itself in a second process, which the simulation has to end.
+#[test]
+fn an_apply_that_never_returns_ends_the_process() {
+    if std::env::var_os("OVID_HANG").is_some() {
+        return queue::<HANGS>().test(1);
+    }
+    let mut itself = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = itself.arg("an_apply_that_never_returns").env("OVID_HANG", "1").output().unwrap();
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{report}");
+    for text in ["seed 1 failed: `apply` has not returned", "the command {\"Take\"", "replay: cargo run"] {
+        assert!(report.contains(text), "{report}");
     }
 }
 

@@ -123,7 +123,9 @@ impl<C> Batches<C> {
         let (mut expired, mut due) = (Vec::new(), Vec::new());
         // If a batch is lost, replicas drop the later batches for its key, so resend those too.
         let mut lost = BTreeMap::new();
-        for (number, pending) in &mut self.pending {
+        // A batch that is still open must not be sent, because replicas would take its final form for a
+        // duplicate.
+        for (number, pending) in self.pending.range_mut(..=self.last_sent) {
             let Pending { key, retry, .. } = &mut **pending;
             if retry.give_up_at <= now {
                 expired.push(*number);
@@ -200,3 +202,24 @@ impl<C> Batches<C> {
 
 const COMMANDS_MAX: usize = 64;
 const BATCHES_PER_TURN: u64 = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_is_not_resent_before_its_turn() {
+        let second = Duration::from_secs(1);
+        let timing = Timing { timeout: second * 9, backoff: second, hold: second, idempotency: second };
+        let (mut batches, mut out) = (Batches::new(0, timing), Vec::new());
+        for key in 0..=BATCHES_PER_TURN {
+            let command = Command { json: String::new(), idempotency_key: None };
+            batches.add(Time::ZERO, key.to_string().into(), command, Needs { version: 1, space: true }, ());
+        }
+        batches.flush(&mut out);
+        batches.sweep(Time::ZERO + second * 2, &mut out);
+        assert_eq!((out.len() as u64, batches.flush_at()), (2 * BATCHES_PER_TURN, Some(Time::ZERO)));
+        batches.flush(&mut out);
+        assert_eq!((out.len() as u64, batches.flush_at()), (2 * BATCHES_PER_TURN + 1, None));
+    }
+}

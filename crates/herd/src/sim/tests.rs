@@ -13,10 +13,11 @@ use crate::sim::journal::Secret;
 
 #[test]
 fn correct_nodes_pass_all_checkers_under_all_faults() {
-    // Three seeds are regression tests. With seed 127, a follower rejects a reply's predecessor and must keep
+    // Five seeds are regression tests. With seed 127, a follower rejects a reply's predecessor and must keep
     // waiting for it. With seed 922, a restarted node must not show a message again. With seed 9, a message
-    // that was written with a wrong clock must not be called held.
-    for seed in tiers::sample([1, 2, 9, 127, 922]) {
+    // that was written with a wrong clock must not be called held. With seeds 519 and 523, a wrong clock
+    // must not make a node repeat or reorder messages.
+    for seed in tiers::sample([1, 2, 9, 127, 519, 523, 922]) {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
     }

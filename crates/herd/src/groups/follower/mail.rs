@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound::Unbounded;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ovid_agent::codec::Encoded;
@@ -126,13 +127,24 @@ impl Follower {
     /// Handles an item that a relay has held.
     pub(in crate::groups) fn received_mail(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
         match self.read_packet(at, me, bytes) {
-            Some(Packet::Message(message)) => _ = self.take(at, message, true),
+            Some(Packet::Message(message)) if !self.has_own_copy(me, &message) => {
+                self.take(at, message, true);
+            }
             Some(Packet::Settings { settings, .. }) => self.take_settings(at, settings),
             Some(Packet::Keys(keys)) => self.take_keys(at.now, me, &keys),
             Some(Packet::KeyRequest(request)) => self.keep_request(request),
             _ => {}
         }
         self.settle(at, me);
+    }
+
+    /// Whether the user wrote a message and the history has it, possibly re-signed after a clock correction.
+    /// The original stays at the relay if a lost or copied folder posted it. A node that starts with the same
+    /// wrong clock would otherwise show it and send it again at each start. Encrypted bodies are unique.
+    fn has_own_copy(&self, me: &Me, message: &Message) -> bool {
+        let is_copy = |it: &Arc<Message>| it.body == message.body && it.id.stream.author == me.identity.id();
+        message.id.stream.author == me.identity.id()
+            && (self.history.get(message.id).is_some() || self.history.messages().any(is_copy))
     }
 
     /// Stores a key request if it is authentic. Anyone who was ever invited can send one, so requests from

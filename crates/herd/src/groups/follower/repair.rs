@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Follower, FollowerEvent, Me};
 use crate::groups::clock::Moment;
-use crate::groups::history::Inventory;
+use crate::groups::history::{AHEAD_MS_MAX, Inventory};
 use crate::groups::message::Message;
 use crate::groups::packet::{Extension, Packet, Signed};
 
@@ -267,12 +267,12 @@ impl Follower {
         is_all: bool,
         is_settled: bool,
     ) {
-        // A message is rejected if the setting that admits its author has not arrived yet. It may be accepted
-        // later, so its successors must keep waiting for it.
+        // A message is rejected if the setting that admits its author has not arrived yet, or if the local
+        // clock is behind. It may be accepted later, so its successors must keep waiting for it.
+        let is_acceptable =
+            |it: &Message| self.is_credible(at, it) && it.time_ms <= at.unix_ms + AHEAD_MS_MAX;
         let is_settled = is_settled
-            && messages
-                .iter()
-                .all(|it| self.policy.is_removed(it.id.stream.author) || self.is_credible(at, it));
+            && messages.iter().all(|it| self.policy.is_removed(it.id.stream.author) || is_acceptable(it));
         let new = messages.into_iter().filter(|message| self.take(at, message.clone(), true)).count();
         if new > 0 {
             self.repair.ask_others(from);

@@ -178,6 +178,28 @@ fn a_stale_anti_entropy_reply_releases_no_waiting_message() {
 }
 
 #[test]
+fn a_message_keeps_waiting_for_a_predecessor_that_a_wrong_clock_has_rejected() {
+    let mut net = Network::new(2, 0, 1);
+    net.say(1, "one");
+    net.say(1, "two");
+    let history = net.sim.node(1).follower.history();
+    let (inventory, messages) = (history.inventory(), history.messages());
+    let [one, two] = messages.map(|it| (**it).clone()).collect::<Vec<_>>().try_into().expect("two messages");
+    let (at, Node { me, follower, .. }) = (net.at(), net.sim.node_mut(0));
+    follower.received_by_all(at, me, &Packet::Message(two).encoded().into());
+    let behind = Moment { unix_ms: at.unix_ms - 3_600_000, ..at };
+    follower.link_up(behind, me, address(1));
+    let missed = Packet::Missed { messages: vec![one.clone()], is_all: true, is_settled: true };
+    for packet in [Packet::Want(inventory), missed] {
+        follower.received(behind, me, address(1), &packet.encoded().into());
+    }
+    follower.received_by_all(at, me, &Packet::Message(one).encoded().into());
+    while follower.next_transmission().is_some() {}
+    net.settle(0);
+    assert_eq!(net.sim.node(0).shown, ["one", "two"]);
+}
+
+#[test]
 fn a_user_who_leaves_is_offline_immediately() {
     let mut net = Network::new(2, 0, 1);
     net.link(0, 1);

@@ -123,6 +123,31 @@ fn a_copy_of_a_folder_withdraws_nothing_and_runs_beside_the_original() {
 }
 
 #[test]
+fn wrongly_dated_mail_of_a_lost_folder_is_not_sent_again_at_each_start() {
+    for wrong in [5_000, NOON + 3_600_000] {
+        let (mut nodes, _) = ann_alone();
+        nodes.restart(BEN);
+        nodes.restart(EVE);
+        nodes.clocks[ANN as usize] = wrong;
+        let backup = nodes.world.log(Peer(ANN)).to_vec();
+        nodes.world.crash(Peer(ANN));
+        let ann = nodes.make(Peer(ANN), false);
+        nodes.world.restart(Peer(ANN), ann);
+        // The message reaches the relay before the clock is corrected.
+        nodes.done(ANN, "say tea one");
+        nodes.world.crash(Peer(ANN));
+        nodes.start_copy(ANN, backup);
+        nodes.run(40);
+        // The lost folder and the restored one may each have signed the message once.
+        let before = nodes.log(BEN, "tea");
+        assert_eq!(before[..2], ["n1 hello", "n1 one"], "{wrong}");
+        nodes.restart(ANN);
+        nodes.run(40);
+        assert_eq!(nodes.log(BEN, "tea"), before, "{wrong}");
+    }
+}
+
+#[test]
 fn a_message_is_not_held_at_a_relay_that_its_recipient_does_not_use() {
     let mut nodes = Nodes::new(4, false);
     let other_relay = format!("{}:7870", nodes.world.address(Peer(3)));

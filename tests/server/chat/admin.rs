@@ -35,8 +35,17 @@ fn ask(at: &str, route: &Route) -> (Client, Route) {
     wait_for("a definite answer", || {
         let mut client = Client::connect(at)?;
         let answer = client.ask(route.clone())?;
-        (!matches!(refusal(&answer), Some(ErrorCode::Busy | ErrorCode::Unknown))).then_some((client, answer))
+        is_definite(&answer).then_some((client, answer))
     })
+}
+
+/// Repeats a request in a client's session until it gets a definite answer.
+fn ask_in_session(client: &mut Client, route: &Route) -> Route {
+    wait_for("a definite answer", || Some(client.ask(route.clone()).expect("a session")).filter(is_definite))
+}
+
+fn is_definite(answer: &Route) -> bool {
+    !matches!(refusal(answer), Some(ErrorCode::Busy | ErrorCode::Unknown))
 }
 
 fn refused(at: &str, route: &Route) -> Option<ErrorCode> {
@@ -107,7 +116,7 @@ fn bans_and_blocks_survive_a_restart_an_export_and_an_import_into_a_sharded_chat
     let (gname, username) = ("(blocked)".to_owned(), Some("bob".to_owned()));
     let block = Group { gname, gid: None, action: group::Action::Adduser.into(), username };
     let block = Route { payload: Some(route::Payload::Group(block)), ..Route::default() };
-    assert!(is_done(&ann.ask(block).expect("an answer")));
+    assert!(is_done(&ask_in_session(&mut ann, &block)));
     nodes.kill(0);
     nodes.start(0);
     assert_eq!(refused(&at, &access("eve", None, None)), Some(ErrorCode::Forbidden));
@@ -129,7 +138,7 @@ fn bans_and_blocks_survive_a_restart_an_export_and_an_import_into_a_sharded_chat
     let file = folder.join("grid.json");
     assert_eq!(admin(&file, &["users"]).ok(), "rob\nann\neve\tbanned\n");
     Client::log_in(at, "rob", &[]);
-    assert_eq!(refusal(&rob.ask(post("ann", 1)).expect("an answer")), Some(ErrorCode::Forbidden));
+    assert_eq!(refusal(&ask_in_session(&mut rob, &post("ann", 1))), Some(ErrorCode::Forbidden));
     admin(&file, &["unban", "eve"]).ok();
     import();
     assert_eq!(admin(&file, &["users"]).ok(), "rob\nann\neve\n", "a repeated import does not ban again");

@@ -1,6 +1,12 @@
 //! Tests `ovid chat export` with a real server.
 
-use ovid::wire::proto::{Group, Message, Route, group, message, route, user};
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::thread;
+use std::time::Duration;
+
+use ovid::wire::proto::{ErrorCode, Group, Message, Response, Route, group, message, put_frame, route, user};
+use prost::Message as _;
 use serde_json::{Value, json};
 
 use super::chat;
@@ -124,6 +130,30 @@ fn an_export_is_complete_and_users_get_only_their_own_data() {
     let closed = std::io::pipe().expect("a pipe").1;
     let cut_short = chat(&["export", "--folder", folder]).stdout(closed).start().finish();
     assert_eq!(cut_short.code, Some(141), "an export that nobody has read is no success");
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the response has to come after the first log-in's timeout")]
+fn an_export_logs_in_again_after_a_slow_indefinite_response() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let at = listener.local_addr().expect("an address").to_string();
+    thread::spawn(move || {
+        for (code, seconds) in [(ErrorCode::Unknown, 4), (ErrorCode::WrongPassword, 0)] {
+            let (mut stream, _) = listener.accept().expect("a connection");
+            let mut length = [0; 4];
+            stream.read_exact(&mut length).expect("a frame");
+            let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+            stream.read_exact(&mut frame).expect("a log-in");
+            let id = Route::decode(frame.as_slice()).expect("a Route").id;
+            thread::sleep(Duration::from_secs(seconds));
+            let response = Response { error_code: Some(code.into()), ..Response::default() };
+            let payload = Some(route::Payload::Response(response));
+            frame.clear();
+            put_frame(&Route { id, payload, ..Route::default() }, &mut frame);
+            stream.write_all(&frame).expect("the export waits");
+        }
+    });
+    export("ann", &["--server", &at, "--user", "ann"]).fails(2, &["WrongPassword"]);
 }
 
 /// Checks that an export replaces no file unless told to.

@@ -202,7 +202,8 @@ impl Session {
 
     /// Connects to the next server that accepts the log-in.
     fn connect(&mut self, timeout: Duration) -> anyhow::Result<()> {
-        let limit = Instant::now() + timeout;
+        let start = Instant::now();
+        let mut limit = start + timeout;
         loop {
             let Some(server) = self.servers.get(self.next_server % self.servers.len().max(1)).copied() else {
                 bail!("the host has no address")
@@ -221,7 +222,13 @@ impl Session {
                 ))) => {
                     bail!("{server} refused the log-in of {}: {why} ({code:?})", self.name)
                 }
-                Ok(Some((_, why))) => anyhow::anyhow!("{server}: {why}"),
+                Ok(Some((code, why))) => {
+                    // The address is right, and one such response can take longer than the first timeout.
+                    if matches!(code, ErrorCode::Busy | ErrorCode::Unknown) {
+                        limit = start + FAILOVER_TIMEOUT;
+                    }
+                    anyhow::anyhow!("{server}: {why}")
+                }
                 Err(error) => error.context(format!("cannot log in at {server}")),
             };
             if Instant::now() >= limit {
@@ -277,7 +284,7 @@ fn refusal(answer: &Route) -> Option<(ErrorCode, String)> {
 const COUNT_MAX: u64 = 1000;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the first log-in is retried.
+/// How long the first log-in is retried while no server responds.
 const FIRST_LOG_IN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long other servers are tried after a connection is lost.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);

@@ -68,6 +68,26 @@ class Framing(unittest.TestCase):
                 with self.subTest(name=name, way=way):
                     self.assertEqual(payloads(*connections), TEXTS)
 
+    def test_an_http_message_is_one_message_and_a_streamed_chunk_another(self) -> None:
+        post = b"POST /put?a=1 HTTP/1.1\r\nHost: x\r\ncontent-length: 4\r\n\r\na\nb\0"
+        get, chunked = b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+        self.assertEqual(payloads([post[:20], post[20:] + get, post[:-2]]), [post, get, post[:-2]])
+        writes = [chunked + b"1\r\na\r\n0\r\n\r\n", chunked + b"1\r\na\r\n", b"2\r\nbc\r\n"]
+        self.assertEqual(payloads(writes), writes)
+        self.assertEqual(
+            describe(post), ("POST /put", "POST /put?a=1 HTTP/1.1\nHost: x\ncontent-length: 4\n\na\nb\\x00")
+        )
+        self.assertEqual(describe(chunked)[0], "HTTP 200")
+
+    def test_a_redis_command_is_one_message_even_around_a_snapshot(self) -> None:
+        command = b"*3\r\n$3\r\nset\r\n$1\r\nk\r\n$4\r\na\r\nb\r\n"
+        values = [command, b"$-1\r\n", b"-ERR no\r\n", b"*1\r\n*1\r\n:5\r\n"]
+        self.assertEqual(
+            payloads([b"".join(values), b"REDIS\xff", command]), [*values, b"REDIS\xff", command]
+        )
+        shown = [("SET", 'set k "a\\r\\nb"'), ("reply", "(nil)"), ("error", "ERR no"), ("reply", "5")]
+        self.assertEqual([describe(value) for value in values], shown)
+
     def test_an_incomplete_last_frame_is_kept(self) -> None:
         self.assertEqual(payloads([b"\0\3one", b"\0\3two\0\5th"]), [b"one", b"two", b"\0\5th"])
 

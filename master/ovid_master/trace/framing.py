@@ -1,6 +1,7 @@
 """Cuts the bytes of a connection into messages without knowing the protocol.
 
-Length prefixes are tried first, then JSON values, then lines. If nothing fits, each write is a message.
+HTTP and Redis's protocol are tried first, then length prefixes, then JSON values, then lines. If nothing fits, each
+write is a message.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Literal, NamedTuple
 
+from ovid_master.trace import protocols
 from ovid_master.trace.message_text import as_text
 
 # Bounds the work for a run. Each stream gets a share by its size; the rest of it is cut at its writes.
@@ -55,7 +57,9 @@ def cut(streams: Sequence[Stream]) -> list[list[Frame]]:
     quorum = COMMON_SHARE * sum(1 for stream in streams if stream.data)
     result = []
     for stream, limit, guess in zip(streams, limits, guesses):
-        if guess and (guess.is_certain or votes[guess.prefix] >= quorum):
+        if known := protocols.cut(stream.data, stream.write_ends, limit):
+            frames = [Frame(*each) for each in known]
+        elif guess and (guess.is_certain or votes[guess.prefix] >= quorum):
             frames = guess.frames
         else:
             frames = _json_values(stream, limit) or _lines(stream, limit)

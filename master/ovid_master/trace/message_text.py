@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 
+from ovid_master.trace import protocols
+
 TEXT_CHARS_MAX = 2000
 HEX_BYTES_MAX = 256
 KIND_CHARS_MAX = 24
@@ -26,6 +28,10 @@ ENVELOPE_KEYS = ("body", "msg", "message", "payload", "data")
 
 def describe(payload: bytes) -> tuple[str, str]:
     """Returns the kind and the text of a message."""
+    if known := protocols.describe(payload):
+        kind, shown = known
+        more = f" … ({len(payload)} bytes)" if len(shown) > TEXT_CHARS_MAX else ""
+        return kind[:KIND_CHARS_MAX], shown[:TEXT_CHARS_MAX] + more
     text = as_text(payload)
     if text is None:
         more = f" … ({len(payload)} bytes)" if len(payload) > HEX_BYTES_MAX else ""

@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufReader};
+use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
@@ -25,6 +26,9 @@ pub(super) struct HostArgs {
     /// The folder that the network shares with the relay
     #[arg(long)]
     network: Option<PathBuf>,
+    /// The host's own address
+    #[arg(long, requires = "network")]
+    address: Option<Ipv4Addr>,
     /// The host name
     #[arg(long)]
     name: Option<String>,
@@ -43,6 +47,9 @@ pub(super) struct HostArgs {
     /// Discard unsynced writes when the program ends
     #[arg(long, requires = "seed")]
     power_loss: bool,
+    /// Give the program standard input, and treat its standard output as messages
+    #[arg(long, requires = "seed")]
+    interactive: bool,
     /// The executable
     program: PathBuf,
     /// Its arguments
@@ -54,6 +61,7 @@ pub(super) fn run(args: HostArgs) -> anyhow::Result<ExitCode> {
     let mounts = args.mount.as_chunks().0.iter();
     host.mounts = mounts.map(|[shown, real, mode]| Mount::new(shown, real, mode == "rw")).collect();
     host.network = args.port.zip(args.network).map(|(port, folder)| NetworkPlan::new(port, folder));
+    host.network.iter_mut().for_each(|network| network.address = args.address);
     (host.name, host.landlock, host.temporary) = (args.name, args.landlock, args.temporary);
     let mut program = Program::new(args.program, ".", args.seed.unwrap_or(0));
     program.arguments = args.arguments;
@@ -61,6 +69,7 @@ pub(super) fn run(args: HostArgs) -> anyhow::Result<ExitCode> {
     program.stall_limit = STALL_LIMIT;
     program.host = Some(host);
     program.loses_unsynced_writes = args.power_loss;
+    program.is_interactive = args.interactive;
     let control = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     if args.seed.is_some() {
         ovid_stepper::serve(&program, BufReader::new(&control), &control)

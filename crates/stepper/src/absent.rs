@@ -31,6 +31,18 @@ impl Stepper {
         match self.0 {}
     }
 
+    pub(crate) fn set_calendar_offset(&mut self, _: i64) {
+        match self.0 {}
+    }
+
+    pub(crate) fn set_disk_full(&mut self, _: bool) {
+        match self.0 {}
+    }
+
+    pub(crate) fn sync_all(&mut self) {
+        match self.0 {}
+    }
+
     pub(crate) fn waits(&mut self) -> Vec<String> {
         match self.0 {}
     }

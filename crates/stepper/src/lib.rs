@@ -27,6 +27,7 @@ mod remote;
 
 use std::ffi::OsString;
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -56,8 +57,11 @@ pub struct Program {
     pub stall_limit: Duration,
     /// Setting this flag ends a step that is stalled.
     pub cancel: Arc<AtomicBool>,
-    /// The host of a lab's server. A server has no standard input. Other programs cannot use sockets.
+    /// The host of a lab's server. Other programs cannot use sockets.
     pub host: Option<Host>,
+    /// Whether a program with a host talks through standard input and output, as the others always do.
+    /// Otherwise it has no input, and its output is a log.
+    pub is_interactive: bool,
     /// Whether [`Stepper::kill`] is a power failure, which can lose what the program has not synced.
     pub loses_unsynced_writes: bool,
 }
@@ -74,6 +78,7 @@ impl Program {
             stall_limit: Duration::from_secs(10),
             cancel: Arc::default(),
             host: None,
+            is_interactive: false,
             loses_unsynced_writes: false,
         }
     }
@@ -123,18 +128,22 @@ pub struct NetworkPlan {
     pub port: u16,
     /// An existing folder that is shared with the relay.
     pub folder: PathBuf,
+    /// The host's own address in 127.0.0.0/8. Other hosts can then use the same ports. Without one, the hosts
+    /// share all addresses.
+    pub address: Option<Ipv4Addr>,
 }
 
 impl NetworkPlan {
     /// A plan with these fields.
     pub fn new(port: u16, folder: impl Into<PathBuf>) -> Self {
-        Self { port, folder: folder.into() }
+        Self { port, folder: folder.into(), address: None }
     }
 }
 
 /// The result of a step.
 #[derive(Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct Step {
     /// The program's output, in order.
     pub output: Vec<Output>,
@@ -151,6 +160,8 @@ pub struct Step {
     pub may_have_changed_ports: bool,
     /// Whether a server has sent more than its peers have room for, and needs a step when they read.
     pub is_congested: bool,
+    /// Whether a server has sent a UDP datagram in this step.
+    pub has_sent_datagrams: bool,
     /// Whether a server's thread is about to change a file, or waits for a sync.
     pub is_using_disk: bool,
     /// A hash of everything that a server has written to its sockets so far, including the times of the

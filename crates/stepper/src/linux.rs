@@ -4,7 +4,7 @@
 //! result could depend on the real world. The [`scheduler`] resumes one thread at a time, and [`tracing`]
 //! follows it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it,
 //! or leaves the thread stopped until the call can finish without blocking. A thread therefore never sleeps
-//! in the kernel; if one does, or if it spins, the [`watchdog`] ends the run.
+//! in the kernel; if one does, or if it keeps [`spinning`], the [`watchdog`] ends the run.
 //!
 //! All waits on files use one mechanism: the stepper polls its own duplicate of the thread's descriptor. Only
 //! servers may open network sockets; `calls::streams` explains why those are deterministic.
@@ -27,6 +27,7 @@ mod layout;
 mod random;
 mod scheduler;
 mod setup;
+mod spinning;
 mod timers;
 mod tracing;
 mod unsynced;
@@ -50,7 +51,7 @@ use self::random::Random;
 use self::scheduler::{State, Task};
 use self::setup::{Pipes, Private};
 use self::timers::Timer;
-use self::unsynced::Unsynced;
+use self::unsynced::{Scope, Unsynced};
 use self::watchdog::Watchdog;
 use crate::host::Interceptor;
 pub use crate::host::sys::pin_thread;
@@ -85,6 +86,8 @@ pub struct Stepper {
     /// The number of processes that have exited. A parent that waits for a child retries when this number
     /// changes.
     exits: u64,
+    /// How often a thread has been stalled in a loop.
+    spins: u32,
     /// New threads whose first stop was reported before their parent's.
     newborns: Vec<Tracee>,
     /// Whether a signal may be pending for a stopped thread.
@@ -101,6 +104,9 @@ pub struct Stepper {
     output_bytes: usize,
     step_end_ns: u64,
     is_server: bool,
+    is_interactive: bool,
+    is_disk_full: bool,
+    was_disk_full: bool,
     may_have_changed_ports: bool,
     /// The number of times that the program has closed descriptors, and its value when the timers and
     /// signalfds were last checked.
@@ -112,6 +118,7 @@ pub struct Stepper {
     /// The usual duration of a sync.
     sync_ns: u64,
     is_using_disk: bool,
+    has_sent_datagrams: bool,
     attributes: Attributes,
     notices: BTreeSet<Notice>,
     failure: Option<Error>,
@@ -138,6 +145,7 @@ impl Stepper {
             attributes: Attributes::new(host.own_folders()),
             sync_ns: schedule.spread(SYNC_NS),
             is_using_disk: false,
+            has_sent_datagrams: false,
             host,
             private,
             clock,
@@ -153,6 +161,7 @@ impl Stepper {
             first,
             first_status: None,
             exits: 0,
+            spins: 0,
             newborns: Vec::new(),
             may_have_signals: false,
             uses_io_signals: false,
@@ -164,6 +173,9 @@ impl Stepper {
             output_bytes: 0,
             step_end_ns: 0,
             is_server: program.host.as_ref().is_some_and(|host| host.network.is_some()),
+            is_interactive: program.is_interactive,
+            is_disk_full: false,
+            was_disk_full: false,
             may_have_changed_ports: false,
             closes: 0,
             closes_at_timer_check: 0,
@@ -213,15 +225,37 @@ impl Stepper {
             first_exit: self.first_status,
             may_have_changed_ports: std::mem::take(&mut self.may_have_changed_ports),
             is_using_disk: std::mem::take(&mut self.is_using_disk),
+            has_sent_datagrams: std::mem::take(&mut self.has_sent_datagrams),
             digest: self.digest.finish(),
         })
     }
 
     /// Kills the program, as dropping it does, and simulates a power failure if the [`Program`] asks for one.
     pub fn kill(mut self) -> io::Result<()> {
+        // A program that gives up on a full disk has not lost power.
+        if self.was_disk_full && self.tasks.is_empty() {
+            self.sync_all();
+        }
         let (unsynced, mut random) = (self.unsynced.take(), Random::new(self.schedule.number()));
         drop(self);
         unsynced.map_or(Ok(()), |unsynced| unsynced.lose_power(&mut random))
+    }
+
+    /// Sets the calendar this far ahead of the true time. Monotonic clocks, and waits that have begun, are
+    /// not affected.
+    pub(crate) fn set_calendar_offset(&mut self, offset_ns: i64) {
+        self.clock.set_calendar_offset(offset_ns);
+    }
+
+    /// While the disk is full, a write that would lengthen a file fails.
+    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
+        self.is_disk_full = is_full;
+        self.was_disk_full |= is_full;
+    }
+
+    /// Makes all changes so far durable.
+    pub(crate) fn sync_all(&mut self) {
+        self.unsynced.iter_mut().for_each(|unsynced| unsynced.sync(Scope::All));
     }
 
     /// The program's actions so far that the stepper could not make deterministic.

@@ -8,6 +8,8 @@
 //! ports                        the program may have opened or closed a port
 //! congested                    the program needs a step when a peer reads from it
 //! disk                         the program is about to change a file, or waits for a sync
+//! datagrams                    the program has sent a UDP datagram
+//! printed                      the program has written to standard output or standard error
 //! status N                     the first process has exited with status N, or by signal -N
 //! step NOW DEADLINE DIGEST     DEADLINE is `-` if the program only waits for input, or `end` if it is gone
 //! ```
@@ -16,9 +18,13 @@
 //! last line of any reply is `unavailable TEXT`, `unstartable TEXT` or `failed TEXT` instead. The program is
 //! killed when the request stream ends.
 //!
-//! Three more requests are for debugging. Each reply is any number of lines `text TEXT`, and then `done`.
+//! The reply to each of the other requests is any number of lines `text TEXT`, and then `done`.
 //!
 //! ```text
+//! input TEXT                   appends a line to the program's standard input
+//! calendar NANOSECONDS         sets the calendar this far ahead of the true time
+//! disk full | disk free        whether writes that lengthen a file fail
+//! sync                         makes all changes to files durable
 //! waits                        what each thread waits for
 //! cores PREFIX                 writes core files, and replies with their paths, or with `error: ...`
 //! stacks                       makes the program print its stacks in the next steps
@@ -45,7 +51,7 @@ pub fn serve(program: &Program, requests: impl BufRead, mut replies: impl Write)
         let request = request?;
         let Ok(now_ns) = request.parse() else {
             let reply: String =
-                inspect(&mut stepper, &request)?.iter().map(|text| line("text", text)).collect();
+                answer(&mut stepper, &request)?.iter().map(|text| line("text", text)).collect();
             replies.write_all((reply + "done\n").as_bytes())?;
             continue;
         };
@@ -70,19 +76,23 @@ pub fn serve(program: &Program, requests: impl BufRead, mut replies: impl Write)
     stepper.kill()
 }
 
-fn inspect(stepper: &mut Stepper, request: &str) -> io::Result<Vec<String>> {
+fn answer(stepper: &mut Stepper, request: &str) -> io::Result<Vec<String>> {
     match request.split_once(' ').unwrap_or((request, "")) {
-        ("waits", _) => Ok(stepper.waits()),
-        ("cores", prefix) => Ok(match stepper.write_cores(prefix.as_ref()) {
-            Ok(paths) => paths.iter().map(|path| path.display().to_string()).collect(),
-            Err(error) => vec![format!("error: {error}")],
-        }),
-        ("stacks", _) => {
-            stepper.request_stacks();
-            Ok(Vec::new())
+        ("input", text) => stepper.push_input(format!("{text}\n").as_bytes()),
+        ("calendar", offset_ns) => stepper.set_calendar_offset(offset_ns.parse().map_err(io::Error::other)?),
+        ("disk", state) => stepper.set_disk_full(state == "full"),
+        ("sync", _) => stepper.sync_all(),
+        ("waits", _) => return Ok(stepper.waits()),
+        ("cores", prefix) => {
+            return Ok(match stepper.write_cores(prefix.as_ref()) {
+                Ok(paths) => paths.iter().map(|path| path.display().to_string()).collect(),
+                Err(error) => vec![format!("error: {error}")],
+            });
         }
-        _ => Err(io::Error::other(format!("unknown request {request:?}"))),
+        ("stacks", _) => stepper.request_stacks(),
+        _ => return Err(io::Error::other(format!("unknown request {request:?}"))),
     }
+    Ok(Vec::new())
 }
 
 fn print_output(step: &Step) {
@@ -104,6 +114,12 @@ fn describe(step: &Step, reply: &mut String) {
     }
     if step.is_using_disk {
         reply.push_str("disk\n");
+    }
+    if step.has_sent_datagrams {
+        reply.push_str("datagrams\n");
+    }
+    if !step.output.is_empty() {
+        reply.push_str("printed\n");
     }
     reply.extend(step.first_exit.map(status));
     let deadline = match step.deadline_ns {

@@ -191,6 +191,15 @@ fn a_thread_that_never_stops_is_reported() {
 }
 
 #[test]
+fn threads_that_spin_for_each_other_follow_the_seed() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let binary = folder.path().join("spin");
+    require!(tool(Command::new("cc").args(["-pthread", "-o"]).arg(&binary).arg(source("spin.c"))));
+    assert_eq!(follows_the_seed(&[binary.to_str().unwrap()]).text(Stream::Out).lines().count(), 4);
+}
+
+#[test]
 fn a_missing_program_is_not_mistaken_for_a_missing_stepper() {
     require!(available());
     assert!(matches!(run(&["no-such-program"], 1), Err(Error::Start(why)) if why.contains("No such file")));

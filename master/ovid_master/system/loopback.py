@@ -14,6 +14,8 @@ class Barrier:
     """
 
     def __init__(self) -> None:
+        # Waiting has a cost, which most runs can avoid because they have no UDP sockets.
+        self.is_needed = False
         self._sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self._sock.bind(("127.0.0.1", 0))
         self._sock.connect(self._sock.getsockname())
@@ -22,6 +24,8 @@ class Barrier:
 
     def wait(self) -> None:
         """Returns when the packets sent so far have arrived."""
+        if not self.is_needed:
+            return
         self._sock.send(b"")
         with contextlib.suppress(BlockingIOError):
             self._sock.recv(1)

@@ -57,7 +57,7 @@ class Files:
             (home / name).mkdir(parents=True)
         self.folder = home / "files" if is_copy else submission
         if is_copy:
-            hosts.copy_submission(submission, self.folder, home, self._link)
+            self.copy(submission)
         self.shown_folder = surroundings.folder if surroundings else str(submission)
         self.host_name = HOST_NAME if surroundings else None
         self.temporary = home / "stepper"
@@ -70,6 +70,10 @@ class Files:
         self.mounts: dict[str, Mount] = {}
         self._plan(surroundings)
         self._make_placeholder(self.environment.get("HOME", os.environ.get("HOME", "/")), True)
+
+    def copy(self, submission: Path) -> None:
+        """Fills the host's own folder."""
+        hosts.copy_submission(submission, self.folder, self._home, self._link)
 
     def ruleset(self) -> landlock.Ruleset | None:
         """Rules that keep a server inside the view even if it deceives its supervisor."""

@@ -25,11 +25,12 @@ KINDS = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 class SteeredNetwork:
     """The loopback network of one host."""
 
-    def __init__(self, port: int, folder: str, is_virtual: bool = False) -> None:
-        self.port, self.folder, self.is_virtual = port, folder, is_virtual
+    def __init__(self, port: int, folder: str, is_virtual: bool = False, address: str | None = None) -> None:
+        """A host with its own `address` can be reached only there, so its wildcards do not concern the relay."""
+        self.port, self.folder, self.is_virtual, self.address = port, folder, is_virtual, address
         # In virtual time: whether a socket of the server may have become ready, and whether reading causes that.
         self.is_touched = self.is_congested = False
-        self._slots = [V4, V6]
+        self._slots = [V4, V6, address] if address else [V4, V6]
         self._ports = itertools.cycle(PORTS)
 
     def socket(self, kind: int) -> SteeredSocket:
@@ -52,6 +53,8 @@ class SteeredNetwork:
                     raise
         else:
             raise OSError(errno.EADDRINUSE, "all ports are in use")
+        if self.address:
+            return
         marker = self._marker(sock, each)
         if (port or ip != V4) and (ip != V6 or _read_link(marker) == ANY):
             Path(marker).unlink(missing_ok=True)
@@ -62,7 +65,7 @@ class SteeredNetwork:
     def destination(self, sock: SteeredSocket, address: Address) -> Address | bytes:
         """The real address of the socket that receives what is sent to `address`."""
         ip, port = address
-        wildcard = None if ip == V4 else _read_link(self._marker(sock, port))
+        wildcard = None if ip == V4 or self.address else _read_link(self._marker(sock, port))
         is_covered = wildcard == ANY or (wildcard == ANY_V4 and ":" not in ip)
         return self._encode(sock, self._slot(V4 if is_covered else ip), port)
 
@@ -181,6 +184,7 @@ class PortLog:
 
     def __init__(self, network: SteeredNetwork) -> None:
         self._log = os.open(f"{network.folder}/log", os.O_RDONLY | os.O_CREAT, 0o600)
+        self._address = network.address
         self._unread = b""
         self._processes: set[str] = set()
         # By the link that /proc shows for a socket: the endpoint, and the last place of that link.
@@ -195,8 +199,9 @@ class PortLog:
                     self._processes.add(fields[0])
                     continue
                 address, port, process, number, inode = fields
-                endpoint = Endpoint(KINDS[kind], address, int(port))
-                self._open[f"socket:[{inode}]"] = endpoint, f"/proc/{process}/fd/{number}"
+                if self._address in (None, address):
+                    endpoint = Endpoint(KINDS[kind], address, int(port))
+                    self._open[f"socket:[{inode}]"] = endpoint, f"/proc/{process}/fd/{number}"
         moved = [link for link, (_, place) in self._open.items() if _read_link(place) != link]
         if moved:
             places = {_read_link(place): place for place in self._descriptors()}

@@ -37,6 +37,7 @@ class TracedHost(Host):
         files: Files | None,
         folder: Path | None,
         is_virtual: bool = False,
+        address: str | None = None,
     ) -> None:
         """`program` is a descriptor of ovid. `folder` is for the network; without it the host has the machine's."""
         super().__init__(files.folder if files else directory)
@@ -50,7 +51,7 @@ class TracedHost(Host):
         if folder:
             folder.mkdir(parents=True)
             self._sockets = steering.reserve_port()
-            self.network = SteeredNetwork(self._sockets[0].getsockname()[1], str(folder), is_virtual)
+            self.network = SteeredNetwork(self._sockets[0].getsockname()[1], str(folder), is_virtual, address)
 
     def socket(self) -> socket.socket:
         assert self.network is not None
@@ -65,6 +66,7 @@ class TracedHost(Host):
         command, descriptors = ["ovid", "host", *options], [self.program]
         if self.network:
             command += ["--port", str(self.network.port), "--network", self.network.folder]
+            command += ["--address", self.network.address] if self.network.address else []
         if self._files:
             command += ["--temporary", str(self._files.temporary)]
             command += ["--name", self._files.host_name] if self._files.host_name else []

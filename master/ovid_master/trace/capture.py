@@ -22,18 +22,22 @@ class Capture:
         self.descriptor = os.open(folder / FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o644)
         self._began_at = began_at
         self._is_full = False
+        # In virtual time there is only one writer, which can count for itself.
+        self._size = 0
         self.write("origin", unix_ns=clock.current.unix_ns() - int((clock.now() - began_at) * 1e9))
 
     def write(self, event: str, **fields: object) -> None:
         """Appends one event."""
         at = round(clock.now() - self._began_at, 6)
-        os.write(self.descriptor, json.dumps({"event": event, "at": at, **fields}).encode() + b"\n")
+        self._size += os.write(
+            self.descriptor, json.dumps({"event": event, "at": at, **fields}).encode() + b"\n"
+        )
 
     def write_bulk(self, event: str, data: bytes | None = None, **fields: object) -> None:
         """Appends an event whose number or size the servers control, unless the file is full."""
         if self._is_full:
             return
-        if os.fstat(self.descriptor).st_size > BYTES_MAX:
+        if (self._size if clock.current.is_virtual else os.fstat(self.descriptor).st_size) > BYTES_MAX:
             self._is_full = True
             self.write("truncated")
         elif data is None:

@@ -70,18 +70,29 @@ def _read(path: Path) -> list[Record]:
     after the message that caused it, although no virtual time passes between them. `convert` removes them again.
     """
     capture = []
+    names: dict[str, str] = {}
     for line in path.read_bytes().splitlines() if path.exists() else []:
         try:
             record = json.loads(line)
         except ValueError:
             continue  # Its writer was killed in the middle of the line.
         record["at_ns"] = max(round(record.get("at", 0) * 1e6) * 1000, 0)
-        capture.append(record)
+        names = record.get("names", names)
+        capture.append(_renamed(record, names) if names else record)
     capture.sort(key=lambda record: record["at_ns"])
     for _, instant in groupby(capture, key=lambda record: record["at_ns"]):
         for number, record in enumerate(instant):
             record["at_ns"] += min(number, 999)
     return capture
+
+
+def _renamed(record: Record, names: dict[str, str]) -> Record:
+    """Replaces the numbers of hosts by the names that the event `names` has given them."""
+    for key in record.keys() & {"server", "from", "to"}:
+        record[key] = names[str(record[key])]
+    if "pairs" in record:
+        record["pairs"] = [[names[str(end)] for end in pair] for pair in record["pairs"]]
+    return record
 
 
 def _lives(capture: list[Record], exits: list[Record], finish_ns: int) -> Iterator[Record]:

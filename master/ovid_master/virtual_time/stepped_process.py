@@ -6,6 +6,7 @@ import contextlib
 import math
 import os
 import select
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from ovid_master.system.hosts import Host
@@ -27,10 +28,13 @@ class Stepper:
 
     seed: int
     has_power_loss: bool
+    is_interactive: bool = False  # whether it talks through standard input and output
 
 
 class SteppedProcess(TracedProcess):
     """A traced server that runs only during `step`."""
+
+    is_stepped = True
 
     def __init__(
         self, stepper: Stepper, launcher: Launcher, host: Host, server_id: int, number: int, words: list[str]
@@ -38,7 +42,11 @@ class SteppedProcess(TracedProcess):
         # The virtual microsecond at which the server needs its next step.
         self.due_us = 0.0
         self.digest = ""
-        self.may_have_changed_ports = self.is_congested = self.is_using_disk = False
+        self.may_have_changed_ports = self.is_congested = self.is_using_disk = self.has_printed = False
+        self.has_sent_datagrams = False
+        # Whether the first process has exited, and what to call after that step.
+        self.has_exited = False
+        self.on_exit: Callable[[], None] = lambda: None
         # What the server did that virtual time does not cover, each with `refused` or `leak`.
         self.notices: list[tuple[str, str]] = []
         self._stepper = stepper
@@ -50,11 +58,12 @@ class SteppedProcess(TracedProcess):
             *super()._options(),
             f"--seed={self._stepper.seed}",
             *["--power-loss"] * self._stepper.has_power_loss,
+            *["--interactive"] * self._stepper.is_interactive,
         ]
 
     def step(self, now_us: int) -> int:
         """Runs the server until it waits. Returns the time on its clock."""
-        self.is_congested = self.is_using_disk = False
+        self.is_congested = self.is_using_disk = self.has_printed = False
         try:
             self._control.sendall(b"%d\n" % (now_us * 1000))
             reply = self._reply("step")
@@ -65,10 +74,13 @@ class SteppedProcess(TracedProcess):
         now_ns, deadline, self.digest = reply.split()
         self.has_ended = deadline == "end"
         self.due_us = -(-int(deadline) // 1000) if deadline.isdigit() else math.inf
+        if self._status is not None and not self.has_exited:
+            self.has_exited = True
+            self.on_exit()
         return -(-int(now_ns) // 1000)
 
     def ask(self, request: str) -> list[str]:
-        """The reply to one of the requests for debugging; empty if the server has ended."""
+        """The reply to any other request; empty if the server has ended."""
         self._texts = []
         if not self.has_ended:
             with contextlib.suppress(OSError):
@@ -92,6 +104,10 @@ class SteppedProcess(TracedProcess):
             self.is_congested = True
         elif kind == "disk":
             self.is_using_disk = True
+        elif kind == "datagrams":
+            self.has_sent_datagrams = True
+        elif kind == "printed":
+            self.has_printed = True
         elif kind in ("refused", "leak"):
             self.notices.append((kind, text))
         elif kind == "text":

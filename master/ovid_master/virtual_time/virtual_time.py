@@ -113,12 +113,20 @@ class VirtualTime(Clock):
         self._relay, self._out = relay, out
 
     def start(
-        self, launcher: Launcher, host: Host, server: int, number: int, words: list[str]
+        self,
+        launcher: Launcher,
+        host: Host,
+        server: int,
+        number: int,
+        words: list[str],
+        has_power_loss: bool = False,
+        is_interactive: bool = False,
     ) -> SteppedProcess:
         """Starts a server for the `number`-th time."""
         seed = int(hashlib.sha256(f"{self.seed} {server} {number}".encode()).hexdigest()[:16], 16)
         launcher = replace(launcher, left_out=UNSTABLE_VARIABLES)
-        process = SteppedProcess(Stepper(seed, self._has_power_loss), launcher, host, server, number, words)
+        stepper = Stepper(seed, self._has_power_loss or has_power_loss, is_interactive)
+        process = SteppedProcess(stepper, launcher, host, server, number, words)
         assert process.host.network is not None
         self._started.append(process)
         self._running[server] = Running(process, process.host.network, seed % WAKE_US)
@@ -140,9 +148,12 @@ class VirtualTime(Clock):
         return hashlib.sha256(digests.encode()).hexdigest()[:12]
 
     def sleep(self, seconds: float) -> None:
-        end_us = self._after(seconds)
+        self.run_until(self._after(seconds), lambda: False)
+
+    def run_until(self, end_us: int, is_done: Callable[[], bool]) -> None:
+        """Lets the servers run until that time, or until an event makes `is_done` true."""
         self.settle()
-        while self._advance(end_us):
+        while not is_done() and self._advance(end_us):
             pass
 
     def select(self, selector: selectors.BaseSelector, limit_seconds: float) -> Events:
@@ -211,8 +222,9 @@ class VirtualTime(Clock):
             self._now_us = max(self._now_us, process.step(self._now_us))
         finally:
             self._report_notices(process)
-        if self._out is not None and self._out.capture:
+        if process.has_printed and self._out is not None and self._out.capture:
             process.follow_errors()
+        self._barrier.is_needed |= process.has_sent_datagrams
         self._barrier.wait()
         if self._rng.random() * STALL_STEPS < 1:
             running.stalled_until_us = self._now_us + self._rng.randrange(STALL_US)

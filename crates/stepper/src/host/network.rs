@@ -8,9 +8,11 @@
 //! The relay joins the network through the plan's folder. `master/ovid_master/system/steering.py` implements
 //! the same plan, and both change these files:
 //!
-//! - `slot-N` links to the address that has slot N. Slot 1 is 127.0.0.1, and slot 2 is `::1`.
+//! - `slot-N` links to the address that has slot N. Slot 1 is 127.0.0.1, and slot 2 is `::1`. If the
+//!   host has an address of its own, that is slot 3.
 //! - `tcp-P` and `udp-P` link to `0.0.0.0` or `::`, if that was the last address bound to port P. Such a
-//!   wildcard uses slot 1, or slot 2 if it accepts only IPv6.
+//!   wildcard uses slot 1, or slot 2 if it accepts only IPv6. On a host with its own address it uses slot 3,
+//!   and covers only that address and the first two.
 //! - `log` has a line `process PID` for each process, and a line `tcp|udp ADDRESS PORT PID DESCRIPTOR INODE`
 //!   for each port that was opened.
 
@@ -58,7 +60,8 @@ impl Place {
 impl Network {
     pub(super) fn open(plan: &NetworkPlan, seed: u64) -> io::Result<Self> {
         let log = File::options().append(true).create(true).open(plan.folder.join("log"))?;
-        let slots = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let slots = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let slots = slots.into_iter().chain(plan.address.map(IpAddr::from)).collect();
         Ok(Self { plan: plan.clone(), log, slots, ports_used: seed >> 1, bound: BTreeMap::new() })
     }
 
@@ -72,7 +75,7 @@ impl Network {
         let ip = address.ip().to_canonical();
         let slot = match ip {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) if is_v6_only => V6_SLOT,
-            _ if ip.is_unspecified() => V4_SLOT,
+            _ if ip.is_unspecified() => self.wildcard_slot(),
             _ => self.slot(ip).ok_or(Errno(libc::EADDRNOTAVAIL))?,
         };
         // SAFETY: the call takes no arguments and cannot fail.
@@ -84,7 +87,7 @@ impl Network {
         if slot != V6_SLOT || read_address(&marker).is_some_and(|wildcard| wildcard.is_ipv6()) {
             let _ = fs::remove_file(&marker);
         }
-        if slot == V4_SLOT && ip.is_unspecified() {
+        if slot != V6_SLOT && ip.is_unspecified() {
             symlink(ip.to_string(), marker)?;
         }
         Ok(place)
@@ -99,9 +102,13 @@ impl Network {
         if let Some(place) = self.decode(&socket.local_address()?) {
             return Ok(place);
         }
-        // A UDP socket may send to addresses of both families, so it takes the wildcard's slot.
-        let is_v6 = destination.ip().to_canonical().is_ipv6() && socket.is_stream_socket();
-        let slot = if is_v6 { V6_SLOT } else { V4_SLOT };
+        let slot = match destination.ip().to_canonical() {
+            // A UDP socket may send to any address later, so it takes the wildcard's slot.
+            _ if !socket.is_stream_socket() => self.wildcard_slot(),
+            IpAddr::V6(_) => V6_SLOT,
+            IpAddr::V4(Ipv4Addr::LOCALHOST) => V4_SLOT,
+            IpAddr::V4(_) => self.wildcard_slot(),
+        };
         self.bind_place(socket, Place { slot, port: 0 }, Some(destination.port()))
     }
 
@@ -114,8 +121,9 @@ impl Network {
             _ => self.slot(ip).ok_or(Errno(libc::ENETUNREACH))?,
         };
         let covers = |wildcard: IpAddr| wildcard.is_ipv6() || ip.is_ipv4();
-        let is_covered = slot != V4_SLOT && read_address(&self.marker(is_stream, port)).is_some_and(covers);
-        Ok(Place { slot: if is_covered { V4_SLOT } else { slot }, port })
+        let may_be_covered = if self.plan.address.is_some() { slot < OWN_SLOT } else { slot != V4_SLOT };
+        let is_covered = may_be_covered && read_address(&self.marker(is_stream, port)).is_some_and(covers);
+        Ok(Place { slot: if is_covered { self.wildcard_slot() } else { slot }, port })
     }
 
     /// Tells the relay that the socket in the call's first argument has opened a port.
@@ -207,6 +215,10 @@ impl Network {
         })
     }
 
+    fn wildcard_slot(&self) -> u8 {
+        if self.plan.address.is_some() { OWN_SLOT } else { V4_SLOT }
+    }
+
     fn address(&mut self, slot: u8) -> Option<IpAddr> {
         while self.slots.len() < usize::from(slot) {
             self.slots.push(read_address(&self.plan.folder.join(format!("slot-{}", self.slots.len() + 1)))?);
@@ -229,6 +241,7 @@ fn read_address(link: &std::path::Path) -> Option<IpAddr> {
 
 const V4_SLOT: u8 = 1;
 const V6_SLOT: u8 = 2;
+const OWN_SLOT: u8 = 3;
 const SLOTS_MAX: u8 = 254;
 /// Linux's default range.
 const EPHEMERAL_PORTS: Range<u16> = 32768..61000;

@@ -47,6 +47,12 @@ impl Tracee {
         let _ = unsafe { self.request(libc::PTRACE_SYSCALL, 0, 0) };
     }
 
+    /// Resumes the thread for one instruction.
+    pub(crate) fn single_step(self) {
+        // SAFETY: the request takes no pointer.
+        let _ = unsafe { self.request(libc::PTRACE_SINGLESTEP, 0, 0) };
+    }
+
     pub(crate) fn signal(self, signal: c_int) {
         // SAFETY: the call takes no pointers. The id of a traced thread is not reused until it is reaped.
         unsafe { libc::kill(self.0, signal) };
@@ -72,6 +78,15 @@ impl Tracee {
             self.request(libc::PTRACE_GETREGSET, NT_PRSTATUS, &raw mut buffer as usize).ok()?;
             Some(registers)
         }
+    }
+
+    /// The start of the floating-point and vector registers, or zeros.
+    pub(crate) fn vector_registers(self) -> [u64; 64] {
+        let mut words = [0; 64];
+        let mut buffer = iovec { iov_base: (&raw mut words).cast(), iov_len: size_of_val(&words) };
+        // SAFETY: the request writes at most the given size.
+        let _ = unsafe { self.request(libc::PTRACE_GETREGSET, NT_PRFPREG, &raw mut buffer as usize) };
+        words
     }
 
     pub(crate) fn set_registers(self, registers: &user_regs_struct) {
@@ -278,6 +293,7 @@ fn is_refused(result: isize) -> bool {
 }
 
 const NT_PRSTATUS: usize = 1;
+const NT_PRFPREG: usize = 2;
 /// The signals that do nothing without a handler: SIGWINCH, and the numbers 17 to 23. The latter are SIGCHLD,
 /// SIGCONT, the four stop signals (which are suppressed) and SIGURG.
 const WITHOUT_EFFECT: u64 = 0x7f << (libc::SIGCHLD - 1) | 1 << (libc::SIGWINCH - 1);

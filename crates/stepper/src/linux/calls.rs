@@ -46,6 +46,7 @@ fn is_bookkeeping(call: &Call) -> bool {
     host::paths::is_handled(number) && !files::OPEN.contains(&number)
         || ids::CALLS.iter().any(|&(other, ..)| other == number)
         || matches!(number, libc::SYS_mmap | libc::SYS_mremap | libc::SYS_brk | libc::SYS_rt_sigaction)
+        || number == libc::SYS_fallocate
         || attributes::CALLS.contains(&number)
 }
 
@@ -97,6 +98,7 @@ impl Stepper {
                 Ok(self.change_name(call))
             }
             number if attributes::CALLS.contains(&number) => Ok(self.stat(call)),
+            SYS_fallocate => self.allocate(call),
             SYS_fcntl => self.control_owner(call),
             SYS_rt_sigaction => Ok(self.set_fault_handler(call)),
             SYS_signalfd | SYS_signalfd4 => self.open_signal_file(call),

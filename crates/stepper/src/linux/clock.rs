@@ -40,6 +40,7 @@ impl Clock {
         }
         let clock = Self { page: page.cast(), waited_ns: 0 };
         clock.refill_budget();
+        clock.set_calendar_offset(0);
         Ok(clock)
     }
 
@@ -75,6 +76,19 @@ impl Clock {
         }
     }
 
+    pub(super) fn set_calendar_offset(&self, offset_ns: i64) {
+        self.word(vdso::EPOCH).store(EPOCH_NS.saturating_add_signed(offset_ns), Ordering::Relaxed);
+    }
+
+    /// Applies the calendar's offset to an [`origin`].
+    pub(super) fn shifted(&self, origin_ns: u64) -> u64 {
+        if origin_ns == EPOCH_NS {
+            self.word(vdso::EPOCH).load(Ordering::Relaxed).min(FOREVER_NS)
+        } else {
+            origin_ns
+        }
+    }
+
     pub(super) fn cpu_time(&self) -> u64 {
         self.now().saturating_sub(self.waited_ns)
     }
@@ -90,7 +104,7 @@ impl Clock {
         }
         let now = self.now().max(calendar.load(Ordering::Relaxed).min(FOREVER_NS) + TICK_NS);
         calendar.store(now, Ordering::Relaxed);
-        Ok(origin + now)
+        Ok(self.shifted(origin) + now)
     }
 }
 

@@ -54,7 +54,7 @@ const DETERMINISTIC: &[c_long] = &[
     SYS_dup, SYS_ioctl, SYS_flock, SYS_pipe, SYS_pipe2, SYS_eventfd, SYS_eventfd2,
     SYS_timerfd_create, SYS_epoll_create, SYS_epoll_create1, SYS_epoll_ctl, SYS_socketpair,
     // Open files.
-    SYS_lseek, SYS_getdents, SYS_getdents64, SYS_fchdir, SYS_fallocate,
+    SYS_lseek, SYS_getdents, SYS_getdents64, SYS_fchdir,
     SYS_fadvise64, SYS_readahead, SYS_fchmod, SYS_fchown, SYS_umask, SYS_fgetxattr, SYS_flistxattr,
     // Signals, except sending them and waiting for them.
     SYS_rt_sigprocmask, SYS_rt_sigreturn, SYS_rt_sigpending, SYS_sigaltstack,
@@ -70,6 +70,7 @@ const WATCHED_IN_SERVERS: &[c_long] = &[
     SYS_pwrite64,
     SYS_pwritev,
     SYS_ftruncate,
+    SYS_fallocate,
     SYS_msync,
     SYS_shutdown,
     SYS_getsockname,

@@ -23,6 +23,8 @@ pub(super) struct Task {
     pub(super) found_no_child: Option<(u64, [u64; 2])>,
     /// Whether the thread has already stalled before its current call.
     pub(super) has_stalled: bool,
+    /// How often it has been stalled in a loop since its last call.
+    pub(super) spins: u32,
 }
 
 pub(super) enum State {
@@ -51,6 +53,8 @@ pub(super) enum Cause {
     Before(Call),
     /// The thread's call has its result, and returns when the disk has synced.
     Sync(Scope),
+    /// The thread waits in a loop, presumably for another one.
+    Spin,
 }
 
 /// A blocking call that is held at its entry.

@@ -30,7 +30,8 @@ pub(super) fn launch(program: &Program) -> io::Result<(Pipes, Launch)> {
     let identity = |file: &File| file.metadata().map(|metadata| (metadata.dev(), metadata.ino()));
     let identities = [identity(&readers[1])?, identity(&readers[2])?];
     let is_server = program.host.is_some();
-    let standard_input = if is_server { File::open("/dev/null") } else { readers[0].try_clone() }?;
+    let has_input = !is_server || program.is_interactive;
+    let standard_input = if has_input { readers[0].try_clone() } else { File::open("/dev/null") }?;
     let pipes = Pipes { input: OwnedFd::from(input.1).into(), identities, _readers: readers };
     sys::set_blocking(&pipes.input, false);
     let launch = Launch {

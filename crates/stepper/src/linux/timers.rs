@@ -128,7 +128,11 @@ impl Stepper {
             let interval_ns = layout.decode(call.tracee.read_words(new)?)?;
             let value_ns = layout.decode(call.tracee.read_words(new + 16)?)?;
             let is_absolute = flags & libc::TIMER_ABSTIME as u64 != 0;
-            let due_ns = if is_absolute { value_ns.saturating_sub(timer.origin_ns) } else { now + value_ns };
+            let due_ns = if is_absolute {
+                value_ns.saturating_sub(self.clock.shifted(timer.origin_ns))
+            } else {
+                now + value_ns
+            };
             (timer.due_ns, timer.interval_ns) = ((value_ns > 0).then_some(due_ns), interval_ns);
             if let Some(driven) = timer.file() {
                 driven.file.take_count();

@@ -28,6 +28,7 @@ impl Stepper {
                     self.unsynced.iter_mut().for_each(|unsynced| unsynced.sync(scope));
                     true
                 }
+                Cause::Spin => true,
             },
             State::Waiting(wait) => {
                 let call = wait.call;
@@ -36,11 +37,24 @@ impl Stepper {
             }
             _ => true,
         };
-        let mut signal = 0;
+        let (mut signal, mut probe, mut was_interrupted) = (0, None, false);
         while continues && self.failure.is_none() {
-            self.host.resume(tracee, std::mem::take(&mut signal));
+            if !was_interrupted {
+                self.watchdog.watch(tracee);
+            }
+            match probe {
+                Some(_) => tracee.single_step(),
+                None => self.host.resume(tracee, std::mem::take(&mut signal)),
+            }
             let Some(status) = self.next_stop(tracee, process) else { return };
+            was_interrupted = true;
+            match status >> 8 {
+                libc::SIGTRAP if probe.is_some() => continues = self.continue_probe(tracee, &mut probe),
+                libc::SIGSTOP if self.watchdog.has_interrupted(tracee) => probe = self.begin_probe(tracee),
+                _ => (probe, was_interrupted) = (None, false),
+            }
             match status >> 16 {
+                _ if was_interrupted => {}
                 libc::PTRACE_EVENT_SECCOMP => continues = self.enter_call(tracee, process),
                 libc::PTRACE_EVENT_EXEC => {
                     self.executed(tracee, process);
@@ -64,7 +78,7 @@ impl Stepper {
         let Some(registers) = tracee.registers() else { return true };
         let call = Call { tracee, process, registers };
         if let Some(task) = self.task(tracee) {
-            task.has_stalled = false;
+            (task.has_stalled, task.spins) = (false, 0);
         }
         if self.is_unobservable(&call) && self.output_bytes <= STEP_BYTES_MAX {
             return self.handle(&call);
@@ -141,6 +155,7 @@ impl Stepper {
     /// Resumes a thread until the next entry or exit of a call. Returns its registers, or `None` if it died.
     pub(super) fn finish_call(&mut self, tracee: Tracee) -> Option<user_regs_struct> {
         loop {
+            self.watchdog.watch(tracee);
             tracee.resume_to_call_boundary();
             if self.next_stop(tracee, tracee)? >> 8 == BOUNDARY {
                 return tracee.registers();
@@ -153,7 +168,6 @@ impl Stepper {
     /// This waits for any thread, because the kernel reports neither an `execve` nor the death of a process's
     /// first thread before the other threads have been reaped.
     fn next_stop(&mut self, tracee: Tracee, process: Tracee) -> Option<c_int> {
-        self.watchdog.watch(tracee);
         while self.failure.is_none() {
             let (other, status) = self.host.next_event().map_err(|error| self.fail(error)).ok()?;
             if !libc::WIFSTOPPED(status) {
@@ -252,6 +266,7 @@ impl Stepper {
             file_calls: 0,
             found_no_child: None,
             has_stalled: false,
+            spins: 0,
         });
     }
 

@@ -7,13 +7,14 @@
 //! Reads within the budget take no time, so that a log line with a timestamp does not change a run. Only the
 //! calendar moves on with each read, because programs make unique ids from it.
 
-use super::clock::{BOOT_NS, EPOCH_NS, TICK_NS};
+use super::clock::{BOOT_NS, TICK_NS};
 
-/// The image holds the virtual time in nanoseconds, the remaining budget, and the virtual time of the last
-/// reading of the calendar at these offsets.
+/// The image holds the virtual time in nanoseconds, the remaining budget, the virtual time of the last
+/// reading of the calendar, and the calendar time at virtual time 0 at these offsets.
 pub(super) const NOW: usize = 2048;
 pub(super) const BUDGET: usize = NOW + 8;
 pub(super) const CALENDAR: usize = NOW + 16;
+pub(super) const EPOCH: usize = NOW + 24;
 
 // SAFETY: this defines read-only data, which only traced programs execute.
 std::arch::global_asm!(
@@ -41,7 +42,7 @@ std::arch::global_asm!(
     "    cmp rax, rdx",
     "    cmovb rax, rdx",
     "    mov [r8 + {calendar}], rax",
-    "    movabs rdx, {epoch}",
+    "    mov rdx, [r8 + {epoch}]",
     "3:  add rax, rdx",
     "    xor edx, edx",
     "    mov ecx, 1000000000",
@@ -93,7 +94,7 @@ std::arch::global_asm!(
     calendar = const CALENDAR - CODE,
     tick = const TICK_NS,
     boot = const BOOT_NS,
-    epoch = const EPOCH_NS,
+    epoch = const EPOCH - CODE,
     call = const libc::SYS_clock_gettime,
     call_gettimeofday = const libc::SYS_gettimeofday,
     gettimeofday = const FUNCTIONS[1].1,

@@ -1,14 +1,17 @@
 //! Ends a run in which the running thread never stops again.
 //!
-//! Without hardware counters, a thread cannot be interrupted at a repeatable point, so the stepper reports an
-//! error instead. Spinning is measured in the thread's CPU time, which does not depend on the machine's load.
+//! It first interrupts the thread a few times, in case [`spinning`](super::spinning) can help. Without
+//! hardware counters, no other loop can be left at a repeatable point, so the stepper reports an error.
+//! Spinning is measured in the thread's CPU time, which does not depend on the machine's load.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use super::filter;
+use crate::host::sys;
 use crate::host::tracee::Tracee;
 use crate::{Error, Program};
 
@@ -23,6 +26,8 @@ pub(super) struct Watchdog {
 struct Shared {
     /// A counter in the upper half and the running thread in the lower half, or 0 between steps.
     running: AtomicU64,
+    /// The threads that have not yet stopped for an interruption.
+    interrupted: Mutex<BTreeSet<Tracee>>,
     verdict: OnceLock<Error>,
 }
 
@@ -31,6 +36,9 @@ struct Shared {
 struct Stall {
     running: u64,
     cpu_time_at_start: Option<Duration>,
+    /// The CPU time since then, and its value at the last interruption.
+    busy: Duration,
+    interrupted_at: Duration,
     asleep: Duration,
 }
 
@@ -53,6 +61,17 @@ impl Watchdog {
                 if let Some(verdict) = cancelled.or_else(|| stall.check(limit)) {
                     shared.verdict.get_or_init(|| verdict);
                     Tracee(running as i32).kill();
+                } else if stall.busy >= stall.interrupted_at * 4 + BUSY_MIN
+                    && let Some(process) = Tracee(running as i32).status().id("Tgid:")
+                    && shared.running.load(Ordering::Relaxed) == running
+                {
+                    stall.interrupted_at = stall.busy;
+                    shared
+                        .interrupted
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .insert(Tracee(running as i32));
+                    sys::signal_thread(process, running as i32, libc::SIGSTOP);
                 }
             }
         };
@@ -69,6 +88,11 @@ impl Watchdog {
         self.shared.running.store(0, Ordering::Relaxed);
     }
 
+    /// Whether a SIGSTOP has come from the watchdog.
+    pub(super) fn has_interrupted(&self, tracee: Tracee) -> bool {
+        self.shared.interrupted.lock().unwrap_or_else(PoisonError::into_inner).remove(&tracee)
+    }
+
     /// Why the watchdog killed the program, if it did.
     pub(super) fn verdict(&self) -> Option<Error> {
         self.shared.verdict.get().cloned()
@@ -83,7 +107,8 @@ impl Stall {
         let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
         let ticks = |index: usize| fields.get(index)?.parse::<u64>().ok();
         let cpu_time = Duration::from_millis(10 * (ticks(11)? + ticks(12)?));
-        if cpu_time.saturating_sub(*self.cpu_time_at_start.get_or_insert(cpu_time)) >= limit {
+        self.busy = cpu_time.saturating_sub(*self.cpu_time_at_start.get_or_insert(cpu_time));
+        if self.busy >= limit {
             return Some(Error::Spins(limit));
         }
         self.asleep = if fields[0] == "S" { self.asleep + CHECK_EVERY } else { Duration::ZERO };
@@ -95,4 +120,5 @@ impl Stall {
     }
 }
 
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(25);
+const BUSY_MIN: Duration = Duration::from_millis(20);

@@ -74,7 +74,7 @@ impl Stepper {
             // The kernel has just written to the buffer, so this cannot fail.
             let _ = match own_file {
                 Some(metadata) => self.describe_file(call, &metadata),
-                None => describe_disk(call, arguments[1]),
+                None => describe_disk(call, arguments[1], self.is_disk_full),
             };
         }
         Action::Resume
@@ -114,10 +114,10 @@ impl Stepper {
     }
 }
 
-fn describe_disk(call: &Call, buffer: u64) -> Result<(), Errno> {
+fn describe_disk(call: &Call, buffer: u64, is_full: bool) -> Result<(), Errno> {
     // The fields of `struct statfs` after the type: the block size; all, free and available blocks; all and
     // free inodes; the id; the longest name; and the fragment size.
-    let free = DISK_BLOCKS / 2;
+    let free = if is_full { 0 } else { DISK_BLOCKS / 2 };
     call.tracee.write_words(buffer + 8, &[4096, DISK_BLOCKS, free, free, DISK_BLOCKS, free, 0, 255, 4096])
 }
 

@@ -53,6 +53,7 @@ impl Stepper {
             self.send_to_stream(call, sink.file.clone(), sink.metadata.ino(), take)?
         } else if let Some(offset) = sink.offset {
             let bytes = take(usize::MAX)?;
+            self.require_space(&sink.metadata, offset, bytes.len() as u64)?;
             self.note_write(&sink.file, &sink.metadata, offset, bytes.len() as u64);
             Action::Return(sink.file.file.write_at(&bytes, offset)? as i64)
         } else if sink.file.ready(POLLOUT) == 0 {

@@ -35,12 +35,25 @@ impl Stepper {
             Some(offset) => offset,
             None => (&*file.file).stream_position()?,
         };
+        self.require_space(metadata, offset, length(call)?)?;
         self.note_write(file, metadata, offset, length(call)?);
         // `O_SYNC` includes the bit of `O_DSYNC`.
         if file.flags() & libc::O_DSYNC == 0 && !has_file_flag(call, libc::RWF_DSYNC | libc::RWF_SYNC) {
             return Ok(Action::Pass);
         }
         Ok(self.complete(call).map_or(Action::GONE, |_| self.wait_for_sync(Scope::File(metadata.ino()))))
+    }
+
+    pub(super) fn allocate(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.charge_file_call(call);
+        let [_, _, offset, length, ..] = call.arguments();
+        let metadata = self.file_of(call)?.1;
+        self.require_space(&metadata, offset, length).map(|()| Action::Pass)
+    }
+
+    pub(super) fn require_space(&self, metadata: &Metadata, offset: u64, length: u64) -> Result<(), Errno> {
+        let grows = length > 0 && offset.saturating_add(length) > metadata.len();
+        if self.is_disk_full && grows { Err(Errno(libc::ENOSPC)) } else { Ok(()) }
     }
 
     /// Call this before `length` bytes are written to `file` at `offset`.

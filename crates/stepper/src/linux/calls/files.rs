@@ -160,6 +160,7 @@ fn is_volatile(path: &Path) -> bool {
     is_of_process && is_counter
         || ["vmstat", "diskstats", "interrupts", "timer_list"].contains(&&*name)
         || ["/proc/net", "/proc/pressure", "/sys/class/net"].iter().any(|folder| path.starts_with(folder))
+            && name != "if_inet6"
 }
 
 pub(super) const OPEN: [i64; 3] = [libc::SYS_open, libc::SYS_openat, libc::SYS_creat];

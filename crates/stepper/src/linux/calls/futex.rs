@@ -30,8 +30,11 @@ impl Stepper {
                 }
                 let time_ns = Layout::Timespec.decode(call.tracee.read_words(timeout)?)?;
                 let origin_ns = if operation & libc::FUTEX_CLOCK_REALTIME == 0 { BOOT_NS } else { EPOCH_NS };
-                let due_ns =
-                    if has_bits { time_ns.saturating_sub(origin_ns) } else { self.clock.now() + time_ns };
+                let due_ns = if has_bits {
+                    time_ns.saturating_sub(self.clock.shifted(origin_ns))
+                } else {
+                    self.clock.now() + time_ns
+                };
                 Ok(call.wait(Until::Futex(futex), self.deadline(due_ns)))
             }
             libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET => Ok(self.wake_futex(call, &futex, value.max(1))),

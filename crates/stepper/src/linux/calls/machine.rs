@@ -81,6 +81,7 @@ impl Stepper {
         let (pages, jiffies) = (RESIDENT_BYTES / 4096, self.clock.cpu_time() / JIFFY_NS);
         match name {
             "statm" => Some(format!("{pages} {pages} 0 0 0 {pages} 0\n")),
+            "smaps" | "smaps_rollup" => Some(String::new()),
             "stat" => {
                 let (command, threads) = (call.process.proc_file("comm"), self.threads_of(call.process));
                 // Field 28 is the start of the stack, which the JVM and garbage collectors need.

@@ -32,7 +32,7 @@ impl Stepper {
     pub(super) fn sleep(&mut self, call: &Call) -> Result<Action, Errno> {
         self.clock.spend(TICK_NS);
         let (clock, is_absolute, request, _) = sleep_arguments(call);
-        let origin_ns = clock::origin(clock)?;
+        let origin_ns = self.clock.shifted(clock::origin(clock)?);
         let time_ns = Layout::Timespec.decode(call.tracee.read_words(request)?)?;
         let due_ns = if is_absolute { time_ns.saturating_sub(origin_ns) } else { self.clock.now() + time_ns };
         Ok(call.wait(Until::Deadline, self.deadline(due_ns)))

@@ -87,6 +87,7 @@ impl Stepper {
         } else if kind.is_socket() && self.is_server && file.ready(POLLOUT) == POLLOUT {
             // Hash only IP traffic, because Netlink requests contain uninitialised padding.
             let is_ip = matches!(file.family(), libc::AF_INET | libc::AF_INET6);
+            self.has_sent_datagrams |= is_ip;
             self.record_output(call, &gather(call, if is_ip { usize::MAX } else { 0 })?);
         }
         let may_block = kind.is_socket() || kind.is_fifo() && is_plain;
@@ -121,9 +122,9 @@ impl Stepper {
         Some([Stream::Out, Stream::Error][place])
     }
 
-    /// Whether only people read a stream. A program without a host talks through its standard output.
+    /// Whether only people read a stream.
     pub(super) fn is_log(&self, stream: Stream) -> bool {
-        self.is_server || stream == Stream::Error
+        (self.is_server && !self.is_interactive) || stream == Stream::Error
     }
 
     pub(super) fn print(&mut self, call: &Call, stream: Stream, bytes: Vec<u8>) -> Action {

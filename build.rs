@@ -1,5 +1,5 @@
-//! Lists the files that are embedded for `ovid master`, `ovid grade` and `ovid lab`; `src/main.rs` includes
-//! the list. It also lists the source that `ovid new` copies into a builder's crate.
+//! Lists the files that are embedded for `ovid master`, `ovid grade`, `ovid lab` and `ovid test`;
+//! `src/main.rs` includes the list. It also lists the source that `ovid new` copies into a builder's crate.
 //!
 //! The first list only has to be renewed when a file is added or removed. The compiler tracks the contents of
 //! the files, so a change in Python does not rebuild the library. In the release profile the folders are
@@ -11,11 +11,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders, with the file name endings to include. Scripts without an ending begin with `#!`.
-const FOLDERS: [(&str, &[&str]); 10] = [
+const FOLDERS: [(&str, &[&str]); 11] = [
     ("grading", &[".py"]),
     ("master", &[".py", "build", "process", "stopall"]),
     ("tests/chatroom", &[".input", ".output"]),
     ("labs", &[""]),
+    ("examples/systems", &[".toml", ".py"]),
     ("examples/starters/go", &[""]),
     ("examples/starters/helpers", &[""]),
     ("examples/starters/java", &[""]),

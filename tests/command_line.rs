@@ -42,7 +42,6 @@ fn a_guess_points_to_the_right_command() {
     for (line, tip) in [
         ("demo", "ovid chat demo"),
         ("init", "ovid lab init"),
-        ("test", "ovid maelstrom test"),
         ("version", "ovid --version"),
         ("sim", "ovid sim list"),
         ("sim Paxos", "did you mean paxos?"),

@@ -62,6 +62,7 @@ fn the_program_has_the_files_of_the_checkout() {
             "tests/chatroom",
             "labs",
             "examples/starters/*/*",
+            "examples/systems",
             "docs/lab/chatroom.md",
         ])
         .current_dir(root())

@@ -15,7 +15,7 @@ use super::Cli;
 
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Students and teachers", &["lab", "grade", "master", "maelstrom", "trace", "killall", "server"]),
-    ("Building and testing services", &["new", "grid", "sim", "chaos", "bench"]),
+    ("Building and testing services", &["new", "grid", "test", "sim", "chaos", "bench"]),
     ("Running services", &["gossip", "chat", "herd", "backup", "log", "cert"]),
     ("Help", &["help", "man", "completions"]),
 ];
@@ -32,16 +32,12 @@ const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
 
 /// Nonexistent commands that users are likely to try, each with a tip about the command that they probably
 /// want.
-const GUESSES: [(&[&str], &str); 7] = [
+const GUESSES: [(&[&str], &str); 6] = [
     (&["demo"], "`ovid chat demo` starts a replicated chat"),
     (
         &["init"],
         "`ovid lab init DIR` starts a lab, `ovid new NAME` starts a replicated service, `ovid grid init` \
          writes a configuration, and `ovid chat init` writes the nodes file of a chat",
-    ),
-    (
-        &["test"],
-        "`ovid grade` tests a lab submission, `ovid maelstrom test` a Gossip Glomers node, and `ovid sim` an agent",
     ),
     (&["version"], "`ovid --version` prints the version"),
     (&["up", "start", "run", "status"], "`ovid grid --help` lists the commands that run and inspect a grid"),

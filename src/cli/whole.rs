@@ -57,6 +57,11 @@ pub(super) enum Command {
     /// Test a Gossip Glomers (Maelstrom) node, without a JVM.
     #[command(subcommand, alias = "glomers")]
     Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
+    /// Test any distributed system in virtual time, with fault injection.
+    ///
+    /// The exit status is 0 if all seeds are valid, 1 at a failure, and 2 if the test could not decide or
+    /// could not run.
+    Test(Box<ovid_maelstrom::cli::SystemArgs>),
     /// Create TLS certificates for tests and small clusters.
     Cert(cert::CertArgs),
     /// Run a deterministic simulation with fault injection.
@@ -83,6 +88,9 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Log(command) => inspect::run(&command),
         Command::Backup(command) => backup::run(&command, registry),
         Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
+        Command::Test(args) => ovid_maelstrom::cli::test_system(&args, extras.files, || {
+            course::script("master/cluster.py", extras.files)
+        }),
         Command::Cert(args) => cert::run(&args),
         Command::Sim(args) => sim::run(&args, extras.scenarios),
         Command::Completions(args) => manual::print_completions(&args),

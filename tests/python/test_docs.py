@@ -33,6 +33,7 @@ PAGES = [
     "docs/lab/master.md",
     "docs/lab/debugging.md",
     "docs/lab/glomers.md",
+    "docs/build/systems.md",
     "docs/run/grids.md",
     "docs/run/gossip.md",
     "docs/run/consul.md",

@@ -171,8 +171,14 @@ const QUICK: &[&str] = &[
 ];
 
 /// The files that start first. Take them from the top of the tables that the tiers print.
-const LONGEST: &[&str] =
-    &["test_docs.py", "test_class.py", "test_virtual_time.py", "test_search.py", "test_master.py"];
+const LONGEST: &[&str] = &[
+    "test_docs.py",
+    "test_class.py",
+    "test_virtual_time.py",
+    "test_search.py",
+    "test_systems.py",
+    "test_master.py",
+];
 
 /// Test files that use machine-wide ports, and must therefore run one at a time.
 const ON_SHARED_PORTS: &[&str] = &[

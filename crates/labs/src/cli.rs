@@ -57,9 +57,15 @@ fn become_script(
     called: &str,
     files: &[File],
 ) -> anyhow::Result<ExitCode> {
+    Err(script(path, files)?.args(arguments).env("OVID_CALLED_AS", called).exec())
+        .context("Python cannot be started")
+}
+
+/// The command that runs an embedded script, given by its path in the repository.
+pub fn script(path: &str, files: &[File]) -> anyhow::Result<Command> {
     let path = scripts::unpack(files)?.join(path);
     let mut command = Command::new(find_python()?);
-    command.arg(path).args(arguments).env("OVID_CALLED_AS", called);
+    command.arg(path);
     let this = std::env::current_exe().context("cannot find the path of this program")?;
     // `OVID_BIN` makes the scripts use this executable as the server. `OVID_RUN_DIR` is where they record the
     // processes that they start; all versions of ovid share that folder.
@@ -68,7 +74,7 @@ fn become_script(
             command.env(name, value);
         }
     }
-    Err(command.exec()).context("Python cannot be started")
+    Ok(command)
 }
 
 /// Finds a Python interpreter of version 3.9 or later. `python3` may be too old, so versioned names are tried

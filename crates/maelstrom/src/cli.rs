@@ -29,6 +29,7 @@ use self::report::Report;
 use self::serve::ServeArgs;
 pub use self::serve::ServePages;
 use self::store::Store;
+pub use self::virtual_time::system::{SystemArgs, test as test_system};
 use crate::history::Validity;
 use crate::run::Run;
 
@@ -50,13 +51,7 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
         MaelstromCommand::Check(args) => return check::run(args).map(exit_code),
         MaelstromCommand::Serve(args) => return serve::run(args, serve_pages).map(|()| ExitCode::SUCCESS),
     };
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        // The first signal stops the nodes. A second one exits this process, in case the checker takes too
-        // long.
-        signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
-        signal_hook::flag::register(signal, Arc::clone(&stop))?;
-    }
+    let stop = stop_on_signals()?;
     if args.stepping.virtual_time {
         return virtual_time::test(args, &stop).map(exit_code);
     }
@@ -74,6 +69,17 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
         }
     }
     Ok(exit_code(worst))
+}
+
+/// The first signal sets the flag, which stops the nodes. A second one exits this process, in case the
+/// checker takes too long.
+fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
+        signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+    Ok(stop)
 }
 
 fn exit_code(validity: Validity) -> ExitCode {

@@ -5,6 +5,8 @@
 //! and provides the [`services`] that nodes may use. A [`nemesis`] injects faults. Afterwards the
 //! [`checkers`] verify the [`history`]. [`jepsen`] reads and writes histories in Jepsen's format.
 //!
+//! `ovid test` runs the same workloads against servers that speak any protocol, with clients as the nodes.
+//!
 //! The `ovid` package at the root of the workspace has scenarios for `ovid sim` in which ovid's own agents
 //! serve these workloads.
 //!

@@ -124,6 +124,9 @@ pub struct TestArgs {
     /// For the grader: write the trace to this file
     #[arg(long, value_name = "FILE", hide = true, requires = "for_grader")]
     pub(super) trace_file: Option<PathBuf>,
+    /// Whether the nodes are only the clients of a system, whose messages the run does not see.
+    #[arg(skip)]
+    pub(super) is_system: bool,
     #[command(flatten)]
     pub(super) stepping: VirtualTimeArgs,
 }

@@ -21,7 +21,7 @@ pub(super) struct Report {
     figures: Map<String, Value>,
     /// Statistics collected by this command.
     measured: Map<String, Value>,
-    remarks: Vec<String>,
+    pub(super) remarks: Vec<String>,
 }
 
 impl Report {
@@ -52,6 +52,9 @@ impl Report {
             report.add(trouble.to_owned());
         }
         report.measure(run, work);
+        if args.is_system {
+            report.measured.remove("messages");
+        }
         report.check_successes(run);
         report.check_availability(run, args);
         if let Some(first) = run.first_unanswered().filter(|_| report.validity == Validity::Unknown) {
@@ -135,7 +138,7 @@ impl Report {
     }
 
     pub(super) fn print(&self, run: &Run, store: &Store) -> std::io::Result<()> {
-        let text = self.text(run);
+        let text = [self.verdict(run), self.details(run).join("\n")].join("\n");
         print_result(&format!("{}\nResults: {}", printable(&text, "\n"), store.folder().display()))
     }
 
@@ -153,15 +156,14 @@ impl Report {
         print_result(&value.to_string())
     }
 
-    /// Formats the verdict, followed by the findings and the statistics.
-    fn text(&self, run: &Run) -> String {
+    /// Formats the verdict, followed by the findings.
+    pub(super) fn verdict(&self, run: &Run) -> String {
         let mut lines = vec![self.headline()];
         let shown = &self.findings[..self.findings.len().min(FINDINGS_SHOWN)];
         lines.extend(describe_findings(shown, |operation| run.load().describe(operation)));
         if self.findings.len() > FINDINGS_SHOWN {
             lines.push(format!("\nand {} more in results.json", self.findings.len() - FINDINGS_SHOWN));
         }
-        lines.extend(self.details(run));
         lines.join("\n")
     }
 
@@ -233,7 +235,7 @@ pub(super) fn table(rows: &[(String, String)]) -> Vec<String> {
     rows.iter().map(|(name, value)| format!("{name:width$}  {value}")).collect()
 }
 
-fn total(run: &Run) -> Tally {
+pub(super) fn total(run: &Run) -> Tally {
     run.load().tallies().values().fold(Tally::default(), |sum, tally| Tally {
         asked: sum.asked + tally.asked,
         ok: sum.ok + tally.ok,

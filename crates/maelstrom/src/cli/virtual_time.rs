@@ -12,6 +12,7 @@ mod host;
 mod parallel;
 mod recording;
 mod shrinking;
+pub(super) mod system;
 
 use std::fs::{self, File};
 use std::io::BufWriter;
@@ -69,39 +70,36 @@ struct Case {
 /// The state shared by all runs of one command.
 struct Session<'a> {
     args: &'a TestArgs,
-    program: PathBuf,
+    subject: Subject<'a>,
     /// Holds the nodes' working directories, and is removed at the end.
     scratch: PathBuf,
     jobs: usize,
     stop: &'a Arc<AtomicBool>,
 }
 
+/// What a session tests.
+enum Subject<'a> {
+    /// The program of a Maelstrom node.
+    Nodes(PathBuf),
+    System(&'a system::Cluster<'a>),
+}
+
 pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Validity> {
-    let session = Session::new(args, stop)?;
+    let session = Session::new(args, Subject::Nodes(super::process::find(&args.bin)?), stop)?;
     let (mut recording, mut repeated, mut lines) = session.search()?;
-    let shrink_limit = session.shrink_limit();
-    if recording.validity == Validity::Invalid
-        && !shrink_limit.is_zero()
-        && repeated.as_ref().is_some_and(|repeated| repeated.hash == recording.hash)
-        && let Some(shrunk) = shrinking::shrink(&session, &recording, shrink_limit)?
-    {
-        lines.push(format!("Shrunk from {} to {}.", recording.size(), shrunk.size()));
-        repeated = session.repeat(&shrunk.case)?;
-        recording = shrunk;
-    }
+    lines.extend(session.shrink(&mut recording, &mut repeated)?);
     session.present(&recording, repeated.as_ref(), lines)
 }
 
 impl<'a> Session<'a> {
-    fn new(args: &'a TestArgs, stop: &'a Arc<AtomicBool>) -> anyhow::Result<Self> {
-        let program = super::process::find(&args.bin)?;
+    fn new(args: &'a TestArgs, subject: Subject<'a>, stop: &'a Arc<AtomicBool>) -> anyhow::Result<Self> {
         args.settings(0)?;
         let scratch = args.store.join(format!(".running-{}", std::process::id()));
         // A process with the same id may have been killed before it could remove its folder.
         let _ = fs::remove_dir_all(&scratch);
         fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
         let jobs = args.stepping.jobs.or_else(|| std::thread::available_parallelism().ok());
-        Ok(Self { args, program, scratch, jobs: jobs.map_or(1, NonZeroUsize::get), stop })
+        Ok(Self { args, subject, scratch, jobs: jobs.map_or(1, NonZeroUsize::get), stop })
     }
 
     fn is_stopped(&self) -> bool {
@@ -113,9 +111,40 @@ impl<'a> Session<'a> {
         Duration::from_secs(self.args.stepping.shrink_limit.unwrap_or(if is_replay { 0 } else { 30 }).into())
     }
 
+    /// Replaces a repeatable failure and its rerun by smaller ones, if there are any, and says so.
+    fn shrink(
+        &self,
+        recording: &mut Recording,
+        repeated: &mut Option<Recording>,
+    ) -> anyhow::Result<Option<String>> {
+        let limit = self.shrink_limit();
+        if recording.validity == Validity::Invalid
+            && !limit.is_zero()
+            && repeated.as_ref().is_some_and(|repeated| repeated.hash == recording.hash)
+            && let Some(shrunk) = shrinking::shrink(self, recording, limit)?
+        {
+            let summary = format!("Shrunk from {} to {}.", recording.size(), shrunk.size());
+            *repeated = self.repeat(&shrunk.case)?;
+            *recording = shrunk;
+            return Ok(Some(summary));
+        }
+        Ok(None)
+    }
+
+    /// The case of a seed, with the other parameters from the command line.
+    fn case(&self, seed: u64) -> Case {
+        let VirtualTimeArgs { only_requests, only_faults, .. } = &self.args.stepping;
+        let selection = Selection { requests: only_requests.clone(), faults: only_faults.clone() };
+        Case { seed, time_limit_s: self.args.time_limit, selection }
+    }
+
     fn new_run(&self, case: &Case, traces_messages: bool) -> anyhow::Result<Run> {
         let mut settings = self.args.settings(case.seed)?;
         settings.time_limit = Duration::from_secs(case.time_limit_s);
+        if let Subject::System(cluster) = self.subject {
+            // The host ends the load as soon as the system has recovered from the faults.
+            settings.time_limit += cluster.progress_timeout() * 2;
+        }
         settings.traces_messages &= traces_messages;
         let load = self.args.load(&settings);
         let mut run = Run::new(settings, load);
@@ -126,13 +155,9 @@ impl<'a> Session<'a> {
     /// Runs the seeds. Returns the first run that is not valid (or the last run, if all are valid), a rerun
     /// of it, and a summary.
     fn search(&self) -> anyhow::Result<(Recording, Option<Recording>, Vec<String>)> {
-        let (flags, count) = (&self.args.stepping, self.args.test_count as usize);
+        let count = self.args.test_count as usize;
         let first = self.args.seeds().next().unwrap_or_default();
-        let case = |place: usize| Case {
-            seed: first.wrapping_add(place as u64),
-            time_limit_s: self.args.time_limit,
-            selection: Selection { requests: flags.only_requests.clone(), faults: flags.only_faults.clone() },
-        };
+        let case = |place: usize| self.case(first.wrapping_add(place as u64));
         // The grader repeats only the runs that fail.
         if count == 1 && self.args.for_grader.is_none() {
             let (recording, repeated) = self.run_twice(&case(0))?;
@@ -155,6 +180,16 @@ impl<'a> Session<'a> {
         Ok((recording, repeated, vec![summary]))
     }
 
+    fn report(&self, run: &Run, recording: &Recording) -> Report {
+        let mut report = Report::of(run, self.args, super::host::processor_time());
+        if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
+            // Drop findings such as too few successful requests. Shrinking causes them, and they would
+            // distract from the violation.
+            report.findings.retain(|finding| !finding.operations.is_empty());
+        }
+        report
+    }
+
     /// Writes the results folder, and prints the verdict and whether the run is repeatable.
     fn present(
         &self,
@@ -165,12 +200,7 @@ impl<'a> Session<'a> {
         let mut run = self.new_run(&recording.case, true)?;
         let mut store = Store::create(self.args)?;
         let trace = recording.play(&mut run, &mut store, self.args)?;
-        let mut report = Report::of(&run, self.args, super::host::processor_time());
-        if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
-            // Drop findings such as too few successful requests. Shrinking causes them, and they would
-            // distract from the violation.
-            report.findings.retain(|finding| !finding.operations.is_empty());
-        }
+        let report = self.report(&run, recording);
         if self.args.for_grader.is_some() {
             store.end_trace()?;
             report.print_for_grader(&run, Some(&recording.for_grader()))?;
@@ -226,7 +256,7 @@ fn repeatability(recording: &Recording, repeated: Option<&Recording>, command: &
         Some(difference) => vec![
             format!("NOT REPEATABLE: a second run with the same seed differs. {difference}"),
             "The program depends on something that virtual time does not control, such as a file outside its \
-             working directory or the modification time of a file."
+             working directory."
                 .to_owned(),
         ],
     }

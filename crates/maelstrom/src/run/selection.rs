@@ -39,6 +39,8 @@ pub(super) struct Numbering {
     requests: u64,
     faults: u64,
     has_skipped_join: bool,
+    /// Whether requests are no longer subject to the selection.
+    is_lifted: bool,
     happened: Happened,
 }
 
@@ -46,8 +48,14 @@ impl Run {
     /// Numbers the requests and faults, and keeps only the selected ones. Call this before the first input.
     pub(crate) fn select(&mut self, selection: Selection) {
         let (rng, happened) = (self.rng.fork(), Happened::default());
+        let (has_skipped_join, is_lifted) = (false, false);
         self.numbering =
-            Some(Numbering { selection, rng, requests: 0, faults: 0, has_skipped_join: false, happened });
+            Some(Numbering { selection, rng, requests: 0, faults: 0, has_skipped_join, is_lifted, happened });
+    }
+
+    /// Sends all further requests, whatever the selection says, and leaves them out of [`Run::happened`].
+    pub(crate) fn lift_selection(&mut self) {
+        self.numbering.iter_mut().for_each(|numbering| numbering.is_lifted = true);
     }
 
     pub(crate) fn happened(&self) -> Happened {
@@ -64,9 +72,10 @@ impl Run {
         let mut numbering = self.numbering.take()?;
         numbering.requests += 1;
         let (number, rng) = (numbering.requests, numbering.rng.fork());
-        if now.since(due) < LATE_MAX && keeps(numbering.selection.requests.as_ref(), number) {
+        let is_kept = numbering.is_lifted || keeps(numbering.selection.requests.as_ref(), number);
+        if now.since(due) < LATE_MAX && is_kept {
             let shared = std::mem::replace(&mut self.rng, rng);
-            if self.send_from_any_client(now) {
+            if self.send_from_any_client(now) && !numbering.is_lifted {
                 numbering.happened.requests.push((number, now));
             }
             self.rng = shared;
@@ -85,12 +94,18 @@ impl Run {
             Step::Leave(_) => !std::mem::take(&mut numbering.has_skipped_join),
             Step::Cut(_) | Step::Kill(_) | Step::Pause(_) | Step::Join => {
                 numbering.faults += 1;
-                let is_kept = keeps(numbering.selection.faults.as_ref(), numbering.faults);
+                let is_kept = numbering.selection.keeps_fault(numbering.faults);
                 numbering.happened.faults.extend(is_kept.then_some((numbering.faults, now)));
                 numbering.has_skipped_join |= *step == Step::Join && !is_kept;
                 is_kept
             }
         }
+    }
+}
+
+impl Selection {
+    pub(crate) fn keeps_fault(&self, number: u64) -> bool {
+        keeps(self.faults.as_ref(), number)
     }
 }
 

@@ -21,6 +21,7 @@ use crate::run::{Output, Phase, Run};
 
 struct Host<'a> {
     session: &'a Session<'a>,
+    program: &'a Path,
     seed: u64,
     folder: &'a Path,
     now: Time,
@@ -49,6 +50,7 @@ struct Node {
 /// after each event, and can abandon the run.
 pub(super) fn record(
     session: &Session<'_>,
+    program: &Path,
     case: Case,
     folder: &Path,
     mut goes_on: impl FnMut(Time) -> bool,
@@ -56,6 +58,7 @@ pub(super) fn record(
     let mut run = session.new_run(&case, false)?;
     let mut host = Host {
         session,
+        program,
         seed: case.seed,
         folder,
         now: Time::ZERO,
@@ -155,7 +158,7 @@ impl Host<'_> {
         let starts = self.starts.entry(number).or_default();
         *starts += 1;
         let seed = hash(&[self.seed, number.into(), *starts]);
-        let mut program = Program::new(&self.session.program, folder, seed);
+        let mut program = Program::new(self.program, folder, seed);
         program.arguments.clone_from(&self.session.args.arguments);
         // Nodes build unique ids and random seeds from their process id and their start time, so both differ
         // between nodes, as they do on a real machine.

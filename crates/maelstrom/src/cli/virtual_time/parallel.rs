@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::time::Time;
 
 use super::recording::Recording;
-use super::{Case, Session, host};
+use super::{Case, Session, Subject, host};
 
 impl Session<'_> {
     /// Runs the cases `0..count`, and returns the first one that satisfies `is_wanted`. At `deadline`, the
@@ -91,13 +91,17 @@ impl Session<'_> {
         static FOLDERS: AtomicU64 = AtomicU64::new(0);
         let folder = self.scratch.join(FOLDERS.fetch_add(1, Ordering::Relaxed).to_string());
         let (length_s, mut shown_s) = (case.time_limit_s, 0);
-        let recording = host::record(self, case, &folder, |now| {
+        let goes_on = |now: Time| {
             let seconds = now.since(Time::ZERO).as_secs().min(length_s);
             if seconds > shown_s {
                 bar.inc(seconds - std::mem::replace(&mut shown_s, seconds));
             }
             !self.is_stopped() && is_needed()
-        });
+        };
+        let recording = match &self.subject {
+            Subject::Nodes(program) => host::record(self, program, case, &folder, goes_on),
+            Subject::System(cluster) => cluster.record(self, case, &folder, goes_on),
+        };
         bar.inc(length_s - shown_s);
         recording
     }

@@ -28,7 +28,9 @@ pub(super) struct Recording {
     /// The nodes' actions that the stepper could not make deterministic, each with a sentence about it.
     notes: Vec<(Notice, String)>,
     /// The parent of the nodes' working directories.
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
+    /// The time from which the time limit counts.
+    pub(super) began: Time,
     /// The hash of the transcript.
     pub(super) hash: u64,
     /// Whether the run finished, rather than being interrupted or abandoned.
@@ -77,6 +79,12 @@ pub(super) enum Entry {
     Failed(String),
     /// The run was abandoned for the given reason, or interrupted if there is none.
     Abandoned(Option<String>),
+    /// An observation of a host that injects its own faults.
+    Observed(String),
+    /// That host has ended its faults.
+    Healed,
+    /// That host has seen enough requests.
+    Recovered,
 }
 
 impl Entry {
@@ -87,7 +95,9 @@ impl Entry {
                 return run.handle(now, Input::Line { node, line });
             }
             Self::Exit { node, ref how } => return run.handle(now, Input::Ended { node, how: how.clone() }),
-            Self::Line { .. } | Self::Log { .. } => {}
+            Self::Recovered => return run.end_load(now),
+            Self::Healed => run.lift_selection(),
+            Self::Line { .. } | Self::Log { .. } | Self::Observed(_) => {}
             Self::Failed(ref what) => run.fail(what.clone()),
             Self::Abandoned(ref why) => {
                 if let Some(why) = why {
@@ -108,7 +118,8 @@ impl Entry {
             Self::Line { node, line } => Some((*node, "out", line)),
             Self::Log { node, line } => Some((*node, "err", line)),
             Self::Exit { node, how } => Some((*node, "end", how.as_bytes())),
-            Self::Timeout | Self::Failed(_) | Self::Abandoned(_) => None,
+            Self::Observed(text) => Some((0, HOST, text.as_bytes())),
+            Self::Timeout | Self::Failed(_) | Self::Abandoned(_) | Self::Healed | Self::Recovered => None,
         }
     }
 }
@@ -158,6 +169,7 @@ impl Recording {
             tape,
             notes,
             folder,
+            began: Time::ZERO,
             hash: digest.value(),
             is_complete: !run.is_interrupted(),
             validity,
@@ -180,11 +192,29 @@ impl Recording {
         };
         json!({
             "hash": format!("{:016x}", self.hash),
-            "seconds": entries.last().map_or(0.0, |(at, _)| at.since(Time::ZERO).as_secs_f64()),
+            "seconds": self.seconds(),
             "abandoned": abandoned,
             "refused": note(true),
             "leak": note(false),
         })
+    }
+
+    /// The virtual time that the run took.
+    pub(super) fn seconds(&self) -> f64 {
+        self.tape.entries.last().map_or(0.0, |(at, _)| at.since(Time::ZERO).as_secs_f64())
+    }
+
+    /// Replays the inputs into a new run, and returns the host's observations.
+    pub(super) fn replay(&self, run: &mut Run) -> Vec<(Time, &str)> {
+        let mut observations = Vec::new();
+        for (at, entry) in &self.tape.entries {
+            entry.apply(*at, run);
+            if let Entry::Observed(text) = entry {
+                observations.push((*at, text.as_str()));
+            }
+        }
+        self.notes.iter().for_each(|(_, note)| run.remark(note.clone()));
+        observations
     }
 
     /// Describes the size of the run.
@@ -259,7 +289,8 @@ impl Recording {
         let mut transcript = Vec::new();
         for (at_ns, (node, stream, text)) in self.tape.transcribed() {
             let (seconds, nanoseconds) = (at_ns / 1_000_000_000, at_ns % 1_000_000_000);
-            transcript.extend(format!("{seconds}.{nanoseconds:09} n{node} {stream} ").bytes());
+            let source = if stream == HOST { String::new() } else { format!("n{node} ") };
+            transcript.extend(format!("{seconds}.{nanoseconds:09} {source}{stream} ").bytes());
             transcript.extend(text);
             transcript.push(b'\n');
         }
@@ -324,5 +355,6 @@ fn header(text: &str) -> String {
 }
 
 const EVENTS_DRAWN: usize = 50_000;
+const HOST: &str = "host";
 const TRANSCRIPT: &str = "transcript.txt";
 const LINE_BYTES_SHOWN: usize = 400;

@@ -99,8 +99,8 @@ impl Search<'_> {
         let (requests, faults) = (&best.happened.requests, &best.happened.faults);
         let named = self.evidence().last().map(|&place| requests[place].1);
         let last = requests.last().into_iter().chain(faults.last()).map(|&(_, at)| at).max();
-        let times = named.into_iter().chain([last.unwrap_or(Time::ZERO)]);
-        let limits = times.flat_map(|at| [1, 3].map(|margin| at.since(Time::ZERO).as_secs() + margin));
+        let times = named.into_iter().chain([last.unwrap_or(best.began)]);
+        let limits = times.flat_map(|at| [1, 3].map(|margin| at.since(best.began).as_secs() + margin));
         let limits: SortedSet<u64> = limits.filter(|&limit| limit < best.case.time_limit_s).collect();
         let cases: Vec<Case> =
             limits.into_iter().map(|time_limit_s| Case { time_limit_s, ..best.case.clone() }).collect();

@@ -1,0 +1,155 @@
+//! Writes the results folder of the run that is shown, with the page that opens on its failure.
+
+use std::fs::{self, File};
+use std::io::BufWriter;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use ovid_agent::time::Time;
+use ovid_trace::{Event, History, Trace, What};
+use serde::Serialize;
+
+use super::super::recording::Recording;
+use super::super::{Case, Session, repeatability};
+use super::folder::quoted;
+use super::{Cluster, SystemArgs};
+use crate::cli::host::Observer as _;
+use crate::cli::report::{Report, plural, total};
+use crate::cli::store::Store;
+use crate::history::Validity;
+use crate::run::Run;
+
+/// The run that is shown: the failure, or the only seed.
+#[derive(Serialize)]
+pub(super) struct Shown {
+    pub(super) findings: Vec<String>,
+    faults: Vec<String>,
+    replay: String,
+    hash: String,
+    /// `None` if the second run did not finish.
+    repeatable: Option<bool>,
+    page: PathBuf,
+    results: PathBuf,
+    /// All of it, for people.
+    pub(super) text: String,
+}
+
+/// `shrunk` describes the effect of shrinking.
+pub(super) fn write(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    cluster: &Cluster<'_>,
+    recording: &Recording,
+    repeated: Option<&Recording>,
+    shrunk: Option<String>,
+) -> anyhow::Result<Shown> {
+    let mut run = session.new_run(&recording.case, false)?;
+    let describe = |(at, text): (Time, &str)| {
+        Some(format!("{:7.3} s  {}", at.since(Time::ZERO).as_secs_f64(), text.strip_prefix("fault ")?))
+    };
+    let faults: Vec<_> = recording.replay(&mut run).into_iter().filter_map(describe).collect();
+    let mut report = session.report(&run, recording);
+    let servers = plural(cluster.system.servers.len(), "server");
+    report.title = format!("{} on {servers} of {}", session.args.workload_name(), args.file.display());
+    // The run names a client after its server.
+    for finding in
+        report.findings.iter_mut().filter(|it| it.what.starts_with('n') && Some(&*it.what) == run.trouble())
+    {
+        finding.what.insert_str(0, "The client of ");
+    }
+    let mut lines = vec![report.verdict(&run)];
+    lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
+    let explanation = lines.join("\n");
+
+    let mut store = Store::create(session.args)?;
+    let (results, replay) = (store.folder().to_owned(), replay_command(args, cluster, &recording.case)?);
+    let converted = cluster.command("convert", &recording.folder)?.output().context("cannot start Python")?;
+    ensure!(
+        converted.status.success(),
+        "cannot convert the trace: {}",
+        String::from_utf8_lossy(&converted.stderr)
+    );
+    for (from, to) in
+        [("run.jsonl", "trace.jsonl"), ("log.txt", "log.txt"), ("logs", "node-logs"), ("files", "nodes")]
+    {
+        fs::rename(recording.folder.join(from), results.join(to))
+            .with_context(|| format!("cannot write {to}"))?;
+    }
+    let mut events = Trace::read(&[results.join("trace.jsonl")])?.events;
+    for event in &events {
+        store.event(event);
+    }
+    store.write(&run, &report)?;
+    recording.write_transcript(&results, &replay)?;
+    if report.validity != Validity::Valid {
+        mark_failure(&mut events, &run, &report, &explanation);
+    }
+    let page =
+        results.join(if report.validity == Validity::Valid { "messages.html" } else { "failure.html" });
+    File::create(&page)
+        .and_then(|file| {
+            ovid_trace::page::write(&History::of(Trace::new(events)), &report.title, BufWriter::new(file))
+        })
+        .with_context(|| format!("cannot write {}", page.display()))?;
+
+    lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
+    let tally = total(&run);
+    lines.push(format!(
+        "\n{} of {} requests succeeded in {:.1} virtual seconds.",
+        tally.ok,
+        tally.asked,
+        recording.seconds()
+    ));
+    lines.extend(shrunk);
+    lines.push(format!("Messages and logs: {}", page.display()));
+    if recording.is_complete {
+        lines.extend(repeatability(recording, repeated, &replay));
+    }
+    Ok(Shown {
+        findings: report.findings.into_iter().map(|finding| finding.what).collect(),
+        faults: faults.iter().map(|fault| fault.trim().to_owned()).collect(),
+        replay,
+        hash: format!("{:016x}", recording.hash),
+        repeatable: repeated.filter(|it| it.is_complete).map(|it| it.hash == recording.hash),
+        page,
+        results,
+        text: lines.join("\n"),
+    })
+}
+
+fn replay_command(args: &SystemArgs, cluster: &Cluster<'_>, case: &Case) -> anyhow::Result<String> {
+    let mut words = vec![format!("ovid test {} --seed {}", quoted(&args.file), case.seed)];
+    let in_file = super::file::workload_args(cluster.system.flags.iter().map(Into::into))?.time_limit;
+    words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
+    words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
+    words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
+    Ok(words.join(" "))
+}
+
+/// Adds the notes `evidence:` and `failed:`, which docs/build/traces.md describes.
+fn mark_failure(events: &mut Vec<Event>, run: &Run, report: &Report, explanation: &str) {
+    let operations = report.findings.first().into_iter().flat_map(|finding| &finding.operations);
+    let evidence = operations.take(EVIDENCE_MAX).filter_map(|&index| {
+        let operation = run.load().to_jepsen(index)?;
+        // The trace has microseconds.
+        let at = Duration::from_nanos(operation.ended_ns.unwrap_or(operation.begun_ns));
+        Some((
+            super::faults::micros(at) * 1000,
+            format!("n{}-client", operation.node),
+            run.load().describe(index),
+        ))
+    });
+    let evidence: Vec<_> = evidence.collect();
+    let end =
+        (events.last().map_or(0, |event| event.at_ns), "master".to_owned(), "the end of the run".to_owned());
+    let (at_ns, server, place) = evidence.first().cloned().unwrap_or(end);
+    let notes =
+        evidence.into_iter().map(|(at_ns, server, text)| (at_ns, server, format!("evidence: {text}")));
+    for (at_ns, server, text) in notes.chain([(at_ns, server, format!("failed: {place}\n{explanation}"))]) {
+        let place = events.partition_point(|event| event.at_ns <= at_ns);
+        events.insert(place, Event { at_ns, server, what: What::Note { text } });
+    }
+}
+
+const EVIDENCE_MAX: usize = 8;

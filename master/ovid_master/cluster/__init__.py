@@ -1,0 +1,1 @@
+"""Runs the servers and clients of `ovid test`, which no script controls."""

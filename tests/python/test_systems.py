@@ -1,0 +1,255 @@
+"""`ovid test`: its verdicts on correct and wrong systems, its faults, and the examples for real systems."""
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+import unittest
+import xml.etree.ElementTree as ET
+from pathlib import Path
+
+import packages  # noqa: F401
+import restricted
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
+EXAMPLES = CHECKOUT / "examples" / "systems"
+
+# Answers everything by itself, so that a test needs no working server.
+ECHO = """#!/usr/bin/env python3
+import json, sys
+for line in sys.stdin:
+    message = json.loads(line)
+    body = message["body"]
+    reply = {**body, "type": body["type"] + "_ok", "in_reply_to": body["msg_id"]}
+    print(json.dumps({"src": message["dest"], "dest": message["src"], "body": reply}), flush=True)
+"""
+NOT_LINEARIZABLE = "The first operation below cannot be placed"
+LOST = r"without \d+, which n\d had acknowledged"
+LISTEN = "import os, socket, time; listener = socket.create_server(('0.0.0.0', 8000))\n"
+
+
+class InFolder(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.folder)
+
+    def ovid(self, *words, status, prefix=(), **variables):
+        done = subprocess.run(
+            [*prefix, OVID, "test", *map(str, words)],
+            cwd=self.folder,
+            env={**os.environ, **variables},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        self.assertEqual(done.returncode, status, done.stdout + done.stderr)
+        return done.stdout + done.stderr
+
+    def report(self, *words, status, **variables):
+        self.ovid(*words, "--json", "report.json", status=status, **variables)
+        return json.loads((self.folder / "report.json").read_text())
+
+    def edit(self, name, old, new):
+        text = (self.folder / name).read_text()
+        self.assertIn(old, text)
+        (self.folder / name).write_text(text.replace(old, new))
+
+    def check_replay(self, shown, **variables):
+        self.assertTrue(shown["repeatable"], shown["text"])
+        again = self.report(*shlex.split(shown["replay"])[2:], status=1, **variables)["shown"]
+        self.assertEqual((again["hash"], again["findings"]), (shown["hash"], shown["findings"]))
+
+
+class Register(InFolder):
+    def setUp(self):
+        super().setUp()
+        self.ovid("--init", status=0)
+        self.edit("system.toml", "\nfaults", "\ntime-limit = 8\nprogress-timeout = 5\nfaults")
+
+    def test_shards_divide_the_seeds_and_jobs_do_not_change_them(self):
+        whole = self.report("--seeds", 3, "--junit", "out/junit.xml", status=0)["seeds"]
+        self.assertEqual([each["seed"] for each in whole], [1, 2, 3])
+        self.assertEqual(len({each["hash"] for each in whole}), 3)
+        suite = ET.parse(self.folder / "out/junit.xml").find("testsuite")
+        self.assertEqual((suite.get("tests"), suite.get("failures"), len(suite)), ("3", "0", 3))
+        shutil.rmtree(self.folder / "out")
+        shard = self.report("--seeds", 3, "--shard", "1/2", "--jobs", 1, status=0)
+        self.assertEqual(shard["seeds"], whole[::2])
+        self.assertIn("has no seeds", self.ovid("--seeds", 3, "--shard", "4/4", status=2))
+
+    def test_a_missing_sync_is_found_shrunk_and_replayed_in_another_terminal(self):
+        self.edit("system.toml", ' --sync"', '"')
+        self.edit("system.toml", '"partition", "pause", "kill", ', "")
+        report = self.report("--shrink-limit", 15, "--junit", "junit.xml", status=1)
+        shown = report["shown"]
+        self.assertIn("power-loss", shown["faults"][-1])
+        self.assertIn("failed: op ", Path(shown["page"]).read_text())
+        failure = ET.parse(self.folder / "junit.xml").find("testsuite/testcase/failure")
+        self.assertIn(shown["replay"], failure.text)
+        (self.folder / "junit.xml").unlink()
+        self.check_replay(shown, ANOTHER_TERMINAL="x" * 999)
+
+    def test_a_killed_process_needs_no_sync(self):
+        self.edit("system.toml", ' --sync"', '"')
+        self.edit("system.toml", '"partition", "pause", "kill", "power-loss"', '"kill"')
+        self.assertTrue(any(each["faults"] for each in self.report("--seeds", 3, status=0)["seeds"]))
+
+    def test_a_wiped_primary_loses_its_registers(self):
+        self.edit("system.toml", '"partition", "pause", "kill", "power-loss"', '"wipe"')
+        self.edit("system.toml", "count = 3", "count = 1")
+        shown = self.report("--shrink-limit", 0, status=1)["shown"]
+        self.assertIn("wipe n1", shown["faults"][0])
+        self.assertRegex(shown["text"], NOT_LINEARIZABLE)
+
+    def test_a_server_that_does_not_recover_fails_although_it_was_never_wrong(self):
+        self.edit("system.toml", '"partition", "pause", "kill", "power-loss"', '"kill"')
+        self.edit("system.toml", 'run = "', 'run = "[ -e log ] && sleep 999; ')
+        self.assertIn("No progress after healing", self.ovid("--shrink-limit", 0, status=1))
+
+    def test_a_system_that_refuses_writes_or_everything_is_not_valid(self):
+        self.edit("system.toml", '"partition", "pause", "kill", "power-loss"', "")
+        self.edit("server.py", "        os.write(log", "        raise OSError\n        os.write(log")
+        self.assertIn("no write succeeded", self.ovid("--seed", 1, "--time-limit", 1, status=1))
+        self.edit("system.toml", "{address} 8000", "{address} 8001")
+        self.assertIn("no request to n1, n2, n3", self.ovid("--seed", 1, "--time-limit", 1, status=1))
+
+    def test_a_default_container_gives_the_same_verdicts(self):
+        self.edit("system.toml", '"partition", "pause", "kill", ', "")
+        self.ovid("--seeds", 2, status=0, prefix=restricted.command("docker"))
+        self.edit("system.toml", ' --sync"', '"')
+        shown = self.report("--shrink-limit", 0, status=1, prefix=restricted.command("docker"))["shown"]
+        self.assertTrue(shown["repeatable"], shown["text"])
+
+    def test_init_replaces_nothing(self):
+        (self.folder / "server.py").unlink()
+        self.assertIn("exists", self.ovid("--init", status=2))
+        self.assertFalse((self.folder / "server.py").exists())
+
+
+class Hosts(InFolder):
+    def write(self, server, top="", rest='run = "python3 server.py"'):
+        (self.folder / "client").write_text(ECHO)
+        (self.folder / "client").chmod(0o755)
+        (self.folder / "server.py").write_text(LISTEN + server)
+        head = 'workload = "echo"\nclient = "./client"\nrate = 2\ntime-limit = 8\nprogress-timeout = 3\n'
+        (self.folder / "system.toml").write_text(f"{head}{top}\n[servers]\n{rest}\n")
+
+    def log(self, seed=1):
+        self.ovid("--seed", seed, status=0)
+        return (self.folder / "store/latest/log.txt").read_text()
+
+    def test_each_server_has_its_own_address_and_a_private_localhost(self):
+        server = """
+private = socket.create_server(("127.0.0.1", 9000))
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.bind(("0.0.0.0", 8000))
+time.sleep(1)
+other = {"n1": "n2", "n2": "n1"}[socket.gethostname()]
+connections = [socket.create_connection((other, 8000))]
+udp.sendto(b"x", (other, 8000))
+print("tcp", listener.accept()[1][0], "udp", udp.recvfrom(9)[1][0], socket.socket().connect_ex((other, 9000)))
+time.sleep(1)
+connections.append(socket.create_connection(("localhost", 8000)))
+print("local", listener.accept()[1][0])
+time.sleep(99)
+"""
+        self.write(server, rest='count = 2\nrun = "python3 server.py"')
+        log = self.log()
+        self.assertRegex(log, r"server n1 +tcp 127.0.10.2 udp 127.0.10.2 111")
+        self.assertRegex(log, r"server n2 +tcp 127.0.10.1 udp 127.0.10.1 111")
+        self.assertEqual(log.count("local 127.0.0.1"), 2)
+
+    def test_the_calendar_jumps_but_the_monotonic_clock_does_not(self):
+        server = "while True: print('offset', round(time.time() - time.monotonic(), 2)); time.sleep(0.05)"
+        for fault, count in (("clock-jump", 2), ("clock-skew", 1)):
+            self.write(server, f'faults = ["{fault}"]')
+            offsets = {line.split()[-1] for line in self.log().splitlines() if "offset" in line}
+            self.assertGreaterEqual(len(offsets), count)
+            self.assertEqual("1704066200.0" in offsets, fault == "clock-jump", offsets)
+
+    def test_a_server_may_exit_on_a_full_disk_and_is_restarted(self):
+        server = "file = open('f', 'ab', 0)\nwhile True: file.write(b'x'); time.sleep(0.05)"
+        self.write(server, 'faults = ["disk-full"]')
+        before, _, after = self.log().partition("No space left on device")
+        self.assertIn("fault: disk-full n1", before)
+        self.assertIn("server n1 was started", after)
+
+    def test_any_exit_is_a_failure_with_its_line_and_output(self):
+        self.write("time.sleep(2); print('goodbye')", rest='run = [\n"sleep 99",\n"python3 server.py"]')
+        text = self.ovid("--seed", 1, status=1)
+        self.assertRegex(
+            text, r"Server n1 exited unexpectedly: the command in line 10 gave exit status 0\s+\| goodbye"
+        )
+        self.write("time.sleep(99)")
+        self.edit("client", "    body =", "    assert 'init' in line\n    body =")
+        self.assertIn("The client of n1 exited unexpectedly", self.ovid("--seed", 1, status=1))
+
+    def test_a_server_that_stays_away_fails_although_the_clients_do_not_need_it(self):
+        run = 'run = "[ -e started ] && sleep 999; touch started; python3 server.py"'
+        self.write("time.sleep(99)", 'faults = ["kill"]', run)
+        self.assertIn("after healing: server n1 is not ready", self.ovid("--seed", 1, status=1))
+
+    def test_setup_and_readiness(self):
+        rest = 'run = "python3 server.py"\nfiles."a/b" = "{name}"\nsetup = "cp a/b c"\nready = "[ ! -e c ]"'
+        self.write("print('found', open('c').read()); time.sleep(99)", 'setup = "echo once {count}"', rest)
+        self.assertRegex(self.log(), r"(?s)server n1 +found n1.*control +once 1")
+        self.edit("system.toml", "! -e", "-e")
+        self.assertIn("After 3 s, server n1 is not ready", self.ovid("--seed", 1, status=1))
+        self.edit("system.toml", "cp a/b", "cp a/x")
+        self.assertIn("The setup on n1 has failed", self.ovid("--seed", 1, status=1))
+
+    def test_mistakes_have_their_line_and_leave_no_earlier_report(self):
+        (self.folder / "report.json").write_text('{"valid": "valid"}')
+        self.write("", rest='run = "no-such-program"')
+        self.assertIn("the command in line 8 cannot run", self.ovid("--json", "report.json", status=2))
+        self.assertEqual((self.folder / "report.json").read_text(), "")
+        self.write("", rest='run = "a {adress}"')
+        self.assertIn("system.toml:8: unknown placeholder", self.ovid(status=2))
+
+    def test_a_run_that_does_not_repeat_keeps_its_verdict(self):
+        self.write("time.sleep(1)")
+        self.edit(
+            "server.py", "time.sleep(1)", "time.sleep(1 + hash(open('/proc/vmstat').read()) % 9999 / 9999)"
+        )
+        text = self.ovid("--seed", 1, status=1)
+        self.assertIn("NOT REPEATABLE", text)
+        self.assertIn("reads /proc/vmstat", text)
+
+
+class RealSystems(InFolder):
+    """`.ci/long systems` runs the safe configurations with 100 seeds."""
+
+    def require(self, program):
+        if not shutil.which(program):
+            self.skipTest(f"{program} is not installed; .ci/tools installs it")
+
+    def check_anomaly(self, name, finding, **variables):
+        report = self.report(EXAMPLES / name, "--seeds", 30, "--shrink-limit", 0, status=1, **variables)
+        shown = report["shown"]
+        self.assertRegex("\n".join(shown["findings"]), finding)
+        self.assertTrue(shown["repeatable"], shown["text"])
+        return (Path(shown["results"]) / "trace.jsonl").read_text()
+
+    def test_etcd(self):
+        self.require("etcd")
+        self.ovid(EXAMPLES / "etcd/system.toml", "--seeds", 2, status=0)
+        self.assertIn(
+            '"kind":"POST /v3/kv/range"', self.check_anomaly("etcd/serializable.toml", NOT_LINEARIZABLE)
+        )
+        self.check_anomaly("etcd/no-fsync.toml", NOT_LINEARIZABLE)
+        if "3.4.16" in subprocess.check_output(["etcd", "--version"], text=True):
+            self.check_anomaly("etcd/one-member.toml", NOT_LINEARIZABLE)
+
+    def test_redis(self):
+        self.require("redis-server")
+        self.ovid(EXAMPLES / "redis/system.toml", "--seeds", 2, status=0)
+        self.assertIn('"kind":"SADD","text":"SADD set ', self.check_anomaly("redis/sentinel.toml", LOST))
+
+    def test_nats(self):
+        self.require("nats-server")
+        self.ovid(EXAMPLES / "nats/system.toml", "--seeds", 2, status=0)
+        debians = CHECKOUT / "target" / "ci-nats" / "usr" / "sbin"
+        self.check_anomaly("nats/lazy-sync.toml", LOST, PATH=f"{debians}{os.pathsep}{os.environ['PATH']}")

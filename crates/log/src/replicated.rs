@@ -479,19 +479,21 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
         match message {
+            ReplicatedMessage::Hello { name: schema, life, .. } if message::is_schema(life) => {
+                self.service.set_older_schema(life.to_le_bytes()[0], &schema);
+            }
             ReplicatedMessage::Hello { name, life, answer } => {
                 if self.level.on_hello(MemberId::of(&name), life)
                     && let Some(schema) = self.service.schema()
                 {
                     let level = self.service.feature_level();
-                    out.send((from, Port::LOG), ReplicatedMessage::Schema { level, schema });
+                    out.send((from, Port::LOG), ReplicatedMessage::schema(level, schema));
                 }
                 self.update_member(now, from, MemberId::of(&name), Some((name, life)), out);
                 if !answer {
                     self.greet(Greeting::One(from), true, out);
                 }
             }
-            ReplicatedMessage::Schema { level, schema } => self.service.set_older_schema(level, &schema),
             ReplicatedMessage::Log { from: member, message } => {
                 self.update_member(now, from, member, None, out);
                 self.pass_to_log(now, LogInput::Message { from: member, message }, out);

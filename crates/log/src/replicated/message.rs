@@ -15,12 +15,24 @@ pub enum ReplicatedMessage<L, S> {
         /// Whether this is a reply to another `Hello`. Replies are not answered.
         answer: bool,
     },
-    /// The response to the `Hello` of a member that supports more than the sender's feature `level`.
-    Schema { level: u8, schema: String },
     /// A message for the log.
     Log { from: MemberId, message: L },
     /// A message for the service.
     Service(S),
+}
+
+impl<L, S> ReplicatedMessage<L, S> {
+    /// The response to the `Hello` of a member that supports more than the sender's feature `level`. The enum
+    /// is released and exhaustive, so this is a `Hello` with a reserved `life`. It has its own tag on the
+    /// wire, which keeps older versions from taking it for a handshake.
+    pub(super) fn schema(level: u8, schema: String) -> Self {
+        Self::Hello { name: schema, life: SCHEMA_LIFE | u64::from(level), answer: true }
+    }
+}
+
+/// Whether a `Hello` with this `life` carries a schema, whose level is then the lowest byte.
+pub(super) fn is_schema(life: u64) -> bool {
+    life & !0xff == SCHEMA_LIFE
 }
 
 impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
@@ -28,15 +40,15 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
     /// have no tag. The receiver tells the two kinds apart by the port that they arrive on.
     fn encode(&self, bytes: &mut Vec<u8>) {
         match self {
+            Self::Hello { name: schema, life, .. } if is_schema(*life) => {
+                bytes.push(SCHEMA);
+                bytes.extend_from_slice(&(life & 0xff).to_le_bytes());
+                bytes.extend_from_slice(schema.as_bytes());
+            }
             Self::Hello { name, life, answer } => {
                 bytes.push(if *answer { ANSWER } else { HELLO });
                 bytes.extend_from_slice(&life.to_le_bytes());
                 bytes.extend_from_slice(name.as_bytes());
-            }
-            Self::Schema { level, schema } => {
-                bytes.push(SCHEMA);
-                bytes.extend_from_slice(&u64::from(*level).to_le_bytes());
-                bytes.extend_from_slice(schema.as_bytes());
             }
             Self::Log { from, message } => {
                 bytes.push(LOG);
@@ -61,10 +73,7 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
                     std::str::from_utf8(rest).map_err(|_| WireError::new("the member name is not UTF-8"))?;
                 Ok(Self::Hello { name: name.to_owned(), life: number, answer: *tag == ANSWER })
             }
-            SCHEMA => Ok(Self::Schema {
-                level: number.to_le_bytes()[0],
-                schema: String::from_utf8_lossy(rest).into_owned(),
-            }),
+            SCHEMA => Ok(Self::schema(number.to_le_bytes()[0], String::from_utf8_lossy(rest).into_owned())),
             LOG => Ok(Self::Log { from: MemberId(number), message: L::decode(port, rest)? }),
             other => Err(WireError::new(format!("unknown log message tag: {other}"))),
         }
@@ -72,8 +81,8 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
 
     fn kind(&self) -> &'static str {
         match self {
+            Self::Hello { life, .. } if is_schema(*life) => "schema",
             Self::Hello { .. } => "hello",
-            Self::Schema { .. } => "schema",
             Self::Log { message, .. } => message.kind(),
             Self::Service(message) => message.kind(),
         }
@@ -84,6 +93,7 @@ const HELLO: u8 = 0;
 const ANSWER: u8 = 1;
 const LOG: u8 = 2;
 const SCHEMA: u8 = 3;
+const SCHEMA_LIFE: u64 = u64::from_be_bytes(*b"@schema\0");
 
 #[cfg(test)]
 mod tests {
@@ -100,7 +110,7 @@ mod tests {
             let from = MemberId(life);
             let messages = [
                 (Port::LOG, Message::Hello { name: name.clone(), life, answer }),
-                (Port::LOG, Message::Schema { level: answer.into(), schema: name.clone() }),
+                (Port::LOG, Message::schema(answer.into(), name.clone())),
                 (Port::LOG, Message::Log { from, message: Text(name.clone()) }),
                 (Port(port), Message::Service(Text(name.clone()))),
             ];

@@ -24,21 +24,25 @@ pub(super) fn repeating(
 }
 
 fn with_flags(mut words: impl Iterator<Item = String>, flags: Vec<String>) -> String {
-    let quoted = |word: String| shlex::try_quote(&word).map_or_else(|_| word.clone(), Into::into);
     let mut kept = Vec::new();
     while let Some(word) = words.next() {
         if word == "--" {
-            kept.extend(flags.into_iter().chain([word]).chain(words.map(quoted)));
+            kept.extend(flags.into_iter().chain([word]).chain(words.map(|word| quoted(&word))));
             return kept.join(" ");
         }
         if REPLACED.contains(&word.as_str()) {
             words.next();
         } else if !word.split_once('=').is_some_and(|(flag, _)| REPLACED.contains(&flag)) {
-            kept.push(quoted(word));
+            kept.push(quoted(&word));
         }
     }
     kept.extend(flags);
     kept.join(" ")
+}
+
+/// A text as one word for a shell.
+pub(super) fn quoted(word: &str) -> String {
+    shlex::try_quote(word).map_or_else(|_| word.to_owned(), Into::into)
 }
 
 /// The flags that choose cases. Each takes a value.

@@ -35,8 +35,9 @@ impl Stepper {
             Some(offset) => offset,
             None => (&*file.file).stream_position()?,
         };
-        self.require_space(metadata, offset, length(call)?)?;
-        self.note_write(file, metadata, offset, length(call)?);
+        let length = length(call)?;
+        self.require_space(metadata, offset, length)?;
+        self.note_write(file, metadata, offset, length);
         // `O_SYNC` includes the bit of `O_DSYNC`.
         if file.flags() & libc::O_DSYNC == 0 && !has_file_flag(call, libc::RWF_DSYNC | libc::RWF_SYNC) {
             return Ok(Action::Pass);

@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, bail, ensure};
 use ovid_agent::text::{listed, print_result};
 
+use super::super::command::quoted;
 use super::SystemArgs;
 use super::document::unknown;
 
@@ -41,7 +42,10 @@ pub(super) fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) ->
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     let names = listed(chosen.iter().map(|(_, path, _)| path.display()));
-    Ok(print_result(&format!("Wrote {names}. To run the test:\n  ovid test {}", quoted(file)))?)
+    Ok(print_result(&format!(
+        "Wrote {names}. To run the test:\n  ovid test {}",
+        quoted(&file.to_string_lossy())
+    ))?)
 }
 
 /// Copies the folder of the file, so that editing it during a test changes nothing. Results, reports and
@@ -105,12 +109,6 @@ fn is_store(path: &Path) -> bool {
 
 fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// A path as one word for a shell.
-pub(super) fn quoted(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    shlex::try_quote(&text).map_or_else(|_| text.to_string(), Into::into)
 }
 
 const MAIN: &str = "system.toml";

@@ -268,7 +268,7 @@ impl Host<'_> {
         let recent = times.iter().enumerate().rev().take_while(|(_, timed)| timed.begun >= healed);
         let (mut lacks_write, mut failed) = (times.iter().any(|timed| !timed.is_read), Vec::new());
         for (index, timed) in recent {
-            let operation = load.to_jepsen(index)?;
+            let operation = load.to_jepsen(index).expect("the history has an operation for each time");
             if timed.took.is_some() {
                 silent.retain(|&node| node != operation.node);
                 lacks_write &= timed.is_read;

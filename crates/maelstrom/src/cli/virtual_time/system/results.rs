@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::BufWriter;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -10,9 +10,9 @@ use ovid_agent::time::Time;
 use ovid_trace::{Event, History, Trace, What};
 use serde::Serialize;
 
+use super::super::command::quoted;
 use super::super::recording::Recording;
 use super::super::{Case, Session, repeatability};
-use super::folder::quoted;
 use super::{Cluster, SystemArgs};
 use crate::cli::host::Observer as _;
 use crate::cli::report::{Report, plural, total};
@@ -64,19 +64,7 @@ pub(super) fn write(
 
     let mut store = Store::create(session.args)?;
     let (results, replay) = (store.folder().to_owned(), replay_command(args, cluster, &recording.case)?);
-    let converted = cluster.command("convert", &recording.folder)?.output().context("cannot start Python")?;
-    ensure!(
-        converted.status.success(),
-        "cannot convert the trace: {}",
-        String::from_utf8_lossy(&converted.stderr)
-    );
-    for (from, to) in
-        [("run.jsonl", "trace.jsonl"), ("log.txt", "log.txt"), ("logs", "node-logs"), ("files", "nodes")]
-    {
-        fs::rename(recording.folder.join(from), results.join(to))
-            .with_context(|| format!("cannot write {to}"))?;
-    }
-    let mut events = Trace::read(&[results.join("trace.jsonl")])?.events;
+    let mut events = collect_files(cluster, &recording.folder, &results)?;
     for event in &events {
         store.event(event);
     }
@@ -118,8 +106,24 @@ pub(super) fn write(
     })
 }
 
+/// Moves the trace, the logs and the servers' files of the run in `folder` to `results`. Returns the trace.
+fn collect_files(cluster: &Cluster<'_>, folder: &Path, results: &Path) -> anyhow::Result<Vec<Event>> {
+    let converted = cluster.command("convert", folder)?.output().context("cannot start Python")?;
+    ensure!(
+        converted.status.success(),
+        "cannot convert the trace: {}",
+        String::from_utf8_lossy(&converted.stderr)
+    );
+    for (from, to) in
+        [("run.jsonl", "trace.jsonl"), ("log.txt", "log.txt"), ("logs", "node-logs"), ("files", "nodes")]
+    {
+        fs::rename(folder.join(from), results.join(to)).with_context(|| format!("cannot write {to}"))?;
+    }
+    Ok(Trace::read(&[results.join("trace.jsonl")])?.events)
+}
+
 fn replay_command(args: &SystemArgs, cluster: &Cluster<'_>, case: &Case) -> anyhow::Result<String> {
-    let mut words = vec![format!("ovid test {} --seed {}", quoted(&args.file), case.seed)];
+    let mut words = vec![format!("ovid test {} --seed {}", quoted(&args.file.to_string_lossy()), case.seed)];
     let in_file = super::file::workload_args(cluster.system.flags.iter().map(Into::into))?.time_limit;
     words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
     words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));

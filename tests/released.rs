@@ -1,8 +1,9 @@
-//! Tests that programs written for the released commits d053322 and e5f38d5 still compile.
+//! Tests that programs written for a release still compile.
 //!
 //! The files in `released/` name each public item with its fields, variants and methods, except generic
-//! methods. `d053322.in` has the names that e5f38d5 replaced. Both were generated from rustdoc's JSON output
-//! and do not change: if a name fails to compile, restore it.
+//! methods. `d053322.in` has the names that e5f38d5 replaced. `5c4e4beb.in` has what that release added, and
+//! all types that a program can match or construct in full. The files do not change: if a line fails to
+//! compile, restore the name, or remove the new variant or field.
 
 #![allow(deprecated, reason = "the old names are the subject")]
 
@@ -18,6 +19,7 @@ use ovid::config::{self, Configuration, Finding, Format};
 use ovid::maelstrom::workload::Echo;
 use ovid::member::{Application, Member, MemberEvent};
 use ovid::server::{BoxSetup, ExperimentSetup, PortKind, Server, Settings};
+use ovid::service::{Context, StateMachine};
 use ovid::sim::linear::Register;
 use ovid::sim::servers::{Maker, ServerWorld, Streams, box_addresses, boxes};
 use ovid::store::Folder;
@@ -51,6 +53,26 @@ macro_rules! members {
     ($item:ident, [$type:ty]) => {};
 }
 
+/// Matches the types of a module without a wildcard: `Struct[.field]` or `Enum<Arguments>[|Variant(field)]`.
+macro_rules! exhaustive {
+    ($($path:ident)::+: $($item:ident $(<$($argument:ty),+>)? [$($member:tt)*])*) => {
+        #[allow(unused, reason = "it only has to compile")]
+        const _: () = {
+            use ovid::$($path)::+ as module;
+            $(let _ = |value: &module::$item $(<$($argument),+>)?| match_all!(value, $item, $($member)*);)*
+        };
+    };
+}
+
+macro_rules! match_all {
+    ($value:ident, $item:ident, $(.$field:tt)+) => {{
+        let module::$item { $($field: _),+ } = $value;
+    }};
+    ($value:ident, $item:ident, $(|$variant:ident $(($($part:tt)*))?)*) => {
+        match *$value { $(module::$item::$variant { $($($part: _,)*)? } => {})* }
+    };
+}
+
 /// A type argument for `Participant`.
 struct Silent;
 
@@ -58,8 +80,23 @@ impl Application for Silent {
     fn on_event(&mut self, _: Time, _: MemberEvent, _: &mut Member) {}
 }
 
+/// A type argument for the items of `service`.
+#[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Still;
+
+impl StateMachine for Still {
+    type Command = ();
+    type Query = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): (), _: &mut Context<()>) {}
+
+    fn query(&self, (): ()) {}
+}
+
 include!("released/d053322.in");
 include!("released/e5f38d5.in");
+include!("released/5c4e4beb.in");
 
 // These functions accept the root package's `Registry` through a wrapper or a type parameter, so check their
 // signatures as well as their names.

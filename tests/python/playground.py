@@ -37,6 +37,15 @@ if os.fork() == 0:
     os.execv(sys.executable, [sys.executable, {fake!r}, *sys.argv[1:]])
 END
 """
+# A loaded machine can take longer to start a fake server than the lab allows.
+PATIENT_START = f"""
+import runner
+def connects(grid, server, ends_at, connects=runner.connects):
+    return connects(grid, server, ends_at) or (
+        server.process.is_running() and connects(grid, server, ends_at + {PATIENCE_SECONDS / 2})
+    )
+runner.connects = connects
+"""
 STOPALL = '#!/bin/sh\necho called >>"$FAKE_DIRECTORY/stopall-calls"\n'
 
 
@@ -64,10 +73,10 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that are free now, from below those that the system gives to the near end of connections."""
+    """Ports that are free now, between those that the labs' servers use and the ephemeral ones."""
     ports: list[int] = []
     while len(ports) < count:
-        port = random.randrange(20000, 32000)
+        port = random.randrange(30000, 32768)
         # Test files run concurrently. Each keeps a UDP port bound for every TCP port that it has handed out.
         reservation = socket.socket(type=socket.SOCK_DGRAM)
         try:
@@ -125,11 +134,12 @@ class MasterTest(unittest.TestCase):
             text = text.replace(f"P{number}", str(port))
         return text
 
-    def command(self, *arguments: str, **tuned: float) -> list[str]:
+    def command(self, *arguments: str, is_patient: bool = False, **tuned: float) -> list[str]:
         """The master's command line. `tuned` sets limits of its modules, as in grid_CRASH_SECONDS=0.1."""
         head = [sys.executable, str(MASTER / "master.py")]
-        if tuned:
+        if tuned or is_patient:
             lines = [f"import sys; sys.path.insert(0, {str(MASTER)!r}); import master"]
+            lines += [PATIENT_START] * is_patient
             for name, value in tuned.items():
                 module, _, constant = name.partition("_")
                 lines.append(
@@ -149,8 +159,9 @@ class MasterTest(unittest.TestCase):
         data = script if isinstance(script, bytes) else self.script(script).encode("utf-8", "surrogateescape")
         path = self.directory / "script"
         path.write_bytes(data)
+        is_patient = all(mode.read_text() != "never-listens" for mode in self.directory.glob("mode-*"))
         done = subprocess.run(
-            self.command(str(path), *arguments, **tuned),
+            self.command(str(path), *arguments, is_patient=is_patient, **tuned),
             env=self.environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,

@@ -25,37 +25,44 @@ fn assert_violation(output: &Finished, parts: &[&str], folder: &Path) {
     );
 }
 
-/// The folders of all logs below `folder` that contain records.
+/// The folders of all logs below `folder` that have a key which the clients no longer write much.
 fn logs_in(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let folders = entries.filter(|path| path.is_dir());
     let (logs, others): (Vec<_>, Vec<_>) =
         folders.partition(|path| path.extension().is_some_and(|end| end == "local"));
     let below = others.iter().flat_map(|folder| logs_in(folder));
-    logs.into_iter().filter(|log| holds_records(log)).chain(below).collect()
+    logs.into_iter().filter(|log| has_later_keys(log)).chain(below).collect()
 }
 
-fn holds_records(log: &Path) -> bool {
-    let segment = fs::read(log.join("0000000001.segment"));
-    segment.is_ok_and(|bytes| bytes.iter().skip(4096).any(|byte| *byte != 0))
+/// The keys are `k0-N` at first, then `k1-N`, and so on.
+fn has_later_keys(log: &Path) -> bool {
+    let segment = fs::read(log.join("0000000001.segment")).unwrap_or_default();
+    segment.windows(4).any(|bytes| matches!(bytes, [b'k', b'1'..=b'9', b'-', b'0'..=b'9']))
 }
 
 #[test]
 fn lost_writes_of_a_store_are_found() {
-    let folder = temp_dir();
-    let mut run = chaos(3, "--servers 1 --faults kill --seconds 5 --dir").arg(folder.path()).start();
-    let mut lost = 0;
-    wait_until("it has ended", || {
-        // The server finds no log after the next kill. A deletion after the last kill would only make the log
-        // fail, so there is just one.
-        if lost == 0 {
-            lost = logs_in(&folder.path().join("data")).iter().flat_map(fs::remove_dir_all).count();
+    // A history stays linearizable if the clients happen to overwrite every lost key before they read it.
+    for attempts_left in (0..6).rev() {
+        let folder = temp_dir();
+        let mut run = chaos(3, "--servers 1 --faults kill --seconds 8 --dir").arg(folder.path()).start();
+        let mut lost = 0;
+        wait_until("it has ended", || {
+            // The server finds no log after the next kill. A deletion after the last kill would only make the
+            // log fail, so there is just one.
+            if lost == 0 {
+                lost = logs_in(&folder.path().join("data")).iter().flat_map(fs::remove_dir_all).count();
+            }
+            run.has_ended()
+        });
+        let output = run.finish();
+        if output.stdout.contains("VIOLATION: the history") || attempts_left == 0 {
+            assert!(lost > 0, "no log was deleted: {output}");
+            let parts = ["VIOLATION: the history is not linearizable: ", " of k"];
+            return assert_violation(&output, &parts, folder.path());
         }
-        run.has_ended()
-    });
-    let output = run.finish();
-    assert!(lost > 0, "no log was deleted: {output}");
-    assert_violation(&output, &["VIOLATION: the history is not linearizable: ", " of k"], folder.path());
+    }
 }
 
 #[test]

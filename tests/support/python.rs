@@ -47,7 +47,11 @@ pub(crate) fn run(tier: Tier) {
     let mut reports = lock(&reports);
     print_times(&mut reports);
     let failed = reports.iter().filter(|report| !report.has_passed);
-    let failures: Vec<_> = failed.map(|Report { name, text, .. }| format!("{name}:\n{text}")).collect();
+    // `unittest` lists every test, and explains the failures after a line of equals signs.
+    let explain = |Report { name, text, .. }: &Report| {
+        format!("{name}:\n{}", &text[text.find("\n======").unwrap_or(0)..])
+    };
+    let failures: Vec<_> = failed.map(explain).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let lines = reports.iter().flat_map(|report| report.text.lines());
     lines.filter(|line| line.contains("... skipped ") && !line.contains(NEEDS_CGROUP_V2)).for_each(skip);

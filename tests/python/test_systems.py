@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -170,6 +171,39 @@ time.sleep(99)
             self.assertGreaterEqual(len(offsets), count)
             self.assertEqual("1704066200.0" in offsets, fault == "clock-jump", offsets)
 
+    def test_servers_notice_delays_resets_and_pauses(self):
+        server = """
+import threading
+def receive(connection):
+    try:
+        for line in connection.makefile():
+            if time.monotonic() - float(line) > 0.015: print("saw a late message")
+    except ConnectionResetError: print("saw a reset")
+def accept():
+    while True: threading.Thread(target=receive, args=[listener.accept()[0]]).start()
+threading.Thread(target=accept).start()
+time.sleep(0.5)
+link = None
+while True:
+    try:
+        link = link or socket.create_connection(({"n1": "n2", "n2": "n1"}[socket.gethostname()], 8000))
+        link.sendall(b"%f\\n" % time.monotonic())
+    except OSError: link = None
+    before = time.monotonic()
+    time.sleep(0.1)
+    if time.monotonic() - before > 0.15: print("saw a gap")
+"""
+        for fault, effects in (
+            ("clock-skew", set()),
+            ("delay", {"late message"}),
+            ("reset", {"reset"}),
+            ("pause", {"gap", "late message"}),
+        ):
+            with self.subTest(fault):
+                top = f'faults = ["{fault}"]\nfault-interval = 0.5\nvictims = 1'
+                self.write(server, top, 'count = 2\nrun = "python3 server.py"')
+                self.assertEqual(set(re.findall("saw a (.+)", self.log())), effects)
+
     def test_a_server_may_exit_on_a_full_disk_and_is_restarted(self):
         server = "file = open('f', 'ab', 0)\nwhile True: file.write(b'x'); time.sleep(0.05)"
         self.write(server, 'faults = ["disk-full"]')
@@ -227,7 +261,8 @@ class RealSystems(InFolder):
             self.skipTest(f"{program} is not installed; .ci/tools installs it")
 
     def check_anomaly(self, name, finding, **variables):
-        report = self.report(EXAMPLES / name, "--seeds", 30, "--shrink-limit", 0, status=1, **variables)
+        # Which seeds fail depends on the machine's programs and paths. The search ends at the first.
+        report = self.report(EXAMPLES / name, "--seeds", 200, "--shrink-limit", 0, status=1, **variables)
         shown = report["shown"]
         self.assertRegex("\n".join(shown["findings"]), finding)
         self.assertTrue(shown["repeatable"], shown["text"])

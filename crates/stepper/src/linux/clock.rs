@@ -69,9 +69,13 @@ impl Clock {
         self.word(vdso::BUDGET).store(READS_MAX, Ordering::Relaxed);
     }
 
+    pub(super) fn budget(&self) -> u64 {
+        self.word(vdso::BUDGET).load(Ordering::Relaxed)
+    }
+
     /// Lets time pass for a thread that has used up the budget, and so polls the clock.
     pub(super) fn charge_reads(&self) {
-        if self.word(vdso::BUDGET).load(Ordering::Relaxed) > READS_MAX {
+        if self.budget() > READS_MAX {
             self.spend(READS_MAX * TICK_NS);
         }
     }

@@ -14,11 +14,14 @@ use super::scheduler::Cause;
 use crate::host::tracee::Tracee;
 
 pub(super) enum Probe {
-    /// The hashes of the state after each instruction so far.
-    Recording(Vec<u64>),
+    /// The state after each instruction so far.
+    Recording(Vec<Snapshot>),
     /// The number of instructions up to the chosen point.
     Seeking(usize),
 }
+
+/// The address of the next instruction, and a hash of the registers and the stack.
+type Snapshot = (u64, u64);
 
 impl Stepper {
     /// Starts to probe a thread that the watchdog has interrupted, unless that has not helped before.
@@ -31,15 +34,16 @@ impl Stepper {
     pub(super) fn continue_probe(&mut self, tracee: Tracee, probe: &mut Option<Probe>) -> bool {
         *probe = match (probe.take(), tracee.registers()) {
             (Some(Probe::Recording(mut states)), Some(registers)) => {
-                states.push(hash(tracee, &registers));
-                if states.len() < INSTRUCTIONS {
-                    Some(Probe::Recording(states))
+                states.push((registers.rip, hash(tracee, &registers, self.clock.budget())));
+                let count = states.len();
+                if let Some((period, start)) = WINDOWS.contains(&count).then(|| find_loop(&states)).flatten()
+                {
+                    // A fixed point could be one at which the thread holds the lock that the others need.
+                    let chosen = start + self.schedule.below(period as u64) as usize;
+                    Some(Probe::Seeking((chosen + period - count % period) % period))
                 } else {
-                    find_loop(&states).map(|(period, start)| {
-                        // A fixed point could be one at which the thread holds the lock that the others need.
-                        let chosen = start + self.schedule.below(period as u64) as usize;
-                        Probe::Seeking((chosen + period - INSTRUCTIONS % period) % period)
-                    })
+                    let may_repeat = count != WINDOWS[0] || states[1..].contains(&states[0]);
+                    (may_repeat && count < WINDOWS[1]).then_some(Probe::Recording(states))
                 }
             }
             (Some(Probe::Seeking(0)), _) => {
@@ -57,15 +61,23 @@ impl Stepper {
 }
 
 /// The period of a sequence, and the start of its least rotation, which does not depend on the phase.
-fn find_loop(states: &[u64]) -> Option<(usize, usize)> {
+///
+/// The hashes only break ties. They cover dead values, such as the inode numbers from an earlier call, which
+/// differ from run to run.
+fn find_loop(states: &[Snapshot]) -> Option<(usize, usize)> {
     let period =
         (1..=states.len() / 2).find(|&period| states[period..] == states[..states.len() - period])?;
-    Some((period, (0..period).min_by_key(|&start| &states[start..start + period])?))
+    let addresses: Vec<u64> = states.iter().map(|&(address, _)| address).collect();
+    Some((
+        period,
+        (0..period).min_by_key(|&start| (&addresses[start..][..period], &states[start..][..period]))?,
+    ))
 }
 
-/// A finite loop has its counter in a register or near the top of the stack.
-fn hash(tracee: Tracee, r: &user_regs_struct) -> u64 {
+/// A finite loop has its counter in a register or near the top of the stack, or uses up its clock reads.
+fn hash(tracee: Tracee, r: &user_regs_struct, clock_reads_left: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
+    clock_reads_left.hash(&mut hasher);
     [r.rip, r.rsp, r.rbp, r.rax, r.rbx, r.rcx, r.rdx, r.rsi, r.rdi].hash(&mut hasher);
     [r.r8, r.r9, r.r10, r.r11, r.r12, r.r13, r.r14, r.r15].hash(&mut hasher);
     // The 16 vector registers of SSE follow the state of the x87 unit.
@@ -74,8 +86,8 @@ fn hash(tracee: Tracee, r: &user_regs_struct) -> u64 {
     hasher.finish()
 }
 
-/// A loop may have half as many.
-const INSTRUCTIONS: usize = 2000;
+/// The numbers of instructions after which to look for a loop, which may have half as many.
+const WINDOWS: [usize; 2] = [1001, 2000];
 /// Longer than the stalls and the late wake-ups that the stepper causes.
 const STALL_NS: std::ops::Range<u64> = 4_000_000..8_000_000;
 /// Each spin costs real time, so a program that waits in this way by design is still reported.
@@ -85,13 +97,14 @@ const SPINS_MAX: u32 = 100;
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_loop_is_entered_at_the_same_point_whatever_the_phase() {
+    fn a_loop_is_entered_at_the_same_point_whatever_the_phase_and_the_dead_values() {
         let cycle = [7, 3, 9, 3, 5];
-        for phase in 0..cycle.len() {
-            let states: Vec<u64> = cycle.into_iter().cycle().skip(phase).take(23).collect();
+        for (phase, garbage) in (0..cycle.len()).flat_map(|phase| (0..16).map(move |it| (phase, it))) {
+            let addresses: Vec<u64> = cycle.into_iter().cycle().skip(phase).take(23).collect();
+            let states: Vec<_> = addresses.iter().map(|&address| (address, address ^ garbage)).collect();
             let (period, start) = super::find_loop(&states).unwrap();
-            assert_eq!(states[start..start + period], [3, 5, 7, 3, 9]);
+            assert_eq!(addresses[start..start + period], [3, 5, 7, 3, 9]);
         }
-        assert_eq!(super::find_loop(&[1, 2, 1, 2, 1, 3]), None);
+        assert_eq!(super::find_loop(&[1, 2, 1, 2, 1, 3].map(|hash| (0, hash))), None);
     }
 }

@@ -50,7 +50,10 @@ impl Stepper {
             was_interrupted = true;
             match status >> 8 {
                 libc::SIGTRAP if probe.is_some() => continues = self.continue_probe(tracee, &mut probe),
-                libc::SIGSTOP if self.watchdog.has_interrupted(tracee) => probe = self.begin_probe(tracee),
+                libc::SIGSTOP if self.watchdog.has_interrupted(tracee) => {
+                    // A second probe of the same loop would draw a second random number.
+                    probe = probe.or_else(|| self.begin_probe(tracee));
+                }
                 _ => (probe, was_interrupted) = (None, false),
             }
             match status >> 16 {

@@ -120,5 +120,5 @@ impl Stall {
     }
 }
 
-const CHECK_EVERY: Duration = Duration::from_millis(25);
-const BUSY_MIN: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Duration = Duration::from_millis(8);
+const BUSY_MIN: Duration = Duration::from_millis(10);

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Callable
 from typing import Any
@@ -100,8 +101,8 @@ class Faults:
         self._cluster.out.event("fault", text=text)
 
     def _partition(self, fault: Fault, is_on: bool) -> None:
-        for one, other in fault["cuts"]:
-            self._cluster.network.set_broken(one, [other], is_on)
+        for one, cuts in itertools.groupby(fault["cuts"], key=lambda cut: cut[0]):
+            self._cluster.network.set_broken(one, [other for _, other in cuts], is_on)
 
     def _delay(self, fault: Fault, is_on: bool) -> None:
         for number, amount_ms in zip(fault["servers"], fault["amounts_ms"]):

@@ -51,16 +51,18 @@ class Loop:
 
     def run_once(self, may_wait: bool = True) -> bool:
         """Handles the pending events and the timers that are due. Returns whether there were any."""
-        timeout = max(0.0, self._timers[0][0] - clock.now()) if self._timers else -1
-        # A handler may close a socket whose descriptor is then reused, so handlers are looked up first.
-        ready = [(self._handlers[fd], events) for fd, events in self._epoll.poll(timeout if may_wait else 0)]
+        timeout = 0.0
+        if may_wait:
+            timeout = max(0.0, self._timers[0][0] - clock.now()) if self._timers else -1
         self.turn += 1
-        if (
-            clock.current.is_virtual
-        ):  # The processes of a killed server close their sockets in no fixed order.
-            ready.sort(key=lambda each: each[0][0])
-        for (_, handler), events in ready:
-            handler(events)
+        if ready := self._epoll.poll(timeout):
+            # A handler may close a socket whose descriptor is then reused, so handlers are looked up first.
+            calls = [(self._handlers[fd], events) for fd, events in ready]
+            # The processes of a killed server close their sockets in no fixed order.
+            if len(calls) > 1 and clock.current.is_virtual:
+                calls.sort(key=lambda each: each[0][0])
+            for (_, handler), events in calls:
+                handler(events)
         now = clock.now()
         was_active = bool(ready) or self.next_due() <= now
         while self._timers and self._timers[0][0] <= now:

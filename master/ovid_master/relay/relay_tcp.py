@@ -78,7 +78,7 @@ class Stream:
         self._dialing: socket.socket | None = None
         self._id = next(loop.ids)
         self._timer_due: float | None = None
-        self._record("open", links[0], port=self.target[1])
+        self._record("open", links[0], "port", self.target[1])
         near.setblocking(False)
         near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         loop.watch(near, lambda events: self._on_events(self.forward, events))
@@ -111,7 +111,7 @@ class Stream:
             (self.forward, self._near, self._far),
             (self.backward, self._far, self._near),
         ):
-            if source is not None and not self.is_closed:
+            if direction.may_read and source is not None and not self.is_closed:
                 self._read(direction, source, now)
             if sink is not None and not self.is_closed and not direction.link.is_cut:
                 self._write(direction, sink, now)
@@ -146,7 +146,8 @@ class Stream:
         self._close(why)
 
     def _on_events(self, direction: Direction, events: int) -> None:
-        if self.is_closed:
+        # Each read of a receiver reports that there is room, which only matters to data that waits.
+        if self.is_closed or (events == select.EPOLLOUT and not (self.forward.queue or self.backward.queue)):
             return
         direction.may_read |= bool(events & (select.EPOLLIN | HANGUP))
         direction.has_hung_up |= bool(events & HANGUP)
@@ -168,7 +169,7 @@ class Stream:
             if not data:
                 direction.end_due = now + direction.link.delay_seconds
                 return
-            self._record("write", direction.link, data=data)
+            self._record("write", direction.link, "data", data)
             direction.on_wire.append((direction.link.arrival(data, now), data))
             direction.leave_wire(now)
             direction.queued_bytes += len(data)
@@ -199,7 +200,7 @@ class Stream:
             direction.queued_bytes -= sent
             direction.link.delivered_bytes += sent
             if sent:
-                self._record("deliver", direction.link, size=sent)
+                self._record("deliver", direction.link, "size", sent)
             if sent < len(data):
                 queue.appendleft((due, data[sent:]))
                 return
@@ -240,10 +241,9 @@ class Stream:
             self._loop.capture.write_bulk("close", link=self._id, why=why)
         self.on_close(self)
 
-    def _record(self, event: str, link: Link, data: bytes | None = None, **fields: object) -> None:
+    def _record(self, event: str, link: Link, name: str, value: int | bytes) -> None:
         if self._loop.capture is not None:
-            fields = {"link": self._id, "from": link.sender, "to": link.receiver, **fields}
-            self._loop.capture.write_bulk(event, data, **fields)
+            self._loop.capture.write_traffic(event, self._id, (link.sender, link.receiver), name, value)
 
 
 class Dialer:

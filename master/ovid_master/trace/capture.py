@@ -35,12 +35,25 @@ class Capture:
 
     def write_bulk(self, event: str, data: bytes | None = None, **fields: object) -> None:
         """Appends an event whose number or size the servers control, unless the file is full."""
-        if self._is_full:
-            return
-        if (self._size if clock.current.is_virtual else os.fstat(self.descriptor).st_size) > BYTES_MAX:
-            self._is_full = True
-            self.write("truncated")
-        elif data is None:
-            self.write(event, **fields)
-        else:
-            self.write(event, data=base64.b64encode(data).decode(), **fields)
+        if self._has_room():
+            self.write(event, **({} if data is None else {"data": base64.b64encode(data).decode()}), **fields)
+
+    def write_traffic(
+        self, event: str, link: int, ends: tuple[int, int], name: str, value: int | bytes
+    ) -> None:
+        """A faster `write_bulk` for the most frequent events: those of a connection, with one more field."""
+        if self._has_room():
+            text = value if isinstance(value, int) else f'"{base64.b64encode(value).decode()}"'
+            line = (
+                f'{{"event": "{event}", "at": {clock.now() - self._began_at:.6f}, "link": {link}, '
+                f'"from": {ends[0]}, "to": {ends[1]}, "{name}": {text}}}\n'
+            )
+            self._size += os.write(self.descriptor, line.encode())
+
+    def _has_room(self) -> bool:
+        if not self._is_full:
+            size = self._size if clock.current.is_virtual else os.fstat(self.descriptor).st_size
+            self._is_full = size > BYTES_MAX
+            if self._is_full:
+                self.write("truncated")
+        return not self._is_full

@@ -63,7 +63,8 @@ class Running:
 
     def due_us(self) -> float:
         """When it gets its next step."""
-        return math.inf if self.is_paused else max(self.process.due_us, self.stalled_until_us)
+        due_us = math.inf if self.is_paused else self.process.due_us
+        return due_us if due_us > self.stalled_until_us else self.stalled_until_us
 
 
 @dataclass(frozen=True)
@@ -181,10 +182,11 @@ class VirtualTime(Clock):
         first = min(self._running.values(), key=Running.due_us, default=None)
         server_due = first.due_us() if first else math.inf
         relay_due = _first_microsecond(self._relay.next_due()) if self._relay else math.inf
-        if min(server_due, relay_due, end_us) > self.stop_at * SECOND_US + 0.5:
+        due_us = min(server_due, relay_due, end_us)
+        if due_us > self.stop_at * SECOND_US + 0.5:
             self.stop_at = math.inf
             raise Stopped
-        self._now_us = int(max(self._now_us, min(server_due, relay_due, end_us)))
+        self._now_us = int(max(self._now_us, due_us))
         if self._now_us >= end_us:
             return False
         stepped = first if server_due < relay_due else None

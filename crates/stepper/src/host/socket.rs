@@ -110,7 +110,7 @@ impl Descriptor {
 
     /// The address family, or 0 if this is not a socket.
     pub(crate) fn family(&self) -> c_int {
-        self.number_option(libc::SO_DOMAIN)
+        *self.known.family.get_or_init(|| self.number_option(libc::SO_DOMAIN))
     }
 
     pub(crate) fn unread_bytes(&self) -> usize {

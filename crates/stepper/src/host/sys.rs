@@ -1,6 +1,7 @@
 //! Safe wrappers around the system calls that the stepper makes for itself.
 
-use std::fs::File;
+use std::cell::OnceCell;
+use std::fs::{File, Metadata};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read as _};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -20,8 +21,16 @@ pub(crate) static SPAWNING: RwLock<()> = RwLock::new(());
 #[derive(Clone)]
 pub(crate) struct Descriptor {
     pub(crate) file: Rc<File>,
+    pub(super) known: Rc<Known>,
     // Fields are dropped in order, so this waits after `file` is closed.
     _barrier: SpawnBarrier,
+}
+
+/// What cannot change while a file is open. Most calls need it, so it is asked for only once.
+#[derive(Default)]
+pub(super) struct Known {
+    metadata: OnceCell<Metadata>,
+    pub(super) family: OnceCell<c_int>,
 }
 
 /// Waits, when dropped, until no other thread is starting a program. Otherwise that new process could keep a
@@ -37,11 +46,20 @@ impl Drop for SpawnBarrier {
 
 impl Descriptor {
     pub(crate) fn new(file: OwnedFd) -> Self {
-        Self { file: Rc::new(file.into()), _barrier: SpawnBarrier }
+        Self { file: Rc::new(file.into()), known: Rc::default(), _barrier: SpawnBarrier }
+    }
+
+    /// Unless this is a regular file, only its type and identity are up to date.
+    pub(crate) fn metadata(&self) -> io::Result<Metadata> {
+        if let Some(metadata) = self.known.metadata.get() {
+            return Ok(metadata.clone());
+        }
+        let metadata = self.file.metadata()?;
+        Ok(if metadata.is_file() { metadata } else { self.known.metadata.get_or_init(|| metadata).clone() })
     }
 
     pub(crate) fn inode(&self) -> u64 {
-        self.file.metadata().map_or(0, |metadata| metadata.ino())
+        self.metadata().map_or(0, |metadata| metadata.ino())
     }
 
     pub(crate) fn is_blocking(&self) -> bool {

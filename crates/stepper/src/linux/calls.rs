@@ -67,7 +67,7 @@ impl Stepper {
             libc::SYS_openat => third & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_read | libc::SYS_pread64 | libc::SYS_close => self.is_untracked_file(call),
             libc::SYS_write | libc::SYS_writev if matches!(first, 1 | 2) => {
-                let metadata = self.descriptor(call, first).ok().and_then(|it| it.file.metadata().ok());
+                let metadata = self.descriptor(call, first).ok().and_then(|it| it.metadata().ok());
                 metadata.and_then(|it| self.output_stream(&it)).is_some_and(|stream| self.is_log(stream))
             }
             _ => is_bookkeeping(call),

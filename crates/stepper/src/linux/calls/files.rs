@@ -79,7 +79,7 @@ impl Stepper {
     pub(super) fn file_of(&mut self, call: &Call) -> Result<(Descriptor, Metadata), Errno> {
         let file =
             self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.charge_poll(call))?;
-        let metadata = file.file.metadata().map_err(|_| Errno(libc::EIO))?;
+        let metadata = file.metadata().map_err(|_| Errno(libc::EIO))?;
         Ok((file, metadata))
     }
 

@@ -160,7 +160,7 @@ impl Stepper {
     /// even if the descriptor is closed or reused. Passing the call to the kernel now would look up the
     /// descriptor again, and might find a different file.
     pub(super) fn finish_transfer(&mut self, call: &Call, file: &Descriptor) -> Result<Action, Errno> {
-        let identity = |file: &Descriptor| file.file.metadata().map(|it| (it.dev(), it.ino())).ok();
+        let identity = |file: &Descriptor| file.metadata().map(|it| (it.dev(), it.ino())).ok();
         if self.descriptor(call, call.arguments()[0] as i32).is_ok_and(|now| identity(&now) == identity(file))
         {
             return Ok(Action::Pass);

@@ -44,6 +44,7 @@ use std::process::ExitStatus;
 
 use self::calls::attributes::Attributes;
 use self::calls::ids::Ids;
+use self::calls::segments::Segment;
 use self::calls::signalfd::SignalFile;
 use self::calls::streams::Streams;
 use self::clock::Clock;
@@ -97,6 +98,7 @@ pub struct Stepper {
     /// The `sigaction` that each process has set for SIGSEGV.
     fault_handlers: BTreeMap<Tracee, [u64; 4]>,
     signal_files: Vec<SignalFile>,
+    segments: Vec<Segment>,
     timers: Vec<Timer>,
     /// Input that did not fit in the pipe.
     unread: VecDeque<u8>,
@@ -167,6 +169,7 @@ impl Stepper {
             uses_io_signals: false,
             fault_handlers: BTreeMap::new(),
             signal_files: Vec::new(),
+            segments: Vec::new(),
             timers: Vec::new(),
             unread: VecDeque::new(),
             output: Vec::new(),

@@ -126,6 +126,12 @@ fn the_order_of_racing_threads_follows_the_seed() {
 }
 
 #[test]
+fn a_shared_memory_segment_is_inherited_and_ends_with_the_run() {
+    let notices = repeats(&require!(python("segments"))).notices;
+    assert!(matches!(&notices[..], [Notice::Refused(what)] if what.contains("System V")), "{notices:?}");
+}
+
+#[test]
 fn every_kind_of_wait_takes_virtual_time() {
     assert_eq!(repeats(&require!(python("waits"))).seconds, 86_482);
 }

@@ -9,6 +9,7 @@ pub(super) mod ids;
 pub(super) mod machine;
 mod polling;
 mod processes;
+pub(super) mod segments;
 pub(super) mod signalfd;
 mod sockets;
 pub(super) mod streams;
@@ -111,6 +112,7 @@ impl Stepper {
                 self.note_mapping(call);
                 if *layout::IS_RANDOM { self.place_memory(call) } else { Ok(Action::Pass) }
             }
+            SYS_shmget | SYS_shmat | SYS_shmdt | SYS_shmctl => self.segment_call(call),
             SYS_accept | SYS_accept4 => self.accept(call),
             SYS_futex => self.futex(call),
             SYS_poll | SYS_ppoll | SYS_select | SYS_pselect6 | SYS_epoll_wait | SYS_epoll_pwait

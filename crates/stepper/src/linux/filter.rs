@@ -33,7 +33,7 @@ pub(super) fn name(number: c_long) -> String {
         SYS_recvmmsg SYS_connect SYS_bind SYS_listen SYS_accept SYS_accept4 SYS_tee SYS_vmsplice
         SYS_inotify_init SYS_inotify_init1 SYS_fanotify_init SYS_mincore SYS_adjtimex SYS_clock_adjtime
         SYS_clock_settime SYS_settimeofday SYS_syslog SYS_ptrace SYS_perf_event_open SYS_bpf SYS_userfaultfd
-        SYS_shmget SYS_shmat SYS_shmdt SYS_shmctl SYS_semget SYS_semop SYS_semtimedop SYS_semctl SYS_msgget
+        SYS_semget SYS_semop SYS_semtimedop SYS_semctl SYS_msgget
         SYS_msgsnd SYS_msgrcv SYS_msgctl SYS_mq_open SYS_mq_timedsend SYS_mq_timedreceive SYS_io_setup
         SYS_io_submit SYS_io_getevents SYS_mount SYS_umount2 SYS_unshare SYS_setns SYS_chroot SYS_seccomp
         SYS_keyctl SYS_add_key SYS_process_vm_readv SYS_process_vm_writev SYS_futex_waitv SYS_getpriority

@@ -77,7 +77,7 @@ impl Stepper {
         Some(distance)
     }
 
-    fn free_address(&mut self, length: u64) -> u64 {
+    pub(super) fn free_address(&mut self, length: u64) -> u64 {
         let address = FIRST_ADDRESS + self.mapped_bytes;
         self.mapped_bytes =
             (self.mapped_bytes + length.min(RANGE_BYTES).next_multiple_of(4096)) % RANGE_BYTES;

@@ -196,6 +196,32 @@ def uncovered():
         print(file.read())
 
 
+def segments():
+    import ctypes
+    import errno
+
+    libc = ctypes.CDLL(None, use_errno=True)
+    libc.shmat.restype = ctypes.c_ssize_t
+    exclusive, remove, status = 0o3600, 0, 2
+
+    def error_of(result):
+        return ctypes.get_errno() if result == -1 else None
+
+    assert error_of(libc.shmget(7, 56, 0)) == errno.ENOENT
+    segment = libc.shmget(7, 56, exclusive)
+    assert error_of(libc.shmget(7, 56, exclusive)) == errno.EEXIST and libc.shmget(7, 0, 0) == segment
+    address = libc.shmat(segment, None, 0)
+    if os.fork() == 0:
+        ctypes.memmove(address, b"child", 5)
+        os._exit(libc.shmdt(ctypes.c_void_p(address)))
+    assert os.wait()[1] == 0 and ctypes.string_at(address) == b"child"
+    assert error_of(libc.shmat(segment, None, 0)) == errno.ENOSYS
+    assert libc.shmctl(segment, remove, None) == 0
+    assert error_of(libc.shmctl(segment, status, None)) == errno.EINVAL
+    # A segment of the kernel would make the next run fail.
+    assert libc.shmget(7, 56, exclusive) not in (-1, segment)
+
+
 def spins():
     while True:
         pass

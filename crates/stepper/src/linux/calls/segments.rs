@@ -1,0 +1,81 @@
+//! System V shared memory, as far as PostgreSQL uses it: a segment is attached once, and children inherit it.
+//!
+//! The kernel's segments would be shared with other hosts and outlive the run, so these are anonymous
+//! mappings.
+
+use libc::{EEXIST, EINVAL, ENOENT, IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
+
+use super::{Action, Call};
+use crate::host::tracee::Errno;
+use crate::linux::clock::TICK_NS;
+use crate::linux::{Stepper, layout};
+
+/// Its id is its index in `Stepper::segments`.
+pub(in crate::linux) struct Segment {
+    /// `None` once it has been removed.
+    key: Option<i32>,
+    bytes: u64,
+    address: Option<u64>,
+}
+
+impl Stepper {
+    pub(super) fn segment_call(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.clock.spend(TICK_NS);
+        let [first, second, third, ..] = call.arguments();
+        let id = first as u32 as usize;
+        let segment = self.segments.get_mut(id).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL));
+        match call.number() {
+            libc::SYS_shmget => self.get_segment(first as i32, second, third as i32),
+            libc::SYS_shmdt => {
+                let segment = self.segments.iter().rfind(|segment| segment.address == Some(first));
+                let arguments = [first, segment.ok_or(Errno(EINVAL))?.bytes, 0, 0, 0, 0];
+                Ok(self
+                    .run_instead(call, libc::SYS_munmap, arguments)
+                    .map_or(Action::GONE, |_| Action::Resume))
+            }
+            libc::SYS_shmctl if second as i32 == libc::IPC_RMID => {
+                segment?.key = None;
+                Ok(Action::Return(0))
+            }
+            libc::SYS_shmat
+                if segment.as_ref().is_ok_and(|it| it.address.is_none()) && second | third == 0 =>
+            {
+                let bytes = segment?.bytes;
+                let hint = if *layout::IS_RANDOM { self.free_address(bytes) } else { 0 };
+                let access = (libc::PROT_READ | libc::PROT_WRITE) as u64;
+                let flags = (libc::MAP_SHARED | libc::MAP_ANONYMOUS) as u64;
+                let result =
+                    self.run_instead(call, libc::SYS_mmap, [hint, bytes, access, flags, u64::MAX, 0]);
+                self.segments[id].address = result.and_then(|address| u64::try_from(address).ok());
+                Ok(result.map_or(Action::GONE, |_| Action::Resume))
+            }
+            _ => {
+                segment?;
+                self.refuse("uses System V shared memory other than by inheriting it", libc::ENOSYS)
+            }
+        }
+    }
+
+    fn get_segment(&mut self, key: i32, bytes: u64, flags: i32) -> Result<Action, Errno> {
+        match self.segments.iter().position(|segment| key != IPC_PRIVATE && segment.key == Some(key)) {
+            Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(EEXIST)),
+            Some(id) if bytes <= self.segments[id].bytes => Ok(Action::Return(id as i64)),
+            None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(ENOENT)),
+            None if self.segments.len() >= SEGMENTS_MAX => Err(Errno(libc::ENOSPC)),
+            None if bytes > 0 => {
+                self.segments.push(Segment { key: Some(key), bytes, address: None });
+                Ok(Action::Return(self.segments.len() as i64 - 1))
+            }
+            _ => Err(Errno(EINVAL)),
+        }
+    }
+
+    /// Returns the result, which is also that of `call`, or `None` if the thread died.
+    fn run_instead(&mut self, call: &Call, number: i64, arguments: [u64; 6]) -> Option<i64> {
+        call.replace(number, arguments);
+        self.complete(call).inspect(|&result| call.finish(result))
+    }
+}
+
+/// Ids are not reused, so this also counts the segments that have been removed.
+const SEGMENTS_MAX: usize = 4096;

@@ -110,15 +110,16 @@ pub(super) struct Order {
     /// The time at which any node first showed each message.
     first_shown: SortedMap<(GroupId, MessageId), Time>,
     /// For each node, the messages that it must no longer show, because it has already shown a successor. The
-    /// value is that successor.
-    passed: SortedMap<Peer, SortedMap<(GroupId, MessageId), MessageId>>,
+    /// value is that successor, with its age when it was shown.
+    passed: SortedMap<Peer, SortedMap<(GroupId, MessageId), (MessageId, Duration)>>,
     /// The users who were muted or removed at some point. Their messages are exempt from the check, because
     /// not every node has them.
     restricted: SortedSet<(GroupId, PersonId)>,
 }
 
-/// A node may show a message despite a missing predecessor once the message has waited this long.
-const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node may show a message despite a missing predecessor once the message has waited 30 s, as measured by
+/// the fastest clock.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_micros(30 * (1_000_000 - super::DRIFT_PPM_MAX));
 
 impl Order {
     pub(super) fn new(journal: Journal) -> Self {
@@ -129,14 +130,18 @@ impl Order {
     fn shown(&mut self, now: Time, peer: Peer, group: GroupId, message: &Message) -> Result<(), String> {
         let passed = self.passed.entry(peer).or_default();
         let is_restricted = self.restricted.contains(&(group, message.id.stream.author));
-        if let Some(later) = passed.remove(&(group, message.id)).filter(|_| !is_restricted) {
-            return Err(format!("node {peer} shows message {} after {later}, which follows it", message.id));
+        if let Some((later, age)) = passed.remove(&(group, message.id)).filter(|_| !is_restricted) {
+            let id = message.id;
+            return Err(format!(
+                "node {peer} shows message {id} after {later}, which follows it and was only {age:.3?} old"
+            ));
         }
         let first_shown = *self.first_shown.entry((group, message.id)).or_insert(now);
         // Skip the first time that any node shows the message. That happens on the author's node, which may
         // still lack the decryption key of a predecessor.
         if (first_shown + Duration::from_nanos(1)..first_shown + PREDECESSOR_TIMEOUT).contains(&now) {
-            passed.extend(message.after.iter().map(|before| ((group, before.id), message.id)));
+            let successor = (message.id, now.since(first_shown));
+            passed.extend(message.after.iter().map(|before| ((group, before.id), successor)));
         }
         Ok(())
     }

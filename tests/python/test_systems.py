@@ -84,7 +84,7 @@ class Register(InFolder):
     def test_a_missing_sync_is_found_shrunk_and_replayed_in_another_terminal(self):
         self.edit("system.toml", ' --sync"', '"')
         self.edit("system.toml", '"partition", "pause", "kill", ', "")
-        report = self.report("--shrink-limit", 15, "--junit", "junit.xml", status=1)
+        report = self.report("--seeds", 100, "--shrink-limit", 15, "--junit", "junit.xml", status=1)
         shown = report["shown"]
         self.assertIn("power-loss", shown["faults"][-1])
         self.assertIn("failed: op ", Path(shown["page"]).read_text())
@@ -101,14 +101,14 @@ class Register(InFolder):
     def test_a_wiped_primary_loses_its_registers(self):
         self.edit("system.toml", '"partition", "pause", "kill", "power-loss"', '"wipe"')
         self.edit("system.toml", "count = 3", "count = 1")
-        shown = self.report("--shrink-limit", 0, status=1)["shown"]
+        shown = self.report("--seeds", 100, "--shrink-limit", 0, status=1)["shown"]
         self.assertIn("wipe n1", shown["faults"][0])
         self.assertRegex(shown["text"], NOT_LINEARIZABLE)
 
     def test_a_server_that_does_not_recover_fails_although_it_was_never_wrong(self):
         self.edit("system.toml", '"partition", "pause", "kill", "power-loss"', '"kill"')
         self.edit("system.toml", 'run = "', 'run = "[ -e log ] && sleep 999; ')
-        self.assertIn("No progress after healing", self.ovid("--shrink-limit", 0, status=1))
+        self.assertIn("No progress after healing", self.ovid("--seeds", 100, "--shrink-limit", 0, status=1))
 
     def test_a_system_that_refuses_writes_or_everything_is_not_valid(self):
         self.edit("system.toml", '"partition", "pause", "kill", "power-loss"', "")
@@ -121,7 +121,9 @@ class Register(InFolder):
         self.edit("system.toml", '"partition", "pause", "kill", ', "")
         self.ovid("--seeds", 2, status=0, prefix=restricted.command("docker"))
         self.edit("system.toml", ' --sync"', '"')
-        shown = self.report("--shrink-limit", 0, status=1, prefix=restricted.command("docker"))["shown"]
+        shown = self.report(
+            "--seeds", 100, "--shrink-limit", 0, status=1, prefix=restricted.command("docker")
+        )["shown"]
         self.assertTrue(shown["repeatable"], shown["text"])
 
     def test_init_replaces_nothing(self):
@@ -261,9 +263,15 @@ class RealSystems(InFolder):
             self.skipTest(f"{program} is not installed; .ci/tools installs it")
 
     def check_anomaly(self, name, finding, **variables):
-        # Which seeds fail depends on the machine's programs and paths. The search ends at the first.
-        report = self.report(EXAMPLES / name, "--seeds", 200, "--shrink-limit", 0, status=1, **variables)
-        shown = report["shown"]
+        # Which seeds fail depends on the machine's programs and paths. So does whether an earlier failure is of
+        # another kind, such as a server that panics on what a power loss has left.
+        first = 1
+        for _ in range(8):
+            words = ["--seed", first, "--seeds", 200, "--shrink-limit", 0]
+            report = self.report(EXAMPLES / name, *words, status=1, **variables)
+            shown, first = report["shown"], report["seeds"][-1]["seed"] + 1
+            if re.search(finding, "\n".join(shown["findings"])):
+                break
         self.assertRegex("\n".join(shown["findings"]), finding)
         self.assertTrue(shown["repeatable"], shown["text"])
         return (Path(shown["results"]) / "trace.jsonl").read_text()

@@ -1,9 +1,9 @@
 //! Tests that programs written for a release still compile.
 //!
 //! The files in `released/` name each public item with its fields, variants and methods, except generic
-//! methods. `d053322.in` has the names that e5f38d5 replaced. `5c4e4beb.in` has what that release added, and
-//! all types that a program can match or construct in full. The files do not change: if a line fails to
-//! compile, restore the name, or remove the new variant or field.
+//! methods. `d053322.in` has the names that e5f38d5 replaced. Each later file has what its release added.
+//! `5c4e4beb.in` also has all types that a program can match or construct in full. The files do not change:
+//! if a line fails to compile, restore the name, or remove the new variant or field.
 
 #![allow(deprecated, reason = "the old names are the subject")]
 
@@ -97,6 +97,7 @@ impl StateMachine for Still {
 include!("released/d053322.in");
 include!("released/e5f38d5.in");
 include!("released/5c4e4beb.in");
+include!("released/0.3.0.in");
 
 // These functions accept the root package's `Registry` through a wrapper or a type parameter, so check their
 // signatures as well as their names.

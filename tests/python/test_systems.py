@@ -124,6 +124,7 @@ class Register(InFolder):
         shown = self.report(
             "--seeds", 100, "--shrink-limit", 0, status=1, prefix=restricted.command("docker")
         )["shown"]
+        self.assertRegex(shown["text"], NOT_LINEARIZABLE)
         self.assertTrue(shown["repeatable"], shown["text"])
 
     def test_init_replaces_nothing(self):
@@ -283,7 +284,7 @@ class RealSystems(InFolder):
             '"kind":"POST /v3/kv/range"', self.check_anomaly("etcd/serializable.toml", NOT_LINEARIZABLE)
         )
         self.check_anomaly("etcd/no-fsync.toml", NOT_LINEARIZABLE)
-        if "3.4.16" in subprocess.check_output(["etcd", "--version"], text=True):
+        if os.environ.get("CI") or "3.4.16" in subprocess.check_output(["etcd", "--version"], text=True):
             self.check_anomaly("etcd/one-member.toml", NOT_LINEARIZABLE)
 
     def test_redis(self):

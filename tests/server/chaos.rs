@@ -57,7 +57,7 @@ fn lost_writes_of_a_store_are_found() {
             run.has_ended()
         });
         let output = run.finish();
-        if output.stdout.contains("VIOLATION: the history") || attempts_left == 0 {
+        if output.code != Some(0) || attempts_left == 0 {
             assert!(lost > 0, "no log was deleted: {output}");
             let parts = ["VIOLATION: the history is not linearizable: ", " of k"];
             return assert_violation(&output, &parts, folder.path());

@@ -213,7 +213,7 @@ def segments():
     address = libc.shmat(segment, None, 0)
     if os.fork() == 0:
         ctypes.memmove(address, b"child", 5)
-        os._exit(libc.shmdt(ctypes.c_void_p(address)))
+        os._exit([libc.shmdt(ctypes.c_void_p(address)) for _ in range(2)] != [0, -1])
     assert os.wait()[1] == 0 and ctypes.string_at(address) == b"child"
     assert error_of(libc.shmat(segment, None, 0)) == errno.ENOSYS
     assert libc.shmctl(segment, remove, None) == 0

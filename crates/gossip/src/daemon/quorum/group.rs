@@ -228,12 +228,12 @@ impl Group {
 
     /// Whether to drop Raft messages from the peer on `link`, because the peer belongs to a different log. An
     /// empty voter would adopt the log id of the first peer that contacts it, even if a recovery has
-    /// abandoned that log. So would a voter that has lost only its state file, and its entries cannot belong
-    /// to a log whose group has not formed.
+    /// abandoned that log. So would a voter that has lost only its state file. If it remembers several voters,
+    /// it waits for the leader of a group that has formed.
     pub(super) fn is_from_other_log(&self, link: u32) -> bool {
         let log_of = |link| self.peers.get(&link).and_then(|(_, status)| status.as_ref()?.log);
-        let is_empty = self.own_status().is_some_and(|own| own.term == 0);
-        let offered = || self.leader().filter(|(.., leader)| is_empty || leader.has_state)?.2.log;
+        let is_new = self.own_status().is_some_and(|own| own.term == 0 || own.voters().count() <= 1);
+        let offered = || self.leader().filter(|(.., leader)| is_new || leader.has_state)?.2.log;
         log_of(link).is_some() && log_of(link) != log_of(LOCAL).or_else(offered)
     }
 
@@ -263,10 +263,8 @@ impl Group {
     /// Whether any candidate has a log. Candidates that are down count too, and so does a founder whose log
     /// has no id yet.
     fn has_log(&self) -> bool {
-        let has_begun =
-            |status: &Status| status.log.is_some() || !status.is_fresh && status.trouble.is_none();
         self.candidates.values().any(|candidate| candidate.advert.has_log)
-            || self.statuses().any(|(.., status)| has_begun(status))
+            || self.statuses().any(|(_, name, status)| status.log.is_some() || status.voters().eq([name]))
     }
 
     /// Detects a split brain: several logs that each have a leader, as after two clusters are joined.

@@ -112,6 +112,12 @@ pub(crate) struct Status {
     pub(crate) disk_free_bytes: Option<u64>,
 }
 
+impl Status {
+    pub(super) fn voters(&self) -> impl Iterator<Item = &String> {
+        self.seats.iter().filter(|seat| seat.votes).map(|seat| &seat.name)
+    }
+}
+
 /// A member of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -52,8 +52,13 @@ fn empty_disks_never_found_a_second_log_while_a_voter_with_data_is_known() {
         assert_eq!(group(3, &all).next_step(), None);
     }
     // The link may fail just after a founder's first status.
-    let founding = [("b", Some(fresh())), ("a", Some(Status::default())), ("c", Some(fresh()))];
-    assert_eq!(group(3, &founding).next_step(), None);
+    let begun = Status { seats: voter(1, 1, false).seats[..1].to_vec(), ..Status::default() };
+    let step = |[own, other]: [&str; 2]| {
+        group(3, &[(own, Some(fresh())), (other, Some(begun.clone())), ("c", Some(fresh()))]).next_step()
+    };
+    assert_eq!(step(["b", "a"]), None);
+    // But a candidate that only waits for a founder's log does not keep that founder from starting again.
+    assert_eq!(step(["a", "b"]), Some(Step::Found));
     let wiped = group(3, &[("a", Some(fresh())), ("b", Some(voter(1, 1, true)))]);
     assert_eq!(wiped.next_step(), Some(Step::Join(vec!["b".into(), "c".into()])));
     assert_eq!(group(3, &[("d", Some(fresh())), ("b", Some(voter(1, 1, true)))]).next_step(), None);
@@ -77,12 +82,12 @@ fn the_error_without_a_leader_tells_empty_disks_from_unreachable_voters() {
 #[test]
 fn a_voter_without_its_state_file_ignores_a_founder_whose_group_has_not_formed() {
     let founder = Status { has_state: false, is_ready: false, ..voter(1, 1, true) };
-    let is_ignored = |term, leader: &Status| {
-        let own = Status { term, ..Status::default() };
+    let is_ignored = |voters: usize, leader: &Status| {
+        let own = Status { term: 1, seats: founder.seats[..voters].to_vec(), ..Status::default() };
         group(3, &[("b", Some(own)), ("a", Some(leader.clone()))]).is_from_other_log(1)
     };
     assert!(is_ignored(3, &founder));
-    assert!(!is_ignored(0, &founder) && !is_ignored(3, &voter(2, 3, true)));
+    assert!(!is_ignored(1, &founder) && !is_ignored(3, &voter(2, 3, true)));
 }
 
 #[test]

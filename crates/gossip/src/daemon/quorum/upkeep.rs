@@ -111,12 +111,11 @@ impl Quorum {
     /// failed keeps its seat, because it may come back with its data.
     fn replace_left_voter(&mut self, overlay: &Overlay) {
         let Some(own) = self.group.own_status().filter(|own| own.leads && own.is_ready) else { return };
-        let voters = || own.seats.iter().filter(|seat| seat.votes).map(|seat| &seat.name);
         let state = |name: &str| overlay.directory.member(name).map(|member| member.state);
-        let left = voters().find(|name| state(name) == Some(MemberState::Left));
+        let left = own.voters().find(|name| state(name) == Some(MemberState::Left));
         let is_spare = |name: &&String| {
             let has_room = self.group.status_of(name).is_some_and(|status| !status.is_disk_full);
-            has_room && state(name) == Some(MemberState::Alive) && voters().all(|voter| voter != *name)
+            has_room && state(name) == Some(MemberState::Alive) && own.voters().all(|voter| voter != *name)
         };
         let (Some(left), Some(standby)) = (left, self.group.joinable(own.log).find(is_spare)) else { return };
         let change = Change::Voters { add: vec![standby.clone()], remove: vec![left.clone()] };

@@ -15,7 +15,8 @@ pub(in crate::linux) struct Segment {
     /// `None` once it has been removed.
     key: Option<i32>,
     bytes: u64,
-    address: Option<u64>,
+    /// The inode of its mapping, once it has been attached.
+    inode: Option<u64>,
 }
 
 impl Stepper {
@@ -27,7 +28,8 @@ impl Stepper {
         match call.number() {
             libc::SYS_shmget => self.get_segment(first as i32, second, third as i32),
             libc::SYS_shmdt => {
-                let segment = self.segments.iter().rfind(|segment| segment.address == Some(first));
+                let Some((inode, 0)) = call.tracee.shared_memory_at(first) else { return Err(Errno(EINVAL)) };
+                let segment = self.segments.iter().rfind(|segment| segment.inode == Some(inode));
                 let arguments = [first, segment.ok_or(Errno(EINVAL))?.bytes, 0, 0, 0, 0];
                 Ok(self
                     .run_instead(call, libc::SYS_munmap, arguments)
@@ -37,16 +39,15 @@ impl Stepper {
                 segment?.key = None;
                 Ok(Action::Return(0))
             }
-            libc::SYS_shmat
-                if segment.as_ref().is_ok_and(|it| it.address.is_none()) && second | third == 0 =>
-            {
+            libc::SYS_shmat if segment.as_ref().is_ok_and(|it| it.inode.is_none()) && second | third == 0 => {
                 let bytes = segment?.bytes;
                 let hint = if *layout::IS_RANDOM { self.free_address(bytes) } else { 0 };
                 let access = (libc::PROT_READ | libc::PROT_WRITE) as u64;
                 let flags = (libc::MAP_SHARED | libc::MAP_ANONYMOUS) as u64;
                 let result =
                     self.run_instead(call, libc::SYS_mmap, [hint, bytes, access, flags, u64::MAX, 0]);
-                self.segments[id].address = result.and_then(|address| u64::try_from(address).ok());
+                let mapping = result.and_then(|address| call.tracee.shared_memory_at(address as u64));
+                self.segments[id].inode = mapping.map(|(inode, _)| inode);
                 Ok(result.map_or(Action::GONE, |_| Action::Resume))
             }
             _ => {
@@ -63,7 +64,7 @@ impl Stepper {
             None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(ENOENT)),
             None if self.segments.len() >= SEGMENTS_MAX => Err(Errno(libc::ENOSPC)),
             None if bytes > 0 => {
-                self.segments.push(Segment { key: Some(key), bytes, address: None });
+                self.segments.push(Segment { key: Some(key), bytes, inode: None });
                 Ok(Action::Return(self.segments.len() as i64 - 1))
             }
             _ => Err(Errno(EINVAL)),

@@ -228,8 +228,8 @@ impl Group {
 
     /// Whether to drop Raft messages from the peer on `link`, because the peer belongs to a different log. An
     /// empty voter would adopt the log id of the first peer that contacts it, even if a recovery has
-    /// abandoned that log. So would a voter that has lost only its state file. If it remembers several voters,
-    /// it waits for the leader of a group that has formed.
+    /// abandoned that log. So would a voter that has lost only its state file. If it remembers several
+    /// voters, it waits for the leader of a group that has formed.
     pub(super) fn is_from_other_log(&self, link: u32) -> bool {
         let log_of = |link| self.peers.get(&link).and_then(|(_, status)| status.as_ref()?.log);
         let is_new = self.own_status().is_some_and(|own| own.term == 0 || own.voters().count() <= 1);

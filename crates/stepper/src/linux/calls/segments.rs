@@ -1,4 +1,4 @@
-//! System V shared memory, as far as PostgreSQL uses it: a segment is attached once, and children inherit it.
+//! System V shared memory, as far as Postgres uses it: a segment is attached once, and children inherit it.
 //!
 //! The kernel's segments would be shared with other hosts and outlive the run, so these are anonymous
 //! mappings.

@@ -110,12 +110,15 @@ pub(super) struct Order {
     /// The time at which any node first showed each message.
     first_shown: SortedMap<(GroupId, MessageId), Time>,
     /// For each node, the messages that it must no longer show, because it has already shown a successor. The
-    /// value is that successor, with its age when it was shown.
-    passed: SortedMap<Peer, SortedMap<(GroupId, MessageId), (MessageId, Duration)>>,
+    /// value is that successor.
+    passed: SortedMap<Peer, SortedMap<(GroupId, MessageId), Successor>>,
     /// The users who were muted or removed at some point. Their messages are exempt from the check, because
     /// not every node has them.
     restricted: SortedSet<(GroupId, PersonId)>,
 }
+
+/// A message, with its age when a node showed it.
+type Successor = (MessageId, Duration);
 
 /// A node may show a message despite a missing predecessor once the message has waited 30 s, as measured by
 /// the fastest clock.

@@ -188,8 +188,8 @@ class PowerLoss(InVirtualTime):
         0 show [os.path.getsize("long")]
     """
 
-    def outcome(self, *words):
-        done = self.master(self.split(self.STEPS)[0], *words)
+    def outcome(self, *words, steps=STEPS):
+        done = self.master(self.split(steps)[0], *words)
         self.assertEqual(done.returncode, 0, done.stderr)
         return [value for line in done.stdout.splitlines() for value in ast.literal_eval(line)]
 
@@ -204,6 +204,28 @@ class PowerLoss(InVirtualTime):
             {0, 512, 600},
         ]
         self.assertEqual([set(values) for values in zip(*outcomes)], possible)
+
+    def test_every_way_to_make_data_durable_counts(self):
+        steps = """
+            0 do import ctypes, mmap; new = lambda name, flags=0: os.open(name, os.O_RDWR | os.O_CREAT | flags)
+            0 do libc = ctypes.CDLL(None); at = lambda view: ctypes.byref(ctypes.c_char.from_buffer(view))
+            0 do f = new("source"); os.write(f, b"ab"); os.fsync(f); os.sendfile(new("sent", os.O_SYNC), f, 0, 2)
+            0 do os.copy_file_range(f, new("copied", os.O_DSYNC), 2, 0)
+            0 do f = new("large"); os.ftruncate(f, 65 << 20); large = mmap.mmap(f, 0)
+            0 do large[:2] = large[-2:] = b"ab"; libc.msync(at(large), 4096, 4 | 2)
+            0 do f = new("emptied"); os.write(f, b"x" * 8192); emptied = mmap.mmap(f, 0); emptied.flush()
+            0 do os.ftruncate(f, 0); os.ftruncate(f, 8192); emptied[:2] = b"ab"; emptied.flush(0, 4096)
+            0 do f = new("locked"); os.write(f, b"ab"); os.fsync(f); os.write(f, b"cd"); os.fchmod(f, 0o400)
+            0 crash
+            0 start 10003
+            0 show [open(name).read(2) for name in ("sent", "copied", "large", "emptied", "locked")]
+            0 show [open(name).read()[-2:].strip(chr(0)) for name in ("emptied", "large", "locked")]
+        """
+        outcomes = [self.outcome("--power-loss", f"--seed={seed}", steps=steps) for seed in range(1, 7)]
+        possible = [*[{"ab"}] * 5, {""}, {"", "ab"}, {"ab", "cd"}]
+        for values, allowed in zip(zip(*outcomes), possible):
+            self.assertLessEqual(set(values), allowed, outcomes)
+        self.assertIn(["", "", "ab"], [outcome[5:] for outcome in outcomes])
 
     def test_a_sync_takes_effect_at_its_end(self):
         steps = """

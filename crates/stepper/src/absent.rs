@@ -39,6 +39,10 @@ impl Stepper {
         match self.0 {}
     }
 
+    pub(crate) fn power_off(&mut self) -> std::io::Result<Vec<String>> {
+        match self.0 {}
+    }
+
     pub(crate) fn sync_all(&mut self) {
         match self.0 {}
     }

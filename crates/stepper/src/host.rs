@@ -167,6 +167,11 @@ impl Interceptor {
         rewrite.call.finish(result);
     }
 
+    /// The path under which the program sees a real one.
+    pub(crate) fn shown(&self, real: &std::path::Path) -> std::path::PathBuf {
+        self.view.shown(real)
+    }
+
     /// Forgets a thread that has died or has replaced its program.
     pub(crate) fn forget(&mut self, tracee: Tracee) {
         self.running.remove(&tracee);

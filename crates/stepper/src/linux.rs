@@ -52,7 +52,7 @@ use self::random::Random;
 use self::scheduler::{State, Task};
 use self::setup::{Pipes, Private};
 use self::timers::Timer;
-use self::unsynced::{Scope, Unsynced};
+use self::unsynced::{Unsynced, WHOLE};
 use self::watchdog::Watchdog;
 use crate::host::Interceptor;
 pub use crate::host::sys::pin_thread;
@@ -235,13 +235,18 @@ impl Stepper {
 
     /// Kills the program, as dropping it does, and simulates a power failure if the [`Program`] asks for one.
     pub fn kill(mut self) -> io::Result<()> {
+        self.power_off().map(drop)
+    }
+
+    /// Like [`Stepper::kill`], and describes the changes that are lost.
+    pub(crate) fn power_off(&mut self) -> io::Result<Vec<String>> {
         // A program that gives up on a full disk has not lost power.
         if self.was_disk_full && self.tasks.is_empty() {
             self.sync_all();
         }
         let (unsynced, mut random) = (self.unsynced.take(), Random::new(self.schedule.number()));
-        drop(self);
-        unsynced.map_or(Ok(()), |unsynced| unsynced.lose_power(&mut random))
+        self.kill_processes();
+        unsynced.map_or(Ok(Vec::new()), |it| it.lose_power(&mut random, |real| self.host.shown(real)))
     }
 
     /// Sets the calendar this far ahead of the true time. Monotonic clocks, and waits that have begun, are
@@ -258,7 +263,10 @@ impl Stepper {
 
     /// Makes all changes so far durable.
     pub(crate) fn sync_all(&mut self) {
-        self.unsynced.iter_mut().for_each(|unsynced| unsynced.sync(Scope::All));
+        if let Some(unsynced) = &mut self.unsynced {
+            let barrier = unsynced.begin_sync(None, &WHOLE);
+            unsynced.end_sync(barrier);
+        }
     }
 
     /// The program's actions so far that the stepper could not make deterministic.
@@ -307,12 +315,10 @@ impl Stepper {
     fn fail(&mut self, why: impl std::fmt::Display) {
         self.failure.get_or_insert_with(|| Error::Lost(why.to_string()));
     }
-}
 
-impl Drop for Stepper {
-    fn drop(&mut self) {
-        let mut alive: BTreeSet<Tracee> = self.tasks.iter().map(|task| task.tracee).collect();
-        alive.iter().chain(&self.newborns).for_each(|tracee| tracee.kill());
+    fn kill_processes(&mut self) {
+        let mut alive: BTreeSet<Tracee> = self.tasks.drain(..).map(|task| task.tracee).collect();
+        alive.iter().copied().chain(self.newborns.drain(..)).for_each(Tracee::kill);
         while !alive.is_empty()
             && let Ok((tracee, status)) = self.host.next_event()
         {
@@ -322,6 +328,12 @@ impl Drop for Stepper {
                 alive.remove(&tracee);
             }
         }
+    }
+}
+
+impl Drop for Stepper {
+    fn drop(&mut self) {
+        self.kill_processes();
     }
 }
 

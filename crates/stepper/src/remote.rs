@@ -25,6 +25,7 @@
 //! calendar NANOSECONDS         sets the calendar this far ahead of the true time
 //! disk full | disk free        whether writes that lengthen a file fail
 //! sync                         makes all changes to files durable
+//! power-off                    kills the program, and replies with the changes to files that are lost
 //! waits                        what each thread waits for
 //! cores PREFIX                 writes core files, and replies with their paths, or with `error: ...`
 //! stacks                       makes the program print its stacks in the next steps
@@ -82,6 +83,7 @@ fn answer(stepper: &mut Stepper, request: &str) -> io::Result<Vec<String>> {
         ("calendar", offset_ns) => stepper.set_calendar_offset(offset_ns.parse().map_err(io::Error::other)?),
         ("disk", state) => stepper.set_disk_full(state == "full"),
         ("sync", _) => stepper.sync_all(),
+        ("power-off", _) => return stepper.power_off(),
         ("waits", _) => return Ok(stepper.waits()),
         ("cores", prefix) => {
             return Ok(match stepper.write_cores(prefix.as_ref()) {

@@ -93,13 +93,9 @@ impl Stepper {
             SYS_fsync | SYS_fdatasync | SYS_msync | SYS_sync | SYS_syncfs | SYS_sync_file_range => {
                 self.sync(call)
             }
-            number
-                if number == SYS_ftruncate || host::paths::changes_files(number) && number != SYS_creat =>
-            {
-                Ok(self.change_name(call))
-            }
+            number if host::paths::changes_files(number) && number != SYS_creat => Ok(self.change_name(call)),
             number if attributes::CALLS.contains(&number) => Ok(self.stat(call)),
-            SYS_fallocate => self.allocate(call),
+            SYS_fallocate | SYS_ftruncate => self.resize(call),
             SYS_fcntl => self.control_owner(call),
             SYS_rt_sigaction => Ok(self.set_fault_handler(call)),
             SYS_signalfd | SYS_signalfd4 => self.open_signal_file(call),

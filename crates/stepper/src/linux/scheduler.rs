@@ -5,7 +5,7 @@ use std::ops::Range;
 use libc::pollfd;
 
 use super::Stepper;
-use super::unsynced::Scope;
+use super::unsynced::Barrier;
 use crate::host::call::Call;
 use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Tracee;
@@ -52,7 +52,7 @@ pub(super) enum Cause {
     /// The thread lost its CPU at the entry of this call, which has not been handled yet.
     Before(Call),
     /// The thread's call has its result, and returns when the disk has synced.
-    Sync(Scope),
+    Sync(Barrier),
     /// The thread waits in a loop, presumably for another one.
     Spin,
 }

@@ -24,8 +24,8 @@ impl Stepper {
             State::Preempted(call) => self.handle(&call),
             State::Stalled(stall) => match stall.cause {
                 Cause::Before(call) => self.handle(&call),
-                Cause::Sync(scope) => {
-                    self.unsynced.iter_mut().for_each(|unsynced| unsynced.sync(scope));
+                Cause::Sync(barrier) => {
+                    self.unsynced.iter_mut().for_each(|unsynced| unsynced.end_sync(barrier));
                     true
                 }
                 Cause::Spin => true,

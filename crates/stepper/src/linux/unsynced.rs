@@ -1,34 +1,42 @@
 //! The changes that a power failure can lose.
 //!
-//! The model is a file system that journals only metadata, in order, as ext4 does. A file's data is durable
-//! once the file is synced. Of its later writes, the seed keeps the first few, and may tear the next one at
-//! a sector boundary. A rename is durable after any sync or any later change to a folder. Creating, deleting
-//! and truncating a file are durable at once.
+//! The model is a file system that journals only metadata, in order, as ext4 does. A sync makes the changes
+//! durable that preceded its start. Of a file's later writes, the seed keeps the first few, and may tear the
+//! next one at a sector boundary. Pages that were changed through a [`mapped`] region survive independently.
+//! A rename is durable after any sync or any later change to a folder. Creating, deleting and truncating a
+//! file are durable at once.
+//!
+//! **Invariant.** A power failure leaves only states that Linux could leave. Where the model is not exact,
+//! more survives than Linux promises.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata, OpenOptions};
+mod mapped;
+
+use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use self::mapped::Durable;
+pub(super) use self::mapped::PAGE;
 use super::random::Random;
 
 #[derive(Default)]
 pub(super) struct Unsynced {
-    /// In the order of their first writes, which unlike inode numbers is the same in every run.
+    /// In the order of their first changes, which unlike inode numbers is the same in every run.
     logs: Vec<UndoLog>,
-    /// The files that have a writable mapping, by inode.
-    mapped: BTreeMap<u64, File>,
     rename: Option<Rename>,
+    /// The number of syncs that have started. A change records it, and a later sync covers the change.
+    syncs: u64,
 }
 
-/// What a sync makes durable.
-#[derive(Clone, Copy)]
-pub(super) enum Scope {
-    All,
-    /// The file with this inode.
-    File(u64),
+/// A sync in progress.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Barrier {
+    number: u64,
+    /// `None` for all files.
+    inode: Option<u64>,
 }
 
 struct UndoLog {
@@ -37,6 +45,9 @@ struct UndoLog {
     file: File,
     identity: (u64, u64),
     writes: Vec<Write>,
+    /// `None` unless the file has had a writable mapping.
+    mapped: Option<Durable>,
+    last_sync: u64,
 }
 
 struct Write {
@@ -45,48 +56,48 @@ struct Write {
     /// The bytes from `start` on, and the length of the file, before the write.
     old_bytes: Vec<u8>,
     old_length: u64,
+    syncs: u64,
 }
 
 struct Rename {
     from: PathBuf,
     to: PathBuf,
     replaced: Option<File>,
+    syncs: u64,
 }
 
 impl Unsynced {
-    /// Call this before `length` bytes are written to `file` at `start`.
+    /// Call this before the bytes in `range` are written to `file`.
     pub(super) fn before_write(
         &mut self,
         file: &File,
         metadata: &Metadata,
-        start: u64,
-        length: u64,
+        range: Range<u64>,
     ) -> io::Result<()> {
-        let (identity, old_length) = ((metadata.dev(), metadata.ino()), metadata.len());
-        let place = self.logs.iter().position(|log| log.identity == identity);
-        if place.is_none() {
-            if self.rename.is_none() {
-                self.logs.retain(|log| log.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0));
-            }
-            self.logs.push(UndoLog { file: File::open(path_of(file))?, identity, writes: Vec::new() });
-        }
-        let place = place.unwrap_or(self.logs.len() - 1);
-        let log = &mut self.logs[place];
-        log.note_length(old_length);
-        let mut old_bytes = vec![0; length.min(old_length.saturating_sub(start)) as usize];
-        log.file.read_exact_at(&mut old_bytes, start)?;
-        log.writes.push(Write { start, end: start.saturating_add(length), old_bytes, old_length });
+        let (syncs, old_length) = (self.syncs, metadata.len());
+        let log = self.log_of(file, metadata)?;
+        let mut old_bytes = vec![0; range.end.min(old_length).saturating_sub(range.start) as usize];
+        log.file.read_exact_at(&mut old_bytes, range.start)?;
+        log.writes.push(Write { start: range.start, end: range.end, old_bytes, old_length, syncs });
         Ok(())
     }
 
-    /// Call this before `file` gets a writable mapping. All changes until a sync count as one write.
+    /// Call this before a file may get longer without a write, which would hide an earlier truncation.
+    pub(super) fn before_resize(&mut self, metadata: &Metadata) {
+        let logs = self.logs.iter_mut().filter(|log| log.identity == (metadata.dev(), metadata.ino()));
+        logs.for_each(|log| log.note_length(metadata.len()));
+    }
+
+    /// Call this before `file` gets a writable mapping.
     pub(super) fn before_mapping(&mut self, file: &File, metadata: &Metadata) -> io::Result<()> {
-        if metadata.len() > MAPPED_BYTES_MAX {
-            return Ok(());
+        let log = self.log_of(file, metadata)?;
+        if log.mapped.is_none() {
+            let mut durable = Durable::default();
+            durable.capture(&log.file, WHOLE)?;
+            durable.commit();
+            log.mapped = Some(durable);
         }
-        self.mapped.retain(|_, file| file.metadata().is_ok_and(|metadata| metadata.nlink() > 0));
-        self.mapped.insert(metadata.ino(), File::open(path_of(file))?);
-        self.before_write(file, metadata, 0, metadata.len())
+        Ok(())
     }
 
     /// Call this before `from` is renamed to `to`.
@@ -98,7 +109,8 @@ impl Unsynced {
             Err(_) => Ok(None),
         };
         if let (Ok(true), Ok(replaced)) = (is_file(from), replaced) {
-            self.rename = Some(Rename { from: from.to_owned(), to: to.to_owned(), replaced });
+            self.rename =
+                Some(Rename { from: from.to_owned(), to: to.to_owned(), replaced, syncs: self.syncs });
         }
     }
 
@@ -106,35 +118,88 @@ impl Unsynced {
         self.rename = None;
     }
 
-    pub(super) fn sync(&mut self, scope: Scope) {
-        let covers = |inode| !matches!(scope, Scope::File(synced) if synced != inode);
-        self.commit_rename();
-        self.logs.retain(|log| !covers(log.identity.1));
-        let inodes: Vec<u64> = self.mapped.keys().copied().filter(|&inode| covers(inode)).collect();
-        for file in inodes.iter().filter_map(|inode| self.mapped.remove(inode)).collect::<Vec<_>>() {
-            // After an error, later writes through the mapping survive, as they may on a real disk.
-            let _ = file.metadata().and_then(|metadata| self.before_mapping(&file, &metadata));
-        }
+    pub(super) fn is_mapped(&self, inode: u64) -> bool {
+        self.logs.iter().any(|log| log.identity.1 == inode && log.mapped.is_some())
     }
 
-    /// Undoes some or all of the changes that are not durable.
-    pub(super) fn lose_power(self, random: &mut Random) -> io::Result<()> {
-        for log in self.logs {
-            log.roll_back(random)?;
+    /// Starts to sync one file, or all. `range` limits only the changes through mappings.
+    pub(super) fn begin_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> Barrier {
+        self.syncs += 1;
+        let barrier = Barrier { number: self.syncs, inode };
+        for log in self.logs.iter_mut().filter(|log| barrier.covers(log)) {
+            log.last_sync = barrier.number;
+            if log.capture(range).is_err() {
+                // The changes through the mapping survive, as they may on a real disk.
+                log.mapped = None;
+            }
+        }
+        barrier
+    }
+
+    pub(super) fn end_sync(&mut self, barrier: Barrier) {
+        self.rename.take_if(|rename| rename.syncs < barrier.number);
+        for log in self.logs.iter_mut().filter(|log| barrier.covers(log)) {
+            log.writes.retain(|write| write.syncs >= barrier.number);
+            log.mapped.iter_mut().filter(|_| log.last_sync == barrier.number).for_each(Durable::commit);
+        }
+        self.logs.retain(|log| !log.writes.is_empty() || log.mapped.is_some());
+    }
+
+    /// Undoes some or all of the changes that are not durable, and describes them. `shown` translates a real
+    /// path.
+    pub(super) fn lose_power(
+        self,
+        random: &mut Random,
+        shown: impl Fn(&Path) -> PathBuf,
+    ) -> io::Result<Vec<String>> {
+        let mut losses = Vec::new();
+        for mut log in self.logs {
+            let bytes = log.roll_back(random)?;
+            if bytes > 0 && log.is_linked() {
+                let (path, plural) = (fs::read_link(path_of(&log.file))?, if bytes == 1 { "" } else { "s" });
+                losses.push(format!("{bytes} byte{plural} of {}", shown(&path).display()));
+            }
         }
         // If the old name is still there, the rename has failed.
-        let is_lost = |rename: &Rename| random.one_in(2) && !rename.from.exists();
-        if let Some(Rename { from, to, replaced }) = self.rename.filter(is_lost) {
+        let is_lost = |rename: &Rename| random.one_in(2) && !rename.from.exists() && rename.to.exists();
+        if let Some(Rename { from, to, replaced, .. }) = self.rename.filter(is_lost) {
+            losses.push(format!("the rename of {} to {}", shown(&from).display(), shown(&to).display()));
             fs::rename(&to, from)?;
             replaced.map(|file| fs::copy(path_of(&file), to)).transpose()?;
         }
-        Ok(())
+        Ok(losses)
+    }
+
+    fn log_of(&mut self, file: &File, metadata: &Metadata) -> io::Result<&mut UndoLog> {
+        let identity = (metadata.dev(), metadata.ino());
+        let place = self.logs.iter().position(|log| log.identity == identity);
+        if place.is_none() {
+            if self.rename.is_none() {
+                self.logs.retain(UndoLog::is_linked);
+            }
+            let file = reopen(file, OpenOptions::new().read(true))?;
+            self.logs.push(UndoLog { file, identity, writes: Vec::new(), mapped: None, last_sync: 0 });
+        }
+        let place = place.unwrap_or(self.logs.len() - 1);
+        self.logs[place].note_length(metadata.len());
+        Ok(&mut self.logs[place])
+    }
+}
+
+impl Barrier {
+    fn covers(self, log: &UndoLog) -> bool {
+        self.inode.is_none_or(|inode| inode == log.identity.1)
     }
 }
 
 impl UndoLog {
-    /// Accounts for a truncation since the last write.
+    fn is_linked(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
+    }
+
+    /// Accounts for a truncation since the last change.
     fn note_length(&mut self, length: u64) {
+        self.mapped.iter_mut().for_each(|durable| durable.note_length(length));
         if self.writes.last().is_some_and(|last| length < last.end.max(last.old_length)) {
             for write in &mut self.writes {
                 (write.old_length, write.end) = (write.old_length.min(length), write.end.min(length));
@@ -143,30 +208,59 @@ impl UndoLog {
         }
     }
 
-    fn roll_back(mut self, random: &mut Random) -> io::Result<()> {
+    /// Copies the changed pages of a mapped file that are in `range` or have been written.
+    fn capture(&mut self, range: &Range<u64>) -> io::Result<()> {
+        let Some(durable) = &mut self.mapped else { return Ok(()) };
+        // Syncs may end in any order, and an earlier one must not replace the pages of a later one.
+        durable.commit();
+        durable.note_length(self.file.metadata()?.len());
+        let written = self.writes.iter().map(|write| write.start..write.end);
+        let outside = written.filter(|written| written.start < range.start || written.end > range.end);
+        outside.chain([range.clone()]).try_for_each(|range| durable.capture(&self.file, range))
+    }
+
+    /// Returns the number of bytes that are lost.
+    fn roll_back(&mut self, random: &mut Random) -> io::Result<u64> {
         self.note_length(self.file.metadata()?.len());
         let loses_all = random.one_in(2);
         let kept = if loses_all { 0 } else { random.below(self.writes.len() as u64 + 1) as usize };
-        let Some((first, later)) = self.writes[kept..].split_first() else { return Ok(()) };
-        let file = OpenOptions::new().write(true).open(path_of(&self.file))?;
+        if kept == self.writes.len() && self.mapped.is_none() {
+            return Ok(0);
+        }
+        let file = reopen(&self.file, OpenOptions::new().read(true).write(true))?;
+        let is_lost = |page: Range<u64>| {
+            let is_written = self.writes.iter().any(|write| write.start < page.end && page.start < write.end);
+            !is_written && (loses_all || random.one_in(2))
+        };
+        let mut lost = self.mapped.as_ref().map_or(Ok(0), |durable| durable.restore(&file, is_lost))?;
+        let Some((first, later)) = self.writes[kept..].split_first() else { return Ok(lost) };
         for write in later.iter().rev() {
             file.write_all_at(&write.old_bytes, write.start)?;
+            lost += write.end.saturating_sub(write.start);
         }
         let boundaries = first.start / SECTOR_BYTES + 1..first.end.div_ceil(SECTOR_BYTES);
-        if loses_all || boundaries.is_empty() {
-            file.write_all_at(&first.old_bytes, first.start)?;
-            return file.set_len(first.old_length);
-        }
-        let tear = (boundaries.start + random.below(boundaries.end - boundaries.start)) * SECTOR_BYTES;
-        file.write_all_at(first.old_bytes.get((tear - first.start) as usize..).unwrap_or_default(), tear)?;
-        file.set_len(first.old_length.max(tear))
+        let tear = (!loses_all && !boundaries.is_empty())
+            .then(|| (boundaries.start + random.below(boundaries.end - boundaries.start)) * SECTOR_BYTES);
+        let from = tear.unwrap_or(first.start);
+        file.write_all_at(first.old_bytes.get((from - first.start) as usize..).unwrap_or_default(), from)?;
+        file.set_len(first.old_length.max(tear.unwrap_or(0)))?;
+        Ok(lost + first.end.saturating_sub(from))
     }
+}
+
+/// Opens a file again, even if the program has taken away the permission since it opened the file.
+fn reopen(file: &File, options: &OpenOptions) -> io::Result<File> {
+    options.open(path_of(file)).or_else(|_| {
+        let permissions = file.metadata()?.permissions();
+        file.set_permissions(Permissions::from_mode(permissions.mode() | 0o600))?;
+        let opened = options.open(path_of(file));
+        file.set_permissions(permissions).and(opened)
+    })
 }
 
 fn path_of(file: &File) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
+pub(super) const WHOLE: Range<u64> = 0..u64::MAX;
 const SECTOR_BYTES: u64 = 512;
-/// Each sync copies a mapped file. Writes through the mapping of a larger one always survive.
-const MAPPED_BYTES_MAX: u64 = 64 << 20;

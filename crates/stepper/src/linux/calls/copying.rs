@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 
 use libc::{POLLIN, POLLOUT};
 
+use super::disk::Change;
 use super::{Action, Call};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
@@ -52,10 +53,19 @@ impl Stepper {
         } else if sink.metadata.file_type().is_socket() && self.streams.contains(sink.metadata.ino()) {
             self.send_to_stream(call, sink.file.clone(), sink.metadata.ino(), take)?
         } else if let Some(offset) = sink.offset {
-            let bytes = take(usize::MAX)?;
-            self.require_space(&sink.metadata, offset, bytes.len() as u64)?;
-            self.note_write(&sink.file, &sink.metadata, offset, bytes.len() as u64);
-            Action::Return(sink.file.file.write_at(&bytes, offset)? as i64)
+            // Files in /proc claim to be empty.
+            let is_sized = source.offset.is_none() || source.metadata.len() > 0;
+            let length = if is_sized { source.available() } else { take(usize::MAX)?.len() };
+            let length = length.min(count as usize).min(COPY_BYTES_MAX);
+            let change = Change::Write(offset..offset.saturating_add(length as u64));
+            let copy = || {
+                let count = sink.file.file.write_at(&take(length)?, offset)? as u64;
+                source.advance(call, count).and(sink.advance(call, count)).map(|()| Some(count as i64))
+            };
+            if length > 0 {
+                self.note_progress(call);
+            }
+            return self.change_file(call, (&sink.file, &sink.metadata), &change, copy);
         } else if sink.file.ready(POLLOUT) == 0 {
             let may_wait = may_wait(&sink);
             return self.retry_when(call, sink.file, POLLOUT, may_wait);
@@ -90,12 +100,15 @@ impl End {
         self.metadata.file_type().is_fifo()
     }
 
-    fn read(&self, length_max: usize) -> Result<Vec<u8>, Errno> {
-        let available = match self.offset {
+    fn available(&self) -> usize {
+        match self.offset {
             Some(offset) => self.metadata.len().saturating_sub(offset) as usize,
             None => self.file.unread_bytes(),
-        };
-        let mut bytes = vec![0; available.max(libc::PIPE_BUF).min(length_max).min(COPY_BYTES_MAX)];
+        }
+    }
+
+    fn read(&self, length_max: usize) -> Result<Vec<u8>, Errno> {
+        let mut bytes = vec![0; self.available().max(libc::PIPE_BUF).min(length_max).min(COPY_BYTES_MAX)];
         let count = match self.offset {
             Some(offset) => self.file.file.read_at(&mut bytes, offset),
             None => (&*self.file.file).read(&mut bytes),

@@ -1,5 +1,8 @@
 //! The calls that change or sync files.
 //!
+//! Every call that changes a file goes through [`Stepper::change_file`], and every sync through
+//! [`Stepper::wait_for_sync`].
+//!
 //! A server's thread stalls briefly before each change. That ends the step, so a crash can fall between a
 //! message and a write, or between two writes. A sync takes a seeded time, and takes effect at its end. It
 //! never touches the real disk, because crashes are only simulated.
@@ -9,6 +12,8 @@ use std::io::Seek as _;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 
+use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
+
 use super::transfers::{has_file_flag, length, offset};
 use super::{Action, Call};
 use crate::Notice;
@@ -16,51 +21,96 @@ use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::scheduler::Cause;
-use crate::linux::unsynced::{Scope, Unsynced};
+use crate::linux::unsynced::{PAGE, Unsynced, WHOLE};
+
+/// What a call does to a regular file.
+pub(super) enum Change {
+    Write(Range<u64>),
+    /// Frees a range, which then reads as zeros.
+    Punch(Range<u64>),
+    /// Reserves space up to this offset.
+    Allocate(u64),
+    Truncate,
+}
 
 impl Stepper {
+    /// Applies the rules for a change: the stall, the free space, the undo log, and the flags that make a
+    /// write synchronous. `perform` makes the change and returns the call's result. If it returns `None`, the
+    /// kernel makes the change.
+    pub(super) fn change_file(
+        &mut self,
+        call: &Call,
+        (file, metadata): (&Descriptor, &Metadata),
+        change: &Change,
+        perform: impl FnOnce() -> Result<Option<i64>, Errno>,
+    ) -> Result<Action, Errno> {
+        if file.flags() & libc::O_ACCMODE == libc::O_RDONLY {
+            return Ok(Action::Pass);
+        } else if let Some(stall) = self.stall_before_change(call) {
+            return Ok(stall);
+        }
+        let needed = match change {
+            Change::Write(range) if !range.is_empty() => range.end,
+            Change::Allocate(end) => *end,
+            _ => 0,
+        };
+        if self.is_disk_full && needed > metadata.len() {
+            return Err(Errno(libc::ENOSPC));
+        }
+        self.attributes.touch(metadata, self.clock.now());
+        self.track(|unsynced| match change {
+            Change::Write(range) | Change::Punch(range) => {
+                unsynced.before_write(&file.file, metadata, range.clone())
+            }
+            Change::Allocate(_) | Change::Truncate => {
+                unsynced.commit_rename();
+                unsynced.before_resize(metadata);
+                Ok(())
+            }
+        });
+        // `O_SYNC` includes the bit of `O_DSYNC`.
+        let is_synchronous =
+            file.flags() & libc::O_DSYNC != 0 || has_file_flag(call, libc::RWF_DSYNC | libc::RWF_SYNC);
+        match (perform()?, is_synchronous) {
+            (None, false) => return Ok(Action::Pass),
+            (Some(result), false) => return Ok(Action::Return(result)),
+            (None, true) if self.complete(call).is_none() => return Ok(Action::GONE),
+            (result, true) => result.into_iter().for_each(|result| call.skip(result)),
+        }
+        Ok(self.wait_for_sync(Some(metadata.ino()), &(0..0)))
+    }
+
     pub(super) fn write_file(
         &mut self,
         call: &Call,
         file: &Descriptor,
         metadata: &Metadata,
     ) -> Result<Action, Errno> {
-        if let Some(stall) = self.stall_before_change(call) {
-            return Ok(stall);
-        }
-        let offset = match offset(call) {
-            _ if file.flags() & libc::O_APPEND != 0 || has_file_flag(call, libc::RWF_APPEND) => {
-                metadata.len()
-            }
+        let appends = file.flags() & libc::O_APPEND != 0 && !has_file_flag(call, RWF_NOAPPEND);
+        let start = match offset(call) {
+            _ if appends || has_file_flag(call, libc::RWF_APPEND) => metadata.len(),
             Some(offset) => offset,
             None => (&*file.file).stream_position()?,
         };
-        let length = length(call)?;
-        self.require_space(metadata, offset, length)?;
-        self.note_write(file, metadata, offset, length);
-        // `O_SYNC` includes the bit of `O_DSYNC`.
-        if file.flags() & libc::O_DSYNC == 0 && !has_file_flag(call, libc::RWF_DSYNC | libc::RWF_SYNC) {
-            return Ok(Action::Pass);
-        }
-        Ok(self.complete(call).map_or(Action::GONE, |_| self.wait_for_sync(Scope::File(metadata.ino()))))
+        let range = start..start.saturating_add(length(call)?);
+        self.change_file(call, (file, metadata), &Change::Write(range), || Ok(None))
     }
 
-    pub(super) fn allocate(&mut self, call: &Call) -> Result<Action, Errno> {
+    /// Handles `fallocate` and `ftruncate`.
+    pub(super) fn resize(&mut self, call: &Call) -> Result<Action, Errno> {
         self.charge_file_call(call);
-        let [_, _, offset, length, ..] = call.arguments();
-        let metadata = self.file_of(call)?.1;
-        self.require_space(&metadata, offset, length).map(|()| Action::Pass)
-    }
-
-    pub(super) fn require_space(&self, metadata: &Metadata, offset: u64, length: u64) -> Result<(), Errno> {
-        let grows = length > 0 && offset.saturating_add(length) > metadata.len();
-        if self.is_disk_full && grows { Err(Errno(libc::ENOSPC)) } else { Ok(()) }
-    }
-
-    /// Call this before `length` bytes are written to `file` at `offset`.
-    pub(super) fn note_write(&mut self, file: &Descriptor, metadata: &Metadata, offset: u64, length: u64) {
-        self.attributes.touch(metadata, self.clock.now());
-        self.track(|unsynced| unsynced.before_write(&file.file, metadata, offset, length));
+        let ([_, mode, start, length, ..], (file, metadata)) = (call.arguments(), self.file_of(call)?);
+        let end = start.saturating_add(length);
+        let change = match mode as i32 & !FALLOC_FL_KEEP_SIZE {
+            _ if !metadata.is_file() => return Ok(Action::Pass),
+            _ if call.number() == libc::SYS_ftruncate => Change::Truncate,
+            0 => Change::Allocate(end),
+            FALLOC_FL_ZERO_RANGE if mode as i32 & FALLOC_FL_KEEP_SIZE == 0 => Change::Write(start..end),
+            FALLOC_FL_ZERO_RANGE | FALLOC_FL_PUNCH_HOLE => Change::Punch(start..end.min(metadata.len())),
+            // The modes that move data. Many file systems lack them too.
+            _ => return Err(Errno(libc::EOPNOTSUPP)),
+        };
+        self.change_file(call, (&file, &metadata), &change, || Ok(None))
     }
 
     /// Call this before an `mmap`, through which the program may change a file without any further call.
@@ -79,7 +129,8 @@ impl Stepper {
         }
     }
 
-    /// Handles a call that creates, renames, truncates or deletes a file, or changes its attributes.
+    /// Handles a call that creates, renames, truncates or deletes a file by its name, or changes its
+    /// attributes.
     pub(super) fn change_name(&mut self, call: &Call) -> Action {
         if let Some(stall) = self.stall_before_change(call) {
             return stall;
@@ -88,38 +139,60 @@ impl Stepper {
         let Some(unsynced) = &mut self.unsynced else { return Action::Pass };
         unsynced.commit_rename();
         let is_rename = matches!(call.number(), libc::SYS_rename | libc::SYS_renameat)
-            || call.number() == libc::SYS_renameat2 && call.arguments()[4] as u32 == 0;
-        if is_rename && let Ok([from, to]) = self.host.real_paths(call, &self.ids).as_deref() {
-            unsynced.before_rename(from, to);
+            || call.number() == libc::SYS_renameat2
+                && call.arguments()[4] as u32 & !libc::RENAME_NOREPLACE == 0;
+        if is_rename || call.number() == libc::SYS_truncate {
+            match self.host.real_paths(call, &self.ids).as_deref() {
+                Ok([from, to]) => unsynced.before_rename(from, to),
+                Ok([path]) => path.metadata().iter().for_each(|metadata| unsynced.before_resize(metadata)),
+                _ => {}
+            }
         }
         Action::Pass
     }
 
     pub(super) fn sync(&mut self, call: &Call) -> Result<Action, Errno> {
         self.charge_work(call);
-        let [address, _, flags, ..] = call.arguments();
-        let scope = match call.number() {
-            libc::SYS_sync | libc::SYS_syncfs => Scope::All,
+        let (inode, range) = match call.number() {
+            libc::SYS_sync | libc::SYS_syncfs => (None, WHOLE),
             libc::SYS_fsync | libc::SYS_fdatasync => match self.file_of(call)?.1 {
-                metadata if metadata.is_file() || metadata.is_dir() => Scope::File(metadata.ino()),
+                metadata if metadata.is_file() || metadata.is_dir() => (Some(metadata.ino()), WHOLE),
                 _ => return Ok(Action::Pass),
             },
-            libc::SYS_msync if flags as i32 == libc::MS_SYNC && address % 4096 == 0 => {
-                let Some((inode, _)) = call.tracee.shared_memory_at(address) else { return Ok(Action::Pass) };
-                Scope::File(inode)
-            }
-            libc::SYS_msync => return Ok(Action::Pass),
+            libc::SYS_msync => return Ok(self.sync_mapping(call)),
             // `sync_file_range` promises no durability.
             _ => return Ok(Action::Return(0)),
         };
         call.skip(0);
-        Ok(self.wait_for_sync(scope))
+        Ok(self.wait_for_sync(inode, &range))
     }
 
-    fn wait_for_sync(&mut self, scope: Scope) -> Action {
+    /// `msync` makes a range durable if it has the flag `MS_SYNC`.
+    fn sync_mapping(&mut self, call: &Call) -> Action {
+        let [address, length, flags, ..] = call.arguments();
+        if flags as i32 & !libc::MS_INVALIDATE != libc::MS_SYNC || address % PAGE != 0 || length == 0 {
+            return Action::Pass;
+        }
+        let ends = [0, length - 1].map(|at| call.tracee.shared_memory_at(address.saturating_add(at)));
+        let is_known = |inode| self.unsynced.as_ref().is_some_and(|unsynced| unsynced.is_mapped(inode));
+        let (inode, range) = match ends {
+            [None, None] => return Action::Pass,
+            [Some((inode, start)), Some(last)] if last == (inode, start + length - 1) && is_known(inode) => {
+                (Some(inode), start..start + length)
+            }
+            // The range has several mappings, or an overlay file system shows another inode for it.
+            _ => (None, WHOLE),
+        };
+        call.skip(0);
+        self.wait_for_sync(inode, &range)
+    }
+
+    fn wait_for_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> Action {
         self.is_using_disk = true;
+        let barrier = self.unsynced.as_mut().map(|unsynced| unsynced.begin_sync(inode, range));
         let factor = if self.schedule.one_in(32) { SLOW_SYNC_FACTOR } else { 2 };
-        Action::Suspend(self.stall(self.sync_ns / 2..self.sync_ns * factor, Cause::Sync(scope)))
+        let cause = Cause::Sync(barrier.unwrap_or_default());
+        Action::Suspend(self.stall(self.sync_ns / 2..self.sync_ns * factor, cause))
     }
 
     fn stall_before_change(&mut self, call: &Call) -> Option<Action> {
@@ -137,5 +210,6 @@ impl Stepper {
     }
 }
 
+const RWF_NOAPPEND: i32 = 0x20;
 const CHANGE_NS: Range<u64> = 5_000..40_000;
 const SLOW_SYNC_FACTOR: u64 = 8;

@@ -25,7 +25,7 @@ PHRASES = {
     "died": "server {server} died",
     "problem": "problem: {subject}{text}",
     "finish": "the run ended",
-    "truncated": "the recording reached its size limit; later output of the servers is missing",
+    "output_truncated": "the recording reached its size limit; later output of the servers is missing",
 }
 
 

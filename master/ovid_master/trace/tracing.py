@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ovid_master.trace import merged_log, printed, trace_servers
+from ovid_master.trace.capture import OUTPUT_LIMIT, TRAFFIC_LIMIT
 from ovid_master.trace.trace_traffic import MASTER, Record, Traffic, event
 
 CAPTURE = "run.capture"
@@ -156,8 +157,9 @@ def _master_events(capture: list[Record]) -> Iterator[Record]:
         elif name == "problem":
             subject = "" if server is None else f"server {server}: "
             yield event(at_ns, MASTER, "note", text=f"problem: {subject}{text}", line=line)
-        elif name == "truncated":
-            text = "The recording reached its size limit. Later messages and output are missing."
+        elif name in (TRAFFIC_LIMIT, OUTPUT_LIMIT):
+            missing = "messages are" if name == TRAFFIC_LIMIT else "output is"
+            text = f"The recording reached its size limit. Later {missing} missing."
             yield event(at_ns, MASTER, "note", text=f"omitted: {text}")
 
 

@@ -65,6 +65,8 @@ def _serve(cluster: Cluster, faults: Faults, request: dict[str, Any]) -> None:
                 cluster.start_client(action["node"])
             elif action["action"] == "write":
                 cluster.write(action["node"], action["text"])
+            elif action["action"] == "count":
+                cluster.emit("traffic", links=cluster.network.traffic())
             elif action["action"] == "inject":
                 faults.schedule(action["faults"], action["limit_us"])
             else:

@@ -18,10 +18,12 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
 EXAMPLES = CHECKOUT / "examples" / "systems"
 
-# Answers everything by itself, so that a test needs no working server.
+# Answers everything by itself, so that a test needs no working server. It only pings its server.
 ECHO = """#!/usr/bin/env python3
-import json, sys
+import json, socket, sys
+ping = socket.socket(type=socket.SOCK_DGRAM)
 for line in sys.stdin:
+    ping.sendto(b"ping", (sys.argv[1], 8001))
     message = json.loads(line)
     body = message["body"]
     reply = {**body, "type": body["type"] + "_ok", "in_reply_to": body["msg_id"]}
@@ -29,7 +31,12 @@ for line in sys.stdin:
 """
 NOT_LINEARIZABLE = "The first operation below cannot be placed"
 LOST = r"without \d+, which n\d had acknowledged"
-LISTEN = "import os, socket, time; listener = socket.create_server(('0.0.0.0', 8000))\n"
+LISTEN = """import os, socket, threading, time
+pong = socket.socket(type=socket.SOCK_DGRAM)
+pong.bind(("0.0.0.0", 8001))
+threading.Thread(target=lambda: [pong.sendto(*pong.recvfrom(9)) for _ in iter(int, 1)], daemon=True).start()
+listener = socket.create_server(("0.0.0.0", 8000))
+"""
 
 
 class InFolder(unittest.TestCase):
@@ -86,7 +93,7 @@ class Register(InFolder):
         self.edit("system.toml", '"partition", "pause", "kill", ', "")
         report = self.report("--seeds", 100, "--shrink-limit", 15, "--junit", "junit.xml", status=1)
         shown = report["shown"]
-        self.assertIn("power-loss", shown["faults"][-1])
+        self.assertRegex("\n".join(shown["faults"]), r"power-loss.*\n.*n1 lost \d+ bytes of /tmp/node/log")
         self.assertIn("failed: op ", Path(shown["page"]).read_text())
         failure = ET.parse(self.folder / "junit.xml").find("testsuite/testcase/failure")
         self.assertIn(shown["replay"], failure.text)
@@ -133,12 +140,102 @@ class Register(InFolder):
         self.assertFalse((self.folder / "server.py").exists())
 
 
+class Evidence(InFolder):
+    """Each test gives the example of `--init` one fault that a weaker test would take for a success."""
+
+    def setUp(self):
+        super().setUp()
+        self.ovid("--init", status=0)
+        self.edit("system.toml", "count = 3", "count = 1")
+        self.edit("system.toml", '"partition", "pause", "kill", ', "")
+
+    def finding(self):
+        return self.report("--shrink-limit", 0, status=1)["shown"]["text"]
+
+    def test_a_restart_that_keeps_only_the_end_of_the_log(self):
+        self.edit("server.py", "json.loads, lines", "json.loads, lines[-10:]")
+        self.assertIn(NOT_LINEARIZABLE, self.finding())
+
+    def test_a_compare_and_swap_made_of_a_get_and_a_set(self):
+        self.edit("system.toml", '"power-loss"', "")
+        self.edit(
+            "client.py", 'call({"key": key, "if": request["from"], "set": request["to"]})', "swap(request)"
+        )
+        swap = """
+def swap(request):
+    found = call({"key": request["key"]})
+    if found == request["from"]:
+        call({"key": request["key"], "set": request["to"]})
+    return found
+
+import threading
+def serve(line):
+"""
+        self.edit("client.py", "\nfor line in sys.stdin:\n", swap)
+        self.edit("client.py", "print(json.dumps(", "sys.stdout.write(json.dumps(")
+        loop = "for line in sys.stdin: threading.Thread(target=serve, args=[line]).start()"
+        self.edit("client.py", ", flush=True)", f' + "\\n"); sys.stdout.flush()\n{loop}')
+        self.assertIn(NOT_LINEARIZABLE, self.finding())
+
+    def test_a_log_in_shared_memory(self):
+        self.edit("server.py", 'os.open("log"', 'os.open("/dev/shm/log"')
+        self.assertRegex(self.finding(), f"(?s){NOT_LINEARIZABLE}.*n1 lost all of /dev/shm/log")
+
+    def test_a_violation_counts_after_a_refused_call(self):
+        self.edit("server.py", "import os", "import os, ctypes; ctypes.CDLL(None).syscall(206, 8, 0)")
+        self.edit("system.toml", ' --sync"', '"')
+        self.assertRegex(self.finding(), f"(?s){NOT_LINEARIZABLE}.*io_setup")
+
+    def cache(self, write):
+        cached = f"""
+values = {{}}
+def call(request, remote=call):
+    before = values.get(request["key"])
+    if "set" in request and request.get("if", before) == before:
+        {write}
+        values[request["key"]] = request["set"]
+    return before
+
+def handle("""
+        self.edit("client.py", "\ndef handle(", cached)
+
+    def test_a_client_that_contacts_no_server(self):
+        self.cache("pass")
+        text = self.ovid("--seeds", 2, "--time-limit", 8, "--junit", "junit.xml", status=2)
+        self.assertRegex(text, "(?s)unknown: 2 seeds.*The client of n1 exchanged no data")
+        self.assertEqual(ET.parse(self.folder / "junit.xml").find("testsuite").get("errors"), "2")
+
+    def test_a_client_that_reads_from_its_cache(self):
+        self.cache('remote({"key": request["key"], "set": request["set"]})')
+        text = self.ovid("--seed", 1, "--time-limit", 8, status=2)
+        self.assertRegex(text, "(?s)unknown: lin-kv.*answered the final reads without data")
+        self.assertEqual(
+            json.loads((self.folder / "store/latest/results.json").read_text())["valid"], "unknown"
+        )
+
+    def test_a_run_without_any_of_its_faults(self):
+        self.edit("system.toml", "\nfaults", "\nfault-interval = 3600\ntime-limit = 3\nfaults")
+        self.assertIn("No fault hit a running server", self.ovid("--seeds", 2, status=2))
+        self.ovid("--seed", 1, "--only-faults", "none", status=0)
+
+    def test_a_store_without_cas_passes_and_the_summary_has_the_evidence(self):
+        refusal = '    if request["type"] == "cas":\n        return {"type": "error", "code": 10}\n'
+        self.edit("client.py", '    key = request["key"]\n', refusal + '    key = request["key"]\n')
+        text = self.ovid("--seeds", 2, "--time-limit", 8, status=0)
+        self.assertRegex(
+            text, r"running server +[1-9]\d* power-loss\n.*traffic +[1-9]\d* bytes to the servers"
+        )
+        self.assertIn("does not support cas, so that was not tested", text)
+        self.edit("system.toml", ' --sync"', '"')
+        self.assertIn(NOT_LINEARIZABLE, self.finding())
+
+
 class Hosts(InFolder):
     def write(self, server, top="", rest='run = "python3 server.py"'):
         (self.folder / "client").write_text(ECHO)
         (self.folder / "client").chmod(0o755)
         (self.folder / "server.py").write_text(LISTEN + server)
-        head = 'workload = "echo"\nclient = "./client"\nrate = 2\ntime-limit = 8\nprogress-timeout = 3\n'
+        head = 'workload = "echo"\nclient = "./client {address}"\nrate = 2\ntime-limit = 8\nprogress-timeout = 3\n'
         (self.folder / "system.toml").write_text(f"{head}{top}\n[servers]\n{rest}\n")
 
     def log(self, seed=1):
@@ -176,7 +273,6 @@ time.sleep(99)
 
     def test_servers_notice_delays_resets_and_pauses(self):
         server = """
-import threading
 def receive(connection):
     try:
         for line in connection.makefile():
@@ -234,9 +330,32 @@ while True:
         self.write("print('found', open('c').read()); time.sleep(99)", 'setup = "echo once {count}"', rest)
         self.assertRegex(self.log(), r"(?s)server n1 +found n1.*control +once 1")
         self.edit("system.toml", "! -e", "-e")
-        self.assertIn("After 3 s, server n1 is not ready", self.ovid("--seed", 1, status=1))
+        self.assertIn("After 3 s, server n1 is not ready", self.ovid("--seed", 1, status=2))
         self.edit("system.toml", "cp a/b", "cp a/x")
-        self.assertIn("The setup on n1 has failed", self.ovid("--seed", 1, status=1))
+        self.assertRegex(
+            self.ovid("--seed", 1, status=2), "(?s)The setup on n1 has failed.*nothing was tested"
+        )
+
+    def test_an_exit_after_a_refused_call_is_not_blamed_on_the_system(self):
+        self.write("time.sleep(2); import ctypes; ctypes.CDLL(None).syscall(206, 8, 0)")
+        self.assertRegex(
+            self.ovid("--seed", 1, status=2), "(?s)unknown: .*n1 exited.*refused a call.*io_setup"
+        )
+
+    def test_traffic_does_not_displace_the_logs(self):
+        server = """
+if socket.gethostname() == "n1":
+    connection = listener.accept()[0]
+    while connection.recv(1 << 20): pass
+    print("after the flood")
+else:
+    time.sleep(1)
+    with socket.create_connection(("n1", 8000)) as connection: connection.sendall(bytes(14 << 20))
+time.sleep(99)
+"""
+        self.write(server, rest='count = 2\nrun = "python3 server.py"')
+        self.assertIn("after the flood", self.log())
+        self.assertIn("Later messages are missing", (self.folder / "store/latest/trace.jsonl").read_text())
 
     def test_mistakes_have_their_line_and_leave_no_earlier_report(self):
         (self.folder / "report.json").write_text('{"valid": "valid"}')

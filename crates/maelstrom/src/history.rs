@@ -129,6 +129,27 @@ pub struct Verdict {
     pub figures: Map<String, Value>,
 }
 
+impl Verdict {
+    /// Adds the result of a further check that has not passed. A violation outranks an unknown result.
+    pub(crate) fn add(&mut self, validity: Validity, finding: Finding) {
+        if validity == Validity::Invalid && self.validity != Validity::Invalid {
+            self.findings.insert(0, finding);
+        } else {
+            self.findings.push(finding);
+        }
+        if self.validity != Validity::Invalid {
+            self.validity = validity;
+        }
+    }
+
+    /// Whether the checker has found no violation, except of the kind `late`, which means that data has not
+    /// arrived yet.
+    pub(crate) fn allows_waiting(&self, late: &str) -> bool {
+        let kinds = self.figures.get("mistakes").and_then(Value::as_object);
+        kinds.is_none_or(|kinds| kinds.keys().all(|kind| kind == late))
+    }
+}
+
 /// A request of the `broadcast` or `g-set` workload. The values are the integers 0, 1, 2, ..., and each is
 /// added once.
 #[derive(Clone, Debug, PartialEq, Serialize)]

@@ -10,6 +10,7 @@ mod faults;
 mod nodes;
 mod outages;
 mod selection;
+mod thorough;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,6 +25,8 @@ use self::nodes::Nodes;
 use self::outages::Outages;
 use self::selection::Numbering;
 pub(crate) use self::selection::{Happened, Numbers, Selection};
+pub(crate) use self::thorough::FinalReads;
+use self::thorough::Thorough;
 use super::message::{Body, Message, Party};
 use super::nemesis::{Fault, Nemesis};
 use super::network::{Conditions, Counts, Network};
@@ -110,6 +113,7 @@ pub struct Run {
     outages: Outages,
     nemesis: Nemesis,
     numbering: Option<Numbering>,
+    thorough: Option<Thorough>,
     phase: Phase,
     messages: u64,
     /// The active partitions and paused nodes, which must be healed and resumed later.
@@ -145,6 +149,7 @@ impl Run {
             outages: Outages::default(),
             nemesis,
             numbering: None,
+            thorough: None,
             phase: Phase::Starting,
             messages: 0,
             partitions: Vec::new(),
@@ -228,6 +233,11 @@ impl Run {
         &self.remarks
     }
 
+    /// Whether faults were asked for, but the time limit left no room for one.
+    pub(crate) fn has_missed_faults(&self) -> bool {
+        self.remarks.contains(NO_FAULT) && !self.omits_all_faults()
+    }
+
     /// The first operation that timed out, as an index into the history.
     pub fn first_unanswered(&self) -> Option<usize> {
         self.outages.first_unanswered
@@ -292,9 +302,7 @@ impl Run {
                 let Settings { nemesis_interval, faults, .. } = &self.settings;
                 self.nemesis = Nemesis::new(*nemesis_interval, self.rng.fork(), now, faults);
                 if self.nemesis.next_due().is_some_and(|due| due >= now + self.settings.time_limit) {
-                    let remark = "The run ended before its first fault: raise --time-limit, or lower \
-                                  --nemesis-interval.";
-                    self.remarks.insert(remark.to_owned());
+                    self.remarks.insert(NO_FAULT.to_owned());
                 }
                 self.clients.start(now);
                 Phase::Loading { until: now + self.settings.time_limit }
@@ -309,12 +317,13 @@ impl Run {
             Phase::Draining if is_idle => Phase::Over,
             Phase::Quiet { until } if until <= now => {
                 self.clients.cover(&self.nodes.present());
+                self.begin_final_round(now);
                 Phase::Last { until: now + FINAL_READS_TIMEOUT }
             }
             Phase::Last { until }
                 if self.clients.are_idle() && (until <= now || self.clients.have_finished()) =>
             {
-                Phase::Over
+                self.end_final_round(now).map_or(Phase::Over, |pause| Phase::Quiet { until: now + pause })
             }
             _ => return,
         };
@@ -349,6 +358,8 @@ impl Run {
     }
 }
 
+const NO_FAULT: &str =
+    "The run ended before its first fault: raise --time-limit, or lower --nemesis-interval.";
 /// How long clients keep retrying the final reads without making progress.
 const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -2,11 +2,15 @@
 //!
 //! Each [`Workload`] has its own request and reply types. A [`Recorder`] records the history and erases these
 //! types, so that a run can drive any workload through the [`Load`] trait.
+//!
+//! `ovid maelstrom` sends Maelstrom's requests. Those leave some losses and races unseen, so `ovid test` uses
+//! each workload's *thorough* variant, which the hidden methods of the two traits serve.
 
 mod broadcast;
 mod counter;
 mod kafka;
 mod lin_kv;
+mod rereads;
 mod simple;
 mod transactions;
 mod visibility;
@@ -85,6 +89,26 @@ pub trait Workload {
         0
     }
 
+    /// A fault has begun or ended.
+    #[doc(hidden)]
+    fn note_fault(&mut self, _has_ended: bool) {}
+
+    /// The next requests are a burst, all of which should use the key that this random number selects.
+    #[doc(hidden)]
+    fn note_burst(&mut self, _number: Option<u64>) {}
+
+    /// Prepares another round of final requests, if the last one has not passed but a later one could.
+    #[doc(hidden)]
+    fn repeat_last_calls(&mut self, _: &mut [Operation<Self::Call, Self::Answer>], _present: &[u32]) -> bool {
+        false
+    }
+
+    /// An optional type of request that the nodes have declared unsupported.
+    #[doc(hidden)]
+    fn unsupported(&self) -> Option<&'static str> {
+        None
+    }
+
     /// The request's body without `msg_id`.
     fn body(&self, call: &Self::Call) -> Body;
 
@@ -155,6 +179,22 @@ pub trait Load {
     /// See [`Workload::progress`].
     fn progress(&self) -> u64 {
         0
+    }
+    /// See [`Workload::note_fault`].
+    #[doc(hidden)]
+    fn note_fault(&mut self, _has_ended: bool) {}
+    /// See [`Workload::note_burst`].
+    #[doc(hidden)]
+    fn note_burst(&mut self, _number: Option<u64>) {}
+    /// See [`Workload::repeat_last_calls`].
+    #[doc(hidden)]
+    fn repeat_last_calls(&mut self, _present: &[u32]) -> bool {
+        false
+    }
+    /// See [`Workload::unsupported`].
+    #[doc(hidden)]
+    fn unsupported(&self) -> Option<&'static str> {
+        None
     }
     /// Starts the next request of an idle client.
     fn begin(&mut self, now: Time, client: Client, phase: Asking, rng: &mut Rng) -> Option<Request>;
@@ -283,6 +323,22 @@ impl<W: Workload> Load for Recorder<W> {
         self.workload.progress()
     }
 
+    fn note_fault(&mut self, has_ended: bool) {
+        self.workload.note_fault(has_ended);
+    }
+
+    fn note_burst(&mut self, number: Option<u64>) {
+        self.workload.note_burst(number);
+    }
+
+    fn repeat_last_calls(&mut self, present: &[u32]) -> bool {
+        self.workload.repeat_last_calls(&mut self.history, present)
+    }
+
+    fn unsupported(&self) -> Option<&'static str> {
+        self.workload.unsupported()
+    }
+
     fn begin(&mut self, now: Time, client: Client, phase: Asking, rng: &mut Rng) -> Option<Request> {
         let call = match phase {
             Asking::Usual => self.workload.call(client, rng),
@@ -381,6 +437,11 @@ pub(crate) fn shorten(text: &str) -> String {
 }
 
 const TEXT_CHARS_MAX: usize = 160;
+
+/// One of `count` places: that of the current burst, or else a random one.
+fn place_of(burst: Option<u64>, count: usize, rng: &mut Rng) -> usize {
+    burst.map_or_else(|| rng.index(count), |number| Rng::new(number).index(count))
+}
 
 /// Extracts the field `name` from a reply, and converts it with the function `read`. `wanted` describes the
 /// expected type, for error messages.

@@ -188,6 +188,13 @@ class Cluster:
         if process := self.machines[number].process:
             process.ask("sync")
 
+    def power_off(self, number: int) -> list[str]:
+        """Stops a server as a power loss would, and describes what it has lost."""
+        target = self.machines[number]
+        losses = target.process.ask("power-off") if target.process else []
+        self.stop(number)
+        return losses + target.clear_shared_memory()
+
     def stop(self, number: int) -> None:
         """Kills the process on a host, if there is one."""
         target = self.machines[number]

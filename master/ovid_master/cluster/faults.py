@@ -17,6 +17,7 @@ CRASHES = ("kill", "power-loss", "wipe")
 CRASH_WAIT_US = SECOND_US
 # A server that has seen a write fail may need this long to exit.
 SHUTDOWN_US = 10 * SECOND_US
+LOSSES_SHOWN = 5
 
 
 class Faults:
@@ -24,7 +25,7 @@ class Faults:
 
     def __init__(self, cluster: Cluster, skews: list[Fault]) -> None:
         self._cluster, self._end_us = cluster, 0
-        # For each crash that waits, its first server and the number of steps that are left to that server.
+        # For each crash that waits, its first server, the steps left to it, and whether only the disk counts.
         self._countdowns: dict[int, list[int]] = {}
         for fault in skews:
             self._announce(fault)
@@ -61,23 +62,34 @@ class Faults:
         switches[fault["kind"]](fault, True)
         yield Wait(end_us)
         switches[fault["kind"]](fault, False)
+        self._cluster.emit("fault-ended")
 
     def _crash(self, fault: Fault, end_us: int) -> Task:
         """Strikes right after a message or before a write, where a missing sync shows."""
         cluster = self._cluster
         if fault["kind"] == "wipe":  # There is only one, so it must not miss.
             yield Wait(self._end_us, lambda: cluster.is_serving(fault["servers"][0]))
-        countdown = self._countdowns[fault["number"]] = [fault["servers"][0], fault["after"] + 1]
+        delay_us = fault["after_disk_us"] or 0
+        countdown = self._countdowns[fault["number"]] = [
+            fault["servers"][0],
+            fault["after"] + 1,
+            bool(delay_us),
+        ]
         cluster.virtual.watcher = self._count
         yield Wait(min(cluster.now_us + CRASH_WAIT_US, self._end_us), lambda: countdown[1] <= 0)
         del self._countdowns[fault["number"]]
         cluster.virtual.watcher = self._count if self._countdowns else None
+        if delay_us:
+            yield Wait(min(cluster.now_us + delay_us, self._end_us))
         victims = [number for number in fault["servers"] if cluster.is_serving(number)]
         self._announce(fault)
-        for number in victims:
-            if fault["kind"] == "kill":
-                cluster.sync(number)  # The operating system outlives the process, and writes its data.
-            cluster.stop(number)
+        for number in fault["servers"]:
+            if fault["kind"] == "power-loss" and (number in victims or not cluster.machines[number].process):
+                self._announce_losses(fault, number, cluster.power_off(number))
+            elif number in victims:
+                if fault["kind"] == "kill":
+                    cluster.sync(number)  # The operating system outlives the process, and writes its data.
+                cluster.stop(number)
         yield Wait(end_us)
         for number in victims:
             if fault["kind"] == "wipe":
@@ -85,10 +97,11 @@ class Faults:
                 yield from cluster.install(number)
             else:
                 cluster.start_server(number)
+        cluster.emit("fault-ended")
 
     def _count(self, activity: Activity) -> bool:
         for countdown in self._countdowns.values():
-            if countdown[0] == activity.server:
+            if countdown[0] == activity.server and (activity.is_using_disk or not countdown[2]):
                 countdown[1] -= 1
                 self._cluster.has_news |= countdown[1] <= 0
         return False
@@ -97,8 +110,28 @@ class Faults:
         down = [f"n{number}" for number in fault["servers"] if not self._cluster.is_serving(number)]
         is_missing = down and fault["kind"] in (*CRASHES, "pause")
         text = fault["text"] + (f" (already down: {', '.join(down)})" if is_missing else "")
-        self._cluster.emit("observed", f"fault {fault['number']}: {text}")
+        self._cluster.emit("fault", text, number=fault["number"], is_hit=self._hits(fault))
         self._cluster.out.event("fault", text=text)
+
+    def _hits(self, fault: Fault) -> bool:
+        """Whether a fault that begins now concerns a running server."""
+        if fault["kind"] == "clock-skew":  # It lasts from the servers' start to the end.
+            return True
+        hosts = itertools.chain(*fault["cuts"]) if fault["kind"] == "partition" else fault["servers"]
+        cluster = self._cluster
+        processes = (
+            cluster.machines[each].process
+            for each in hosts
+            if each in cluster.servers and cluster.is_serving(each)
+        )
+        return any(process and not process.has_exited for process in processes)
+
+    def _announce_losses(self, fault: Fault, server: int, losses: list[str]) -> None:
+        if losses:
+            more = [f"and {len(losses) - LOSSES_SHOWN} more in log.txt"] * (len(losses) > LOSSES_SHOWN)
+            text = f"n{server} lost {', '.join(losses[:LOSSES_SHOWN] + more)}"
+            self._cluster.emit("observed", f"fault {fault['number']}: {text}")
+            self._cluster.out.event("fault", text="\n".join(f"n{server} lost {loss}" for loss in losses))
 
     def _partition(self, fault: Fault, is_on: bool) -> None:
         for one, cuts in itertools.groupby(fault["cuts"], key=lambda cut: cut[0]):

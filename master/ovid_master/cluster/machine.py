@@ -12,6 +12,7 @@ from typing import TypedDict
 
 from ovid_master.system import hosts
 from ovid_master.system.mounts import Files, Surroundings
+from ovid_master.system.text import printable
 from ovid_master.system.traced_host import TracedHost
 from ovid_master.virtual_time.stepped_process import SteppedProcess
 
@@ -42,6 +43,13 @@ def surroundings(folder: Path, addresses: dict[str, str], commands: Iterable[str
 def _is_program(path: str) -> bool:
     """Any other file that a command names may be one that the server writes."""
     return os.path.isfile(path) and (os.access(path, os.X_OK) or path.endswith((".jar", ".js", ".py", ".sh")))
+
+
+def _remove(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink()
 
 
 class Machine:
@@ -78,11 +86,15 @@ class Machine:
         """Replaces the disk by one with only a new copy of the user's folder."""
         # The folder itself stays, because the Landlock rules refer to it.
         for path in [*self.folder.iterdir(), *(self._temporary_files() - self._placeholders)]:
-            if path.is_dir() and not path.is_symlink():
-                shutil.rmtree(path)
-            else:
-                path.unlink()
+            _remove(path)
         self._files.copy(self._source)
+
+    def clear_shared_memory(self) -> list[str]:
+        """Empties /dev/shm, which is in memory, and returns the paths that it had."""
+        paths = sorted(set((self._home / "shm").iterdir()) - self._placeholders)
+        for path in paths:
+            _remove(path)
+        return [f"all of /dev/shm/{printable(path.name)}" for path in paths]
 
     def apply_conditions(self) -> None:
         """Tells the process about its clock and its disk."""

@@ -3,7 +3,7 @@
 //! [`ovid_sim::linear`] searches for a valid order of the operations. If the search for one key exceeds its
 //! budget, the result is unknown.
 
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_sim::linear::{self, History, Model};
 
 use super::{Report, SEARCH_LIMIT, search_budget, seconds};
@@ -48,9 +48,15 @@ fn check_key(
     search_limit: u64,
 ) {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
+    let possible = indexes.iter().map(|index| &history[*index]);
+    let possible = possible.filter(|operation| !matches!(operation.outcome, Outcome::Failed(_)));
+    let observed =
+        |operation| if let ReadResult::Value(value) = effect(operation).0 { Some(value) } else { None };
+    let observed: SortedSet<i64> = possible.filter_map(observed).collect();
     for index in indexes {
         let operation = &history[*index];
-        let is_read = matches!(operation.call, RegisterCall::Read { .. });
+        // An indeterminate write of a value that nothing observes explains nothing, and doubles the search.
+        let is_observed = effect(operation).1.is_some_and(|value| observed.contains(&value));
         match &operation.outcome {
             Outcome::Ok(answer) if !fits(&operation.call, answer) => {
                 report.violation("wrong type", || wrong_reply_type(history, *index));
@@ -59,7 +65,7 @@ fn check_key(
                 events
                     .extend([(operation.begun_ns, false, *index), (operation.completed_ns(), true, *index)]);
             }
-            Outcome::Unsure(_) if !is_read => events.push((operation.begun_ns, false, *index)),
+            Outcome::Unsure(_) if is_observed => events.push((operation.begun_ns, false, *index)),
             Outcome::Unsure(_) | Outcome::Failed(_) => {}
         }
     }

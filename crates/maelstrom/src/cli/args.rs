@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::rng::Probability;
+use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 
 use super::virtual_time::VirtualTimeArgs;
@@ -257,15 +258,19 @@ impl TestArgs {
     }
 
     pub(super) fn load(&self, settings: &Settings) -> Box<dyn Load> {
-        let keys = usize::from(self.key_count);
+        let (keys, is_thorough) = (usize::from(self.key_count), self.is_system);
+        // The run and the faults have the streams of the seed and of its complement.
+        let rng = is_thorough.then(|| Rng::new(settings.seed ^ (1 << 63)));
         match self.workload {
             WorkloadName::Echo => Box::new(Recorder::new(Echo)),
             WorkloadName::UniqueIds => Box::new(Recorder::new(UniqueIds)),
             WorkloadName::Broadcast => Box::new(Recorder::new(Sets::broadcast(self.topology()))),
             WorkloadName::GSet => Box::new(Recorder::new(Sets::g_set())),
-            WorkloadName::GCounter => Box::new(Recorder::new(Counter::growing())),
-            WorkloadName::PnCounter => Box::new(Recorder::new(Counter::any())),
-            WorkloadName::Kafka => Box::new(Recorder::new(Kafka::new(keys, self.max_writes_per_key))),
+            WorkloadName::GCounter => Box::new(Recorder::new(Counter::growing().thorough(rng))),
+            WorkloadName::PnCounter => Box::new(Recorder::new(Counter::any().thorough(rng))),
+            WorkloadName::Kafka => {
+                Box::new(Recorder::new(Kafka::new(keys, self.max_writes_per_key).thorough(is_thorough)))
+            }
             WorkloadName::TxnRwRegister => {
                 Box::new(Recorder::new(self.transactions(TransactionKind::Register)))
             }
@@ -275,7 +280,7 @@ impl TestArgs {
             WorkloadName::LinKv => {
                 let nodes = u32::try_from(settings.nodes.len()).expect("the node count fits in a u32");
                 let workload = LinKv::new(nodes, settings.conditions.latency.mean);
-                Box::new(Recorder::new(workload.with_search_limit(self.search_limit)))
+                Box::new(Recorder::new(workload.with_search_limit(self.search_limit).thorough(rng)))
             }
         }
     }
@@ -286,7 +291,9 @@ impl TestArgs {
             steps_max: self.max_txn_length,
             writes_per_key: self.max_writes_per_key,
         };
-        Transactions::new(kind, self.consistency_models, limits).with_search_limit(self.search_limit)
+        Transactions::new(kind, self.consistency_models, limits)
+            .with_search_limit(self.search_limit)
+            .thorough(self.is_system)
     }
 
     fn topology(&self) -> Topology {

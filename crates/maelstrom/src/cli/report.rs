@@ -15,6 +15,8 @@ use crate::workload::{Tally, Timed};
 pub(super) struct Report {
     pub(super) title: String,
     pub(super) validity: Validity,
+    /// Whether the history itself shows a violation.
+    pub(super) has_violation: bool,
     seed: u64,
     pub(super) findings: Vec<Finding>,
     /// Statistics from the checker.
@@ -32,6 +34,7 @@ impl Report {
         let mut report = Self {
             title: format!("{} with {}", args.workload_name(), plural(present.len(), "node")),
             validity,
+            has_violation: validity == Validity::Invalid,
             seed: run.seed(),
             // If the run was aborted, findings about missing final reads add no information, so drop the
             // findings unless the history is invalid.
@@ -45,7 +48,10 @@ impl Report {
             remarks: run.remarks().iter().cloned().chain(args.typographic_dash_warnings()).collect(),
         };
         if run.is_interrupted() {
-            report.validity = Validity::Unknown;
+            // A violation counts however the run ends, unless further final reads could have withdrawn it.
+            if !report.has_violation || run.final_reads().is_some() {
+                report.validity = Validity::Unknown;
+            }
             report.remarks.push("The run was interrupted.".to_owned());
         }
         if let Some(trouble) = run.trouble() {
@@ -55,8 +61,11 @@ impl Report {
         if args.is_system {
             report.measured.remove("messages");
         }
-        report.check_successes(run);
+        report.check_successes(run, args);
         report.check_availability(run, args);
+        if run.has_missed_faults() {
+            report.doubt("No fault was injected.".to_owned());
+        }
         if let Some(first) = run.first_unanswered().filter(|_| report.validity == Validity::Unknown) {
             report.remarks.push(format!("The first unanswered request is {}", run.load().describe(first)));
         }
@@ -69,24 +78,35 @@ impl Report {
         self.findings.insert(0, Finding { what, operations: Vec::new() });
     }
 
+    /// Adds a reason why the run is not known to be valid. It does not matter if the run is invalid.
+    pub(super) fn doubt(&mut self, what: String) {
+        if self.validity != Validity::Invalid {
+            self.validity = Validity::Unknown;
+            self.findings.push(Finding { what, operations: Vec::new() });
+        }
+    }
+
     /// Requires at least one success per request type. Otherwise a program that rejects every request would
     /// be judged valid.
-    fn check_successes(&mut self, run: &Run) {
+    fn check_successes(&mut self, run: &Run, args: &TestArgs) {
         if run.trouble().is_some() || run.is_interrupted() {
             return;
         }
         for (kind, tally) in run.load().tallies() {
-            if tally.ok > 0 {
+            if tally.ok > 0 || run.load().unsupported() == Some(kind) {
                 continue;
             }
             let what = format!("None of the {} {kind} requests succeeded.", tally.asked);
             if kind != "cas" || tally.refused == 0 || tally.refused >= CAS_REFUSALS_MAX {
-                self.add(what);
-            } else if self.validity != Validity::Invalid {
-                self.validity = Validity::Unknown;
-                let what =
-                    format!("{what} With so few, this can happen by chance: raise --rate or --time-limit.");
-                self.findings.push(Finding { what, operations: Vec::new() });
+                let has_kind =
+                    |index: &usize| run.load().to_jepsen(*index).is_some_and(|it| it.call.f == *kind);
+                let last = (0..run.load().times().len()).rfind(has_kind).filter(|_| args.is_system);
+                let last = last.map(|index| format!("\n  The last was {}", run.load().describe(index)));
+                self.add(what + &last.unwrap_or_default());
+            } else {
+                self.doubt(format!(
+                    "{what} With so few, this can happen by chance: raise --rate or --time-limit."
+                ));
             }
         }
     }

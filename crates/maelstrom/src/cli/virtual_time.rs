@@ -75,6 +75,7 @@ struct Session<'a> {
     scratch: PathBuf,
     jobs: usize,
     stop: &'a Arc<AtomicBool>,
+    log: parallel::ProgressLog,
 }
 
 /// What a session tests.
@@ -99,7 +100,14 @@ impl<'a> Session<'a> {
         let _ = fs::remove_dir_all(&scratch);
         fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
         let jobs = args.stepping.jobs.or_else(|| std::thread::available_parallelism().ok());
-        Ok(Self { args, subject, scratch, jobs: jobs.map_or(1, NonZeroUsize::get), stop })
+        Ok(Self {
+            args,
+            subject,
+            scratch,
+            jobs: jobs.map_or(1, NonZeroUsize::get),
+            stop,
+            log: parallel::ProgressLog::new(),
+        })
     }
 
     fn is_stopped(&self) -> bool {
@@ -121,8 +129,11 @@ impl<'a> Session<'a> {
         if recording.validity == Validity::Invalid
             && !limit.is_zero()
             && repeated.as_ref().is_some_and(|repeated| repeated.hash == recording.hash)
-            && let Some(shrunk) = shrinking::shrink(self, recording, limit)?
+            && recording.symptom.is_some()
         {
+            let Some(shrunk) = shrinking::shrink(self, recording, limit)? else {
+                return Ok(Some(format!("No smaller failure was found in at most {} s.", limit.as_secs())));
+            };
             let summary = format!("Shrunk from {} to {}.", recording.size(), shrunk.size());
             *repeated = self.repeat(&shrunk.case)?;
             *recording = shrunk;
@@ -149,6 +160,9 @@ impl<'a> Session<'a> {
         let load = self.args.load(&settings);
         let mut run = Run::new(settings, load);
         run.select(case.selection.clone());
+        if let Subject::System(cluster) = self.subject {
+            run.make_thorough(cluster.progress_timeout());
+        }
         Ok(run)
     }
 
@@ -182,6 +196,7 @@ impl<'a> Session<'a> {
 
     fn report(&self, run: &Run, recording: &Recording) -> Report {
         let mut report = Report::of(run, self.args, super::host::processor_time());
+        recording.evidence.iter().for_each(|evidence| evidence.assign_blame(&mut report));
         if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
             // Drop findings such as too few successful requests. Shrinking causes them, and they would
             // distract from the violation.

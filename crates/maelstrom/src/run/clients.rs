@@ -95,6 +95,13 @@ impl Clients {
         }
     }
 
+    /// Lets the clients that have finished send another round of final requests.
+    pub(super) fn resume(&mut self, now: Time) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.state == State::Finished) {
+            slot.state = State::Free { from: now };
+        }
+    }
+
     pub(super) fn are_idle(&self) -> bool {
         !self.slots.iter().any(|slot| matches!(slot.state, State::Waiting { .. }))
     }

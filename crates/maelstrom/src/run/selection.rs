@@ -62,6 +62,10 @@ impl Run {
         self.numbering.as_ref().map(|numbering| numbering.happened.clone()).unwrap_or_default()
     }
 
+    pub(super) fn omits_all_faults(&self) -> bool {
+        self.numbering.as_ref().is_some_and(|numbering| numbering.selection.omits_all_faults())
+    }
+
     /// Adds a note from the host to the report.
     pub(crate) fn remark(&mut self, text: String) {
         self.remarks.insert(text);
@@ -80,7 +84,8 @@ impl Run {
             }
             self.rng = shared;
         }
-        let next = due + numbering.rng.duration(Duration::ZERO, interval * 2);
+        let gap = numbering.rng.duration(Duration::ZERO, interval * 2);
+        let next = due + self.pace(gap, &mut numbering.rng);
         self.numbering = Some(numbering);
         Some(next)
     }
@@ -104,6 +109,10 @@ impl Run {
 }
 
 impl Selection {
+    pub(crate) fn omits_all_faults(&self) -> bool {
+        self.faults.as_ref().is_some_and(|Numbers(ranges)| ranges.is_empty())
+    }
+
     pub(crate) fn keeps_fault(&self, number: u64) -> bool {
         keeps(self.faults.as_ref(), number)
     }

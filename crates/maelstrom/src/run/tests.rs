@@ -328,6 +328,7 @@ fn a_run_that_ends_before_its_first_fault_says_so() {
     let world =
         World::new(Settings { faults, nemesis_interval, ..settings(2) }, broadcast(), gossiping).finish();
     assert!(world.run.remarks().iter().any(|remark| remark.contains("before its first fault")));
+    assert!(world.run.has_missed_faults());
 }
 
 /// A register whose reads miss the latest write, if that write was the previous request.

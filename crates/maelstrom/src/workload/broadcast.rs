@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, array, field};
 use crate::checkers;
-use crate::history::{JepsenCall, Operation, Outcome, SetCall, Verdict};
+use crate::history::{JepsenCall, Operation, Outcome, SetCall, Validity, Verdict};
 use crate::message::{Body, Party, body};
 
 /// The topology that is suggested to the nodes. They are free to ignore it.
@@ -101,6 +101,20 @@ impl Workload for Sets {
 
     fn last_call(&mut self, client: Client) -> Option<SetCall> {
         (!self.have_answered.contains(&client.node)).then_some(SetCall::Read { last: true })
+    }
+
+    fn repeat_last_calls(&mut self, history: &mut [Operation<SetCall, Vec<Value>>], present: &[u32]) -> bool {
+        let verdict = self.check(history, present);
+        // A value that only some final reads have revealed is missed by the next round, unless it spreads.
+        let size = |node: &u32| {
+            history.iter().rev().find_map(|read| match &read.outcome {
+                Outcome::Ok(values) if read.node == *node => Some(values.len()),
+                _ => None,
+            })
+        };
+        let agree = present.iter().map(size).collect::<SortedSet<_>>().len() == 1;
+        self.have_answered.clear();
+        (verdict.validity != Validity::Valid || !agree) && verdict.allows_waiting("lost")
     }
 
     fn body(&self, call: &SetCall) -> Body {

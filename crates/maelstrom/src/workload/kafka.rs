@@ -1,6 +1,8 @@
 //! The `kafka` workload: clients append to one log per key, and poll several logs at a time.
 
-use std::collections::BTreeMap;
+mod durability;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::rng::Rng;
 use serde_json::{Value, json};
@@ -23,6 +25,8 @@ pub struct Kafka {
     sends: u64,
     /// The highest acknowledged or polled offset of each key.
     known: Offsets,
+    is_thorough: bool,
+    burst: Option<u64>,
 }
 
 /// One offset per key. A client's position is the next offset to poll for each of its keys.
@@ -34,6 +38,10 @@ struct FinalReader {
     polls: usize,
     /// The number of polls that moved `offsets` forward.
     advances: u64,
+    /// In the thorough variant: the number of keys whose committed offsets it has read, and the keys that it
+    /// has given up on until the next round.
+    listed: usize,
+    stalled: BTreeSet<String>,
 }
 
 impl Kafka {
@@ -42,7 +50,21 @@ impl Kafka {
         let keys: Vec<(u64, u64)> = (0..keys as u64).map(|key| (key, 0)).collect();
         let next_key = keys.len() as u64;
         let (consumers, final_readers) = (BTreeMap::new(), BTreeMap::new());
-        Self { writes_per_key, keys, next_key, consumers, final_readers, sends: 0, known: BTreeMap::new() }
+        Self {
+            writes_per_key,
+            keys,
+            next_key,
+            consumers,
+            final_readers,
+            sends: 0,
+            known: BTreeMap::new(),
+            is_thorough: false,
+            burst: None,
+        }
+    }
+
+    pub(crate) fn thorough(self, is_thorough: bool) -> Self {
+        Self { is_thorough, ..self }
     }
 
     /// Starts assigning the client a random subset of the active keys: returns the request for their
@@ -55,7 +77,7 @@ impl Kafka {
     }
 
     fn send(&mut self, rng: &mut Rng) -> KafkaCall {
-        let place = rng.index(self.keys.len());
+        let place = super::place_of(self.burst, self.keys.len(), rng);
         let (key, message) = self.keys[place];
         self.keys[place].1 += 1;
         self.sends += 1;
@@ -102,6 +124,7 @@ impl Workload for Kafka {
     fn call(&mut self, client: Client, rng: &mut Rng) -> Option<KafkaCall> {
         let offsets = self.consumers.get(&client.name);
         Some(match offsets {
+            _ if self.burst.is_some() && rng.below(2) == 0 => self.send(rng),
             None => self.assign(rng),
             Some(_) if rng.below(ASSIGN_EVERY) == 0 => self.assign(rng),
             Some(offsets) if rng.below(2) == 0 => KafkaCall::Poll { offsets: offsets.clone(), last: false },
@@ -122,11 +145,26 @@ impl Workload for Kafka {
                 *known = (*known).max(*offset);
                 None
             }
+            // A commit would hide the loss of an earlier one.
+            (KafkaCall::Poll { offsets, last: true }, KafkaAnswer::Polled { messages })
+                if self.is_thorough =>
+            {
+                let before = self.final_readers.entry(client.place).or_default().advances;
+                self.advance(client, true, messages);
+                let reader = self.final_readers.entry(client.place).or_default();
+                if reader.advances == before {
+                    reader.stalled.extend(offsets.keys().cloned());
+                }
+                None
+            }
             (KafkaCall::Poll { last, .. }, KafkaAnswer::Polled { messages }) => {
                 let offsets = self.advance(client, *last, messages);
                 (!offsets.is_empty()).then_some(KafkaCall::Commit { offsets })
             }
             (KafkaCall::ListCommitted { keys }, KafkaAnswer::Offsets(committed)) => {
+                if let Some(reader) = self.final_readers.get_mut(&client.place) {
+                    reader.listed += keys.len();
+                }
                 let former = self.consumers.remove(&client.name).unwrap_or_default();
                 // As in Maelstrom, polling resumes at the committed offset rather than after it. Many nodes
                 // return 0 if nothing was committed, so resuming after that offset would skip the first
@@ -148,10 +186,14 @@ impl Workload for Kafka {
 
     fn last_call(&mut self, client: Client) -> Option<KafkaCall> {
         let reader = self.final_readers.entry(client.place).or_default();
+        if self.is_thorough && reader.listed < self.known.len() {
+            let keys = self.known.keys().skip(reader.listed).take(LAST_KEYS).cloned().collect();
+            return Some(KafkaCall::ListCommitted { keys });
+        }
         let next = |key: &String| reader.offsets.get(key).copied().unwrap_or(0);
         // Poll only known keys, because nodes may reject a poll of a key that was never written.
-        let unread: Vec<&String> =
-            self.known.iter().filter(|(key, known)| next(key) <= **known).map(|(key, _)| key).collect();
+        let unread = self.known.iter().filter(|(key, known)| next(key) <= **known).map(|(key, _)| key);
+        let unread: Vec<&String> = unread.filter(|key| !reader.stalled.contains(*key)).collect();
         // Some nodes take a long time for each key in a poll, so poll only a few keys at a time. Different
         // clients poll different keys.
         let turn = client.place as usize + reader.polls;
@@ -165,7 +207,20 @@ impl Workload for Kafka {
     fn progress(&self) -> u64 {
         // A correct node returns at least one sent message in each poll that advances. The bound stops a node
         // that invents messages from prolonging the run forever.
-        self.final_readers.values().map(|reader| reader.advances.min(self.sends)).sum()
+        self.final_readers.values().map(|reader| reader.advances.min(self.sends) + reader.listed as u64).sum()
+    }
+
+    fn note_burst(&mut self, number: Option<u64>) {
+        self.burst = number;
+    }
+
+    fn repeat_last_calls(
+        &mut self,
+        history: &mut [Operation<KafkaCall, KafkaAnswer>],
+        present: &[u32],
+    ) -> bool {
+        self.final_readers.values_mut().for_each(|reader| reader.stalled.clear());
+        durability::find_loss(history, present).is_some() && checkers::kafka(history).allows_waiting("unseen")
     }
 
     fn body(&self, call: &KafkaCall) -> Body {
@@ -213,8 +268,14 @@ impl Workload for Kafka {
         JepsenCall::new(f, value)
     }
 
-    fn check(&self, history: &[Operation<KafkaCall, KafkaAnswer>], _present: &[u32]) -> Verdict {
-        checkers::kafka(history)
+    fn check(&self, history: &[Operation<KafkaCall, KafkaAnswer>], present: &[u32]) -> Verdict {
+        let mut verdict = checkers::kafka(history);
+        if self.is_thorough
+            && let Some((validity, finding)) = durability::find_loss(history, present)
+        {
+            verdict.add(validity, finding);
+        }
+        verdict
     }
 }
 

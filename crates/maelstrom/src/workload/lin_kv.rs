@@ -1,5 +1,7 @@
 //! The `lin-kv` workload: clients read, write and compare-and-swap registers.
 
+mod contended;
+
 use std::ops::Range;
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde_json::{Value, json};
 
+use self::contended::Contended;
 use super::{Answered, Client, Workload, field};
 use crate::checkers;
 use crate::codes::Code;
@@ -28,6 +31,8 @@ pub struct LinKv {
     writing: SortedSet<u32>,
     /// The slots of the readers that are waiting for their group's next write to complete.
     waiting: SortedSet<u32>,
+    /// Replaces the groups in the thorough variant.
+    contended: Option<Contended>,
 }
 
 impl LinKv {
@@ -43,7 +48,12 @@ impl LinKv {
             reads: 0,
             writing: SortedSet::new(),
             waiting: SortedSet::new(),
+            contended: None,
         }
+    }
+
+    pub(crate) fn thorough(self, mut rng: Option<Rng>) -> Self {
+        Self { contended: rng.as_mut().map(Contended::new), ..self }
     }
 
     /// Sets the limit on the steps of the checker's search.
@@ -94,6 +104,9 @@ impl Workload for LinKv {
     type Answer = RegisterAnswer;
 
     fn call(&mut self, client: Client, rng: &mut Rng) -> Option<RegisterCall> {
+        if let Some(contended) = &mut self.contended {
+            return Some(contended.call(client, rng));
+        }
         let is_reader = client.place % (2 * self.node_count) < self.node_count;
         if !is_reader {
             self.writing.insert(client.place);
@@ -115,14 +128,50 @@ impl Workload for LinKv {
     fn follow(
         &mut self,
         client: Client,
-        _: &RegisterCall,
-        _: &Outcome<RegisterAnswer>,
+        call: &RegisterCall,
+        outcome: &Outcome<RegisterAnswer>,
     ) -> Option<RegisterCall> {
+        if let Some(contended) = &mut self.contended {
+            return contended.follow(client, call, outcome);
+        }
         if self.writing.remove(&client.place) {
             let group = self.group(client);
             self.waiting.retain(|place| !group.contains(place));
         }
         None
+    }
+
+    fn has_last_calls(&self) -> bool {
+        self.contended.is_some()
+    }
+
+    fn last_call(&mut self, client: Client) -> Option<RegisterCall> {
+        self.contended.as_mut()?.rereads.final_read(client, 1).map(|keys| RegisterCall::Read { key: keys[0] })
+    }
+
+    fn progress(&self) -> u64 {
+        self.contended.as_ref().map_or(0, |contended| contended.rereads.progress())
+    }
+
+    fn note_fault(&mut self, has_ended: bool) {
+        self.contended.iter_mut().for_each(|contended| contended.note_fault(has_ended));
+    }
+
+    fn note_burst(&mut self, number: Option<u64>) {
+        self.contended.iter_mut().for_each(|contended| contended.burst = number);
+    }
+
+    /// A wrong reply is final, so only unanswered reads are repeated.
+    fn repeat_last_calls(
+        &mut self,
+        _: &mut [Operation<RegisterCall, RegisterAnswer>],
+        present: &[u32],
+    ) -> bool {
+        self.contended.as_ref().is_some_and(|contended| contended.rereads.unread(present).is_some())
+    }
+
+    fn unsupported(&self) -> Option<&'static str> {
+        self.contended.as_ref()?.lacks_cas().then_some("cas")
     }
 
     fn body(&self, call: &RegisterCall) -> Body {
@@ -169,8 +218,10 @@ impl Workload for LinKv {
         }
     }
 
-    fn check(&self, history: &[Operation<RegisterCall, RegisterAnswer>], _present: &[u32]) -> Verdict {
-        checkers::registers_within(history, self.search_limit)
+    fn check(&self, history: &[Operation<RegisterCall, RegisterAnswer>], present: &[u32]) -> Verdict {
+        let mut verdict = checkers::registers_within(history, self.search_limit);
+        self.contended.iter().for_each(|contended| contended.rereads.check(present, &mut verdict));
+        verdict
     }
 }
 

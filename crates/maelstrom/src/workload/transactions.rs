@@ -1,12 +1,15 @@
 //! The `txn-rw-register` and `txn-list-append` workloads: short transactions on a small set of active keys.
 
+mod durability;
+
 use ovid_agent::rng::Rng;
 use serde_json::{Value, json};
 
+use super::rereads::Rereads;
 use super::visibility::Visibility;
 use super::{Answered, Client, Workload, field};
 use crate::checkers;
-use crate::history::{JepsenCall, Model, Operation, Outcome, Step, TransactionKind, Verdict};
+use crate::history::{JepsenCall, Model, Operation, Outcome, Step, TransactionKind, Validity, Verdict};
 use crate::message::{Body, body};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +31,12 @@ pub struct Transactions {
     next_key: u64,
     search_limit: u64,
     visibility: Visibility,
+    /// Only the thorough variant has these.
+    rereads: Option<Rereads>,
+    burst: Option<u64>,
+    /// The number of requests so far, and their number when the last round of final reads began.
+    requests: usize,
+    final_reads: Option<usize>,
 }
 
 impl Transactions {
@@ -42,7 +51,15 @@ impl Transactions {
             next_key,
             search_limit: checkers::SEARCH_LIMIT,
             visibility: Visibility::default(),
+            rereads: None,
+            burst: None,
+            requests: 0,
+            final_reads: None,
         }
+    }
+
+    pub(crate) fn thorough(self, is_thorough: bool) -> Self {
+        Self { rereads: is_thorough.then(Rereads::default), ..self }
     }
 
     /// Sets the limit on the steps of the checker's search.
@@ -54,11 +71,14 @@ impl Transactions {
     fn step(&mut self, rng: &mut Rng) -> Step {
         // Keys follow an exponential distribution: each is used about half as often as the one before it.
         let place = (rng.number() | 1 << 63).trailing_zeros() as usize % self.keys.len();
+        let is_in_burst = self.burst.is_some() && rng.below(4) > 0;
+        let place = if is_in_burst { super::place_of(self.burst, self.keys.len(), rng) } else { place };
         let (key, value) = self.keys[place];
         if rng.below(2) == 0 {
             return Step::Read { key, found: Value::Null };
         }
         self.keys[place].1 += 1;
+        self.rereads.iter_mut().for_each(|rereads| rereads.note_write(key));
         if value >= self.limits.writes_per_key {
             self.keys[place] = (self.next_key, 1);
             self.next_key += 1;
@@ -67,6 +87,10 @@ impl Transactions {
             TransactionKind::Register => Step::Write { key, value },
             TransactionKind::ListAppend => Step::Append { key, value },
         }
+    }
+
+    fn steps_max(&self) -> usize {
+        usize::try_from(self.limits.steps_max).unwrap_or(usize::MAX)
     }
 }
 
@@ -78,6 +102,7 @@ impl Workload for Transactions {
         let steps = rng.between(1..=self.limits.steps_max);
         let steps: Vec<Step> = (0..steps).map(|_| self.step(rng)).collect();
         self.visibility.note_request(client, &steps);
+        self.requests += 1;
         Some(steps)
     }
 
@@ -90,15 +115,53 @@ impl Workload for Transactions {
         if let Outcome::Ok(steps) = outcome {
             self.visibility.note_reply(client, steps);
         }
-        None
+        let (is_ok, count) = (matches!(outcome, Outcome::Ok(_)), self.steps_max());
+        let keys = self.rereads.as_mut()?.follow(client, is_ok, count)?;
+        self.requests += 1;
+        Some(reads(keys))
     }
 
     fn has_last_calls(&self) -> bool {
-        self.visibility.is_in_doubt()
+        self.rereads.is_some() || self.visibility.is_in_doubt()
     }
 
     fn last_call(&mut self, client: Client) -> Option<Vec<Step>> {
-        self.visibility.final_read(client, self.limits.steps_max)
+        self.final_reads.get_or_insert(self.requests);
+        let count = self.steps_max();
+        let keys = self.rereads.as_mut().and_then(|rereads| rereads.final_read(client, count));
+        let steps = keys.map(reads).or_else(|| self.visibility.final_read(client, self.limits.steps_max))?;
+        self.requests += 1;
+        Some(steps)
+    }
+
+    fn progress(&self) -> u64 {
+        self.rereads.as_ref().map_or(0, Rereads::progress)
+    }
+
+    fn note_fault(&mut self, has_ended: bool) {
+        self.rereads.iter_mut().filter(|_| has_ended).for_each(Rereads::note_end_of_fault);
+    }
+
+    fn note_burst(&mut self, number: Option<u64>) {
+        self.burst = number;
+    }
+
+    fn repeat_last_calls(
+        &mut self,
+        history: &mut [Operation<Vec<Step>, Vec<Step>>],
+        present: &[u32],
+    ) -> bool {
+        let Some(rereads) = &mut self.rereads else { return false };
+        let is_behind = rereads.unread(present).is_some()
+            || self.visibility.is_in_doubt()
+            || self.final_reads.is_some_and(|first| durability::find_loss(history, first).is_some());
+        let check = || checkers::transactions_within(history, self.model, self.kind, self.search_limit);
+        if !is_behind || check().validity == Validity::Invalid {
+            return false;
+        }
+        rereads.restart_final_reads();
+        self.final_reads = None;
+        true
     }
 
     fn body(&self, call: &Vec<Step>) -> Body {
@@ -126,11 +189,21 @@ impl Workload for Transactions {
         JepsenCall::new("txn", answer.unwrap_or(call).iter().map(written).collect())
     }
 
-    fn check(&self, history: &[Operation<Vec<Step>, Vec<Step>>], _present: &[u32]) -> Verdict {
+    fn check(&self, history: &[Operation<Vec<Step>, Vec<Step>>], present: &[u32]) -> Verdict {
         let mut verdict = checkers::transactions_within(history, self.model, self.kind, self.search_limit);
+        if let Some(rereads) = &self.rereads {
+            if let Some(loss) = self.final_reads.and_then(|first| durability::find_loss(history, first)) {
+                verdict.add(Validity::Invalid, loss);
+            }
+            rereads.check(present, &mut verdict);
+        }
         self.visibility.check(history, &mut verdict);
         verdict
     }
+}
+
+fn reads(keys: Vec<u64>) -> Vec<Step> {
+    keys.into_iter().map(|key| Step::Read { key, found: Value::Null }).collect()
 }
 
 fn written(step: &Step) -> Value {

@@ -87,7 +87,7 @@ pub(super) fn record(
         (notice.clone(), format!("n{}{others} {notice}.", nodes.first().copied().unwrap_or_default()))
     });
     let notes = notes.collect();
-    Ok(Recording::new(case, host.tape, notes, folder.to_owned(), &run, session.args))
+    Ok(Recording::new(case, host.tape, notes, None, folder.to_owned(), &run, session.args))
 }
 
 impl Host<'_> {

@@ -10,6 +10,35 @@ use ovid_agent::time::Time;
 use super::recording::Recording;
 use super::{Case, Session, Subject, host};
 
+/// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
+pub(super) struct ProgressLog {
+    next: Mutex<Instant>,
+}
+
+impl ProgressLog {
+    pub(super) fn new() -> Self {
+        Self { next: Mutex::new(real_now() + LOG_INTERVAL) }
+    }
+
+    /// Writes a line about a run that is at the virtual time `now`, unless the last line is recent.
+    fn write(&self, bar: &ProgressBar, seed: u64, now: Time, began: Instant) {
+        let (mut next, real) = (self.next.lock().unwrap_or_else(PoisonError::into_inner), real_now());
+        if real < *next {
+            return;
+        }
+        *next = real + LOG_INTERVAL;
+        let (reached, took) = (now.since(Time::ZERO), real - began);
+        let is_slow = took >= LOG_INTERVAL && reached * 4 < took;
+        let why = if is_slow { ". Computing, and waiting in loops, are slow in virtual time" } else { "" };
+        crate::cli::process::show(&format!(
+            "{}: seed {seed} is at {:.1} virtual seconds after {} s{why}",
+            bar.message(),
+            reached.as_secs_f64(),
+            took.as_secs()
+        ));
+    }
+}
+
 impl Session<'_> {
     /// Runs the cases `0..count`, and returns the first one that satisfies `is_wanted`. At `deadline`, the
     /// unfinished runs are abandoned.
@@ -91,15 +120,22 @@ impl Session<'_> {
         static FOLDERS: AtomicU64 = AtomicU64::new(0);
         let folder = self.scratch.join(FOLDERS.fetch_add(1, Ordering::Relaxed).to_string());
         let (length_s, mut shown_s) = (case.time_limit_s, 0);
-        let goes_on = |now: Time| {
-            let seconds = now.since(Time::ZERO).as_secs().min(length_s);
+        let (seed, began) = (case.seed, real_now());
+        // `loaded` counts from the start of the load.
+        let mut goes_on = |now: Time, loaded: Duration| {
+            let seconds = loaded.as_secs().min(length_s);
+            if self.args.is_system && bar.is_hidden() {
+                self.log.write(bar, seed, now, began);
+            }
             if seconds > shown_s {
                 bar.inc(seconds - std::mem::replace(&mut shown_s, seconds));
             }
             !self.is_stopped() && is_needed()
         };
         let recording = match &self.subject {
-            Subject::Nodes(program) => host::record(self, program, case, &folder, goes_on),
+            Subject::Nodes(program) => {
+                host::record(self, program, case, &folder, |now| goes_on(now, now.since(Time::ZERO)))
+            }
             Subject::System(cluster) => cluster.record(self, case, &folder, goes_on),
         };
         bar.inc(length_s - shown_s);
@@ -122,7 +158,13 @@ pub(super) fn progress_bar(task: &'static str, runs: usize, time_limit_s: u64) -
     bar
 }
 
-#[expect(clippy::disallowed_methods, reason = "shrinking is limited in real time")]
 pub(super) fn is_past(deadline: Option<Instant>) -> bool {
-    deadline.is_some_and(|deadline| deadline <= Instant::now())
+    deadline.is_some_and(|deadline| deadline <= real_now())
 }
+
+#[expect(clippy::disallowed_methods, reason = "progress and the limit on shrinking are in real time")]
+pub(super) fn real_now() -> Instant {
+    Instant::now()
+}
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -14,6 +14,7 @@ use ovid_trace::{Event, Trace, What};
 use serde_json::{Value, json};
 
 use super::Case;
+use super::system::Evidence;
 use crate::cli::args::TestArgs;
 use crate::cli::host::Observer as _;
 use crate::cli::process::{last_lines, show};
@@ -39,7 +40,9 @@ pub(super) struct Recording {
     pub(super) symptom: Option<Symptom>,
     pub(super) happened: Happened,
     /// The start times of the operations that the first finding names.
-    pub(super) evidence: Vec<Time>,
+    pub(super) witnesses: Vec<Time>,
+    /// `None` unless the run tests a system.
+    pub(super) evidence: Option<Evidence>,
 }
 
 /// The kind of failure that shrinking must preserve. Other failures, such as too few successful requests, are
@@ -81,6 +84,10 @@ pub(super) enum Entry {
     Abandoned(Option<String>),
     /// An observation of a host that injects its own faults.
     Observed(String),
+    /// One of that host's faults has begun or ended.
+    Fault {
+        has_ended: bool,
+    },
     /// That host has ended its faults.
     Healed,
     /// That host has seen enough requests.
@@ -96,6 +103,7 @@ impl Entry {
             }
             Self::Exit { node, ref how } => return run.handle(now, Input::Ended { node, how: how.clone() }),
             Self::Recovered => return run.end_load(now),
+            Self::Fault { has_ended } => run.note_fault(has_ended),
             Self::Healed => run.lift_selection(),
             Self::Line { .. } | Self::Log { .. } | Self::Observed(_) => {}
             Self::Failed(ref what) => run.fail(what.clone()),
@@ -119,7 +127,12 @@ impl Entry {
             Self::Log { node, line } => Some((*node, "err", line)),
             Self::Exit { node, how } => Some((*node, "end", how.as_bytes())),
             Self::Observed(text) => Some((0, HOST, text.as_bytes())),
-            Self::Timeout | Self::Failed(_) | Self::Abandoned(_) | Self::Healed | Self::Recovered => None,
+            Self::Timeout
+            | Self::Failed(_)
+            | Self::Abandoned(_)
+            | Self::Fault { .. }
+            | Self::Healed
+            | Self::Recovered => None,
         }
     }
 }
@@ -145,6 +158,7 @@ impl Recording {
         case: Case,
         tape: Tape,
         notes: Vec<(Notice, String)>,
+        evidence: Option<Evidence>,
         folder: PathBuf,
         run: &Run,
         args: &TestArgs,
@@ -156,7 +170,9 @@ impl Recording {
             digest.bytes(stream.as_bytes());
             digest.bytes(text);
         }
-        let Report { validity, findings, .. } = Report::of(run, args, Duration::ZERO);
+        let mut report = Report::of(run, args, Duration::ZERO);
+        evidence.iter().for_each(|evidence| evidence.assign_blame(&mut report));
+        let Report { validity, findings, .. } = report;
         let finding = findings.iter().find(|finding| !finding.operations.is_empty());
         let times = run.load().times();
         let operations = finding.iter().flat_map(|finding| &finding.operations);
@@ -173,9 +189,10 @@ impl Recording {
             hash: digest.value(),
             is_complete: !run.is_interrupted(),
             validity,
-            symptom: symptom.filter(|_| validity == Validity::Invalid),
+            symptom: symptom.filter(|_| validity == Validity::Invalid && !run.is_interrupted()),
             happened: run.happened(),
-            evidence: operations.filter_map(|&operation| Some(times.get(operation)?.begun)).collect(),
+            evidence,
+            witnesses: operations.filter_map(|&operation| Some(times.get(operation)?.begun)).collect(),
         }
     }
 

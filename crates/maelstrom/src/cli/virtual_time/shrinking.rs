@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 
-use super::parallel::{is_past, progress_bar};
+use super::parallel::{is_past, progress_bar, real_now};
 use super::recording::Recording;
 use super::{Case, Session};
 use crate::run::Numbers;
@@ -29,11 +29,7 @@ pub(super) fn shrink(
     original: &Recording,
     limit: Duration,
 ) -> anyhow::Result<Option<Recording>> {
-    if original.symptom.is_none() {
-        return Ok(None);
-    }
-    #[expect(clippy::disallowed_methods, reason = "shrinking is limited in real time")]
-    let deadline = Instant::now().checked_add(limit);
+    let deadline = real_now().checked_add(limit);
     let bar = progress_bar("shrinking", 0, 0);
     let mut search = Search { session, original, shrunk: None, deadline, bar, error: None };
     search.end_after_evidence();
@@ -82,14 +78,14 @@ impl Search<'_> {
     /// The indexes in `Happened::requests` of the requests in the checker's finding. Final reads are not in
     /// that list.
     fn evidence(&self) -> SortedSet<usize> {
-        let Recording { happened, evidence, .. } = self.best();
+        let Recording { happened, witnesses, .. } = self.best();
         // Match times approximately: the history shifts timestamps by a few nanoseconds to keep them
         // distinct.
         let place = |&begun: &Time| {
             let place = happened.requests.partition_point(|&(_, at)| at <= begun).checked_sub(1)?;
             (begun.since(happened.requests[place].1) < Duration::from_micros(1)).then_some(place)
         };
-        evidence.iter().filter_map(place).collect()
+        witnesses.iter().filter_map(place).collect()
     }
 
     /// Tries to end the run soon after the last request in the finding, or else after the last request or

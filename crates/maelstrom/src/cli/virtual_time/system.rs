@@ -3,9 +3,10 @@
 //! The user's clients are the nodes of an ordinary Maelstrom run, so seeds, shrinking and checkers are those
 //! of the parent module. Only the [`host`] differs: it plans the [`faults`], and leaves processes and network
 //! to the labs' master (`master/cluster.py`), which has the relay. [`results`] and [`reports`] present the
-//! outcome.
+//! outcome, with its [`evidence`].
 
 mod document;
+mod evidence;
 mod faults;
 mod file;
 mod folder;
@@ -25,6 +26,7 @@ use anyhow::ensure;
 use clap::Args;
 use ovid_agent::sorted::SortedMap;
 
+pub(super) use self::evidence::Evidence;
 use self::file::System;
 pub(super) use self::host::Cluster;
 use self::reports::{Outcome, Summary};
@@ -130,17 +132,19 @@ fn run(args: &SystemArgs, driver: impl FnOnce() -> anyhow::Result<Command>) -> a
         let repeated = if is_repeated { session.repeat(&recording.case)? } else { None };
         (summaries, recording, repeated)
     };
-    let mut outcome = Outcome { summaries, shown: None };
+    let mut kinds: Vec<_> = system.servers.iter().flat_map(|server| server.faults.clone()).collect();
+    kinds.retain(|_| !recording.case.selection.omits_all_faults());
+    let mut outcome = Outcome::new(summaries, kinds.into_iter().collect());
     if args.seed_count() == 1 || recording.validity != Validity::Valid {
         let shrunk = session.shrink(&mut recording, &mut repeated)?;
-        outcome.shown =
-            Some(results::write(args, &session, &cluster, &recording, repeated.as_ref(), shrunk)?);
+        let runs = (&recording, repeated.as_ref());
+        outcome.shown = Some(results::write(args, &session, &cluster, runs, shrunk, &outcome.gaps())?);
     }
     outcome.publish(args)?;
-    Ok(recording.validity)
+    Ok(outcome.validity())
 }
 
-/// Runs the seeds up to the first that is not valid. Returns their summaries, and the last of these runs.
+/// Runs the seeds up to the first that does not pass its checks. Returns their summaries, and the last of these runs.
 fn search(
     session: &Session<'_>,
     count: usize,
@@ -154,7 +158,7 @@ fn search(
         // The log of a CI job has no progress bar.
         if bar.is_hidden() && run.validity == Validity::Valid {
             crate::cli::process::show(&format!(
-                "seed {} is valid ({} of {count})",
+                "seed {} shows no violation ({} of {count})",
                 run.case.seed,
                 summaries.len()
             ));
@@ -200,3 +204,6 @@ impl FromStr for Shard {
             .ok_or("expected K/N with K from 1 to N, such as 2/4")
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -18,7 +18,7 @@ use super::file::System;
 use crate::nemesis;
 use crate::network::Cut;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Kind {
     Partition,
@@ -47,6 +47,9 @@ pub(super) struct Fault {
     amounts_ms: Vec<i64>,
     /// A crash waits until its first server has sent messages or used its disk this many times.
     after: u64,
+    /// If set, only uses of the disk count, and the crash follows this much later. It then falls between the
+    /// steps of rare work, such as taking a snapshot.
+    after_disk_us: Option<u64>,
     pub(super) text: String,
 }
 
@@ -123,6 +126,7 @@ impl Fault {
             cuts,
             amounts_ms,
             after: rng.below(AFTER_MAX),
+            after_disk_us: (rng.below(3) == 0).then(|| 1 << rng.between(8..=15)),
             text,
         }
     }
@@ -176,7 +180,7 @@ pub(super) fn micros(duration: Duration) -> u64 {
 }
 
 /// The number of a client's host is this plus the id of its server.
-const CLIENT_HOSTS: u32 = 100;
+pub(super) const CLIENT_HOSTS: u32 = 100;
 const AFTER_MAX: u64 = 12;
 
 #[cfg(test)]

@@ -234,11 +234,15 @@ fn address(id: u32) -> String {
 
 /// Turns the keys of the workload into flags, and has the command that owns them check each.
 fn flags(top: &Table<'_>, clients: &[String]) -> Result<Vec<String>, Mistake> {
-    top.require("workload", "workload = \"lin-kv\"")?;
+    let workload = top.require("workload", "workload = \"lin-kv\"")?;
     top.get("time-limit").map(|item| item.integer(1..=SECONDS_MAX)).transpose()?;
     top.get("recovery").map(|item| item.integer(0..=SECONDS_MAX)).transpose()?;
     let mut flags = vec![format!("--nodes={}", clients.join(","))];
-    flags.extend(["--time-limit=20", "--rate=10", "--recovery=5"].map(str::to_owned));
+    flags.extend(["--time-limit=20", "--rate=10"].map(str::to_owned));
+    // A linearizable store has nothing left to converge once it serves requests again.
+    flags.push(format!("--recovery={}", if workload.word()? == "lin-kv" { 1 } else { 5 }));
+    // Requests can race only if each client has several at a time.
+    flags.push(format!("--concurrency={}", (3 * clients.len()).max(4)));
     for item in WORKLOAD_KEYS.iter().filter_map(|key| top.get(key)) {
         flags.push(format!("--{}={}", item.key, item.word()?));
         let checked = workload_args(flags.iter().map(OsString::from)).and_then(|args| {

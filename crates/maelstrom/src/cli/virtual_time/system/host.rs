@@ -10,6 +10,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
+use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_stepper::Notice;
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 
 use super::super::recording::{Entry, Recording, Tape};
 use super::super::{Case, Session};
+use super::evidence::{Evidence, Traffic};
 use super::faults::{self, Fault, Kind, micros};
 use super::file::System;
 use crate::cli::process::last_lines;
@@ -43,6 +45,10 @@ struct Host<'a> {
     unready: Option<String>,
     tape: Tape,
     notes: Vec<(Notice, String)>,
+    /// The numbers of the faults that have hit a running server.
+    hits: SortedSet<u64>,
+    /// See [`Evidence::count_traffic`].
+    marks: Vec<Traffic>,
     /// The actions for the driver's next turn.
     actions: Vec<Value>,
 }
@@ -54,6 +60,7 @@ enum Stage {
     Faults { until: Time },
     Recovering { since: Time, until: Time },
     Finishing,
+    FinalReads,
 }
 
 struct Driver {
@@ -82,6 +89,15 @@ enum Event {
     },
     Observed {
         text: String,
+    },
+    Fault {
+        number: u64,
+        is_hit: bool,
+        text: String,
+    },
+    FaultEnded,
+    Traffic {
+        links: Traffic,
     },
     Failed {
         text: String,
@@ -119,14 +135,14 @@ impl<'a> Cluster<'a> {
         Ok(command)
     }
 
-    /// Runs a case in `folder`. The callback `goes_on` gets the time since the start of the load, and can
-    /// abandon the run.
+    /// Runs a case in `folder`. The callback `goes_on` gets the time, and the time since the start of the
+    /// load, and can abandon the run.
     pub(in crate::cli::virtual_time) fn record(
         &self,
         session: &Session<'_>,
         case: Case,
         folder: &Path,
-        mut goes_on: impl FnMut(Time) -> bool,
+        mut goes_on: impl FnMut(Time, Duration) -> bool,
     ) -> anyhow::Result<Recording> {
         let time_limit = Duration::from_secs(case.time_limit_s);
         let mut faults = faults::plan(self.system, case.seed, time_limit);
@@ -143,6 +159,8 @@ impl<'a> Cluster<'a> {
             unready: Some("the readiness check has not ended".to_owned()),
             tape: Tape::default(),
             notes: Vec::new(),
+            hits: SortedSet::new(),
+            marks: Vec::new(),
             actions: Vec::new(),
         };
         let skews: Vec<_> = host.faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).collect();
@@ -153,16 +171,18 @@ impl<'a> Cluster<'a> {
         while host.run.phase() != Phase::Over {
             if host.tape.is_full() {
                 host.apply(Entry::Abandoned(Some("The clients wrote more than 512 MiB.".to_owned())));
-            } else if goes_on(Time::ZERO + host.now.since(host.began.unwrap_or(host.now))) {
+            } else if goes_on(host.now, host.now.since(host.began.unwrap_or(host.now))) {
                 host.turn()?;
             } else {
                 host.apply(Entry::Abandoned(None));
             }
         }
-        host.actions = vec![json!({"action": "finish"})];
+        host.actions = vec![json!({"action": "count"}), json!({"action": "finish"})];
         host.exchange(host.now)?;
+        let evidence = Some(host.evidence());
         let Host { tape, notes, run, faults, began, now, .. } = host;
-        let mut recording = Recording::new(case, tape, notes, folder.to_owned(), &run, session.args);
+        let mut recording =
+            Recording::new(case, tape, notes, evidence, folder.to_owned(), &run, session.args);
         // Without requests and faults there is nothing to shrink.
         recording.symptom = recording.symptom.take().filter(|_| began.is_some());
         recording.began = began.unwrap_or(now);
@@ -177,13 +197,14 @@ impl Host<'_> {
         let (stage_end, timeout) = match self.stage {
             Stage::StartingServers => (None, None),
             Stage::Faults { until } | Stage::Recovering { until, .. } => (Some(until), self.run.deadline()),
-            Stage::StartingClients | Stage::Finishing => (None, self.run.deadline()),
+            Stage::StartingClients | Stage::Finishing | Stage::FinalReads => (None, self.run.deadline()),
         };
         let until = [stage_end, timeout].into_iter().flatten().fold(self.now + TURN_MAX, Time::min);
         self.exchange(until)?;
         let next = match (self.stage, self.run.phase()) {
             (_, Phase::Over) => return Ok(()),
             (Stage::StartingClients, Phase::Loading { .. }) => {
+                self.actions.push(json!({"action": "count"}));
                 let limit_us = micros(self.time_limit);
                 self.actions.push(json!({"action": "inject", "faults": self.faults, "limit_us": limit_us}));
                 self.began = Some(self.now);
@@ -198,7 +219,11 @@ impl Host<'_> {
             }
             (Stage::Recovering { since, until }, _) => {
                 // A run would be inconclusive until each type of request has succeeded.
-                let has_all_types = self.run.load().tallies().values().all(|tally| tally.ok > 0);
+                let load = self.run.load();
+                let has_all_types = load
+                    .tallies()
+                    .iter()
+                    .all(|(kind, tally)| tally.ok > 0 || load.unsupported() == Some(kind));
                 let unready = || self.unready.as_ref().map(|why| format!("No progress after healing: {why}"));
                 match self.lack_of_progress(since).or_else(unready) {
                     None if has_all_types || until <= self.now => self.apply(Entry::Recovered),
@@ -206,6 +231,10 @@ impl Host<'_> {
                     _ => return Ok(()),
                 }
                 Stage::Finishing
+            }
+            (Stage::Finishing, Phase::Last { .. }) => {
+                self.actions.push(json!({"action": "count"}));
+                Stage::FinalReads
             }
             (stage, _) => stage,
         };
@@ -219,11 +248,12 @@ impl Host<'_> {
         self.driver.send(&json!({"actions": actions, "until_us": until.as_nanos().div_ceil(1000)}))?;
         let Reply { now_us, events } = self.driver.receive()?;
         let now = Time::from_nanos(now_us * 1000);
-        // The last step may have run past the deadline. Dating a request earlier than it was sent is safe.
-        if let Some(due) =
-            self.run.deadline().filter(|&due| due <= now && self.stage != Stage::StartingServers)
+        // The last step may have run past several deadlines. Dating a request earlier than it was sent is safe.
+        let mut last = None;
+        while let Some(due) = self.run.deadline().filter(|&due| last < Some(due) && due <= now)
+            && self.stage != Stage::StartingServers
         {
-            self.now = self.now.max(due);
+            (self.now, last) = (self.now.max(due), Some(due));
             self.apply(Entry::Timeout);
         }
         self.now = self.now.max(now);
@@ -237,6 +267,13 @@ impl Host<'_> {
                 }
                 Event::Line { node, text } => self.apply(Entry::Line { node, line: text.into_bytes() }),
                 Event::Observed { text } => self.apply(Entry::Observed(text)),
+                Event::Fault { number, is_hit, text } => {
+                    self.hits.extend(is_hit.then_some(number));
+                    self.apply(Entry::Observed(format!("fault {number}: {text}")));
+                    self.apply(Entry::Fault { has_ended: false });
+                }
+                Event::FaultEnded => self.apply(Entry::Fault { has_ended: true }),
+                Event::Traffic { links } => self.marks.push(links),
                 Event::Failed { text } => self.apply(Entry::Failed(text)),
                 Event::Abandoned { text } => self.apply(Entry::Abandoned(Some(text))),
                 Event::Refused { text } => self.notes.push((Notice::Refused(String::new()), text)),
@@ -258,6 +295,24 @@ impl Host<'_> {
             });
         }
         self.tape.push(self.now, entry);
+    }
+
+    fn evidence(&self) -> Evidence {
+        let mut evidence = Evidence { has_started: self.began.is_some(), ..Evidence::default() };
+        evidence.count_traffic(&self.run.present(), &self.marks);
+        for fault in self.faults.iter().filter(|fault| self.hits.contains(&fault.number)) {
+            *evidence.faults_hit.entry(fault.kind).or_default() += 1;
+        }
+        if let Some(reads) = self.run.final_reads() {
+            (evidence.final_rounds, evidence.final_seconds) = (reads.rounds, reads.took.as_secs_f64());
+        }
+        let refusals = self.notes.iter().filter(|(notice, _)| matches!(notice, Notice::Refused(_)));
+        let refusals: SortedSet<_> = refusals.map(|(_, text)| text.clone()).collect();
+        evidence.refusals = refusals.into_iter().collect();
+        evidence.notes.clone_from(&evidence.refusals);
+        let unsupported = |kind| format!("The system does not support {kind}, so that was not tested.");
+        evidence.notes.extend(self.run.load().unsupported().map(unsupported));
+        evidence
     }
 
     /// A system has recovered when a request that was sent since healing has succeeded at every client, and

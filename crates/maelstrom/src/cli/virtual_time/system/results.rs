@@ -13,12 +13,14 @@ use serde::Serialize;
 use super::super::command::quoted;
 use super::super::recording::Recording;
 use super::super::{Case, Session, repeatability};
+use super::evidence::Gap;
 use super::{Cluster, SystemArgs};
 use crate::cli::host::Observer as _;
 use crate::cli::report::{Report, plural, total};
 use crate::cli::store::Store;
 use crate::history::Validity;
-use crate::run::Run;
+use crate::run::{FinalReads, Run};
+use crate::workload::Tally;
 
 /// The run that is shown: the failure, or the only seed.
 #[derive(Serialize)]
@@ -35,14 +37,14 @@ pub(super) struct Shown {
     pub(super) text: String,
 }
 
-/// `shrunk` describes the effect of shrinking.
+/// `shrunk` describes the effect of shrinking, and `gaps` are those of all seeds.
 pub(super) fn write(
     args: &SystemArgs,
     session: &Session<'_>,
     cluster: &Cluster<'_>,
-    recording: &Recording,
-    repeated: Option<&Recording>,
+    (recording, repeated): (&Recording, Option<&Recording>),
     shrunk: Option<String>,
+    gaps: &[&Gap],
 ) -> anyhow::Result<Shown> {
     let mut run = session.new_run(&recording.case, false)?;
     let describe = |(at, text): (Time, &str)| {
@@ -50,6 +52,9 @@ pub(super) fn write(
     };
     let faults: Vec<_> = recording.replay(&mut run).into_iter().filter_map(describe).collect();
     let mut report = session.report(&run, recording);
+    if report.validity == Validity::Valid {
+        gaps.iter().for_each(|gap| report.doubt(gap.to_string()));
+    }
     let servers = plural(cluster.system.servers.len(), "server");
     report.title = format!("{} on {servers} of {}", session.args.workload_name(), args.file.display());
     // The run names a client after its server.
@@ -82,13 +87,9 @@ pub(super) fn write(
         .with_context(|| format!("cannot write {}", page.display()))?;
 
     lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
-    let tally = total(&run);
-    lines.push(format!(
-        "\n{} of {} requests succeeded in {:.1} virtual seconds.",
-        tally.ok,
-        tally.asked,
-        recording.seconds()
-    ));
+    let (Tally { ok, asked, .. }, seconds) = (total(&run), recording.seconds());
+    lines.push(format!("\n{ok} of {asked} requests succeeded in {seconds:.1} virtual seconds."));
+    lines.extend(run.final_reads().and_then(|reads| describe_final_reads(reads, report.validity)));
     lines.extend(shrunk);
     lines.push(format!("Messages and logs: {}", page.display()));
     if recording.is_complete {
@@ -104,6 +105,17 @@ pub(super) fn write(
         results,
         text: lines.join("\n"),
     })
+}
+
+fn describe_final_reads(reads: FinalReads, validity: Validity) -> Option<String> {
+    let FinalReads { rounds, took, is_at_limit, .. } = reads;
+    let time = format!("{:.2} s and {}", took.as_secs_f64(), plural(rounds as usize, "round"));
+    match validity {
+        Validity::Valid => Some(format!("The final reads passed after {time}.")),
+        _ => is_at_limit.then(|| {
+            format!("The final reads still failed after {time}. To wait longer, raise `progress-timeout`.")
+        }),
+    }
 }
 
 /// Moves the trace, the logs and the servers' files of the run in `folder` to `results`. Returns the trace.

@@ -218,8 +218,8 @@ pub enum Error {
     Unavailable(String),
     /// The program could not be executed, for the given reason.
     Start(String),
-    /// A thread used this much CPU time without a call that lets time pass or another thread run.
-    Spins(Duration),
+    /// The described thread used this much CPU time without a call that lets time pass or another thread run.
+    Spins(String, Duration),
     /// A thread is blocked in the named system call, which the stepper cannot wait for.
     Blocked(String),
     /// [`Program::cancel`] was set.
@@ -233,10 +233,11 @@ impl fmt::Display for Error {
         match self {
             Self::Unavailable(why) => write!(f, "virtual time is not available here: {why}"),
             Self::Start(why) => f.write_str(why),
-            Self::Spins(limit) => write!(
+            Self::Spins(thread, limit) => write!(
                 f,
-                "a thread spins: it used {} s of CPU time without sleeping, waiting or reading a clock, so \
-                 no other thread could run. Wait with a lock, a queue or a sleep instead of an empty loop",
+                "a thread spins: {thread} used {} s of CPU time without sleeping, waiting or reading a \
+                 clock, so no other thread could run. Wait with a lock, a queue or a sleep instead of an \
+                 empty loop",
                 limit.as_secs_f64()
             ),
             Self::Blocked(call) => {

@@ -188,7 +188,13 @@ fn calls_that_virtual_time_does_not_cover_are_named() {
 #[test]
 fn a_thread_that_never_stops_is_reported() {
     let limit = Duration::from_secs(1);
-    for (case, error) in [("spins", Error::Spins(limit)), ("blocks", Error::Blocked("openat".to_owned()))] {
+    let [interpreter, ..] = require!(python("spins"));
+    let name = interpreter.rsplit('/').next().unwrap();
+    for (case, error) in [
+        ("spins", Error::Spins(format!("the main thread of `{name}`"), limit)),
+        ("thread_spins", Error::Spins(format!("thread 2 of `{name}` (counted by age)"), limit)),
+        ("blocks", Error::Blocked("openat".to_owned())),
+    ] {
         let folder = tempfile::tempdir().unwrap();
         let mut program = program(&require!(python(case)), folder.path(), 1);
         program.stall_limit = limit;

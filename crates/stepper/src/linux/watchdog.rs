@@ -109,7 +109,7 @@ impl Stall {
         let cpu_time = Duration::from_millis(10 * (ticks(11)? + ticks(12)?));
         self.busy = cpu_time.saturating_sub(*self.cpu_time_at_start.get_or_insert(cpu_time));
         if self.busy >= limit {
-            return Some(Error::Spins(limit));
+            return Some(Error::Spins(describe(tracee), limit));
         }
         self.asleep = if fields[0] == "S" { self.asleep + CHECK_EVERY } else { Duration::ZERO };
         if self.asleep < limit {
@@ -117,6 +117,22 @@ impl Stall {
         }
         let number = tracee.proc_file("syscall").split(' ').next().and_then(|number| number.parse().ok());
         Some(Error::Blocked(number.map_or_else(|| "that it made last".to_owned(), filter::name)))
+    }
+}
+
+/// Names a thread as the program's author would. Some runtimes, such as Java's, give each thread a name.
+fn describe(thread: Tracee) -> String {
+    let process = thread.status().id("Tgid:").map_or(thread, Tracee);
+    let [name, program] = [thread, process].map(|it| it.proc_file(&format!("task/{}/comm", it.0)));
+    let (name, program) = (name.trim_end(), program.trim_end());
+    // The kernel lists the threads in the order of their creation.
+    let mut threads = std::fs::read_dir(process.proc_path("task")).into_iter().flatten().flatten();
+    match threads.position(|entry| entry.file_name() == *thread.0.to_string()) {
+        _ if thread == process => format!("the main thread of `{program}`"),
+        // Java's launcher runs `main` in the first thread that it starts.
+        Some(1) if program == "java" => "the main thread of `java`".to_owned(),
+        Some(older) if name == program => format!("thread {} of `{program}` (counted by age)", older + 1),
+        _ => format!("the thread `{name}` of `{program}`"),
     }
 }
 

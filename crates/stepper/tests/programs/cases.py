@@ -227,6 +227,10 @@ def spins():
         pass
 
 
+def thread_spins():
+    threading.Thread(target=spins).start()
+
+
 def blocks():
     os.mkfifo("fifo")
     os.open("fifo", os.O_RDONLY)

@@ -17,6 +17,7 @@ import time
 import traceback
 from collections.abc import Callable
 
+from ovid_grader.judge.checks import DECISIONS, Check
 from ovid_grader.judge.findings import (
     INTERRUPTED,
     NO_RELAY,
@@ -38,7 +39,7 @@ from ovid_grader.commands import options as command_line
 from ovid_grader.commands.class_run import ClassRun
 from ovid_grader.commands.options import PROGRAM
 from ovid_grader.intake import given_submission
-from ovid_grader.judge import confined_model, failures, run_folder
+from ovid_grader.judge import confined_model, failures, replay_file, run_folder, runtimes
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.run import CORRECT, NOT_RUN, TESTERS, WRONG, Result, Runner
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
@@ -81,6 +82,7 @@ class Grading:
         self.results: dict[str, Result] = {}
         self.left_out: list[Result] = []
         self.printed = 0
+        self.replay = replay_file.read(self.options.replay) if self.options.replay else None
         self.runs: run_folder.RunFolder | None = None
         self.aliases: dict[str, str] = {}  # for hidden tests, if students may see this run's output
         self.files = report_files.ReportFiles([])
@@ -102,6 +104,9 @@ class Grading:
         if options.check:
             return self._check(every_case)
         self.cases = select([case for case in every_case if case.name.startswith(lab.part)], options.pattern)
+        if self.replay:
+            self.replay.apply(options)
+            self.cases = [self.replay.case([self.choice.name(), lab.name()], every_case)]
         if not options.list and options.export is None:
             for note in (self.choice.describe(), *self.choice.notes):
                 self.progress.note(note)
@@ -346,6 +351,15 @@ class Grading:
             text += f". {len(names)} tests inject faults and cannot run; --no-relay leaves them out"
         return [Finding(NO_RELAY, text)]
 
+    def _unavailable_checks(self, separation: isolation.Isolation) -> dict[Check, str]:
+        """The checks that this machine lacks although the options ask for them, with the reasons."""
+        found = {}
+        if self.lab.traits.uses_relay and separation.why_no_relay:
+            found[Check.RELAY] = separation.why_no_relay
+        if separation.why_no_virtual_time and not self.options.real_time:
+            found[Check.VIRTUAL_TIME] = found[Check.SEARCH] = separation.why_no_virtual_time
+        return found
+
     def _keep_identity_where_needed(self, separation: isolation.Isolation) -> None:
         """This checkout's own servers are trusted, and may stand where nobody else can reach them."""
         if not isolation.readable_by_others(CHECKOUT):
@@ -363,6 +377,10 @@ class Grading:
             return BUILD_FAILED
         for note in submission.notes:
             self.progress.note(note)
+        if not submission.isolation.why_no_virtual_time:
+            runtimes.fix_path(submission)
+        if any(kind == "json" for kind, _ in self.files.wanted) and not self.lab.owns(submission.folder):
+            summary.conditions = {"sandbox": submission.isolation.mode, **runtimes.describe(submission)}
         settings = Settings(
             command_line.limits_of(options),
             options.pace,
@@ -382,6 +400,8 @@ class Grading:
             has_real_time_tests=not (options.virtual_time or options.power_loss or options.stop_at),
             runs=self.runs,
             stop_at=options.stop_at,
+            unavailable=self._unavailable_checks(submission.isolation),
+            unsearched=DECISIONS[options.unsearched[-1]] if options.unsearched else None,
         )
         runner = Runner(TESTERS[type(self.lab)](self.lab, submission, settings))
         try:
@@ -440,7 +460,7 @@ class Grading:
         def summarize() -> reports.Summary:
             so_far = results()
             if not self.explains_early:
-                so_far = [dataclasses.replace(result, findings=[], came="") for result in so_far]
+                so_far = [dataclasses.replace(result, findings=[], came="", failed=None) for result in so_far]
             stop = Finding(INTERRUPTED, f"grading was stopped while {doing}", Blame.ENVIRONMENT)
             findings = [*summary.findings, stop]
             return dataclasses.replace(
@@ -473,6 +493,8 @@ class Grading:
 
     def _print_result(self, result: Result) -> None:
         result = hidden_tests.redact(result, self.aliases)
+        if self.files.shows_output():
+            result = hidden_tests.without_operator(result)
         self.progress.say(result.line(), result.verdict)
         if result.findings:
             for line in reports.render(result.findings).split("\n"):
@@ -491,6 +513,8 @@ class Grading:
             self.progress.note(f"the files of this run are in {self.runs.shown()}")
         if self.options.stop_at and summary.nothing_ran and not summary.findings:
             return
+        if self.replay and summary.results[0].runs:
+            self.progress.say(self.replay.compare(summary.results[0].checks.hash))
         if summary.message:
             self.progress.say(summary.message)
         parts = [f"{summary.count(CORRECT)} of {len(summary.results)} correct"]
@@ -512,7 +536,7 @@ class Grading:
                 f"{result.seconds:>8.2f}  {result.seconds_max:>9.2f}"
             )
         for result in summary.results:
-            if result.verdict == WRONG:
+            if result.verdict == WRONG or result.checks.is_withheld:
                 say()
                 self._print_result(result)
 

@@ -201,11 +201,13 @@ class Reruns(WithClass):
         self.assertEqual(self.scores(), {"bob": "6", "carol": "6"})
         self.assertFalse((self.out / "feedback" / "alice.html").exists())
 
-    def test_other_limits_invalidate_the_verdicts(self):
+    def test_verdicts_with_other_limits_count_until_they_are_replaced(self):
         self.submit("alice", "bob")
         self.run_class()
-        done = self.run_class("--limit", "100", "--student", "Alice", status=1)
-        self.assertEqual((self.graded(done), self.scores()), (["alice"], {"alice": "1", "bob": ""}))
+        done = self.run_class("--limit", "100", "--student", "Alice")
+        self.assertEqual((self.graded(done), self.scores()), (["alice"], {"alice": "1", "bob": "1"}))
+        self.assertIn("1 of 2 students keep their verdicts from", done.stdout)
+        self.assertEqual(self.graded(self.run_class("--limit", "100")), ["bob"])
 
     def test_a_regrade_that_changes_a_verdict_is_reported_as_flaky(self):
         self.submit("alice", "bob")
@@ -278,7 +280,7 @@ class Reruns(WithClass):
         record = {"format": 1, "lab": "paxos", "setup_hash": "", "submission_hash": "", "outcomes": {}}
         for text, error in (
             (json.dumps(record), "results of the lab paxos"),
-            (json.dumps({**record, "format": 2}), "later version"),
+            (json.dumps({**record, "format": 3}), "later version"),
             ("{", "damaged"),
         ):
             (self.out / "records" / "bob.json").write_text(text)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 
+from ovid_grader.judge.checks import DECISIONS
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.sandbox import container
 
@@ -22,12 +23,15 @@ NAMES = {
     "dry_run",
     "shard",
     "merge",
+    "keep_verdicts",
+    "accept_weaker",
 }
 NEEDS = {
     "extension": "deadline",
     "extension_file": "deadline",
     "late_penalty": "deadline",
     "column": "roster",
+    "accept_weaker": "merge",
 }
 # Options for a single submission, each with the reason why a class does not take it.
 SINGLE = {
@@ -36,6 +40,7 @@ SINGLE = {
     "trace": "the feedback pages include the traces",
     "runs": "the feedback pages include the traces",
     "stop_at": "it stops one test of one submission",
+    "replay": "it repeats one test of one submission",
     "list": "it grades nothing",
     "check": "it grades the lab's own submissions",
     "autograder_zip": "it grades nothing",
@@ -124,12 +129,28 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         metavar="DIR",
         help="grade nothing, but combine the results in these folders of shards",
     )
+    group.add_argument(
+        "--accept-weaker",
+        action="store_true",
+        help="with --merge: also take results that had fewer checks or other options than the rest",
+    )
+    group.add_argument(
+        "--keep-verdicts",
+        action="store_true",
+        help="grade only what has no verdict, even if the options, the lab or ovid's version have changed",
+    )
 
 
 def check(parser: argparse.ArgumentParser, options: argparse.Namespace, words: list[str]) -> None:
     """Raises UsageError for options that do not go together, and sets the defaults of a class."""
     flags = {action.dest: action.option_strings[0] for action in parser._actions if action.option_strings}
     given = [name for name in flags if getattr(options, name, None) not in (None, False, [])]
+    for text in options.unsearched:
+        name, _, decision = text.rpartition("=")
+        if decision not in DECISIONS or (name and options.export is None):
+            raise UsageError(
+                f"--unsearched {text}: expected pass or fail, or with --class also NAME=pass or NAME=fail"
+            )
     if options.export is None:
         for name in (name for name in given if name in NAMES):
             raise UsageError(f"{flags[name]} applies only to a whole class; name its export with --class")

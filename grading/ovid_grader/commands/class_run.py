@@ -4,25 +4,38 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
 import glob
 import os
+import shlex
 import signal
+import subprocess
 import time
 from dataclasses import replace
 from datetime import datetime
 
 from ovid_grader import sources
-from ovid_grader.commands import class_options
+from ovid_grader.commands import class_options, lab_choice
 from ovid_grader.commands import options as command_line
-from ovid_grader.course import class_listing, class_queue, deadlines, filled_roster
+from ovid_grader.course import (
+    class_changes,
+    class_listing,
+    class_merge,
+    class_queue,
+    deadlines,
+    filled_roster,
+)
 from ovid_grader.course.class_entries import Entry, Intake, find_student, matching
 from ovid_grader.course.class_graders import Graders
-from ovid_grader.course.class_grades import BUILD_FAILED, NOT_GRADED, Grade, grade_of
+from ovid_grader.course.class_grades import Grade
+from ovid_grader.course.class_ledger import Ledger
 from ovid_grader.course.class_queue import Task
-from ovid_grader.course.class_records import Record, Records, hash_files, hash_values
+from ovid_grader.course.class_records import Record, Records, Setup, hash_files, hash_values
 from ovid_grader.course.class_results import Published, Results
 from ovid_grader.intake import class_export, uploads
 from ovid_grader.intake.students import MOODLE
+from ovid_grader.judge import replay_file
+from ovid_grader.judge.checks import DECISIONS, Check
 from ovid_grader.lab import lab_model
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.graded_lab import GradedLab
@@ -35,7 +48,15 @@ from ovid_master.system import own_program
 
 ALL_GRADED, SOME_OPEN = 0, 1
 # The class sets these for each grader itself.
-OWN_OPTIONS = {*class_options.NAMES, *class_options.SINGLE, "jobs", "pattern", "failures", "lab"}
+OWN_OPTIONS = {
+    *class_options.NAMES,
+    *class_options.SINGLE,
+    "jobs",
+    "pattern",
+    "failures",
+    "lab",
+    "unsearched",
+}
 # These cannot change the verdict of a test.
 NOT_IN_SETUP = {"tests", "seeds", "run_limit", "shrink_seconds", "autolab_problem", "show_hidden"}
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -58,12 +79,13 @@ class ClassRun:
     ) -> None:
         self.options, self.lab, self.cases, self.progress = options, lab, cases, progress
         self.words = [f"--lab={options.lab}", *command_line.same_options(parser, options, OWN_OPTIONS)]
-        self.setup_hash = _hash_setup(
-            lab, command_line.same_options(parser, options, OWN_OPTIONS | NOT_IN_SETUP)
-        )
+        setup = _setup(lab, command_line.same_options(parser, options, OWN_OPTIONS | NOT_IN_SETUP))
         name = lab.name() + (f"-{lab.part}" if lab.part else "")
         self.results = Results(os.path.abspath(options.out or os.devnull), name, cases)
-        self.records = Records(self.results.folder, name)
+        has_ovids_tests = lab_choice.is_included(lab) and options.tests is None
+        self.ledger = Ledger(
+            Records(self.results.folder, name), setup, _hash_setup(setup), cases, has_ovids_tests
+        )
 
     def main(self, fault_tests: list[str]) -> int:
         """Returns the exit status. `fault_tests` are the tests that need the relay."""
@@ -89,6 +111,7 @@ class ClassRun:
         intake = Intake(options.out and self.results.folder, work, self.lab.programs, self._deadlines(export))
         intake.check_overrides(students)
         chosen = {find_student(students, name, "--student").key for name in options.student}
+        decisions = self._decisions(students)
         self.progress.note(
             f"{options.export}: {export.system}, {len(students)} students; "
             f"lab {self.results.lab}, {len(self.cases)} tests"
@@ -106,9 +129,13 @@ class ClassRun:
         if options.shard:
             students = students[options.shard[0] - 1 :: options.shard[1]]
         entries = self._entries(students, intake)
+        choices = self._choices(entries) if options.merge else []
         self.results.create()
-        if options.merge:
-            self._merge(entries)
+        for choice in choices:
+            if choice.source != self.ledger.records and (
+                record := choice.source.load(choice.entry.student.key)
+            ):
+                self.ledger.add(choice.entry, record)
         tasks = [] if options.merge else self._tasks(entries, chosen)
         jobs = self._check_isolation(fault_tests) if tasks else 0
         try:
@@ -116,10 +143,13 @@ class ClassRun:
                 # If this process is killed, no score of an outdated upload or test must remain.
                 self._publish(entries, export, target)
                 self._grade_all(tasks, jobs, intake, work)
+            self._decide(entries, decisions)
         finally:
             for number in SIGNALS:
                 signal.signal(number, signal.SIG_IGN)
             grades, published = self._publish(entries, export, target)
+            for line in self.results.changes(grades, self.ledger.changed):
+                self.progress.say(line)
         unassigned = [] if options.shard else export.unassigned
         for line in self.results.summary(grades, unassigned, options.out, published):
             self.progress.say(line)
@@ -181,15 +211,49 @@ class ClassRun:
             )
         return replace(rules, extensions={**granted, **listed})
 
-    def _grade_of(self, entry: Entry, record: Record | None) -> Grade:
-        return grade_of(entry, record, self.setup_hash, self.cases)
+    def _decisions(self, students: list[class_export.Student]) -> dict[str | None, str]:
+        """The verdicts of `--unsearched` by the students' keys, and under None that for everyone else."""
+        parts = (text.rpartition("=") for text in self.options.unsearched)
+        return {
+            find_student(students, name, "--unsearched").key if name else None: DECISIONS[word]
+            for name, _, word in parts
+        }
+
+    def _decide(self, entries: list[Entry], decisions: dict[str | None, str]) -> None:
+        for entry in entries:
+            key = entry.student.key
+            if key in decisions and not self.ledger.decide(entry, decisions[key], overrules=True):
+                self.progress.note(f"warning: --unsearched: {key} has no test whose search did not finish")
+            elif None in decisions:
+                self.ledger.decide(entry, decisions[None], overrules=False)
 
     def _current(self, entry: Entry) -> Record:
-        """The student's stored outcomes that are still valid, in a record that is ready for more."""
-        fresh = Record(self.records.lab, self.setup_hash, entry.submission_hash)
-        stored = self.records.load(entry.student.key) or fresh
-        is_valid = (stored.setup_hash, stored.submission_hash) == (fresh.setup_hash, fresh.submission_hash)
-        return replace(fresh, outcomes=stored.outcomes) if is_valid and not stored.build_failure else fresh
+        """The student's stored outcomes that this run does not replace, in a record that is ready for more."""
+        stored, options = self.ledger.stored(entry), self.options
+        if stored is None or stored.build_failure:
+            return self.ledger.fresh(entry)
+        if options.keep_verdicts and not options.student:
+            return replace(stored, problem="", changes=[])
+        if stored.setup_hash != self.ledger.setup_hash:
+            return self.ledger.fresh(entry)
+        # What a weaker machine has graded is graded again.
+        kept = {name: each for name, each in stored.outcomes.items() if not any(map(self._has, each.lacking))}
+        return replace(stored, problem="", outcomes=kept, changes=[])
+
+    def _has(self, check: Check) -> bool:
+        found = self._isolation
+        return not (found.why_no_relay if check is Check.RELAY else found.why_no_virtual_time)
+
+    @functools.cached_property
+    def _isolation(self) -> isolation.Isolation:
+        found = command_line.isolation_of(self.options, self.lab.traits.uses_relay, Sandboxes())
+        found.release()
+        return found
+
+    def _missing(self, entry: Entry, scored: list[Case]) -> set[str]:
+        record = self._current(entry)
+        cases = self.cases if self.ledger.setup.has_code_of(record.setup) else scored
+        return {case.name for case in cases if self.ledger.outcome_of(record, case) is None}
 
     def _tasks(self, entries: list[Entry], chosen: set[str]) -> list[Task]:
         """What is left to do. A failed build is tried again, because this machine may have lacked a compiler."""
@@ -197,9 +261,9 @@ class ClassRun:
         for entry in entries:
             if entry.attempt is not None and entry.submission_hash:
                 by_upload.setdefault(tuple(entry.attempt.paths), []).append(entry)
-        tasks = []
+        tasks, scored = [], self.ledger.scored_cases(entries)
         for group in by_upload.values():
-            missing = {case.name for entry in group for case in self._current(entry).missing(self.cases)}
+            missing = {name for entry in group for name in self._missing(entry, scored)}
             if chosen:
                 is_chosen = any(entry.student.key in chosen for entry in group)
                 missing = {case.name for case in self.cases if is_chosen}
@@ -209,13 +273,20 @@ class ClassRun:
             self.progress.note(
                 f"{len(by_upload) - len(tasks)} of {len(by_upload)} submissions are already graded"
             )
+        stored = filter(None, (self.ledger.stored(task.entries[0]) for task in tasks))
+        outdated = [record.setup for record in stored if record.setup_hash != self.ledger.setup_hash]
+        if outdated and not self.options.keep_verdicts:
+            self.progress.say(
+                f"{len(outdated)} of {len(by_upload)} submissions are graded again; their earlier verdicts stay in "
+                "records/earlier, and --keep-verdicts would let them count"
+            )
+            reasons = [class_changes.setup_differences(each, self.ledger.setup) for each in outdated]
+            self.progress.say("\n".join(f"    {line}" for line in class_changes.count(reasons)))
         return tasks
 
     def _check_isolation(self, fault_tests: list[str]) -> int:
         """Describes the sandbox, and returns how many tests can run at once."""
-        options = self.options
-        found = command_line.isolation_of(options, self.lab.traits.uses_relay, Sandboxes())
-        found.release()
+        options, found = self.options, self._isolation
         self.progress.note(f"isolation: {found.describe()}")
         if fault_tests and found.why_no_relay:
             raise UsageError(
@@ -259,7 +330,11 @@ class ClassRun:
 
     def _grade_all(self, tasks: list[Task], jobs: int, intake: Intake, work: str) -> None:
         hidden = [*self._private_paths(), work]
-        graders = Graders([*self.words, *(f"--hide={os.path.abspath(path)}" for path in hidden)], work)
+        words = [*self.words, *(f"--hide={os.path.abspath(path)}" for path in hidden)]
+        replay = replay_file.ReplayFile(
+            self.lab.name(), "", None, "", replay_file.options_of(self.options), None
+        )
+        graders = Graders(words, work, self.ledger.setup.facts(), replay)
 
         def grade(task: Task, jobs: int) -> Record:
             entry = task.entries[0]
@@ -269,46 +344,53 @@ class ClassRun:
                 with intake.unpacked(entry.attempt) as prepared:
                     return graders.grade(prepared.folder, task.cases, jobs, base)
             except uploads.Unusable as error:
-                return replace(base, problem=f"the upload changed during the run: {error}")
+                return replace(
+                    base, graded_at=time.time(), problem=f"the upload changed during the run: {error}"
+                )
 
         class_queue.run(tasks, jobs, graders, grade, self._store, self.progress)
 
     def _store(self, task: Task, record: Record) -> str:
         """Saves a task's record, and returns a line about it."""
-        earlier = self._current(task.entries[0])
-        for case in task.cases:
-            old, new = earlier.outcome_of(case), record.outcome_of(case)
-            if old and new and old.verdict != new.verdict:
-                new.flaky = f"was {old.verdict} when the same submission was graded before"
-        for entry in task.entries:
-            self.records.save(entry.student.key, record)
+        self.ledger.mark_flaky(task.entries[0], record, task.cases)
+        remarks = [self.ledger.add(entry, record) for entry in task.entries]
         names = "; ".join(entry.student.name for entry in task.entries)
-        return f"{names}: {self.results.describe(self._grade_of(task.entries[0], record))}"
+        grade = self.ledger.grade_of(task.entries[0], record, self.results.cases)
+        return f"{names}: {self.results.describe(grade)}{remarks[0]}"
 
-    def _merge(self, entries: list[Entry]) -> None:
-        """Takes the best record of each student: one with verdicts, or else a failed build; the latest of equals."""
-        for folder in self.options.merge:
-            if not os.path.isdir(os.path.dirname(Records(folder, "").path(""))):
-                raise UsageError(f"--merge {folder}: this is not the --out folder of a run with --class")
-        sources = [self.records, *(replace(self.records, results=folder) for folder in self.options.merge)]
-        for entry in entries:
-            ranked = [
-                ((status != NOT_GRADED, status != BUILD_FAILED, record.graded_at), record)
-                for source in sources
-                if (record := source.load(entry.student.key))
-                for status in [self._grade_of(entry, record).status]
-            ]
-            if ranked:
-                self.records.save(entry.student.key, max(ranked, key=lambda pair: pair[0])[1])
+    def _choices(self, entries: list[Entry]) -> list[class_merge.Choice]:
+        """The records that `--merge` takes, or a UsageError."""
+        ledger = self.ledger
+
+        def grade_of(entry: Entry, record: Record) -> Grade:
+            # Only a record of this version can be expected to have every test of this version.
+            is_old = (
+                ledger.has_ovids_tests and not ledger.setup.has_code_of(record.setup) and not record.problem
+            )
+            cases = [case for case in self.cases if not is_old or case.name in record.outcomes]
+            return ledger.grade_of(entry, record, cases)
+
+        choices = class_merge.choose(entries, ledger.records, self.options.merge, ledger.setup_hash, grade_of)
+        if not self.options.accept_weaker:
+            class_merge.check_alike(choices, ledger.records, ledger.setup_hash, ledger.setup)
+        return choices
 
     def _publish(
         self, entries: list[Entry], export: class_export.Export, target: filled_roster.Target | None
     ) -> tuple[list[Grade], Published | None]:
         """Writes the pages and the gradebook. A shard writes neither, so that shards can share a folder."""
         self.progress.show("writing the results")
+        cases = self.ledger.scored_cases(entries)
+        self.results = replace(self.results, cases=cases)
+        if cases != self.cases:
+            self.progress.note(
+                f"{len(self.cases) - len(cases)} tests do not count until every student is graded again, because "
+                "the verdicts of an earlier version of ovid lack them"
+            )
+            target = target and self._target(export)
         grades = []
         for entry in entries:
-            grade = self._grade_of(entry, self.records.load(entry.student.key))
+            grade = self.ledger.grade(entry, cases)
             if not self.options.shard:
                 self.results.write_feedback(grade)
             for outcome in grade.outcomes.values():
@@ -325,9 +407,21 @@ def _interrupt(number: int, _frame: object) -> None:
     raise Interrupted(number)
 
 
-def _hash_setup(lab: GradedLab, words: list[str]) -> str:
-    """A hash of what all verdicts depend on: the options, the lab's description and model, and the grader's code."""
-    code = [*sources().values(), *sorted(glob.glob(os.path.join(glob.escape(lab.home()), lab_model.FILES)))]
-    if lab.traits.needs_ovid:  # The checkers are part of the ovid program.
-        code += filter(None, [own_program.find(CHECKOUT)])
-    return hash_values(words, lab.rules(), hash_files(code))
+def _setup(lab: GradedLab, words: list[str]) -> Setup:
+    code, program, version = list(sources().values()), own_program.find(CHECKOUT), ""
+    if program and lab.traits.needs_ovid:  # The checkers are part of the ovid program.
+        code.append(program)
+    with contextlib.suppress(OSError):
+        if program:
+            said = subprocess.run(
+                [program, "--version"], stdin=subprocess.DEVNULL, capture_output=True, check=False
+            )
+            version = said.stdout.decode(errors="replace").partition("\n")[0].removeprefix("ovid ")
+    models = sorted(glob.glob(os.path.join(glob.escape(lab.home()), lab_model.FILES)))
+    rules = hash_values(lab.rules(), hash_files(models))
+    return Setup(version or "of unknown version", hash_files(code), shlex.join(words), rules)
+
+
+def _hash_setup(setup: Setup) -> str:
+    """The version is left out, because a machine without the program ovid does not know it."""
+    return hash_values(setup.code, setup.options, setup.lab)

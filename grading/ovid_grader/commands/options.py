@@ -128,6 +128,9 @@ def make_parser() -> argparse.ArgumentParser:
         help=f"the number of generated tests (default: {lab_model.SEEDS}; with --tests, 0)",
     )
     what.add_argument(
+        "--replay", metavar="FILE", help="repeat the failed run in this file from a feedback page"
+    )
+    what.add_argument(
         "--list", action="store_true", help="list the tests and their points without running them"
     )
     what.add_argument(
@@ -200,6 +203,14 @@ def make_parser() -> argparse.ArgumentParser:
         default=search.SCRIPTS,
         metavar="N",
         help=f"how many more scripts each generated test searches in virtual time (default: {search.SCRIPTS})",
+    )
+    how.add_argument(
+        "--unsearched",
+        action="append",
+        default=[],
+        metavar="DECISION",
+        help="pass or fail the tests whose search the submission kept from finishing; with --class, "
+        "NAME=pass decides for one student; repeatable (default: no verdict)",
     )
     how.add_argument(
         "--power-loss",

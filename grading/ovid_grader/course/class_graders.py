@@ -17,7 +17,9 @@ from typing import Any
 
 from ovid_grader import GRADER
 from ovid_grader.course.class_records import Outcome, Record, hash_test
+from ovid_grader.judge.checks import Checks
 from ovid_grader.judge.findings import Audience, Blame
+from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.judge.run import CORRECT, NOT_RUN, WRONG
 from ovid_grader.judge.traces import Traces
 from ovid_grader.lab.cases import Case
@@ -39,6 +41,8 @@ class Graders:
 
     words: list[str]  # the options that all of them get
     work: str
+    conditions: dict[str, str]  # that all their verdicts share
+    replay: ReplayFile  # with the lab and the options
     _reports: dict[subprocess.Popen[bytes], str] = field(default_factory=dict)
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _is_stopped: bool = False
@@ -52,7 +56,7 @@ class Graders:
         words += [f"--trace={traces}", f"--failures={folder}", *(f"-k={case.name}" for case in cases)]
         try:
             status, said = self._run(words, report)
-            # If a regrade fails, the old verdicts must not pass for its result.
+            # If a regrade fails, the old verdicts must not pass for its result. They stay in the earlier record.
             names = {case.name for case in cases}
             kept = {name: outcome for name, outcome in base.outcomes.items() if name not in names}
             record = replace(base, graded_at=time.time(), outcomes=kept)
@@ -61,7 +65,7 @@ class Graders:
             if status not in (0, 1, 3) or values is None:
                 record.problem = f"the grader ended with status {status}: {said}"
             elif not values["build_failed"]:
-                _add_outcomes(record, cases, values["tests"], Traces(traces))
+                self._add_outcomes(record, cases, values, Traces(traces))
             elif any(Blame(finding["blame"]) is Blame.SUBMISSION for finding in values["findings"]):
                 record.build_failure = values["message"]
             else:
@@ -82,6 +86,38 @@ class Graders:
             self._is_stopped = True
             for process in self._reports:
                 process.terminate()
+
+    def _add_outcomes(
+        self, record: Record, cases: list[Case], report: dict[str, Any], traces: Traces
+    ) -> None:
+        reported = {test["name"]: test for test in report["tests"]}
+        room = TRACE_BYTES_MAX - sum(len(outcome.trace) for outcome in record.outcomes.values())
+        for case in cases:
+            test = reported.get(case.name)
+            if test is None:
+                record.problem = record.problem or "a test was renamed during the run"
+                continue
+            checks = Checks.from_json(test["checks"])
+            if test["verdict"] == NOT_RUN and not checks.is_withheld:
+                record.problem = (
+                    record.problem or test["explanation"].partition("\n")[0] or "a test did not run"
+                )
+                continue
+            texts = [
+                each["text"] for each in test["findings"] if Audience(each["audience"]) is Audience.STUDENT
+            ]
+            outcome = Outcome(
+                hash_test(case), test["verdict"], test["seconds"], clean("\n".join(texts)), _flakiness(test)
+            )
+            outcome.checks, outcome.conditions = checks, {**self.conditions, **report["conditions"]}
+            if test["failed_run"]:
+                outcome.failed_run = replace(
+                    self.replay, test=case.name, hash=checks.hash, **test["failed_run"]
+                )
+            if test["verdict"] == WRONG and not case.is_hidden:
+                outcome.trace = _packed(traces.page(case.name), room)
+                room -= len(outcome.trace)
+            record.outcomes[case.name] = outcome
 
     def _run(self, words: list[str], report: str) -> tuple[int, str]:
         """The grader's exit status and its last line."""
@@ -109,26 +145,6 @@ def _read(report: str) -> Any:  # noqa: ANN401
     with contextlib.suppress(OSError, ValueError), open(report, encoding="utf-8") as file:
         return json.load(file)
     return None
-
-
-def _add_outcomes(record: Record, cases: list[Case], tests: list[dict[str, Any]], traces: Traces) -> None:
-    reported = {test["name"]: test for test in tests}
-    room = TRACE_BYTES_MAX - sum(len(outcome.trace) for outcome in record.outcomes.values())
-    for case in cases:
-        test = reported.get(
-            case.name, {"verdict": NOT_RUN, "explanation": "a test was renamed during the run"}
-        )
-        if test["verdict"] == NOT_RUN:
-            record.problem = record.problem or test["explanation"].partition("\n")[0]
-            continue
-        texts = [each["text"] for each in test["findings"] if Audience(each["audience"]) is Audience.STUDENT]
-        outcome = Outcome(
-            hash_test(case), test["verdict"], test["seconds"], clean("\n".join(texts)), _flakiness(test)
-        )
-        if test["verdict"] == WRONG and not case.is_hidden:
-            outcome.trace = _packed(traces.page(case.name), room)
-            room -= len(outcome.trace)
-        record.outcomes[case.name] = outcome
 
 
 def _flakiness(test: dict[str, Any]) -> str:

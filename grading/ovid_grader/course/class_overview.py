@@ -7,8 +7,8 @@ import time
 from collections import Counter
 from urllib.parse import quote
 
-from ovid_grader.course import feedback_page
-from ovid_grader.course.class_grades import GRADED, Grade
+from ovid_grader.course import class_changes, feedback_page
+from ovid_grader.course.class_grades import GRADED, Grade, changed_conditions, changed_scores, changed_tests
 from ovid_grader.course.filled_roster import Conflict, Target
 from ovid_grader.intake.class_export import COMMIT_TIMES, Export, Student
 from ovid_grader.lab.cases import Case
@@ -60,6 +60,12 @@ def render(
             if replaced
             else []
         ),
+        *_section("Changed scores", _changes(grades, links), "No regrade has changed a verdict."),
+        *(
+            tag("p", f"Graded again because {reason}.")
+            for reason in class_changes.count([grade.regraded_because for grade in grades])
+        ),
+        *_origins(grades, links),
         *_section("Scores", _scores(grades, points), "No student has a score yet."),
         *_section("Tests that fail most", _failures(grades, cases, links), "No test failed."),
         *_section(
@@ -105,6 +111,27 @@ def _attention(grades: list[Grade], export: Export) -> Html | None:
         if concerns := grade.concerns():
             rows.append([who, join(tag("div", text) for text in concerns)])
     return table(["Student or file", "Why"], rows) if rows else None
+
+
+def _changes(grades: list[Grade], links: dict[str, Html]) -> Html | None:
+    changes = [(change, grade) for grade in grades for change in grade.changes]
+    rows = [
+        [
+            links[grade.entry.student.key],
+            time.strftime("%Y-%m-%d %H:%M", time.localtime(change.at)),
+            changed_scores(change),
+            join(tag("div", line) for line in changed_tests(change)),
+            changed_conditions(change),
+        ]
+        for change, grade in sorted(changes, key=lambda pair: -pair[0].at)
+    ]
+    return table(["Student", "When", "Points", "Tests", "What differed"], rows) if rows else None
+
+
+def _origins(grades: list[Grade], links: dict[str, Html]) -> list[Html]:
+    rows = [[links[grade.entry.student.key], grade.origin] for grade in grades if grade.origin]
+    title = "Verdicts of other versions or options"
+    return _section(title, table(["Student", "Graded by"], rows), "") if rows else []
 
 
 def _scores(grades: list[Grade], points: float) -> Html | None:

@@ -1,8 +1,10 @@
-"""The stored results of a class: one JSON file for each student, from which the gradebook and the pages are made.
+"""The stored results of a class, from which the gradebook and the pages are made.
 
-A record says what its verdicts depend on, as hashes of the submission, the grader's setup and each test. A verdict
-counts only while all three match. This one rule gives resuming, regrading and merging. Points are not stored, so
-changing them needs no regrading.
+`records/KEY.json` is a student's latest record. Before another replaces it, it is copied to `records/earlier/KEY/`,
+where nothing is ever changed. A verdict counts while the hashes of its submission and its test match. The hash of the
+setup only tells a rerun what to grade again. Points are not stored, so changing them needs no regrading.
+
+Format 1, which ovid 0.2.0 and 0.3.0 wrote, lacks the fields that say how a verdict was reached.
 """
 
 from __future__ import annotations
@@ -11,20 +13,50 @@ import hashlib
 import json
 import os
 import stat
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
 
-from ovid_grader.judge.run import CORRECT
+from ovid_grader.judge.checks import CORRECT, Check, Checks
+from ovid_grader.judge.replay_file import ReplayFile
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.report.report_files import write_whole
 
-FORMAT = 1
-FOLDER = "records"
+FORMAT = 2
+FOLDER, EARLIER = "records", "earlier"
+
+
+@dataclass(frozen=True)
+class Setup:
+    """What all verdicts of one run depend on."""
+
+    version: str  # as the program ovid gives it
+    code: str  # a hash of the grader, which also tells apart builds between two releases
+    options: str
+    lab: str  # a hash of the lab's description and model
+
+    @staticmethod
+    def version_of(setup: Setup | None) -> str:
+        """The version for people. Records of format 1 have no setup."""
+        return f"{setup.version} (code {setup.code[:8]})" if setup else "0.3.0 or earlier"
+
+    def has_code_of(self, other: Setup | None) -> bool:
+        """Whether the same version of ovid made both."""
+        return other is not None and other.code == self.code
+
+    def facts(self) -> dict[str, str]:
+        """The fields for people."""
+        return {
+            "ovid": Setup.version_of(self),
+            "the list of options": self.options,
+            "the hash of the lab's description and model": self.lab[:8],
+        }
 
 
 @dataclass
 class Outcome:
-    """The verdict of one test, which is either correct or wrong."""
+    """The verdict of one test. It is `not run` only if it is withheld until the teacher decides."""
 
     test_hash: str
     verdict: str
@@ -32,6 +64,28 @@ class Outcome:
     explanation: str = ""
     flaky: str = ""  # how runs of this test disagreed, if they did
     trace: str = ""  # the trace page, gzipped and in base64
+    checks: Checks | None = None
+    # The setup, the sandbox, the versions of the runtimes and the servers' variables, for people.
+    conditions: dict[str, str] = field(default_factory=dict)
+    failed_run: ReplayFile | None = None
+
+    @staticmethod
+    def from_json(values: dict[str, Any]) -> Outcome:
+        """The inverse of `asdict`."""
+        outcome = Outcome(**values)
+        outcome.checks = Checks.from_json(values["checks"]) if outcome.checks else None
+        outcome.failed_run = ReplayFile(**values["failed_run"]) if outcome.failed_run else None
+        return outcome
+
+    @property
+    def gaps(self) -> list[Check]:
+        """The checks that the test is known to have missed."""
+        return self.checks.gaps if self.checks else []
+
+    @property
+    def lacking(self) -> set[Check]:
+        """The gaps that are the machine's fault."""
+        return set(self.gaps).intersection(self.checks.unavailable if self.checks else ())
 
     @property
     def is_correct(self) -> bool:
@@ -40,8 +94,19 @@ class Outcome:
 
 
 @dataclass
+class Change:
+    """A regrade that changed verdicts. The scores are before any late penalty, and None if undecided."""
+
+    at: float
+    old_score: float | None
+    new_score: float | None
+    tests: dict[str, list[str]]  # the old and the new verdict of each
+    differences: list[str]
+
+
+@dataclass
 class Record:
-    """Everything that is known about one submission."""
+    """One grading of one submission."""
 
     lab: str
     setup_hash: str
@@ -50,6 +115,13 @@ class Record:
     build_failure: str = ""
     problem: str = ""  # why some tests have no outcome
     outcomes: dict[str, Outcome] = field(default_factory=dict)
+    setup: Setup | None = None
+    changes: list[Change] = field(default_factory=list)  # all of this student's, oldest first
+    regraded_because: list[str] = field(default_factory=list)  # how the setup differed from the one before
+
+    def lacking(self) -> frozenset[Check]:
+        """The checks that some test missed because its machine did not have them."""
+        return frozenset(check for outcome in self.outcomes.values() for check in outcome.lacking)
 
     def outcome_of(self, case: Case) -> Outcome | None:
         """The test's outcome, unless the test has changed since."""
@@ -73,17 +145,46 @@ class Records:
         return os.path.join(self.results, FOLDER, f"{key}.json")
 
     def load(self, key: str) -> Record | None:
-        """A student's record, if there is one."""
-        path = self.path(key)
+        """A student's latest record, if there is one."""
+        return self._read(self.path(key))
+
+    def history(self, key: str) -> Iterator[Record]:
+        """All records of a student, latest first."""
+        paths = [self.path(key), *map(str, reversed(self._earlier(key)))]
+        return filter(None, map(self._read, paths))
+
+    def add(self, key: str, record: Record) -> None:
+        """Makes `record` the latest. At any moment, every record before it is in some file."""
+        latest, folder = Path(self.path(key)), Path(self.results, FOLDER, EARLIER, key)
+        try:
+            if latest.exists():
+                earlier, data = self._earlier(key), latest.read_bytes()
+                # A run that was killed between the two writes has made the copy already.
+                if not earlier or earlier[-1].read_bytes() != data:
+                    folder.mkdir(parents=True, exist_ok=True)
+                    write_whole(str(folder / f"{int(earlier[-1].stem) + 1 if earlier else 1}.json"), data)
+            write_whole(str(latest), json.dumps({"format": FORMAT, **asdict(record)}, indent=1).encode())
+        except OSError as error:
+            raise UsageError(f"cannot write {latest}: {error.strerror}") from error
+
+    save = add  # Deprecated.
+
+    def _earlier(self, key: str) -> list[Path]:
+        paths = Path(self.results, FOLDER, EARLIER, key).glob("*.json")
+        return sorted((path for path in paths if path.stem.isdecimal()), key=lambda path: int(path.stem))
+
+    def _read(self, path: str) -> Record | None:
         try:
             with open(path, encoding="utf-8") as file:
                 values = json.load(file)
-            if values.pop("format") != FORMAT:
+            if values.pop("format") not in (1, FORMAT):
                 raise UsageError(
                     f"{path} was written by a later version of ovid; upgrade, or use another folder"
                 )
-            outcomes = {name: Outcome(**outcome) for name, outcome in values.pop("outcomes").items()}
-            record = Record(**values, outcomes=outcomes)
+            outcomes = {name: Outcome.from_json(each) for name, each in values.pop("outcomes").items()}
+            changes = [Change(**change) for change in values.pop("changes", [])]
+            record = Record(**values, outcomes=outcomes, changes=changes)
+            record.setup = Setup(**values["setup"]) if record.setup else None
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -95,10 +196,6 @@ class Records:
                 f"{self.results} has results of the lab {record.lab}; use another folder for {self.lab}"
             )
         return record
-
-    def save(self, key: str, record: Record) -> None:
-        """Replaces a student's record atomically."""
-        write_whole(self.path(key), json.dumps({"format": FORMAT, **asdict(record)}, indent=1).encode())
 
 
 def hash_values(*values: object) -> str:

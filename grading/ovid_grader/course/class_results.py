@@ -15,7 +15,7 @@ from ovid_grader.course import (
     filled_roster,
     gradebook,
 )
-from ovid_grader.course.class_grades import Grade
+from ovid_grader.course.class_grades import Grade, changed_conditions, changed_scores, changed_tests
 from ovid_grader.course.feedback_page import FOLDER as FEEDBACK
 from ovid_grader.course.filled_roster import Target
 from ovid_grader.intake.class_export import Export
@@ -124,6 +124,21 @@ class Results:
         penalty = grade.entry.penalty_percent
         late = f", after a late penalty of {number(penalty)} %" if penalty else ""
         return f"{number(grade.score)} of {number(self.points)} points{late}"
+
+    def changes(self, grades: list[Grade], new: set[str]) -> list[str]:
+        """Lists the latest change of the students with these keys, and the verdicts that this run did not give."""
+        lines = []
+        for grade in (grade for grade in grades if grade.entry.student.key in new):
+            change = grade.changes[-1]
+            lines.append(f"    {grade.entry.student.key}: {changed_scores(change)} points")
+            lines += [f"        {line}" for line in changed_tests(change)]
+            lines.append(f"        what differed: {changed_conditions(change)}")
+        origins = Counter(grade.origin for grade in grades if grade.origin)
+        kept = [
+            f"{count} of {len(grades)} students keep their verdicts from {text}"
+            for text, count in origins.items()
+        ]
+        return ["changed scores:"] * bool(lines) + lines + kept
 
     def summary(
         self, grades: list[Grade], unassigned: list[tuple[str, str]], out: str, published: Published | None

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import base64
 import shlex
 
-from ovid_grader.course.class_grades import BUILD_FAILED, GRADED, NO_SUBMISSION, UNUSABLE, Grade
-from ovid_grader.course.class_records import Outcome
+from ovid_grader.course.class_grades import BUILD_FAILED, GRADED, NO_SUBMISSION, UNDECIDED, UNUSABLE, Grade
+from ovid_grader.course.class_records import Outcome, hash_test
 from ovid_grader.course.deadlines import days
+from ovid_grader.judge import replay_file
+from ovid_grader.judge.checks import NOT_RUN, WRONG
 from ovid_grader.lab.cases import Case
+from ovid_grader.lab.lab_model import is_generated
 from ovid_grader.report.html_page import Html, join, page, table, tag
 from ovid_grader.report.reports import clean, number
 
 FOLDER = "feedback"
 # The chat room's handout has its tests without this folder.
 CHATROOM_FOLDER = "chatroom/"
-SCRIPT_LINES_MAX, LINE_CHARACTERS_MAX = 400, 160
+SCRIPT_LINES_MAX, LINE_CHARACTERS_MAX = 10_000, 160
 # A trace is unpacked when it is first opened, into a frame that cannot reach this page.
 OPEN_TRACE = """
 for (const details of document.querySelectorAll("[data-trace]")) {
@@ -41,7 +45,7 @@ def render(grade: Grade, lab: str, cases: list[Case]) -> str:
     """The page."""
     name = grade.entry.student.name
     body = [tag("h1", name), tag("div", f"Lab {lab}", class_="soft"), *_score(grade, cases), *_upload(grade)]
-    if grade.status == GRADED:
+    if grade.status in (GRADED, UNDECIDED):
         body += _tests(grade, cases)
     return page(f"{name}: {lab}", body, OPEN_TRACE)
 
@@ -52,10 +56,14 @@ def _score(grade: Grade, cases: list[Case]) -> list[Html]:
         return [tag("p", "No submission was received.", class_="score")]
     if grade.status == UNUSABLE:
         return [tag("p", "The upload could not be graded.", class_="score"), tag("pre", grade.cause)]
+    if grade.status == UNDECIDED:
+        return [tag("p", "Your teacher has yet to decide some tests.", class_="score")]
     if grade.score is None or grade.raw_score is None:
         # The cause may name a hidden test.
         return [tag("p", "Grading is not finished.", class_="score")]
     parts = [tag("p", f"{number(grade.score)} of {points} points", class_="score")]
+    if grade.version:
+        parts.append(tag("p", f"Graded by {grade.version}.", class_="soft"))
     if entry.extension:
         parts.append(tag("p", f"Your deadline was extended to {entry.extension:%Y-%m-%d %H:%M}."))
     if entry.days_late:
@@ -80,11 +88,17 @@ def _upload(grade: Grade) -> list[Html]:
 def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
     visible = [(case, grade.outcomes[case.name]) for case in cases if not case.is_hidden]
     hidden = [case for case in cases if case.is_hidden]
-    failed = [pair for pair in visible if not pair[1].is_correct]
-    remarked = [pair for pair in visible if pair[1].is_correct and pair[1].flaky]
-    passed = [pair for pair in visible if pair[1].is_correct and not pair[1].flaky]
+    failed = [pair for pair in visible if pair[1].verdict == WRONG]
+    others = [pair for pair in visible if pair[1].verdict != WRONG]
+    unchecked = [pair for pair in others if set(pair[1].gaps) - pair[1].lacking]
+    remarked = [pair for pair in others if pair[1].flaky and pair not in unchecked]
+    passed = [pair for pair in others if not pair[1].flaky and pair not in unchecked]
     parts = []
-    for title, pairs in (("Failed tests", failed), ("Tests that passed only on a rerun", remarked)):
+    for title, pairs in (
+        ("Failed tests", failed),
+        ("Tests that could not be checked as usual", unchecked),
+        ("Tests that passed only on a rerun", remarked),
+    ):
         if pairs:
             parts.append(tag("h2", f"{title} ({len(pairs)})"))
             parts += [_explained(*pair, is_open=pairs is failed and pair is pairs[0]) for pair in pairs]
@@ -100,19 +114,44 @@ def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
 
 
 def _explained(case: Case, outcome: Outcome, is_open: bool) -> Html:
-    score = number(case.points if outcome.is_correct else 0)
+    score = UNDECIDED if outcome.verdict == NOT_RUN else number(case.points if outcome.is_correct else 0)
     name = tag("b", case.name, class_="good" if outcome.is_correct else "bad")
-    command = f"ovid grade -k {shlex.quote(case.name.removeprefix(CHATROOM_FOLDER))} --trace pages"
     parts = [
         tag("summary", name, tag("span", f" {score} of {number(case.points)} points", class_="soft")),
         tag("pre", outcome.explanation),
-        tag("p", "To run this test in your handout: ", tag("code", command)),
-        tag("details", tag("summary", "The test's script"), tag("pre", _numbered(case.script))),
+        _how_to_repeat(case, outcome),
     ]
+    if script := _script(case, outcome):
+        title = "The script that failed" if outcome.failed_run else "The test's script"
+        parts.append(tag("details", tag("summary", title), tag("pre", _numbered(script))))
     if outcome.trace:
         summary = tag("summary", "Trace: the messages between your servers")
         parts.append(tag("details", summary, tag("noscript", NO_SCRIPTS), data_trace=outcome.trace))
     return tag("details", join(parts), class_="test", **({"open": ""} if is_open else {}))
+
+
+def _how_to_repeat(case: Case, outcome: Outcome) -> Html:
+    name = case.name.removeprefix(CHATROOM_FOLDER)
+    if outcome.failed_run is None:
+        command = f"ovid grade -k {shlex.quote(name)} --trace pages"
+        return tag("p", "To run this test in your handout: ", tag("code", command))
+    file = name.replace("/", "-") + replay_file.SUFFIX
+    data = base64.b64encode(outcome.failed_run.text().encode()).decode()
+    return tag(
+        "p",
+        "To repeat this run, save ",
+        tag("a", file, href=f"data:application/json;base64,{data}", download=file),
+        " in your handout, and run ",
+        tag("code", f"ovid grade --replay {shlex.quote('./' * file.startswith('-') + file)}"),
+    )
+
+
+def _script(case: Case, outcome: Outcome) -> str:
+    """The script whose lines the explanation cites; empty if an earlier version did not store it."""
+    if outcome.failed_run and outcome.failed_run.script is not None:
+        return outcome.failed_run.script
+    may_be_of_search = outcome.checks is None and is_generated(case) and not outcome.is_correct
+    return "" if may_be_of_search or outcome.test_hash != hash_test(case) else case.script
 
 
 def _numbered(script: str) -> str:

@@ -18,6 +18,8 @@ WRONG_OUTPUT, BROKEN_PROMISE, INVALID, FIGURE = "wrong_output", "broken_promise"
 # Help with debugging.
 STANDARD_ERROR, NOTE, SHRUNK, SAVED, TRACE, REPEAT = "stderr", "note", "shrunk", "saved", "trace", "repeat"
 STANDARD_OUTPUT = "stdout"
+# A check that one test did not get.
+REAL_TIME, UNSEARCHED = "real_time", "unsearched"
 # Caveats about a whole run.
 SELF_CHECK, NO_RELAY, NO_VIRTUAL_TIME = "self_check", "no_relay", "no_virtual_time"
 
@@ -35,7 +37,7 @@ class Audience(Enum):
     """Who can use a finding."""
 
     STUDENT = "student"
-    OPERATOR = "operator"  # It refers to files on the machine that ran the grader.
+    OPERATOR = "operator"  # It refers to files on the machine that ran the grader, or reveals the seed.
 
 
 @dataclass(frozen=True)
@@ -58,6 +60,11 @@ class Finding:
 def notes(*texts: str) -> list[Finding]:
     """Findings that only inform."""
     return [Finding(NOTE, text) for text in texts]
+
+
+def for_students(findings: list[Finding]) -> list[Finding]:
+    """The findings that students may read."""
+    return [finding for finding in findings if finding.audience is Audience.STUDENT]
 
 
 def for_operator(kind: str, text: str) -> Finding:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import threading
 from collections import Counter
@@ -11,7 +12,17 @@ from dataclasses import replace
 from typing import Any
 
 from ovid_grader.judge import replay, verdict
-from ovid_grader.judge.findings import FIGURE, INTERNAL, INVALID, KILLED, Blame, Finding, notes
+from ovid_grader.judge.findings import (
+    FIGURE,
+    INTERNAL,
+    INVALID,
+    KILLED,
+    REPEAT,
+    Blame,
+    Finding,
+    for_operator,
+    notes,
+)
 from ovid_grader.judge.submission import Submission
 from ovid_grader.judge.tester import Attempt, Settings, Tester
 from ovid_grader.lab.cases import Case
@@ -24,6 +35,8 @@ from ovid_master.system.text import printable
 
 SAID_LINES = 8
 VIRTUAL_TIME = "--virtual-time"
+# The end of the headline. Students may read a headline, but must not learn the teacher's seed.
+SEED = re.compile(r" \(--seed \d+\)$")
 
 
 class MaelstromTester(Tester):
@@ -59,7 +72,8 @@ class MaelstromTester(Tester):
             attempt.virtual = replay.Replay(abandoned=replay.TOO_SLOW)
         if not attempt.correct:
             command = f"to run it without the grader: ovid maelstrom test --bin {PROGRAM} {arguments}"
-            attempt.findings += [*verdict.logs(finished.outcome), *notes(*self.submission.remarks, command)]
+            attempt.findings += [*verdict.logs(finished.outcome), *notes(*self.submission.remarks)]
+            attempt.findings.append(for_operator(REPEAT, command))
         attempt.findings += notes(*finished.outcome.notes)
         return attempt
 
@@ -106,6 +120,7 @@ def judge(finished: Finished, below: dict[str, float | None], limits: Limits) ->
         said = finished.stderr.decode("utf-8", "replace").strip().splitlines()[-SAID_LINES:]
         text = "\n".join(["`ovid maelstrom test` failed:", *map(printable, said)])
         return replace(attempt, findings=[Finding(INTERNAL, text, Blame.ENVIRONMENT)])
+    result["headline"] = SEED.sub("", result["headline"])
     attempt.came = "\n".join([result["headline"], *result["findings"], result["details"]])
     if run := result["replay"]:
         abandoned, refused, leak = (
@@ -120,8 +135,11 @@ def judge(finished: Finished, below: dict[str, float | None], limits: Limits) ->
     texts = result["findings"] or [result["headline"]]
     attempt.findings = [Finding(INVALID, _shown(text), Blame.SUBMISSION) for text in texts]
     attempt.findings += notes(*filter(None, [_shown(result["details"])]))
-    if any(finding["operations"] for finding in result["results"]["findings"]):
+    is_about_answers = [bool(finding["operations"]) for finding in result["results"]["findings"]]
+    if any(is_about_answers):
         attempt.violation = Violation(INVALID, result["headline"])
+        # If virtual time has ended the run or a node, the operations may only show that.
+        attempt.is_unsafe = not (attempt.virtual and attempt.virtual.obstacle(not all(is_about_answers)))
     return attempt
 
 

@@ -11,12 +11,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ovid_grader.judge import silence
+from ovid_grader.judge.checks import CORRECT, NOT_RUN, WRONG, Check, Checks
 from ovid_grader.judge.findings import (
     INTERNAL,
     INTERRUPTED,
     NOTE,
+    REAL_TIME,
     REPEAT,
     SILENCE,
+    UNSEARCHED,
     Blame,
     Finding,
     for_operator,
@@ -33,7 +36,8 @@ from ovid_grader.lab.lab_folder import ScriptLab
 from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.lab.maelstrom_lab import MaelstromLab
 
-CORRECT, WRONG, NOT_RUN = "correct", "wrong", "not run"
+__all__ = ["CORRECT", "NOT_RUN", "TESTERS", "WRONG", "Result", "Runner", "merge"]
+
 # The tester of each kind of lab.
 TESTERS = {ScriptLab: ScriptTester, MaelstromLab: MaelstromTester}
 
@@ -53,6 +57,8 @@ class Result:
     seconds_max: float = 0.0
     repetition: int = 0
     is_left_out: bool = False  # by --no-relay; then it is worth no points
+    checks: Checks = field(default_factory=Checks)
+    failed: Case | None = None  # with the script and the seed of the run that failed
 
     @property
     def score(self) -> float:
@@ -62,7 +68,8 @@ class Result:
     def line(self) -> str:
         """The one line of a test."""
         if self.verdict == NOT_RUN:
-            return f"{self.case.name} {self.verdict}"
+            reason = " (undecided, because its search did not finish)" * self.checks.is_withheld
+            return f"{self.case.name} {self.verdict}{reason}"
         return f"{self.case.name} {self.verdict} ({self.seconds:.1f} s{self.remark})"
 
 
@@ -87,19 +94,27 @@ class Runner:
         return self.over is not None and self.over.prevents_verdict
 
     def _trusted_attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
-        """An attempt that a verdict can rest on. In virtual time, a failure counts only if it repeats exactly."""
+        """An attempt that a verdict can rest on.
+
+        In virtual time, a broken safety promise always counts. Any other failure counts only if it repeats exactly.
+        """
         first = self.tester.attempt(case, pace, limit_seconds)
         if first.virtual is None or first.interrupted or not first.did_run:
             return first
         why = first.virtual.obstacle(self.settings.has_power_loss or not first.correct)
+        if why and first.is_unsafe:
+            first.findings += notes(*first.despite())
+            return first
         if why is None and not first.correct:
             second = self.tester.attempt(case, pace, limit_seconds)
-            self._drop_traces(second)
             if second.interrupted or not second.did_run or second.virtual is None:
-                self._drop_traces(first)
-                return second
+                self._drop_traces(second if first.is_unsafe else first)
+                return first if first.is_unsafe else second
             why = second.virtual.obstacle(True) or first.virtual.difference(second.virtual)
-            if why and first.violation and not first.violation.is_timing:
+            if second.is_unsafe and not first.is_unsafe:
+                first, second = second, first
+            self._drop_traces(second)
+            if why and first.is_unsafe:
                 # The run did happen, and a luckier one cannot excuse it.
                 first.findings += notes(f"this run cannot be replayed: {why}")
                 return first
@@ -110,7 +125,7 @@ class Runner:
             # In real time no write would be lost, so a wrong solution could pass.
             return Attempt.unavailable(f"--power-loss needs virtual time, but {why}")
         real = self.tester.attempt(dataclasses.replace(case, seed=None), pace, limit_seconds)
-        real.findings += notes(f"this test ran in real time and cannot be replayed: {why}")
+        real.fallback = why
         return real
 
     def _listen(self, case: Case, attempt: Attempt) -> None:
@@ -156,6 +171,7 @@ class Runner:
             if first.interrupted or not first.did_run:
                 findings = [self._interruption()] if first.interrupted else first.findings
                 return self._keep_files(Result(case, NOT_RUN, findings=findings, came=first.came), first)
+            checks, seeded = self._checks(case, first), case
             if first.virtual is None:
                 case = dataclasses.replace(case, seed=None)
             self._listen(case, first)
@@ -169,10 +185,18 @@ class Runner:
             ):
                 second = self._trusted_attempt(case, LAB_PACE)
                 shown = self._apply_rerun(result, first, second)
+            if first.fallback:
+                text = f"this test ran in real time and cannot be replayed: {first.fallback}"
+                result.findings.append(Finding(REAL_TIME, text))
+            if result.verdict == NOT_RUN:
+                return self._keep_files(result, shown)
+            result.checks = checks
             if result.verdict == WRONG:
                 return self._explained(result, case, first, shown)
-            return self._search(result) or self._keep_files(result, shown)
-        except Exception as error:  # one test that cannot run must not lose the others' results
+            return self._search(result, seeded) or self._keep_files(self._concluded(result), shown)
+        # One test that cannot run must not lose the others' results. A model that calls `sys.exit()` would even end
+        # the grader with status 0.
+        except (Exception, SystemExit) as error:
             text = f"the grader failed: {type(error).__name__}: {error}"
             return Result(case, NOT_RUN, findings=[Finding(INTERNAL, text, Blame.ENVIRONMENT)])
         finally:
@@ -180,29 +204,68 @@ class Runner:
             self._drop_traces(first)
             self._drop_traces(second)
 
-    def _search(self, passed: Result) -> Result | None:
+    def _checks(self, case: Case, attempt: Attempt) -> Checks:
+        """The checks of a test whose own script has run."""
+        lacking = self.settings.unavailable
+        checks = Checks([Check.SCRIPT], [Check.SCRIPT], list(lacking), seed=case.seed)
+        checks.cause = attempt.fallback or next(iter(lacking.values()), "")
+        if Check.RELAY in lacking:
+            checks.planned.append(Check.RELAY)
+        if case.seed is not None or (Check.VIRTUAL_TIME in lacking and not case.wants_real_time):
+            checks.planned.append(Check.VIRTUAL_TIME)
+        if attempt.virtual is not None:
+            checks.finished.append(Check.VIRTUAL_TIME)
+            checks.hash = attempt.virtual.fingerprint
+        return checks
+
+    def _concluded(self, result: Result) -> Result:
+        """Gives a test in which no check has failed its verdict."""
+        result.verdict = result.checks.verdict_without_failure()
+        if result.checks.is_withheld and self.settings.unsearched:
+            result.verdict = self.settings.unsearched
+            result.remark += "; decided by --unsearched"
+        return result
+
+    def _search(self, passed: Result, seeded: Case) -> Result | None:
         """Adds the search to a test that has passed. Returns another result if the test does not pass that."""
-        search = self.tester.search(passed.case)
-        if search is None or not (search.scripts or search.findings or search.stop):
+        checks = passed.checks
+        if Check.VIRTUAL_TIME not in checks.planned or not self.tester.has_search(seeded):
             return None
+        checks.planned.append(Check.SEARCH)
+        if seeded.seed is None:
+            return None
+        search = self.tester.search(seeded)
+        checks.searched = search.scripts
         if search.stop is None:
             passed.remark += f"; searched {search.scripts} more script{'s' * (search.scripts != 1)}"
-            passed.findings += search.findings
+            if search.scripts == self.settings.search_scripts:
+                checks.finished.append(Check.SEARCH)
+            else:
+                checks.cause = checks.cause or search.obstacle
+                text = f"the test's own script passed, but the search did not finish: {search.obstacle}"
+                passed.findings.append(Finding(UNSEARCHED, text))
             return None
         case, attempt = search.stop
         try:
             if attempt.interrupted or not attempt.did_run:
                 findings = [self._interruption()] if attempt.interrupted else attempt.findings
                 return Result(passed.case, NOT_RUN, findings=findings)
-            result = self._result(passed.case, attempt)
-            result.findings += search.findings
+            assert attempt.virtual is not None
+            checks.finished.append(Check.SEARCH)
+            checks.hash = attempt.virtual.fingerprint
+            result = self._result(seeded, attempt)
+            result.findings += [
+                *search.findings,
+                *(each for each in passed.findings if each.kind == REAL_TIME),
+            ]
+            result.checks = checks
             return self._explained(result, case, attempt, attempt)
         finally:
             attempt.drop_traces()
 
     def _explained(self, result: Result, case: Case, first: Attempt, shown: Attempt) -> Result:
         """Adds the help with debugging to a wrong result. `case` has the script that failed."""
-        traces = self.settings.traces
+        traces, result.failed = self.settings.traces, case
         if case.is_hidden:
             text = "no trace or script of a hidden test is saved without --show-hidden"
             result.findings += [for_operator(NOTE, text)] if traces or not case.path else []
@@ -338,20 +401,25 @@ class Runner:
 
     def results(self, cases: list[Case]) -> list[Result]:
         """One result a test, in the order of their names, whatever finished first or not at all."""
-        return [merge(case, self.finished.get(number, [])) for number, case in enumerate(cases)]
+        repeat = self.settings.repeat
+        return [merge(case, self.finished.get(number, []), repeat) for number, case in enumerate(cases)]
 
 
-def merge(case: Case, results: list[Result]) -> Result:
-    """What to say of several runs of one test: it is correct when all were."""
+def merge(case: Case, results: list[Result], repeat: int = 1) -> Result:
+    """What to say of the `repeat` runs of one test: it is correct when all of them took place and were."""
     ran = [result for result in results if result.verdict != NOT_RUN]
-    if not ran:
-        return results[0] if results else Result(case, NOT_RUN)
+    wrong = [result for result in ran if result.verdict == WRONG]
+    if not wrong and len(ran) < max(repeat, len(results)):
+        text = f"only {len(ran)} of its {repeat} runs took place"
+        stopped = Result(case, NOT_RUN, findings=[Finding(INTERRUPTED, text, Blame.ENVIRONMENT)] * bool(ran))
+        missing = next((result for result in results if result.verdict == NOT_RUN), stopped)
+        return dataclasses.replace(missing, runs=len(ran)) if ran else missing
     if len(ran) == 1:
         return ran[0]
-    wrong = [result for result in ran if result.verdict == WRONG]
-    shown = min(wrong or ran, key=lambda result: result.repetition)
+    shown = min(wrong or ran, key=lambda result: (not wrong and not result.checks.gaps, result.repetition))
     merged = Result(case, shown.verdict, statistics.median(result.seconds for result in ran))
     merged.findings, merged.came = shown.findings, shown.came
+    merged.checks, merged.failed = shown.checks, shown.failed
     merged.runs, merged.wrong_runs = len(ran), len(wrong)
     merged.seconds_max = max(result.seconds for result in ran)
     merged.remark = f", median of {len(ran)} runs" + (f"; {len(wrong)} of them wrong" if wrong else "")

@@ -13,7 +13,7 @@ from ovid_grader.judge import duration, replay, search, silence, verdict
 from ovid_grader.judge.findings import BROKEN_PROMISE, FAULT_MODEL, STOPPED, Blame, Finding, notes
 from ovid_grader.judge.submission import Submission
 from ovid_grader.judge.tester import LAB_PACE, Attempt, Search, Settings, Tester
-from ovid_grader.lab import comparison, lab_model
+from ovid_grader.lab import comparison, history, lab_model
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import History, Violation
 from ovid_grader.lab.lab_folder import ScriptLab
@@ -46,17 +46,15 @@ class ScriptTester(Tester):
         """One run of the script."""
         return self._attempt(case, pace, limit_seconds, True)
 
-    def search(self, case: Case) -> Search | None:
-        """Generated tests have a search in virtual time."""
-        model = self.settings.model
-        if (
-            case.seed is None
-            or self.settings.stop_at
-            or not case.name.startswith(lab_model.GENERATED)
-            or not model
-            or not model.generate
-        ):
-            return None
+    def has_search(self, case: Case) -> bool:
+        """Generated tests have one, unless the options turn it off."""
+        settings = self.settings
+        is_on = settings.search_scripts > 0 and not settings.stop_at
+        can_generate = settings.model is not None and settings.model.generate is not None
+        return is_on and can_generate and case.name.startswith(lab_model.GENERATED)
+
+    def search(self, case: Case) -> Search:
+        """Runs the scripts of the search."""
         return search.search(
             lambda trial, is_traced: self._attempt(trial, LAB_PACE, None, is_traced),
             self.settings,
@@ -95,6 +93,7 @@ class ScriptTester(Tester):
         if case.seed is not None:
             attempt.virtual = replay.of_record(record, finished.outcome)
             attempt.seconds = attempt.virtual.seconds
+            attempt.is_unsafe = _is_unsafe(attempt.violation, attempt.virtual, record)
         return attempt
 
     def _stopped(self, case: Case, event: dict[str, Any]) -> list[Finding]:
@@ -227,3 +226,17 @@ class ScriptTester(Tester):
         lines = [f'broken promise "{violation.promise}"'] if is_brief else lab_model.explain(violation)
         line = max((event.line for event in violation.evidence), default=None)
         return Finding(BROKEN_PROMISE, "\n".join(lines), Blame.SUBMISSION, line, promise=violation.promise)
+
+
+def _is_unsafe(violation: Violation | None, run: replay.Replay, record: verdict.Record) -> bool:
+    """Whether a run in virtual time shows a mistake that virtual time itself cannot have caused."""
+    if report.FLOOD in record.failures():
+        return True
+    if violation is None or violation.is_timing:
+        return False
+    # Virtual time can end a run, and a refused call can end a server. Neither makes a server give a wrong answer.
+    has_exited = bool(record.failures() & {report.DIED, report.NO_START})
+    if not run.abandoned and not (run.refused and has_exited):
+        return True
+    last = max(reversed(violation.evidence), key=lambda event: event.at, default=None)
+    return last is not None and last.kind == history.HEARD

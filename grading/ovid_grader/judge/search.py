@@ -1,7 +1,8 @@
 """The search: more scripts for each generated test, whose faults react to the servers' messages.
 
 The budget is a number of scripts, so every submission faces the same ones on every machine. Only a broken promise or
-a flood counts: a fault can keep a script from going as its author planned, which is no mistake of the servers.
+a flood counts: a fault can keep a script from going as its author planned, which is no mistake of the servers. A
+script whose run says nothing either way is an obstacle, and leaves the search unfinished.
 """
 
 from __future__ import annotations
@@ -12,13 +13,16 @@ from dataclasses import replace
 
 from ovid_grader.judge.findings import notes
 from ovid_grader.judge.tester import Attempt, Search, Settings
-from ovid_grader.lab import lab_model, search_scripts
+from ovid_grader.lab import history, lab_model, search_scripts
 from ovid_grader.lab.cases import Case
 from ovid_master.script import lab_file, labs
 from ovid_master.trace import report
 
 SCRIPTS = 4
-
+# The master's problems after which the rest of a script has not run, whatever the servers did.
+UNFINISHED = (report.LIMIT, report.INTERNAL)
+# Those that a fault can cause in correct servers.
+UNPLANNED = (report.NO_START, report.DIED, report.CLOSED, report.NO_ANSWER, report.BAD_COMMAND)
 
 # Runs a script. The flag says whether the run may be traced.
 Run = Callable[[Case, bool], Attempt]
@@ -27,6 +31,7 @@ Run = Callable[[Case, bool], Attempt]
 def search(run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case) -> Search:
     """Runs the scripts that belong to a generated test and its seed, until one fails."""
     assert settings.model is not None
+    found = Search(0, [])
     for number in range(1, settings.search_scripts + 1):
         rng = random.Random(f"{case.name} {case.seed} {number}")
         lines = search_scripts.script(settings.model, lab, rng)
@@ -36,13 +41,33 @@ def search(run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case:
         trial.expected = lab_model.PROMISES_ONLY
         first = run(trial, False)
         if first.interrupted or not first.did_run:
-            return Search(number - 1, [], (trial, first))
+            return replace(found, stop=(trial, first))
         assert first.virtual is not None
-        if why := first.virtual.obstacle(_has_failed(first)):
-            return Search(number - 1, notes(f"the search stopped early: {why}"))
-        if _has_failed(first) and (confirmed := _confirm(run, trial, first)):
-            return Search(number, notes(f"the search found this with its script {number}"), confirmed)
-    return Search(settings.search_scripts, [])
+        why = first.virtual.obstacle(settings.has_power_loss or _has_failed(first))
+        if first.is_unsafe or (_has_failed(first) and not why):
+            if confirmed := _confirm(run, trial, first):
+                texts = [f"the search found this with its script {number}", *confirmed[1].despite()]
+                return Search(found.scripts + 1, notes(*texts), confirmed)
+            why = "a missed deadline did not repeat with the same seed"
+        why = why or _early_end(first)
+        found.scripts += not why
+        found.obstacle = found.obstacle or (f"in its script {number}, {why}" if why else "")
+        if first.virtual.abandoned:
+            break  # The other scripts would end in the same way, and each costs seconds.
+    return found
+
+
+def _early_end(attempt: Attempt) -> str | None:
+    """Why a script did not go as planned, unless its own faults can explain that."""
+    assert attempt.virtual is not None
+    has_faults = any(event["event"] == history.FAULT for event in attempt.virtual.events)
+    problems = (
+        finding
+        for finding in attempt.findings
+        if finding.kind in (UNFINISHED if has_faults else UNFINISHED + UNPLANNED)
+    )
+    found = attempt.cause or next(problems, None)
+    return found.text if found else None
 
 
 def _has_failed(attempt: Attempt) -> bool:
@@ -54,9 +79,10 @@ def _confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | No
     assert first.virtual is not None
     for case in (replace(trial, script=first.virtual.expand(trial.script)), trial):
         again = run(case, True)
-        if again.did_run and _has_failed(again):
+        is_same = again.is_unsafe if first.is_unsafe else _has_failed(again)
+        if is_same and again.did_run and not again.interrupted:
             return case, again
         again.drop_traces()
     # The run did happen, and a luckier one cannot excuse an unsafe answer.
     first.findings += notes("this run cannot be replayed: two runs with the same seed differed")
-    return (trial, first) if first.violation and not first.violation.is_timing else None
+    return (trial, first) if first.is_unsafe else None

@@ -24,7 +24,7 @@ from ovid_grader.judge import build_cache, cargo
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
 from ovid_grader.judge.verdict import limit_text
-from ovid_grader.sandbox import cgroups, concealment, container, ovid_program
+from ovid_grader.sandbox import cgroups, concealment, container, environment, ovid_program
 from ovid_grader.sandbox.isolation import Isolation, readable_by_others
 from ovid_grader.sandbox.lines import Lines
 from ovid_grader.sandbox.order import MIB, Limits, Order
@@ -37,22 +37,6 @@ from ovid_master.system.mounts import Surroundings
 from ovid_master.system.text import printable
 
 NEIGHBOURS_MAX = 500
-# What a compiler or a runtime may need of the caller's environment. Nothing else goes in: tokens live there.
-ENVIRONMENT = [
-    "PATH",
-    "LANG",
-    "LANGUAGE",
-    "TZ",
-    "JAVA_HOME",
-    "GOROOT",
-    "GO111MODULE",
-    "DOTNET_ROOT",
-    "RUSTUP_TOOLCHAIN",
-    "NODE_PATH",
-    "OVID_SERVER_FLAGS",
-    "RUST_LOG",
-    "RUST_BACKTRACE",
-]
 # The usual places of secrets in a home folder, which nothing in a sandbox needs.
 SECRETS = [
     ".ssh",
@@ -104,6 +88,7 @@ class Submission:
     shown: list[str] = field(default_factory=list)  # seen even inside hidden folders
     cache: BuildCache | None = None
     work: str = ""
+    path: str | None = None  # the PATH of the tests, if it is not that of the build; see runtimes.py
     notes: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)  # what may be the cause when something goes wrong
 
@@ -115,12 +100,10 @@ class Submission:
         os.chmod(self.work, 0o711)
         self.built = os.path.join(self.work, "built")
         self.ovid = ovid_program.OvidProgram()
-        environment = {name: value for name, value in self._environment("", "", "").items() if value}
+        variables = self.variables()
         self.view = concealment.Concealment()
         if self.isolation.side_by_side() or self.isolation.has_landlock():
-            self.view = concealment.plan(
-                self.folder, self.hidden, environment, self.isolation.uid is not None
-            )
+            self.view = concealment.plan(self.folder, self.hidden, variables, self.isolation.uid is not None)
         if self.may_use_ovid:
             self.ovid = ovid_program.show(self.isolation, self.work)
             self.view.hidden = [path for path in self.view.hidden if path not in self.ovid.needed]
@@ -382,6 +365,7 @@ class Submission:
         order = Order(self.isolation.mode, self.folder, tree, limits, {}, uid=self.isolation.uid)
         order.python = self.isolation.python
         needed = [sys.prefix, sys.base_prefix, *self.ovid.needed, *self.view.shown, *self.shown]
+        needed += environment.library_folders()
         resolver = os.path.realpath("/etc/resolv.conf")
         needed += [resolver] if resolver.startswith("/run/") else []
         order.hidden, order.needed = self._hidden(), [*needed, self.master, *self._copies.values()]
@@ -444,23 +428,24 @@ class Submission:
         order.private = private
         order.environment = self._environment(*own[1:])
 
-    def _environment(self, home: str, run: str, temporary: str) -> dict[str, str]:
-        kept = {
-            name: value
-            for name, value in os.environ.items()
-            if name in ENVIRONMENT or name in self.kept_environment or name.startswith("LC_")
-        }
+    def variables(self) -> dict[str, str]:
+        """The environment, without the folders of one test."""
+        kept = environment.for_submission(
+            [*self.kept_environment, *["OVID_SERVER_FLAGS"] * self.may_use_ovid]
+        )
         kept.update(self.ovid.environment)
-        path = kept.get("PATH", os.defpath).split(os.pathsep)
         # Wherever this Python is, a submission written in Python finds one.
-        kept["PATH"] = os.pathsep.join([*path, os.path.dirname(self.isolation.python)])
+        kept["PATH"] = self.path or os.pathsep.join([kept["PATH"], os.path.dirname(self.isolation.python)])
         toolchains = os.environ.get("RUSTUP_HOME", os.path.expanduser("~/.rustup"))
         if os.path.isdir(toolchains):
             kept["RUSTUP_HOME"] = toolchains
         # Go programs of before 2021 often have no go.mod; with one, this changes nothing.
         kept.setdefault("GO111MODULE", "auto")
+        return kept
+
+    def _environment(self, home: str, run: str, temporary: str) -> dict[str, str]:
         return {
-            **kept,
+            **self.variables(),
             "HOME": home,
             "TMPDIR": temporary,
             "OVID_RUN_DIR": run,

@@ -5,8 +5,9 @@ from __future__ import annotations
 import tempfile
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
+from ovid_grader.judge.checks import Check
 from ovid_grader.judge.failures import Failures
 from ovid_grader.judge.findings import BROKEN_PROMISE, UNAVAILABLE, WRONG_OUTPUT, Blame, Finding
 from ovid_grader.judge.replay import Replay
@@ -45,6 +46,8 @@ class Settings:
     has_real_time_tests: bool = True  # whether the tests that ask for real time get it
     runs: RunFolder | None = None
     stop_at: float | None = None  # the virtual second at which the servers are dumped
+    unavailable: dict[Check, str] = field(default_factory=dict)  # why this machine lacks each of these checks
+    unsearched: str | None = None  # the teacher's verdict for a test whose search cannot finish
 
     def seed_of(self, case: Case, repetition: int) -> int | None:
         """The seed of one run of a test, or None for real time."""
@@ -69,6 +72,9 @@ class Attempt:
     heard: bool | None = None  # whether any server said anything; None when nobody can know
     violation: Violation | None = None
     virtual: Replay | None = None  # for a run in virtual time
+    # Whether the servers broke a promise in a way that neither more time nor a luckier run can excuse.
+    is_unsafe: bool = False
+    fallback: str = ""  # why this run in real time replaces one in virtual time
 
     @staticmethod
     def unavailable(reason: str) -> Attempt:
@@ -86,6 +92,11 @@ class Attempt:
         placed = [(finding.line, finding.kind) for finding in self.findings if finding.line is not None]
         checked = [line for line, kind in placed if kind in (WRONG_OUTPUT, BROKEN_PROMISE)]
         return min(checked, default=placed[0][0] if placed else None)
+
+    def despite(self) -> list[str]:
+        """A note on what virtual time refused in a run that counts all the same, if it refused anything."""
+        why = self.virtual.obstacle(True) if self.virtual else None
+        return [f"this failure counts although {why}"] if why else []
 
     def drop_traces(self) -> None:
         """Deletes what the servers wrote about this run."""
@@ -106,10 +117,11 @@ class Attempt:
 class Search:
     """How a search has ended."""
 
-    scripts: int  # that have run
+    scripts: int  # that have run to their end
     findings: list[Finding]
     # The script at which it stopped, with its run: a failure, or a run that has no verdict.
     stop: tuple[Case, Attempt] | None = None
+    obstacle: str = ""  # why a script was not searched
 
 
 class Tester(ABC):
@@ -128,9 +140,13 @@ class Tester(ABC):
     def attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
         """One run of one test, in virtual time if the test has a seed. `limit_seconds` replaces the usual limit."""
 
-    def search(self, case: Case) -> Search | None:
-        """Looks for a failure beyond a test that has passed, if the test has a search."""
-        return None
+    def has_search(self, case: Case) -> bool:
+        """Whether the test has a search where virtual time is available."""
+        return False
+
+    def search(self, case: Case) -> Search:
+        """Looks for a failure beyond a test that has passed. The test must have a search and a seed."""
+        raise NotImplementedError
 
     def trial(self, cases: list[Case]) -> tuple[str, str] | None:
         """A script that shows whether servers answer at all, and its description; see silence.py."""

@@ -66,7 +66,7 @@ def load(folder: str) -> Model | None:
     try:
         spec.loader.exec_module(module)
         return Model(module.check, getattr(module, "generate", None), getattr(module, "explore", None))
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         raise UsageError(printable(f"{path}: {type(error).__name__}: {error}")) from error
     finally:
         sys.path.remove(folder)
@@ -74,6 +74,11 @@ def load(folder: str) -> Model | None:
         # Another lab may have helper modules with the same names.
         for name in [name for name in sys.modules.keys() - before if name.startswith("model_")]:
             del sys.modules[name]
+
+
+def is_generated(case: Case) -> bool:
+    """Whether a model wrote the test's script, which therefore has no file."""
+    return not case.path and is_promises_only(case)
 
 
 def is_promises_only(case: Case) -> bool:

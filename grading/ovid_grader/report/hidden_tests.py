@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
-from ovid_grader.judge.findings import notes
+from ovid_grader.judge.findings import for_students, notes
 from ovid_grader.judge.run import CORRECT, Result
 from ovid_grader.lab.cases import Case
 
@@ -32,7 +33,13 @@ def redact(result: Result, names: dict[str, str]) -> Result:
         runs=result.runs,
         wrong_runs=result.wrong_runs,
         seconds_max=result.seconds_max,
+        checks=replace(result.checks, cause="", seed=None, hash=""),
     )
+
+
+def without_operator(result: Result) -> Result:
+    """The result without the findings that only the grader's operator may read."""
+    return replace(result, findings=for_students(result.findings))
 
 
 def redact_all(results: list[Result]) -> list[Result]:

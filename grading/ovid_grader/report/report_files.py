@@ -36,6 +36,10 @@ class ReportFiles:
         """Whether students may see this run's output, as they do in Autolab and in the log of a CI job."""
         return any(kind not in FOR_TEACHERS for kind, _ in self.wanted)
 
+    def shows_output(self) -> bool:
+        """Whether students may read what this run prints. Gradescope keeps that from them."""
+        return any(kind not in {*FOR_TEACHERS, "gradescope"} for kind, _ in self.wanted)
+
     def check_output_is_redacted(self) -> None:
         """A UsageError if a complete report would go to a standard output that students may see."""
         for kind, path in self.wanted:

@@ -18,10 +18,11 @@ import os
 import re
 import urllib.parse
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from fractions import Fraction
 from xml.sax.saxutils import escape, quoteattr
 
+from ovid_grader.judge.checks import count_gaps
 from ovid_grader.judge.findings import (
     BUILD_FAILED,
     INTERRUPTED,
@@ -30,8 +31,10 @@ from ovid_grader.judge.findings import (
     SELF_CHECK,
     Blame,
     Finding,
+    for_students,
 )
 from ovid_grader.judge.run import CORRECT, NOT_RUN, WRONG, Result
+from ovid_grader.lab.lab_model import is_generated
 from ovid_grader.report import hidden_tests
 from ovid_master.system.text import printable
 
@@ -62,6 +65,8 @@ class Summary:
     findings: list[Finding] = field(default_factory=list)  # about the whole run; none may name a hidden test
     problem: str = "chatroom"  # Autolab's name of what is scored
     is_build_cut_short: bool = False  # by --run-limit
+    # The sandbox's mode, the versions of the runtimes and the servers' variables.
+    conditions: dict[str, str] = field(default_factory=dict)
 
     @property
     def build_failed(self) -> bool:
@@ -108,6 +113,8 @@ class Summary:
         """Why the build failed, or why the score is not a final grade."""
         text = render([finding for finding in self.findings if finding.kind not in CAVEATS])
         if self.is_incomplete:
+            is_undecided = all(result.checks.is_withheld for result in self._missing())
+            text = text or "only the teacher can decide a test whose search did not finish" * is_undecided
             missing = number(sum(result.case.points for result in self._missing()))
             text = (
                 f"INCOMPLETE: {text or 'some tests could not run'}. Tests without a verdict: {len(self._missing())} of "
@@ -115,7 +122,16 @@ class Summary:
                 "not a final grade. If you are a student, tell your teacher."
             )
         caveats = [finding for finding in self.findings if finding.kind in CAVEATS and not self.build_failed]
-        return "\n".join(filter(None, [text, render(caveats)]))
+        return "\n".join(filter(None, [text, render(caveats), self._gaps()]))
+
+    def _gaps(self) -> str:
+        """The checks that single tests did not get. What the machine lacks has findings about the whole run."""
+        found = [each for each in self.results if set(each.checks.gaps) - set(each.checks.unavailable)]
+        if not found:
+            return ""
+        causes = [each.checks.cause for each in found if not each.case.is_hidden]
+        cause = f" The first cause: {causes[0]}" if causes else ""
+        return f"NEEDS ATTENTION: {count_gaps([each.checks for each in found])}.{cause}"
 
     def count(self, word: str) -> int:
         """How many tests have this verdict."""
@@ -208,7 +224,9 @@ def classroom50(summary: Summary) -> str:
             "review": environment.get("REVIEW_URL") or commit,
             "tests": [
                 {
-                    "test-name": printable(result.case.name),
+                    # The format has no other text.
+                    "test-name": printable(result.case.name)
+                    + f" ({result.checks.caveat()})" * bool(result.checks.gaps),
                     "passed": result.verdict == CORRECT,
                     "score": score,
                     "max-score": most,
@@ -362,11 +380,13 @@ def tap(summary: Summary) -> str:
 
 
 def csv_table(summary: Summary) -> str:
-    """One row a test, for a spreadsheet."""
-    lines = ["name,score,max_score,seconds,verdict"]
+    """One row a test, for a spreadsheet. The last column exists only if some test has a caveat."""
+    has_caveats = any(result.checks.gaps for result in summary.results)
+    lines = ["name,score,max_score,seconds,verdict" + ",caveat" * has_caveats]
     for result in summary.results:
         points = f"{number(result.score)},{number(result.case.points)}"
         lines.append(f"{_cell(result.case.name)},{points},{result.seconds:.3f},{result.verdict}")
+        lines[-1] += f",{result.checks.caveat()}" * has_caveats
     return "\n".join(lines) + "\n"
 
 
@@ -393,6 +413,7 @@ def json_report(summary: Summary) -> str:
             "build_failed": summary.build_failed,
             "message": clean(summary.message),
             "findings": _findings(summary.findings),
+            "conditions": {printable(name): printable(text) for name, text in summary.conditions.items()},
             "tests": [
                 {
                     "name": printable(result.case.name),
@@ -407,11 +428,22 @@ def json_report(summary: Summary) -> str:
                     "explanation": clean(render(result.findings)),
                     "findings": _findings(result.findings),
                     "output": clean(result.came),
+                    "checks": {**asdict(result.checks), "cause": clean(result.checks.cause)},
+                    "failed_run": _failed_run(result),
                 }
                 for result in summary.results
             ],
         }
     )
+
+
+def _failed_run(result: Result) -> dict[str, object] | None:
+    """The seed of the run that failed, and its script if that is generated."""
+    case = result.failed
+    if case is None:
+        return None
+    script = case.script.encode(errors="replace").decode() if is_generated(case) else None
+    return {"seed": case.seed, "script": script}
 
 
 def _findings(findings: list[Finding]) -> list[dict[str, object]]:
@@ -432,7 +464,15 @@ def _redacted(report: Callable[[Summary], str]) -> Callable[[Summary], str]:
     return lambda summary: report(replace(summary, results=hidden_tests.redact_all(summary.results)))
 
 
-KINDS = {
+def _for_students(report: Callable[[Summary], str]) -> Callable[[Summary], str]:
+    def filtered(summary: Summary) -> str:
+        results = [hidden_tests.without_operator(result) for result in summary.results]
+        return report(replace(summary, results=results, findings=for_students(summary.findings)))
+
+    return filtered
+
+
+_FORMATS = {
     # Gradescope applies each test's visibility itself, and shows all tests to the teacher.
     "gradescope": gradescope,
     "classroom50": _redacted(classroom50),
@@ -443,3 +483,4 @@ KINDS = {
     "csv": csv_table,
     "json": json_report,
 }
+KINDS = {kind: each if kind in FOR_TEACHERS else _for_students(each) for kind, each in _FORMATS.items()}

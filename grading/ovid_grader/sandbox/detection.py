@@ -10,7 +10,7 @@ import tempfile
 
 from ovid_grader import MASTER
 from ovid_grader.lab.cases import UsageError
-from ovid_grader.sandbox import isolation, ovid_program
+from ovid_grader.sandbox import environment, isolation, ovid_program
 from ovid_grader.sandbox.isolation import Isolation
 from ovid_grader.sandbox.order import Limits, Order
 from ovid_grader.sandbox.sandbox import Finished, Sandboxes
@@ -111,11 +111,12 @@ def _order(found: Isolation, folder: str) -> Order:
         os.chmod(private, 0o755)
     for path in filter(None, (folder, private)) if found.uid is not None else ():
         os.chown(path, found.uid or 0, found.uid or 0)
-    environment = {"PATH": os.environ.get("PATH", os.defpath)}
+    variables = environment.for_python()
     order = Order(
-        found.mode, private or folder, folder, Limits(seconds=TRIAL_SECONDS), environment, uid=found.uid
+        found.mode, private or folder, folder, Limits(seconds=TRIAL_SECONDS), variables, uid=found.uid
     )
     order.python, order.private, order.needed = found.python, private, [sys.prefix, sys.base_prefix, MASTER]
+    order.needed += environment.library_folders()
     return order
 
 

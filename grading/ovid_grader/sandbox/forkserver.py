@@ -22,6 +22,8 @@ import weakref
 from collections.abc import Callable
 from typing import NoReturn
 
+from ovid_grader.sandbox import environment
+
 JAIL = os.path.join(os.path.dirname(os.path.realpath(__file__)), "jail.py")
 # The pipes of one request, in the order in which they are sent. The keeper holds the last two.
 PIPES = ("stdin", "stdout", "stderr", "record", "outcome", "kill", "reaped")
@@ -98,7 +100,7 @@ class ForkServer:
                 stderr=None if sys.__stderr__ else subprocess.DEVNULL,
                 start_new_session=True,
                 cwd="/",
-                env={"PATH": os.environ.get("PATH", os.defpath)},
+                env=environment.for_python(),
             )
         weakref.finalize(self, _stop, ours, process)
         return ours

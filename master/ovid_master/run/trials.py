@@ -45,7 +45,9 @@ def of_tracing(program: int, is_virtual: bool = False) -> str:
     def trial(folder: Path) -> None:
         virtual = VirtualTime(1, False) if is_virtual else None
         clock.current = virtual or clock.current
-        prefixes = {path: path for path in (sys.prefix, sys.base_prefix)}
+        needed = [sys.prefix, sys.base_prefix, os.path.dirname(os.path.realpath(sys.executable))]
+        needed += filter(os.path.isabs, os.environ.get("LD_LIBRARY_PATH", "").split(os.pathsep))
+        prefixes = {path: path for path in needed if os.path.isdir(path)}
         tracing = Tracing(program, Surroundings(str(folder), [], prefixes))
         network = Network(folder, Report(None), ALL, virtual=virtual, tracing=tracing)
         try:

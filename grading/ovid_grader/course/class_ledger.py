@@ -1,0 +1,122 @@
+"""Decides which of a student's stored verdicts count, and adds new ones."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field, replace
+
+from ovid_grader.course import class_changes
+from ovid_grader.course.class_entries import Entry
+from ovid_grader.course.class_grades import GRADED, NOT_GRADED, Grade, grade_of
+from ovid_grader.course.class_records import Outcome, Record, Records, Setup
+from ovid_grader.judge.checks import NOT_RUN
+from ovid_grader.lab.cases import Case
+from ovid_grader.lab.lab_model import is_generated
+
+
+@dataclass
+class Ledger:
+    """The records of one results folder, as a run with this setup and these tests sees them."""
+
+    records: Records
+    setup: Setup
+    setup_hash: str
+    cases: list[Case]
+    has_ovids_tests: bool  # whether the tests come with ovid, so that an upgrade can change them
+    changed: set[str] = field(default_factory=set)  # the keys of the students whose verdicts this run changed
+
+    def fresh(self, entry: Entry) -> Record:
+        """A record without outcomes."""
+        return Record(self.records.lab, self.setup_hash, entry.submission_hash, setup=self.setup)
+
+    def stored(self, entry: Entry) -> Record | None:
+        """The latest record, if it is for the student's current upload."""
+        record = self.records.load(entry.student.key)
+        return record if record and record.submission_hash == entry.submission_hash else None
+
+    def outcome_of(self, record: Record, case: Case) -> Outcome | None:
+        """A verdict ends when the teacher changes its test, but not when an upgrade does."""
+        if not self.setup.has_code_of(record.setup) and (self.has_ovids_tests or is_generated(case)):
+            return record.outcomes.get(case.name)
+        return record.outcome_of(case)
+
+    def scored_cases(self, entries: list[Entry]) -> list[Case]:
+        """The tests without those that an upgrade has added, as long as a verdict from before it counts."""
+        names: set[str] = set()
+        for entry in entries if self.has_ovids_tests else []:
+            record = self._last_complete(entry)
+            is_current = record and record.submission_hash == entry.submission_hash
+            if record and is_current and not self.setup.has_code_of(record.setup):
+                names.update(record.outcomes)
+        return [case for case in self.cases if case.name in names] or self.cases
+
+    def grade_of(self, entry: Entry, record: Record | None, cases: list[Case]) -> Grade:
+        """The grade that one record supports."""
+        grade = grade_of(entry, record, cases, self.outcome_of)
+        if record and record.setup_hash != self.setup_hash and grade.raw_score is not None:
+            grade.version = f"ovid {Setup.version_of(record.setup)}"
+            if record.setup and record.setup.options != self.setup.options:
+                grade.other_setup = f"the options {record.setup.options or '(none)'}"
+            elif record.setup and record.setup.lab != self.setup.lab:
+                grade.other_setup = "another description or model of the lab"
+        return grade
+
+    def grade(self, entry: Entry, cases: list[Case]) -> Grade:
+        """The student's grade. A regrade that did not finish takes no score away."""
+        record = self.records.load(entry.student.key)
+        grade = self.grade_of(entry, record, cases)
+        if record and record.problem and grade.status == NOT_GRADED:
+            earlier = self.grade_of(entry, self._last_complete(entry), cases)
+            if earlier.status == GRADED:
+                grade = replace(earlier, failed_regrade=grade.cause)
+        if record:
+            grade.changes, grade.regraded_because = record.changes, record.regraded_because
+        return grade
+
+    def add(self, entry: Entry, record: Record) -> str:
+        """Stores a record. Returns a remark if it has other runs of the same upload than the one before."""
+        earlier = self._last_complete(entry)
+        added = class_changes.with_change(record, earlier, self.cases)
+        self.records.add(entry.student.key, added)
+        if earlier is None:
+            return ""
+        if len(added.changes) > len(earlier.changes):
+            self.changed.add(entry.student.key)
+        tests = class_changes.changed_runs(earlier, record)
+        if not tests or earlier.submission_hash != record.submission_hash:
+            return ""
+        texts = "; ".join(class_changes.differences(earlier, record, tests))
+        return f" ({len(tests)} of its tests ran differently than before; what differed: {texts})"
+
+    def mark_flaky(self, entry: Entry, record: Record, cases: list[Case]) -> None:
+        """Notes in the new outcomes of these tests if the same upload had another verdict before."""
+        earlier = self.stored(entry)
+        for case in cases if earlier else []:
+            old, new = earlier and earlier.outcome_of(case), record.outcome_of(case)
+            if old and new and NOT_RUN != old.verdict != new.verdict != NOT_RUN:
+                new.flaky = f"was {old.verdict} when the same submission was graded before"
+
+    def decide(self, entry: Entry, verdict: str, overrules: bool) -> bool:
+        """Gives the withheld tests a verdict, and with `overrules` also those that were decided before.
+
+        Returns whether the student has any such test.
+        """
+        record = self.stored(entry)
+        if record is None:
+            return False
+        withheld = {
+            name: each for name, each in record.outcomes.items() if each.checks and each.checks.is_withheld
+        }
+        decided = {
+            name: replace(each, verdict=verdict)
+            for name, each in withheld.items()
+            if each.verdict != verdict and (overrules or each.verdict == NOT_RUN)
+        }
+        if decided:
+            self.add(entry, replace(record, graded_at=time.time(), outcomes={**record.outcomes, **decided}))
+        return bool(withheld)
+
+    def _last_complete(self, entry: Entry) -> Record | None:
+        return next(
+            (record for record in self.records.history(entry.student.key) if not record.problem), None
+        )

@@ -220,12 +220,18 @@ class ClassRun:
         }
 
     def _decide(self, entries: list[Entry], decisions: dict[str | None, str]) -> None:
-        for entry in entries:
-            key = entry.student.key
-            if key in decisions and not self.ledger.decide(entry, decisions[key], overrules=True):
-                self.progress.note(f"warning: --unsearched: {key} has no test whose search did not finish")
-            elif None in decisions:
-                self.ledger.decide(entry, decisions[None], overrules=False)
+        """The members of a group share a decision, as they share their verdicts."""
+        named = {
+            tuple(entry.attempt.paths): decisions[entry.student.key]
+            for entry in entries
+            if entry.attempt and entry.student.key in decisions
+        }
+        for entry in entries if decisions else []:
+            own = named.get(tuple(entry.attempt.paths)) if entry.attempt else None
+            verdict = own or decisions.get(None)
+            is_applied = verdict and self.ledger.decide(entry, verdict, overrules=own is not None)
+            if entry.student.key in decisions and not is_applied:
+                self.progress.note(f"warning: --unsearched: {entry.student.key} has no test to decide")
 
     def _current(self, entry: Entry) -> Record:
         """The student's stored outcomes that this run does not replace, in a record that is ready for more."""

@@ -494,7 +494,8 @@ def repeat_command(
     """The command that runs just this test; `tests` is its folder if that is another one."""
     if tests is not None:
         lab = getattr(options, "handout_lab", options.lab)
-        options = argparse.Namespace(**{**vars(options), "lab": lab, "tests": tests, "seeds": None})
+        changes = {"lab": lab, "tests": tests, "seeds": None, "replay": None}
+        options = argparse.Namespace(**{**vars(options), **changes})
     elif case.name.startswith(lab_model.GENERATED) and options.is_handout:
         options = argparse.Namespace(**{**vars(options), "seeds": seeds_of(options)})
     if case.seed is not None:

@@ -15,7 +15,7 @@ import zipfile
 from pathlib import Path
 
 from ovid_grader.course import feedback_page
-from ovid_grader.course.class_grades import NO_SUBMISSION, NOT_GRADED, Grade
+from ovid_grader.course.class_grades import NO_SUBMISSION, NOT_GRADED, UNDECIDED, Grade
 from ovid_grader.intake.export_formats import PATTERNS
 from ovid_grader.intake.students import CANVAS, MOODLE, Student
 from ovid_grader.lab.cases import UsageError
@@ -29,7 +29,7 @@ def write(results: str, grades: list[Grade], system: str) -> bool:
     pages = {
         name: Path(results, feedback_page.path(grade))
         for grade in grades
-        if grade.status not in (NO_SUBMISSION, NOT_GRADED)
+        if grade.status not in (NO_SUBMISSION, NOT_GRADED, UNDECIDED)
         if (name := _canvas_name(grade.entry.student) if system == CANVAS else _moodle_name(grade))
     }
     path, unfinished = os.path.join(results, FILE), os.path.join(results, f".{FILE}")

@@ -8,6 +8,7 @@ runs in a sandbox, because a sandbox cannot reach every folder that the caller c
 from __future__ import annotations
 
 import contextlib
+import glob
 import itertools
 import os
 import re
@@ -38,10 +39,13 @@ def fix_path(submission: Submission) -> None:
     if "PATH" in submission.kept_environment:
         return
     folders = list(filter(os.path.isabs, submission.variables()["PATH"].split(os.pathsep)))
-    words = {"sh", "env", *_words(submission)}
+    installed = {
+        os.path.basename(path) for folder in folders for path in glob.glob(f"{glob.escape(folder)}/*")
+    }
+    words = installed & {"sh", "env", *_words(submission)}
     # The shim of a version manager may call the manager.
     programs = [_which(word, folders) for word in words if _which(word, folders) != _which(word, SYSTEM_PATH)]
-    words.update(word for program in programs if program for word in _words_of(Path(program)))
+    words |= installed & {word for program in programs if program for word in _words_of(Path(program))}
     if any(_which(word, folders) not in (None, _which(word, SYSTEM_PATH)) for word in words):
         tests = (f"! [ -x {shlex.quote(folder)} ] || echo {number}" for number, folder in enumerate(folders))
         reachable = _ask(submission, tests)

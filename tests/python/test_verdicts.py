@@ -64,7 +64,7 @@ GENERATED = Case("generated/seed-1", "", "0 start 1 10000\n", PROMISES_ONLY, see
 
 
 def passing(**replay):
-    return Attempt(True, 1.0, [], virtual=Replay(**replay) if replay else Replay())
+    return Attempt(True, 1.0, [], virtual=Replay(**replay))
 
 
 def failing(is_unsafe=False, **replay):
@@ -84,7 +84,7 @@ class MadeUpRuns(unittest.TestCase):
     def test_a_search_with_a_script_that_showed_nothing_gives_no_verdict(self):
         self.assertEqual(self.grade(passing(), passing(), passing()).verdict, "correct")
         limit = Finding(LIMIT, "out of memory", Blame.SUBMISSION)
-        exited = Attempt(False, 1.0, [Finding("died", "it exited", Blame.SUBMISSION)], virtual=Replay())
+        exited = passing(events=[{"event": "problem", "kind": "died", "text": "it exited"}])
         for cause, attempts in {
             "too slow": [passing(abandoned="too slow")],
             "tee": [failing(refused="tee"), passing()],
@@ -109,6 +109,17 @@ class MadeUpRuns(unittest.TestCase):
             [passing(abandoned="a thread spins"), Attempt(True, 1.0, []), failing(True), failing(True)],
         ):
             self.assertEqual(self.grade(*attempts).verdict, "wrong", attempts)
+
+    def test_a_call_without_which_the_servers_have_passed_excuses_nothing_in_the_search(self):
+        tee, splice = (
+            {"refused": call, "events": [{"event": "problem", "kind": "refused_call", "text": call}]}
+            for call in ("tee", "splice")
+        )
+        result = self.grade(passing(**tee), failing(**tee), failing(**tee))
+        self.assertEqual(result.verdict, "wrong")
+        self.assertIn("counts although tee", reports.render(result.findings))
+        result = self.grade(passing(**tee), failing(**splice), passing())
+        self.assertEqual(result.checks.cause, 'in its script 1, the promise "Cheer" was broken, but splice')
 
     def test_only_an_answer_counts_if_virtual_time_ended_the_run_or_the_server(self):
         died = verdict.Record(problems=[{"kind": "died"}])

@@ -32,6 +32,10 @@ class Replay:
         """
         return self.abandoned or (self.refused if is_strict else None)
 
+    def refusals(self) -> set[str]:
+        """All calls that were refused, whichever servers made them."""
+        return {str(event["text"]) for event in self.events if event.get("kind") == report.REFUSED_CALL}
+
     def expand(self, script: str) -> str:
         """The script with the lines that the master's adversary has carried out, in place of its commands."""
         expanded = {event["line"]: event["lines"] for event in self.events if event["event"] == "expanded"}

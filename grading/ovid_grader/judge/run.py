@@ -193,7 +193,7 @@ class Runner:
             result.checks = checks
             if result.verdict == WRONG:
                 return self._explained(result, case, first, shown)
-            return self._search(result, seeded) or self._keep_files(self._concluded(result), shown)
+            return self._search(result, seeded, first) or self._keep_files(self._concluded(result), shown)
         # One test that cannot run must not lose the others' results. A model that calls `sys.exit()` would even end
         # the grader with status 0.
         except (Exception, SystemExit) as error:
@@ -226,7 +226,7 @@ class Runner:
             result.remark += "; decided by --unsearched"
         return result
 
-    def _search(self, passed: Result, seeded: Case) -> Result | None:
+    def _search(self, passed: Result, seeded: Case, own: Attempt) -> Result | None:
         """Adds the search to a test that has passed. Returns another result if the test does not pass that."""
         checks = passed.checks
         if Check.VIRTUAL_TIME not in checks.planned or not self.tester.has_search(seeded):
@@ -234,7 +234,7 @@ class Runner:
         checks.planned.append(Check.SEARCH)
         if seeded.seed is None:
             return None
-        search = self.tester.search(seeded)
+        search = self.tester.search(seeded, own.virtual.refusals() if own.virtual else set())
         checks.searched = search.scripts
         if search.stop is None:
             passed.remark += f"; searched {search.scripts} more script{'s' * (search.scripts != 1)}"

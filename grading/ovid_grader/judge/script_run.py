@@ -53,13 +53,14 @@ class ScriptTester(Tester):
         can_generate = settings.model is not None and settings.model.generate is not None
         return is_on and can_generate and case.name.startswith(lab_model.GENERATED)
 
-    def search(self, case: Case) -> Search:
+    def search(self, case: Case, harmless: set[str]) -> Search:
         """Runs the scripts of the search."""
         return search.search(
             lambda trial, is_traced: self._attempt(trial, LAB_PACE, None, is_traced),
             self.settings,
             labs.find(self.lab.for_master),
             case,
+            harmless,
         )
 
     def _attempt(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:

@@ -16,6 +16,7 @@ from ovid_grader.judge.tester import Attempt, Search, Settings
 from ovid_grader.lab import history, lab_model, search_scripts
 from ovid_grader.lab.cases import Case
 from ovid_master.script import lab_file, labs
+from ovid_master.system.text import printable
 from ovid_master.trace import report
 
 SCRIPTS = 4
@@ -28,8 +29,13 @@ UNPLANNED = (report.NO_START, report.DIED, report.CLOSED, report.NO_ANSWER, repo
 Run = Callable[[Case, bool], Attempt]
 
 
-def search(run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case) -> Search:
-    """Runs the scripts that belong to a generated test and its seed, until one fails."""
+def search(
+    run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, harmless: set[str]
+) -> Search:
+    """Runs the scripts that belong to a generated test and its seed, until one fails.
+
+    The servers have shown that they manage without the refused calls in `harmless`, so these excuse no failure.
+    """
     assert settings.model is not None
     found = Search(0, [])
     for number in range(1, settings.search_scripts + 1):
@@ -43,12 +49,15 @@ def search(run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case:
         if first.interrupted or not first.did_run:
             return replace(found, stop=(trial, first))
         assert first.virtual is not None
-        why = first.virtual.obstacle(settings.has_power_loss or _has_failed(first))
+        may_excuse = _has_failed(first) and not set() < first.virtual.refusals() <= harmless
+        why = first.virtual.obstacle(settings.has_power_loss or may_excuse)
         if first.is_unsafe or (_has_failed(first) and not why):
             if confirmed := _confirm(run, trial, first):
                 texts = [f"the search found this with its script {number}", *confirmed[1].despite()]
                 return Search(found.scripts + 1, notes(*texts), confirmed)
-            why = "a missed deadline did not repeat with the same seed"
+            why = "its failure did not repeat with the same seed"
+        if why and first.violation and not first.virtual.abandoned:
+            why = f'the promise "{printable(first.violation.promise)}" was broken, but {why}'
         why = why or _early_end(first)
         found.scripts += not why
         found.obstacle = found.obstacle or (f"in its script {number}, {why}" if why else "")
@@ -60,14 +69,12 @@ def search(run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case:
 def _early_end(attempt: Attempt) -> str | None:
     """Why a script did not go as planned, unless its own faults can explain that."""
     assert attempt.virtual is not None
-    has_faults = any(event["event"] == history.FAULT for event in attempt.virtual.events)
+    events = attempt.virtual.events
+    kinds = UNFINISHED if any(event["event"] == history.FAULT for event in events) else UNFINISHED + UNPLANNED
     problems = (
-        finding
-        for finding in attempt.findings
-        if finding.kind in (UNFINISHED if has_faults else UNFINISHED + UNPLANNED)
+        printable(str(event["text"]).partition("\n")[0]) for event in events if event.get("kind") in kinds
     )
-    found = attempt.cause or next(problems, None)
-    return found.text if found else None
+    return attempt.cause.text if attempt.cause else next(problems, None)
 
 
 def _has_failed(attempt: Attempt) -> bool:
@@ -79,7 +86,8 @@ def _confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | No
     assert first.virtual is not None
     for case in (replace(trial, script=first.virtual.expand(trial.script)), trial):
         again = run(case, True)
-        is_same = again.is_unsafe if first.is_unsafe else _has_failed(again)
+        is_whole = again.virtual is not None and not again.virtual.abandoned
+        is_same = again.is_unsafe or (not first.is_unsafe and is_whole and _has_failed(again))
         if is_same and again.did_run and not again.interrupted:
             return case, again
         again.drop_traces()

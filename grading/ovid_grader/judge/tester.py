@@ -144,8 +144,11 @@ class Tester(ABC):
         """Whether the test has a search where virtual time is available."""
         return False
 
-    def search(self, case: Case) -> Search:
-        """Looks for a failure beyond a test that has passed. The test must have a search and a seed."""
+    def search(self, case: Case, harmless: set[str]) -> Search:
+        """Looks for a failure beyond a test that has passed, despite the refused calls in `harmless`.
+
+        The test must have a search and a seed.
+        """
         raise NotImplementedError
 
     def trial(self, cases: list[Case]) -> tuple[str, str] | None:

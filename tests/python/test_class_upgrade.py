@@ -39,11 +39,11 @@ class WithOldResults(InSandbox):
         shutil.copytree(self.stored, self.out)
         write_export(self.folder / "export")
 
-    def run_class(self, *words, status=0, out=None):
+    def run_class(self, *words, status=0, out=None, tests=TESTS):
         words = [
             "--lab",
             "chatroom",
-            *TESTS,
+            *tests,
             "--class",
             self.folder / "export",
             "--out",
@@ -95,6 +95,13 @@ class Upgrade(WithOldResults):
         for key in ANSWERS:
             self.assertEqual(os.listdir(self.out / "records/earlier" / key), ["1.json"])
             self.assert_unchanged(f"records/{key}.json", self.out / "records/earlier" / key / "1.json")
+
+    def test_a_regrade_of_one_test_keeps_the_verdicts_of_the_others(self):
+        self.restore("0.3.0")
+        self.run_class("--student", "ben", tests=["-k", "chatroom/alive-single"])
+        self.run_class("--merge", self.out)
+        self.assertEqual(self.scores(), [("ada", "1,4"), ("ben", "1,4")])
+        self.assertIn("2/2  ben", self.run_class("-k", "broadcast-single", "--jobs=1", tests=[]))
 
 
 if __name__ == "__main__":

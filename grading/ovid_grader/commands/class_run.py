@@ -243,7 +243,11 @@ class ClassRun:
         if stored.setup_hash != self.ledger.setup_hash:
             return self.ledger.fresh(entry)
         # What a weaker machine has graded is graded again.
-        kept = {name: each for name, each in stored.outcomes.items() if not any(map(self._has, each.lacking))}
+        kept = {
+            name: each
+            for name, each in stored.outcomes.items()
+            if not each.is_carried and not any(map(self._has, each.lacking))
+        }
         return replace(stored, problem="", outcomes=kept, changes=[])
 
     def _has(self, check: Check) -> bool:

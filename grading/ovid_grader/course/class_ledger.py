@@ -59,6 +59,8 @@ class Ledger:
                 grade.other_setup = f"the options {record.setup.options or '(none)'}"
             elif record.setup and record.setup.lab != self.setup.lab:
                 grade.other_setup = "another description or model of the lab"
+        elif any(outcome.is_carried for outcome in grade.outcomes.values()):
+            grade.version = "more than one version of ovid or set of options"
         return grade
 
     def grade(self, entry: Entry, cases: list[Case]) -> Grade:
@@ -76,7 +78,7 @@ class Ledger:
     def add(self, entry: Entry, record: Record) -> str:
         """Stores a record. Returns a remark if it has other runs of the same upload than the one before."""
         earlier = self._last_complete(entry)
-        added = class_changes.with_change(record, earlier, self.cases)
+        added = class_changes.with_change(self._with_other_tests(record, earlier), earlier, self.cases)
         self.records.add(entry.student.key, added)
         if earlier is None:
             return ""
@@ -115,6 +117,18 @@ class Ledger:
         if decided:
             self.add(entry, replace(record, graded_at=time.time(), outcomes={**record.outcomes, **decided}))
         return bool(withheld)
+
+    def _with_other_tests(self, record: Record, earlier: Record | None) -> Record:
+        """A regrade of some tests replaces only their verdicts."""
+        if earlier is None or earlier.submission_hash != record.submission_hash or record.build_failure:
+            return record
+        own, is_other = {case.name for case in self.cases}, earlier.setup_hash != record.setup_hash
+        others = {
+            name: replace(each, is_carried=each.is_carried or is_other)
+            for name, each in earlier.outcomes.items()
+            if name not in own
+        }
+        return replace(record, outcomes={**others, **record.outcomes})
 
     def _last_complete(self, entry: Entry) -> Record | None:
         return next(

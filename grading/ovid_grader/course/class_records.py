@@ -68,6 +68,7 @@ class Outcome:
     # The setup, the sandbox, the versions of the runtimes and the servers' variables, for people.
     conditions: dict[str, str] = field(default_factory=dict)
     failed_run: ReplayFile | None = None
+    is_carried: bool = False  # from a record with another setup, because the regrade left this test out
 
     @staticmethod
     def from_json(values: dict[str, Any]) -> Outcome:

@@ -128,6 +128,9 @@ def make_parser() -> argparse.ArgumentParser:
         help=f"the number of generated tests (default: {lab_model.SEEDS}; with --tests, 0)",
     )
     what.add_argument(
+        "--replay", metavar="FILE", help="repeat the failed run in this file from a feedback page"
+    )
+    what.add_argument(
         "--list", action="store_true", help="list the tests and their points without running them"
     )
     what.add_argument(
@@ -200,6 +203,14 @@ def make_parser() -> argparse.ArgumentParser:
         default=search.SCRIPTS,
         metavar="N",
         help=f"how many more scripts each generated test searches in virtual time (default: {search.SCRIPTS})",
+    )
+    how.add_argument(
+        "--unsearched",
+        action="append",
+        default=[],
+        metavar="DECISION",
+        help="pass or fail the tests whose search the submission kept from finishing; with --class, "
+        "NAME=pass decides for one student; repeatable (default: no verdict)",
     )
     how.add_argument(
         "--power-loss",
@@ -483,7 +494,8 @@ def repeat_command(
     """The command that runs just this test; `tests` is its folder if that is another one."""
     if tests is not None:
         lab = getattr(options, "handout_lab", options.lab)
-        options = argparse.Namespace(**{**vars(options), "lab": lab, "tests": tests, "seeds": None})
+        changes = {"lab": lab, "tests": tests, "seeds": None, "replay": None}
+        options = argparse.Namespace(**{**vars(options), **changes})
     elif case.name.startswith(lab_model.GENERATED) and options.is_handout:
         options = argparse.Namespace(**{**vars(options), "seeds": seeds_of(options)})
     if case.seed is not None:

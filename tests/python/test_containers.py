@@ -121,14 +121,48 @@ class Files(InDocker):
         for self.before in (restricted.command("docker"), restricted.command("docker,no-landlock")):
             self.passes(steps)
 
+    def test_no_spelling_of_a_path_leaves_the_view(self):
+        secret, unix = self.lab / "tests" / "test.output", self.lab / "unix"
+        listener = socket.socket(socket.AF_UNIX)
+        self.addCleanup(listener.close)
+        listener.bind(str(unix))
+        listener.listen()
+        unix.chmod(0o777)
+        shown, top = self.folder / "shown", "/.." * 20
+        shown.touch()
+        shown.chmod(0o666)
+        roots = f"""["/dev/fd/../root", "/proc/net/../root", "/proc/thread-self/root", f"/dev/fd/{{root}}",
+            f"/proc/{{os.getpid()}}/task/{{os.getpid()}}/fd/{{root}}", "/proc/self/cwd{top}", "/dev/fd{top}", "up"]"""
+        steps = f"""
+            0 do import ctypes; root = os.open("/", os.O_RDONLY); os.symlink("/dev/fd/../root", "up")
+            0 do roots = {" ".join(roots.split())}
+            0 show {{os.path.exists(each + "{shown}") for each in roots}} -> {{True}}
+            0 show {{os.path.exists(each + "{secret}") for each in roots}} -> {{False}}
+            0 show {{socket.socket(socket.AF_UNIX).connect_ex(each + "{unix}") for each in roots[:4]}} -> {{2}}
+            0 show os.chmod(roots[0] + "{secret}", 0o666) -> FileNotFoundError
+            0 show ctypes.CDLL(None).syscall(262, -100, b"{secret}", ctypes.create_string_buffer(256), 0x1000) -> -1
+            0 show open(roots[3] + "{shown}", "w") -> OSError
+            0 show open(f"/dev/fd/{{os.open('{shown}', os.O_RDONLY)}}", "a") -> OSError
+            0 do os.makedirs("a/b"); os.symlink("{secret}", "a/b/link"); inner = os.open("a/b", os.O_RDONLY)
+            0 do os.chmod("a", 0); found = os.access("link", os.R_OK, dir_fd=inner); os.chmod("a", 0o755)
+            0 show found -> False
+            0 show os.popen("bash -c 'cat <(echo a) /dev/stdin <<<b'").read() -> 'a\\nb\\n'
+            0 show open(f"/dev/fd/{{os.memfd_create('c')}}", "w").write("d") -> 1
+        """
+        for self.before in (restricted.command("docker"), restricted.command("docker,no-landlock")):
+            for words in ([], ["--virtual-time"]):
+                with self.subTest(self.before[3:], words=words):
+                    self.passes(steps, "--show", shown, *words)
+
     def test_landlock_stops_a_path_that_the_supervisor_does_not_resolve(self):
         if "Landlock" not in self.passes("0 show 1 -> 1").stderr:
             self.skipTest("this kernel has no Landlock")
-        self.passes(f"""
-            0 do root = f"/proc/self/fd/{{os.open('/', os.O_RDONLY)}}"
-            0 show open(root + "{self.lab}/tests/test.output") -> PermissionError
-            0 show open(root + "/var/tmp/shared", "w") -> PermissionError
-        """)
+        # The kernel itself opens the interpreter of an interpreter.
+        hidden = shutil.copy("/bin/true", self.lab / "tests")
+        for name, interpreter in (("outer", "./inner"), ("inner", hidden)):
+            (self.submission / name).write_text(f"#!{interpreter}\n")
+            (self.submission / name).chmod(0o755)
+        self.passes("0 show __import__('subprocess').call('./outer') -> PermissionError")
 
     def test_no_process_is_reachable_or_survives(self):
         self.before = restricted.command("docker,no-landlock")

@@ -7,8 +7,9 @@
 //!
 //! Only [`call`] and the lists of system calls depend on the architecture.
 //!
-//! A program that races its own threads against the interceptor can change an argument after it was checked.
-//! For files, the caller's Landlock ruleset closes that gap.
+//! The kernel gets only paths that [`view`] has resolved completely. But a program that races against the
+//! interceptor can change an argument or a link after it was checked. The caller's Landlock ruleset then
+//! still protects the contents of files.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -27,6 +28,7 @@ pub(crate) mod injection;
 pub(crate) mod launch;
 pub(crate) mod network;
 pub(crate) mod paths;
+mod procfs;
 pub(crate) mod socket;
 pub(crate) mod sockets;
 mod supervisor;

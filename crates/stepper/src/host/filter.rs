@@ -13,8 +13,6 @@ pub(crate) enum Rule {
     Refuse(c_int),
     /// Stop unless the argument at this index is a null pointer.
     StopIfGiven(u32),
-    /// Stop unless the argument at this index has the flag.
-    StopWithout(u32, c_int),
     /// Stop if the argument at this index has the flag.
     StopWith(u32, c_int),
     /// Stop if the argument at this index has one of the values.
@@ -48,9 +46,6 @@ fn instructions(rule: Rule) -> Vec<sock_filter> {
             let (low, high) = (load(16 + 8 * index), load(20 + 8 * index));
             vec![low, jump(BPF_JEQ, 0, 0, 3), high, jump(BPF_JEQ, 0, 0, 1), allow, stop]
         }
-        Rule::StopWithout(index, flag) => {
-            vec![load(16 + 8 * index), jump(BPF_JSET, flag as u32, 0, 1), allow, stop]
-        }
         Rule::StopWith(index, flag) => {
             vec![load(16 + 8 * index), jump(BPF_JSET, flag as u32, 1, 0), allow, stop]
         }
@@ -79,6 +74,13 @@ fn decide(action: u32) -> sock_filter {
 pub(crate) fn escapes() -> impl Iterator<Item = (c_long, Rule)> {
     let missing = [SYS_io_uring_setup, SYS_openat2, SYS_shmget, SYS_semget, SYS_msgget, SYS_mq_open];
     let forbidden = [SYS_ptrace, SYS_process_vm_readv, SYS_process_vm_writev, SYS_pidfd_getfd];
-    let missing = missing.into_iter().map(|number| (number, Rule::Refuse(ENOSYS)));
+    // These take paths that the interceptor does not resolve, or change how the kernel resolves paths.
+    let lookups = [SYS_name_to_handle_at, SYS_fanotify_mark].into_iter().chain(SETXATTRAT..=FILE_SETATTR);
+    let mounts = [SYS_chroot, SYS_pivot_root, SYS_mount, SYS_umount2, SYS_mount_setattr];
+    let forbidden = forbidden.into_iter().chain(mounts).chain(SYS_open_tree..=SYS_fspick);
+    let missing = missing.into_iter().chain(lookups).map(|number| (number, Rule::Refuse(ENOSYS)));
     missing.chain(forbidden.map(|number| (number, Rule::Refuse(EPERM))))
 }
+
+const SETXATTRAT: c_long = 463;
+const FILE_SETATTR: c_long = 469;

@@ -14,6 +14,7 @@ use self::Access::{Create, Open, Read, Write};
 use self::Follow::{Always, If, Never, Unless};
 use super::call::Call;
 use super::filter::Rule;
+use super::procfs::Procfs;
 use super::tracee::Errno;
 use super::view::{Resolved, bytes};
 use super::{Interceptor, ProcessIds, Rewrite, sys};
@@ -117,13 +118,8 @@ pub(crate) fn changes_files(number: c_long) -> bool {
 }
 
 pub(crate) fn rules() -> impl Iterator<Item = (c_long, Rule)> {
-    // The C library implements `fstat` with an empty path.
-    let on_descriptors = [
-        (SYS_newfstatat, Rule::StopWithout(3, AT_EMPTY_PATH)),
-        (SYS_statx, Rule::StopWithout(2, AT_EMPTY_PATH)),
-    ];
-    let all = (0..=FCHMODAT2).filter(|&number| is_handled(number));
-    on_descriptors.into_iter().chain(all.map(|number| (number, Rule::Stop)))
+    // This includes glibc's `fstat`: a filter sees `AT_EMPTY_PATH`, but not whether the path is empty.
+    (0..=FCHMODAT2).filter(|&number| is_handled(number)).map(|number| (number, Rule::Stop))
 }
 
 impl Interceptor {
@@ -204,21 +200,7 @@ impl Interceptor {
         ids: &dyn ProcessIds,
     ) -> Result<Resolved, Errno> {
         let base = if name.starts_with(b"/") { PathBuf::new() } else { real_folder(call, folder)? };
-        let mut file = self.view.resolve(&base, name, follows)?;
-        if file.real.starts_with("/proc") {
-            // The numbers in /proc/1 and /proc/self/task/1 are ids. Other programs' processes do not exist.
-            let mut real = PathBuf::new();
-            for part in &file.real {
-                let is_id = real == Path::new("/proc") || real.ends_with("task");
-                match part.to_str().and_then(|text| text.parse().ok()).filter(|_| is_id) {
-                    Some(id) => real.push(ids.real(id).ok_or(Errno(ENOENT))?.0.to_string()),
-                    None => real.push(part),
-                }
-            }
-            file.is_native &= real == file.real;
-            file.real = real;
-        }
-        Ok(file)
+        self.view.resolve(&base, name, follows, &Procfs { call, ids })
     }
 
     fn stash_string(&mut self, rewrite: &mut Rewrite, text: &[u8]) -> Result<u64, Errno> {
@@ -247,12 +229,10 @@ impl Interceptor {
         ids: &dyn ProcessIds,
     ) -> Result<Option<i64>, Errno> {
         let (process, thread) = (ids.shown(call.process), ids.shown(call.tracee));
-        let own = link.strip_prefix("/proc/self").or_else(|_| link.strip_prefix("/proc/thread-self"));
-        let target = match own {
-            _ if link == Path::new("/proc/self") => process.to_string().into(),
-            _ if link == Path::new("/proc/thread-self") => format!("{process}/task/{thread}").into(),
-            Ok(rest) => self.view.shown(&fs::read_link(call.tracee.proc_path("").join(rest))?),
-            Err(_) => self.view.shown(&fs::read_link(link)?),
+        let target = match link.to_str() {
+            Some("/proc/self") => process.to_string().into(),
+            Some("/proc/thread-self") => format!("{process}/task/{thread}").into(),
+            _ => self.view.shown(&fs::read_link(Procfs { call, ids }.for_supervisor(link))?),
         };
         let text = &bytes(&target)[..bytes(&target).len().min(capacity as usize)];
         call.tracee.write(buffer, text).map(|()| Some(text.len() as i64))

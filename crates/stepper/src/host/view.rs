@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
+use super::procfs::{self, Procfs};
 use super::tracee::Errno;
 use crate::Mount;
 
@@ -20,7 +21,7 @@ pub(super) struct Resolved {
     pub(super) real: PathBuf,
     pub(super) mount: usize,
     pub(super) is_writable: bool,
-    /// Whether the kernel finds the same file by the original path.
+    /// Whether the kernel takes the same steps to the same file by the original path.
     pub(super) is_native: bool,
 }
 
@@ -54,18 +55,30 @@ impl View {
 
     /// Resolves `name`, starting in the real folder `base` if it is relative.
     ///
-    /// Symbolic links in moved mounts are followed here, because their targets are paths of the view. The
-    /// kernel follows all others.
-    pub(super) fn resolve(&self, base: &Path, name: &[u8], follows_last: bool) -> Result<Resolved, Errno> {
-        let mut shown = if name.starts_with(b"/") { Vec::new() } else { bytes(&self.shown(base)).to_vec() };
+    /// Every symbolic link is followed here, because its target is a path of the view. The only link that is
+    /// left to the kernel is a last one in /proc that stands for a file which the program has open.
+    pub(super) fn resolve(
+        &self,
+        base: &Path,
+        name: &[u8],
+        follows_last: bool,
+        procfs: &Procfs<'_>,
+    ) -> Result<Resolved, Errno> {
+        let is_absolute = name.starts_with(b"/");
+        let mut shown = if is_absolute { Vec::new() } else { bytes(&self.shown(base)).to_vec() };
         shown.truncate(if shown == b"/" { 0 } else { shown.len() });
         let mut rest: Vec<Vec<u8>> = components(name).collect();
-        let (mut mount, mut is_native, mut links) = (self.mount_of(&shown), true, 0);
+        let (mut mount, mut links) = (self.mount_of(&shown), 0);
+        let mut is_native = is_absolute || self.real(mount, &shown) == base;
+        // Why it is unknown whether the latest component is a link. A mount further down can still be found.
+        let mut failure = None;
+        let mut may_reopen = None;
         while let Some(component) = rest.pop() {
             let (before, parent) = (mount, shown.len());
             match &component[..] {
                 b"" | b"." => continue,
                 b".." => {
+                    is_native &= !shown.starts_with(b"/proc/");
                     shown.truncate(shown.iter().rposition(|&byte| byte == b'/').unwrap_or(0));
                     mount = self.mount_of(&shown);
                 }
@@ -77,29 +90,55 @@ impl View {
             }
             let is_moved = self.mounts[mount].is_moved();
             is_native &= mount == before || !is_moved && !self.mounts[before].is_moved();
-            let target = if component == b".." || rest.is_empty() && !follows_last {
-                None
-            } else if is_moved {
-                fs::read_link(self.real(mount, &shown)).ok()
-            } else {
-                (component == b"root" && shown.starts_with(b"/proc/")).then(|| PathBuf::from("/"))
+            let unchanged = self.real(mount, &shown);
+            let real = procfs.with_real_ids(unchanged.clone())?;
+            let link = procfs.for_supervisor(&real);
+            let found = read_link(&link);
+            failure = found.as_ref().err().map(|&Errno(errno)| errno);
+            is_native &= failure.is_none() && real == unchanged;
+            let Some(mut target) = found.ok().flatten().filter(|_| follows_last || !rest.is_empty()) else {
+                continue;
             };
-            if let Some(target) = target {
-                links += 1;
-                if links > LINKS_MAX {
-                    return Err(Errno(libc::ELOOP));
+            if procfs::is_magic_link(&link) {
+                if rest.is_empty() && !link.is_dir() {
+                    may_reopen = self.may_reopen(&link, &target);
+                    if may_reopen.is_some() {
+                        break;
+                    }
+                } else if !target.is_absolute() {
+                    return Err(Errno(libc::ENOTDIR));
                 }
-                shown.truncate(if target.is_absolute() { 0 } else { parent });
-                rest.extend(components(bytes(&target)));
-                (mount, is_native) = (self.mount_of(&shown), false);
+                (target, is_native) = (self.shown(&target), false);
             }
+            links += 1;
+            if links > LINKS_MAX {
+                return Err(Errno(libc::ELOOP));
+            }
+            shown.truncate(if target.is_absolute() { 0 } else { parent });
+            rest.extend(components(bytes(&target)));
+            (mount, is_native) = (self.mount_of(&shown), is_native && !is_moved);
         }
-        let mut real = self.real(mount, &shown);
+        if let Some(errno) = failure {
+            return Err(Errno(errno));
+        }
+        let mut real = procfs.with_real_ids(self.real(mount, &shown))?;
         if name.ends_with(b"/") || name.ends_with(b"/.") {
             real.push("");
         }
         is_native |= bytes(&real) == name;
-        Ok(Resolved { real, mount, is_writable: self.mounts[mount].is_writable, is_native })
+        let is_writable = may_reopen.unwrap_or(self.mounts[mount].is_writable);
+        Ok(Resolved { real, mount, is_writable, is_native })
+    }
+
+    /// Whether the program may write to the open file behind a link in /proc. The result is `None` if the
+    /// file's path in the view decides. An output stream can be reopened wherever its file is.
+    fn may_reopen(&self, link: &Path, target: &Path) -> Option<bool> {
+        if !target.is_absolute() || procfs::is_open_for_writing(link) {
+            return Some(true);
+        }
+        let shown = self.shown(target);
+        let is_visible = self.real(self.mount_of(bytes(&shown)), bytes(&shown)) == target;
+        (!is_visible || procfs::is_deleted(link, target)).then_some(false)
     }
 
     fn mount_of(&self, shown: &[u8]) -> usize {
@@ -134,6 +173,14 @@ fn path(bytes: Vec<u8>) -> PathBuf {
 
 fn is_within(path: &[u8], folder: &[u8]) -> bool {
     path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
+}
+
+/// The target of a link, or `None` if there is certainly no link at this path.
+fn read_link(path: &Path) -> Result<Option<PathBuf>, Errno> {
+    match fs::read_link(path).map_err(Errno::from) {
+        Err(Errno(libc::EINVAL | libc::ENOENT | libc::ENOTDIR)) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// The components of a path, last first.

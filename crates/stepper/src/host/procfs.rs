@@ -1,0 +1,66 @@
+//! The paths in /proc, whose meaning depends on the thread that uses them.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::ProcessIds;
+use super::call::Call;
+use super::tracee::Errno;
+
+/// /proc as the thread of one call sees it.
+pub(super) struct Procfs<'a> {
+    pub(super) call: &'a Call,
+    pub(super) ids: &'a dyn ProcessIds,
+}
+
+impl Procfs<'_> {
+    /// Translates the ids in /proc/1 and /proc/self/task/1. Other programs' processes do not exist.
+    pub(super) fn with_real_ids(&self, path: PathBuf) -> Result<PathBuf, Errno> {
+        if !path.starts_with("/proc") {
+            return Ok(path);
+        }
+        let mut real = PathBuf::new();
+        for part in &path {
+            let is_id = real == Path::new("/proc") || real.ends_with("task");
+            match part.to_str().and_then(|text| text.parse().ok()).filter(|_| is_id) {
+                Some(id) => real.push(self.ids.real(id).ok_or(Errno(libc::ENOENT))?.0.to_string()),
+                None => real.push(part),
+            }
+        }
+        Ok(real)
+    }
+
+    /// The path by which the supervisor reaches the file that the thread reaches by `real`.
+    pub(super) fn for_supervisor(&self, real: &Path) -> PathBuf {
+        let Call { process, tracee, .. } = self.call;
+        match (real.strip_prefix("/proc/self"), real.strip_prefix("/proc/thread-self")) {
+            (Ok(rest), _) => process.proc_path("").join(rest),
+            (_, Ok(rest)) => process.proc_path(&format!("task/{}", tracee.0)).join(rest),
+            _ => real.to_owned(),
+        }
+    }
+}
+
+/// Whether a link such as /proc/7/fd/3 leads to a file that is no longer at the link's `target`.
+pub(super) fn is_deleted(link: &Path, target: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    identity(link) != identity(target)
+}
+
+/// Whether a link belongs to a process, so that the kernel follows it without reading it. The others in
+/// /proc, such as /proc/net, are ordinary links.
+pub(super) fn is_magic_link(link: &Path) -> bool {
+    let owner = link.strip_prefix("/proc").ok().and_then(|rest| rest.iter().next()?.to_str());
+    owner.is_some_and(|owner| owner.parse::<u32>().is_ok())
+}
+
+/// Whether a link stands for a descriptor that is open for writing.
+pub(super) fn is_open_for_writing(link: &Path) -> bool {
+    let flags = || {
+        let info =
+            fs::read_to_string(link.parent()?.with_file_name("fdinfo").join(link.file_name()?)).ok()?;
+        i32::from_str_radix(info.lines().find_map(|line| line.strip_prefix("flags:"))?.trim(), 8).ok()
+    };
+    flags().is_some_and(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY)
+}

@@ -1,5 +1,6 @@
 //! Lists the files that are embedded for `ovid master`, `ovid grade`, `ovid lab` and `ovid test`;
-//! `src/main.rs` includes the list. It also lists the source that `ovid new` copies into a builder's crate.
+//! `src/main.rs` includes the list, and `src/bin/ovid-student.rs` the part that students may have.
+//! It also lists the source that `ovid new` copies into a builder's crate.
 //!
 //! The first list only has to be renewed when a file is added or removed. The compiler tracks the contents of
 //! the files, so a change in Python does not rebuild the library. In the release profile the folders are
@@ -11,11 +12,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders, with the file name endings to include. Scripts without an ending begin with `#!`.
-const FOLDERS: [(&str, &[&str]); 11] = [
+const FOLDERS: [(&str, &[&str]); 13] = [
     ("grading", &[".py"]),
     ("master", &[".py", "build", "process", "stopall"]),
     ("tests/chatroom", &[".input", ".output"]),
     ("labs", &[""]),
+    // The grader recognises copies of these solutions too.
+    ("examples/submissions/correct", &[".py"]),
+    ("tests/python/solutions", &[".go", ".java"]),
     ("examples/systems", &[".toml", ".py"]),
     ("examples/starters/go", &[""]),
     ("examples/starters/helpers", &[""]),
@@ -44,8 +48,33 @@ fn main() {
         }
         list(&root, folder, ends, &mut found);
     }
+    let public = found.iter().filter(|path| is_for_students(&root, path)).cloned().collect();
+    write_list(&root, public, "student.rs");
     write_list(&root, found, "course.rs");
     write_list(&root, source(&root), "source.rs");
+}
+
+/// A file is for students only if a rule here names it, so a lab's new files stay private.
+fn is_for_students(root: &Path, path: &str) -> bool {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        ["labs", lab, ..] if has_hidden_tests(&root.join("labs").join(lab)) => false,
+        ["labs", _, name] if name.starts_with("model") => Path::new(name).extension() == Some("py".as_ref()),
+        ["grading" | "master" | "docs", ..]
+        | ["tests", "chatroom", _]
+        | ["examples", "starters", ..]
+        | ["labs", _, "README.md" | "lab.json" | "challenges.json"]
+        | ["labs", _, "tests", ..] => true,
+        _ => false,
+    }
+}
+
+/// Students need no part of such a lab, because its handout has all that they may see.
+fn has_hidden_tests(lab: &Path) -> bool {
+    ["lab.json", "tests/points.json", "tests/points.toml"].iter().any(|name| {
+        // Without its NUL bytes, UTF-16 reads like UTF-8.
+        let text = String::from_utf8_lossy(&fs::read(lab.join(name)).unwrap_or_default()).replace('\0', "");
+        text.contains("visibility")
+    })
 }
 
 /// The files of the reduced build, without its tests.

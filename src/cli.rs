@@ -18,6 +18,8 @@ mod reference;
 pub(crate) mod service;
 #[cfg(feature = "full")]
 mod sim;
+#[cfg(feature = "full")]
+mod student;
 mod trace;
 #[cfg_attr(not(feature = "full"), path = "cli/whole/absent.rs")]
 mod whole;
@@ -32,6 +34,9 @@ pub use ovid_labs::cli::File;
 use ovid_server::cli::report;
 use ovid_server::cli::server::{self, Lab};
 
+#[cfg(feature = "full")]
+#[doc(hidden)]
+pub use self::student::run as run_for_students;
 use crate::registry::Registry;
 
 /// The exit status of a command that cannot run, for example because of invalid arguments or a port that is

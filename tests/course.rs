@@ -29,7 +29,10 @@ impl Scratch {
     }
 
     fn command(&self, folder: &str, arguments: &[&str]) -> Command {
-        let mut command = ovid(arguments);
+        self.in_folder(folder, ovid(arguments))
+    }
+
+    fn in_folder(&self, folder: &str, mut command: Command) -> Command {
         for name in ["OVID_BIN", "OVID_RUN_DIR", "XDG_CACHE_HOME", "XDG_STATE_HOME"] {
             command.env_remove(name);
         }
@@ -62,6 +65,8 @@ fn the_program_has_the_files_of_the_checkout() {
             "tests/chatroom",
             "labs",
             "examples/starters/*/*",
+            "examples/submissions/correct/*.py",
+            "tests/python/solutions",
             "examples/systems",
             "docs/lab/chatroom.md",
         ])
@@ -75,6 +80,44 @@ fn the_program_has_the_files_of_the_checkout() {
         brought, listed,
         "files have come or gone since build.rs ran, or are not in git: touch build.rs"
     );
+}
+
+#[test]
+fn the_program_for_students_grades_but_has_no_solutions() {
+    let _ports = crate::support::python::lock_lab_ports();
+    let (scratch, program) = (Scratch::new(), env!("CARGO_BIN_EXE_ovid-student"));
+    let run = |arguments: &[&str]| scratch.in_folder("", Command::new(program)).args(arguments).run();
+    run(&["lab", "init", "mine"]).ok();
+    assert!(run(&["grade", "mine", "-k", "alive-single"]).ok().contains("1 of 1 correct"));
+    for lab in ["chatroom", "commit", "paxos", "raft", "chain", "bayou", "glomers"] {
+        let list = ["grade", "--lab", lab, "--list"];
+        assert_eq!(run(&list).ok(), Scratch::new().run("", &list));
+    }
+    run(&["server", "0", "1", "10000"]).fails(2, &["ovid for students has no command `server`"]);
+    run(&["lab", "init", "copy", "--lab", "raft", "--whole"]).fails(2, &["has no solution of raft"]);
+    run(&["lab", "check", "chatroom"]).fails(2, &["has no solution of chatroom"]);
+
+    // The longest line of each solution, the compiled solutions, and the source that `ovid new` copies.
+    let is_private = |path: &str| {
+        ["/solution", "/reference/", "/variants/", "/wrong/", "/correct/"]
+            .iter()
+            .any(|part| path.contains(part))
+    };
+    let private = FILES.iter().filter(|(path, _)| is_private(path) && !path.ends_with("stopall"));
+    let longest = |bytes: &'static [u8]| bytes.split(|&byte| byte == b'\n').max_by_key(|line| line.len());
+    let public: Vec<_> =
+        FILES.iter().filter(|(path, _)| !is_private(path)).map(|(_, bytes)| *bytes).collect();
+    let public = String::from_utf8_lossy(&public.concat()).into_owned();
+    let lines = private.filter_map(|(_, bytes)| str::from_utf8(longest(bytes)?).ok());
+    let mut secrets: Vec<&str> = lines.filter(|line| !public.contains(line)).collect();
+    secrets.extend(["crates/server/src/chatroom", "crates/labs/src/paxos", "crates/labs/src/bayou"]);
+    fs::write(scratch.path().join("secrets"), secrets.join("\n")).expect("written");
+    let search = |paths: &[&str]| {
+        scratch.in_folder("", Command::new("grep")).args(["-rlFf", "secrets"]).args(paths).run().stdout
+    };
+    assert_ne!(search(&[env!("CARGO_BIN_EXE_ovid")]), "");
+    assert!(scratch.path().join("home/.cache/ovid").is_dir());
+    assert_eq!(search(&[program, "home/.cache"]), "");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-# Builds and tests the wheels of a tag, and attaches them to a draft release.
+# Builds and tests the wheels of a tag, attaches them to a draft release, and can publish them to PyPI.
 name: release
 
 on:
@@ -7,6 +7,10 @@ on:
 
 permissions:
   contents: read
+
+env:
+  # The version with which the tests ran. It overrides the runner's own.
+  RUSTUP_TOOLCHAIN: "1.95.0"
 
 jobs:
   wheel:
@@ -18,17 +22,21 @@ jobs:
           - arch: aarch64
             runner: ubuntu-24.04-arm
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - name: Build the wheel
-        run: clients/pip/build-wheel ${{ matrix.arch }}
-      - name: Install it
+      - name: Install Rust
+        run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - name: Build the wheels
+        run: |
+          clients/pip/build-wheel ${{ matrix.arch }}
+          clients/pip/build-wheel --students ${{ matrix.arch }}
+      - name: Install the full wheel
         run: |
           python3 -m venv "$RUNNER_TEMP/venv"
-          "$RUNNER_TEMP/venv/bin/pip" install target/wheels/*.whl
+          "$RUNNER_TEMP/venv/bin/pip" install target/wheels/ovid_toolkit-*.whl
           echo "$RUNNER_TEMP/venv/bin" >>"$GITHUB_PATH"
       - name: Check that it has the tag's version
         run: test "$(ovid --version)" = "ovid ${GITHUB_REF_NAME#v}"
@@ -39,11 +47,11 @@ jobs:
           status=0
           ovid grade --lab raft labs/raft/wrong/votes-twice.patch --jobs auto || status=$?
           test "$status" = 1
-      - name: Grade in a default container
+      - name: Grade with the students' wheel in a default container
         run: |
           docker run --rm --volume "$PWD/target/wheels:/wheels:ro" --volume "$PWD/labs/raft/solution:/raft:ro" python:3.9-slim \
-            sh -c 'pip install /wheels/*.whl && ovid lab doctor && ovid grade --lab raft /raft --jobs auto'
-      - uses: actions/upload-artifact@v4
+            sh -c 'pip install /wheels/ovid_toolkit_student-*.whl && ovid lab doctor && ovid grade --lab raft /raft --jobs auto'
+      - uses: actions/upload-artifact@v7
         with:
           name: wheel-${{ matrix.arch }}
           path: target/wheels/*.whl
@@ -55,7 +63,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: wheels
           merge-multiple: true
@@ -63,3 +71,27 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$GITHUB_REF_NAME" wheels/*.whl --repo "$GITHUB_REPOSITORY" --draft --verify-tag --title "$GITHUB_REF_NAME"
+
+  # docs/install.md says how to enable this job.
+  pypi:
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    needs: release
+    strategy:
+      matrix:
+        include:
+          - project: ovid-toolkit
+            files: ovid_toolkit
+          - project: ovid-toolkit-student
+            files: ovid_toolkit_student
+    runs-on: ubuntu-24.04
+    environment: pypi-${{ matrix.project }}
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          path: wheels
+          merge-multiple: true
+      - name: Select the project's wheels
+        run: mkdir dist && mv wheels/${{ matrix.files }}-*.whl dist/
+      - uses: pypa/gh-action-pypi-publish@release/v1

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use ovid_agent::Registry;
 use ovid_grid::{backup, cert, grid, inspect};
-use ovid_labs::cli::{self as course, File};
+use ovid_labs::cli::{self as course, CourseCommand, File};
 use ovid_sim::Scenario;
 
 pub(super) use super::guide::explain;
@@ -23,15 +23,8 @@ pub(super) struct Extras {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(super) enum Command {
-    /// Start and drive a lab's servers, from a script or by hand.
-    Master(course::ScriptArgs),
-    /// Build a submission and run a lab's tests on it in a sandbox.
-    Grade(course::ScriptArgs),
-    /// Stop what `ovid master` and `ovid grade` have left running.
-    Killall(course::KillallArgs),
-    /// List the labs, set up a folder for one, or check your own lab.
-    #[command(subcommand)]
-    Lab(course::LabCommand),
+    #[command(flatten)]
+    Course(CourseCommand),
     /// Write a Rust crate with a replicated service and its simulation test.
     New(new::NewArgs),
     /// Start, inspect and reconfigure the servers of a configuration.
@@ -74,10 +67,7 @@ pub(super) enum Command {
 
 pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Master(args) => course::run_master(&args, extras.files),
-        Command::Grade(args) => course::run_grader(&args, extras.files),
-        Command::Killall(args) => course::run_killall(&args, extras.files),
-        Command::Lab(command) => course::run_lab(&command, extras.files),
+        Command::Course(command) => command.run(extras.files),
         Command::New(args) => new::run(&args),
         Command::Grid(args) => grid::run(args, registry, Some(&EXAMPLES)),
         Command::Bench(args) => bench::run(args),

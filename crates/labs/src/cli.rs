@@ -13,12 +13,26 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, Subcommand};
 
-pub use self::lab::{LabCommand, run as run_lab};
+use self::lab::LabCommand;
 
 /// A file that is embedded in the executable: its path in the repository, and its contents.
 pub type File = (&'static str, &'static [u8]);
+
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub enum CourseCommand {
+    /// Start and drive a lab's servers, from a script or by hand.
+    Master(ScriptArgs),
+    /// Build a submission and run a lab's tests on it in a sandbox.
+    Grade(ScriptArgs),
+    /// Stop what `ovid master` and `ovid grade` have left running.
+    Killall(KillallArgs),
+    /// List the labs, set up a folder for one, or check your own lab.
+    #[command(subcommand)]
+    Lab(LabCommand),
+}
 
 // The script parses its own arguments. (A doc comment here would replace the description of each command.)
 #[derive(Debug, Args)]
@@ -36,17 +50,18 @@ pub struct KillallArgs {
     dry_run: bool,
 }
 
-pub fn run_master(args: &ScriptArgs, files: &[File]) -> anyhow::Result<ExitCode> {
-    become_script("master/master.py", &args.arguments, "ovid master", files)
-}
-
-pub fn run_grader(args: &ScriptArgs, files: &[File]) -> anyhow::Result<ExitCode> {
-    become_script("grading/grading.py", &args.arguments, "ovid grade", files)
-}
-
-pub fn run_killall(args: &KillallArgs, files: &[File]) -> anyhow::Result<ExitCode> {
-    let arguments: &[&str] = if args.dry_run { &["stop", "--dry-run"] } else { &["stop"] };
-    become_script("master/groups.py", arguments, "ovid killall", files)
+impl CourseCommand {
+    pub fn run(&self, files: &[File]) -> anyhow::Result<ExitCode> {
+        match self {
+            Self::Master(args) => become_script("master/master.py", &args.arguments, "ovid master", files),
+            Self::Grade(args) => become_script("grading/grading.py", &args.arguments, "ovid grade", files),
+            Self::Killall(args) => {
+                let arguments: &[&str] = if args.dry_run { &["stop", "--dry-run"] } else { &["stop"] };
+                become_script("master/groups.py", arguments, "ovid killall", files)
+            }
+            Self::Lab(command) => lab::run(command, files),
+        }
+    }
 }
 
 /// Replaces this process with the script. `called` is the command name that the script prints in its

@@ -39,6 +39,9 @@ pub struct InitArgs {
     /// [default: python]
     #[arg(long, short)]
     language: Option<String>,
+    /// Update the assignment and the tests of the handout in DIR, and keep your code and your own tests
+    #[arg(long, conflicts_with_all = ["whole", "language"])]
+    refresh: bool,
 }
 
 #[derive(Debug, Args)]
@@ -50,6 +53,10 @@ pub struct CheckArgs {
     /// pass
     #[arg(long, value_name = "N")]
     mutants: Option<u32>,
+    /// Run every test in real time, without the search [default: the clock in lab.json, otherwise virtual
+    /// time where it works]
+    #[arg(long, conflicts_with = "mutants")]
+    real_time: bool,
 }
 
 /// The first lab. Its assignment and tests are not under [`LABS`].
@@ -57,7 +64,7 @@ const CHATROOM: &str = "chatroom";
 /// The folder that contains all labs except the chat room.
 const LABS: &str = "labs/";
 
-pub fn run(command: &LabCommand, files: &[File]) -> anyhow::Result<ExitCode> {
+pub(super) fn run(command: &LabCommand, files: &[File]) -> anyhow::Result<ExitCode> {
     match command {
         LabCommand::List => list(files),
         LabCommand::Init(args) => init(args, files),
@@ -66,6 +73,7 @@ pub fn run(command: &LabCommand, files: &[File]) -> anyhow::Result<ExitCode> {
             let mutants = args.mutants.map(|count| OsString::from(format!("--mutants={count}")));
             let mut arguments = vec![OsStr::new("--check"), OsStr::new("--lab"), args.lab.as_os_str()];
             arguments.extend(mutants.as_deref());
+            arguments.extend(args.real_time.then_some(OsStr::new("--real-time")));
             super::become_script("grading/grading.py", &arguments, "ovid grade", files)
         }
     }
@@ -101,6 +109,7 @@ fn init(args: &InitArgs, files: &[File]) -> anyhow::Result<ExitCode> {
     arguments.extend(args.lab.as_ref().map(|lab| option("--lab=", lab)));
     arguments.extend(args.language.as_ref().map(|language| option("--language=", language.as_ref())));
     arguments.extend(args.whole.then(|| "--whole".into()));
+    arguments.extend(args.refresh.then(|| "--refresh".into()));
     arguments.extend(["--".into(), args.folder.clone().into()]);
     super::become_script("grading/handout.py", &arguments, "ovid lab init", files)
 }

@@ -1,0 +1,54 @@
+//! The command line of the program for students. It must not refer to the registry, to a scenario or to
+//! `ovid new`, or the linker would keep ovid's own solutions in the program.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use clap::{Parser, Subcommand};
+use ovid_labs::cli::{CourseCommand, File};
+
+use super::{exit_code, host, print_usage, trace};
+
+/// Runs and tests your solution of a lab. This is ovid for students, which has no solutions.
+#[derive(Debug, Parser)]
+#[command(name = "ovid", version, propagate_version = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    #[command(flatten)]
+    Course(CourseCommand),
+    /// Test a Gossip Glomers (Maelstrom) node, without a JVM.
+    #[command(subcommand, alias = "glomers")]
+    Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
+    /// Draw the trace of a run as a web page, or convert it.
+    #[command(subcommand)]
+    Trace(trace::TraceCommand),
+    #[command(hide = true)]
+    Host(host::HostArgs),
+    #[command(external_subcommand)]
+    Other(Vec<OsString>),
+}
+
+/// Runs the command in the process's arguments, with the scripts, tests and starter code in `files`.
+pub fn run(files: &'static [File]) -> ExitCode {
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return print_usage(&error),
+    };
+    exit_code(match cli.command {
+        Command::Course(command) => command.run(files),
+        Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
+        Command::Trace(command) => trace::run(&command),
+        Command::Host(args) => host::run(args),
+        Command::Other(words) => Err(anyhow!(
+            "ovid for students has no command `{}`; `ovid --help` lists its commands, and the package \
+             ovid-toolkit has all others",
+            words[0].display()
+        )),
+    })
+}

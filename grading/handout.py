@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import os
 import shlex
 import sys
@@ -16,17 +17,20 @@ from pathlib import Path
 # With -I or -P, Python does not put this folder on the path.
 sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
 
-from ovid_grader.commands import handout_contents, lab_choice
+from ovid_grader.commands import handout_contents, handout_version, lab_choice
 from ovid_grader.commands.handout_contents import Contents
 from ovid_grader.commands.lab_choice import CHATROOM
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.graded_lab import GradedLab
-from ovid_master.script import labs
+from ovid_master import VERSION
+from ovid_master.script import handout_file, labs
+from ovid_master.script.lab_file import LabMistake
 from ovid_master.system.calling import quiet_on_closed_pipe
 from ovid_master.system.text import printable
 
 PROGRAM = "ovid lab init"
 USAGE = 2
+BACKUP = "before-refresh"
 
 
 def main() -> int:
@@ -36,10 +40,14 @@ def main() -> int:
     parser.add_argument("--lab")
     parser.add_argument("--language")
     parser.add_argument("--whole", action="store_true")
+    parser.add_argument("--refresh", action="store_true")
     options = parser.parse_args()
     try:
-        lines = init(options.folder, options.lab, options.language, options.whole)
-    except UsageError as error:
+        if options.refresh:
+            lines = refresh(options.folder, options.lab)
+        else:
+            lines = init(options.folder, options.lab, options.language, options.whole)
+    except (UsageError, LabMistake) as error:
         print(printable(f"{PROGRAM}: {error}"), file=sys.stderr)
         return USAGE
     for line in lines:
@@ -67,6 +75,62 @@ def init(folder: Path, name: str | None, language: str | None, is_whole: bool) -
     for warning in contents.warnings:
         print(printable(f"warning: {warning}"), file=sys.stderr)
     return lines + (_next_for_teacher(folder) if is_whole else _next_for_student(folder, lab, contents))
+
+
+def refresh(folder: Path, name: str | None) -> list[str]:
+    """Brings the lab's files in a handout up to date. A file that is replaced moves to a backup folder."""
+    contents = handout_contents.handout(_lab_of(folder, name), None, has_starter=False)
+    backups = (folder / f"{BACKUP}-{number}" for number in itertools.count(1))
+    backup = next(path for path in backups if not os.path.lexists(path))
+    lines = []
+    # The version comes last, so that a handout whose refresh was interrupted still asks for one.
+    for each, data in sorted(contents.files.items(), key=lambda item: item[0] == handout_file.FILE):
+        path = folder / each
+        try:
+            if path.is_file() and path.read_bytes() == data:
+                continue
+            if not path.parent.resolve().is_relative_to(folder.resolve()):
+                raise UsageError(f"{path.parent} is a link that leaves the handout; replace it with a copy")
+            lines.append(f"{'replaced' if os.path.lexists(path) else 'added'} {each}")
+            if os.path.lexists(path):
+                (backup / each).parent.mkdir(parents=True, exist_ok=True)
+                path.rename(backup / each)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(data)
+        except OSError as error:
+            raise UsageError(f"cannot write {path}: {error.strerror}") from error
+    # A test that the lab has dropped or hidden looks like one that the student added.
+    present = [
+        *folder.glob(f"{handout_file.TESTS}/**/*.input"),
+        *folder.glob(f"{handout_file.LAB_FOLDER}/*.py"),
+    ]
+    others = sorted({str(path.relative_to(folder)) for path in present} - contents.files.keys())
+    lines += [f"kept {each}, which is not part of the lab's handout" for each in others]
+    lines += [f"The files that were replaced are in {backup}."] if backup.exists() else []
+    return [*lines, f"The handout has the assignment and the tests of ovid {VERSION}."]
+
+
+def _lab_of(folder: Path, name: str | None) -> GradedLab:
+    """The lab of a handout. A teacher's own lab has to be named."""
+    handout = handout_file.find(folder)
+    if (
+        handout is None
+        and (folder / handout_file.ASSIGNMENT).is_file()
+        and (folder / handout_file.TESTS).is_dir()
+    ):
+        handout = handout_file.Handout(folder, CHATROOM)  # Its first handouts had nothing else.
+    if handout is None:
+        raise UsageError(f"{folder} is not a handout; without --refresh, this command writes a new one")
+    if handout_version.is_later(handout):
+        raise UsageError(str(handout_version.advice(handout)))
+    if handout.is_own and name is None:
+        raise UsageError(
+            f"{handout.lab} is your teacher's own lab: ask for a new handout. Teachers add --lab DIR"
+        )
+    lab = lab_choice.find_lab(name) if name else lab_choice.included_lab(handout)
+    if lab.name() != handout.lab:
+        raise UsageError(f"{folder} is a handout of {handout.lab}, not of {lab.name()}")
+    return lab
 
 
 def write(folder: Path, contents: Contents) -> None:

@@ -2,5 +2,7 @@
 
 import os
 
+# As in Cargo.toml.
+VERSION = "0.3.0"
 # The folder with `master`, `grading` and `labs`.
 CHECKOUT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__))))

@@ -179,6 +179,35 @@ class IncludedLabs(Course):
         write(self.alice, EASY_TEST)
         self.assertEqual(list(self.listed(self.alice))[:2], ["mine", "generated/seed-1"])
 
+    def test_a_handout_of_an_earlier_version_says_how_to_refresh_it(self):
+        self.init("raft")
+        fresh, words = files_in(self.alice), ["grade", "--stop-at", "1"]
+        self.assertNotIn("version", ovid(self.alice, *words).stderr)
+        changed, missing = sorted(name for name in fresh if name.endswith(".input"))[:2]
+        mine = {"main.py": "# mine\n", "tests/mine.input": "sleep 1\n", "tests/mine.output": ""}
+        old = {
+            "handout.json": '{"format": 1, "lab": "raft", "own": false}',
+            "ASSIGNMENT.md": "",
+            changed: "sleep 2\n",
+        }
+        write(self.alice, {**mine, **old})
+        for ending in (".input", ".output"):
+            (self.alice / missing).with_suffix(ending).unlink()
+        self.assertRegex(ovid(self.alice, *words).stderr, "earlier version.*`ovid lab init --refresh .`")
+        self.assertEqual(ovid(self.alice, "init", "--refresh", ".").returncode, 0)
+        kept = {**mine, **{f"before-refresh-1/{name}": text for name, text in old.items()}}
+        self.assertEqual(
+            files_in(self.alice), {**fresh, **{name: text.encode() for name, text in kept.items()}}
+        )
+        write(self.alice, {"handout.json": '{"format": 1, "lab": "raft", "own": false, "version": "10.0.0"}'})
+        self.assert_refused(ovid(self.alice, "init", "--refresh", "."), "update ovid")
+        self.assert_refused(ovid(self.folder, "init", "--refresh", "."), "is not a handout")
+
+    def test_the_version_is_that_of_the_program(self):
+        self.init("glomers")
+        version = json.loads((self.alice / "handout.json").read_text())["version"]
+        self.assertIn(f'\nversion = "{version}"\n', (CHECKOUT / "Cargo.toml").read_text())
+
     def test_a_damaged_handout_is_refused(self):
         write_echo_lab(self.alice / "mine")
         for text, wanted in (

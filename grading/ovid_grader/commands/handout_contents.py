@@ -10,7 +10,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from ovid_grader.commands import starters
-from ovid_grader.commands.lab_choice import is_included, public_name
+from ovid_grader.commands.lab_choice import is_included, public_name, require_solution
 from ovid_grader.lab import lab_model, maelstrom_lab
 from ovid_grader.lab.cases import ENDINGS, Case, UsageError, find_cases, points_file
 from ovid_grader.lab.graded_lab import GradedLab
@@ -59,23 +59,32 @@ def whole(lab: GradedLab, language: str | None) -> Contents:
         raise UsageError(
             "--whole: choose another lab; chatroom is spread over several folders and cannot be copied"
         )
+    require_solution(lab)
     contents, home = Contents(), Path(lab.folder)
     for name, path in _walk(home, [*NEVER_COPIED]).items():
         if not name.startswith(f"{STARTERS}/"):
             contents.copy(name, path)
-    for each in [_choose_language(lab, language)] if language else _languages(lab):
+    for each in [_choose_language(lab, language)] if language else languages(lab):
         _add_starter(contents, lab, str(each), f"{STARTERS}/{each}/")
     if README in contents.files:
         contents.files[README] = _without_lab_option(contents.files[README], lab)
     return contents
 
 
-def handout(lab: GradedLab, language: str | None) -> Contents:
+def handout(lab: GradedLab, language: str | None, has_starter: bool = True) -> Contents:
     """What students get."""
-    contents = Contents(language=_choose_language(lab, language))
-    is_own = not is_included(lab)
-    contents.add(handout_file.FILE, handout_file.contents(lab.name(), is_own))
+    contents = Contents(language=_choose_language(lab, language) if has_starter else None)
     cases = lab.cases(None, lab_model.SEEDS)
+    # ovid for students lacks an included lab in which a teacher has hidden tests; see build.rs.
+    is_withheld = (
+        isinstance(lab, ScriptLab)
+        and lab.file is not None
+        and (
+            bool(lab.file.visibility) or any(case.is_hidden for case in cases) or _hides_generated_tests(lab)
+        )
+    )
+    is_own = not is_included(lab) or is_withheld
+    contents.add(handout_file.FILE, handout_file.contents(lab.name(), is_own))
     if isinstance(lab, ScriptLab):
         _add_tests(contents, lab, cases, is_own)
     elif is_own:
@@ -142,25 +151,32 @@ def _warn_of_mentions(contents: Contents, test: str) -> None:
 # Starter code
 
 
-def _languages(lab: GradedLab) -> list[str]:
+def starter_code(lab: GradedLab) -> list[bytes]:
+    """The files of the lab's starters in all languages."""
+    contents = Contents()
+    for language in languages(lab):
+        _add_starter(contents, lab, language, f"{language}/")
+    return list(contents.files.values())
+
+
+def languages(lab: GradedLab) -> list[str]:
+    """The languages in which the lab has starter code."""
     if is_included(lab):
         return [language for language in starters.LANGUAGES if starters.files(lab.name(), language)]
     return sorted(path.name for path in Path(lab.home(), STARTERS).glob("[!.]*") if path.is_dir())
 
 
 def _choose_language(lab: GradedLab, wanted: str | None) -> str | None:
-    languages = _languages(lab)
-    if wanted is None and ("python" in languages or len(languages) <= 1):
-        return "python" if "python" in languages else next(iter(languages), None)
-    if wanted in languages:
+    offered = languages(lab)
+    if wanted is None and ("python" in offered or len(offered) <= 1):
+        return "python" if "python" in offered else next(iter(offered), None)
+    if wanted in offered:
         return wanted
-    if not languages:
+    if not offered:
         place = "" if is_included(lab) else f"; put it in {Path(lab.home(), STARTERS, wanted or '')}"
         raise UsageError(f"--language {wanted}: the lab {lab.name()} has no starter code{place}")
     problem = f"--language {wanted}" if wanted else "--language is missing"
-    raise UsageError(
-        f"{problem}: the lab {lab.name()} has starter code in {', '.join(languages)}; choose one"
-    )
+    raise UsageError(f"{problem}: the lab {lab.name()} has starter code in {', '.join(offered)}; choose one")
 
 
 def _add_starter(contents: Contents, lab: GradedLab, language: str, prefix: str) -> None:

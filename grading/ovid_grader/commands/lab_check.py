@@ -55,6 +55,7 @@ class Row:
     transport: Path | None = None  # the files that put it on the starter's transport
     caught_by: list[str] = field(default_factory=list)  # all tests that it was seen to fail
     broken: list[str] = field(default_factory=list)  # the promises that the grader named in those tests
+    is_virtual: bool = False  # whether a test ran in virtual time
 
     def line(self, width: int) -> str:
         """The row of the summary."""
@@ -106,6 +107,12 @@ def check(
             progress.say(f"    to see why: {shlex.join(words)}")
     progress.end()
     right = sum(row.is_right() for row in rows)
+    if "--virtual-time" not in options and any(row.otherwise and row.is_virtual for row in rows):
+        progress.say(
+            "The tests ran in virtual time, which is the default since ovid 0.3.0. If the lab was written "
+            f"for real time, try `ovid lab check --real-time {shlex.quote(printable(lab.folder or lab.name()))}`. "
+            'If that passes, add "clock": "real" to lab.json, so that submissions are graded in the same way.'
+        )
     progress.say(f"{right} of {len(rows)} submissions behave as expected")
     return ALL_RIGHT if right == len(rows) else SOMETHING_WRONG
 
@@ -227,5 +234,6 @@ def _grade_on_transport(row: Row, transport: Path, options: list[str], every: li
 
 
 def _note_failures(row: Row, verdicts: dict[str, Verdict]) -> None:
+    row.is_virtual = any("virtual" in verdict.remark for verdict in verdicts.values())
     row.caught_by = trial_grading.wrong_tests(verdicts)
     row.broken = sorted({promise for test in row.caught_by for promise in verdicts[test].promises})

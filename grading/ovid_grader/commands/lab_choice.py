@@ -17,7 +17,8 @@ import stat
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from ovid_grader.commands.options import PROGRAM, SCRIPT, seeds_of
+from ovid_grader.commands import handout_version
+from ovid_grader.commands.options import PROGRAM, SCRIPT, needs_virtual_time, seeds_of
 from ovid_grader.lab import lab_folder, lab_model, maelstrom_lab
 from ovid_grader.lab.cases import Case, UsageError, find_cases
 from ovid_grader.lab.graded_lab import GradedLab
@@ -59,13 +60,41 @@ class Choice:
 
 
 def choose(options: argparse.Namespace) -> Choice:
-    """The choice for a command line. If it uses the tests of the current folder, it sets `options.tests`."""
+    """The choice for a command line. It sets the options that the lab pins, and `tests` for a handout's tests."""
     try:
-        if options.has_lab or options.check:
-            return _named(options)
-        return _from_handout(options)
+        choice = _named(options) if options.has_lab or options.check else _from_handout(options)
     except lab_file.LabMistake as mistake:
         raise UsageError(str(mistake)) from mistake
+    if isinstance(choice.lab, lab_folder.ScriptLab) and choice.lab.file is not None:
+        _apply_pins(options, choice.lab.file)
+    if options.check:
+        require_solution(choice.lab)
+    return choice
+
+
+def require_solution(lab: GradedLab) -> None:
+    """A UsageError if this is ovid for students, whose labs have no solutions."""
+    if is_included(lab) and not any(
+        os.path.isdir(os.path.join(lab.home(), name)) for name in ("solution", "reference")
+    ):
+        raise UsageError(f"ovid for students has no solution of {lab.name()}; teachers install ovid-toolkit")
+
+
+def _apply_pins(options: argparse.Namespace, lab: lab_file.LabFile) -> None:
+    """The lab's clock and search apply unless the command line asks for others."""
+    if options.real_time:
+        return
+    if (
+        lab.clock == lab_file.REAL
+        and not needs_virtual_time(options)
+        and not (options.has_search and options.search)
+    ):
+        options.real_time = True
+    elif lab.clock is not None:
+        options.virtual_time = True
+    if lab.search is not None:
+        options.is_unpinned = options.has_search
+        options.search = options.search if options.has_search else lab.search
 
 
 def check_unpacked(options: argparse.Namespace, choice: Choice, folder: str) -> None:
@@ -144,7 +173,17 @@ def _from_handout(options: argparse.Namespace) -> Choice:
     handout = here or there
     if handout is None:
         return _named(options)
-    is_students = is_in_submission or there is not None
+    choice = _of_handout(options, handout, is_in_submission, there is not None, is_old)
+    # A folder of tests alone may be a teacher's.
+    if (handout.folder / handout_file.ASSIGNMENT).is_file() and (advice := handout_version.advice(handout)):
+        choice.notes.append(advice)
+    return choice
+
+
+def _of_handout(
+    options: argparse.Namespace, handout: Handout, is_in_submission: bool, is_argument: bool, is_old: bool
+) -> Choice:
+    is_students = is_in_submission or is_argument
     is_grade = any(report.partition("=")[0] in GRADE_REPORTS for report in options.report)
     if handout.is_own:
         if options.autograder_zip or (is_grade and is_students):
@@ -152,19 +191,20 @@ def _from_handout(options: argparse.Namespace) -> Choice:
                 f"a handout of {handout.lab} has only the public tests, and students can edit it; "
                 "to grade, name the teacher's folder with --lab"
             )
-        return _own_lab(options, handout, is_students, has_points=there is None)
-    lab = _included(handout)
+        return _own_lab(options, handout, is_students, has_points=not is_argument)
+    lab = included_lab(handout)
     options.handout_lab = handout.lab
     if not isinstance(lab, lab_folder.ScriptLab):  # Its tests are not files.
         return Choice(lab, lab.cases(options.tests), "the lab's", own_name=handout.lab)
-    if there is not None or (is_grade and is_students and not is_old and options.tests is None):
+    if is_argument or (is_grade and is_students and not is_old and options.tests is None):
         return _with_added_tests(options, lab, handout)
     if is_students and not is_old and options.tests is None:
         _check_files(handout.folder / handout_file.TESTS)
     return _local_tests(options, lab, is_students, is_old)
 
 
-def _included(handout: Handout) -> GradedLab:
+def included_lab(handout: Handout) -> GradedLab:
+    """The included lab that a handout names, or a UsageError."""
     lab = lab_folder.find(handout.lab) if handout.lab in labs.names() else maelstrom_lab.find(handout.lab)
     if lab is None or not is_included(lab):
         raise UsageError(

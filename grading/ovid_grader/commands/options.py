@@ -327,6 +327,11 @@ def make_parser() -> argparse.ArgumentParser:
         help="the problem name in an autolab report (default: the lab's name)",
     )
     results.add_argument("--autograder-zip", metavar="OUT.zip", help="write a Gradescope autograder and exit")
+    results.add_argument(
+        "--languages",
+        metavar="LIST",
+        help="what the autograder installs, such as go,java (default: the languages of the lab's starter code)",
+    )
     class_options.add_to(parser)
     return parser
 
@@ -340,6 +345,9 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     _check_virtual_time(options)
     if options.mutants and not options.check:
         raise UsageError("--mutants needs --check")
+    if options.languages is not None and not options.autograder_zip:
+        raise UsageError("--languages needs --autograder-zip")
+    options.has_search = any(word.partition("=")[0] == "--search" for word in words)
     options.is_handout = False  # whether lab_choice.py took the tests from the current folder
     options.has_lab = any(word.partition("=")[0] == "--lab" for word in words)
     options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
@@ -453,7 +461,10 @@ def same_options(
         if not action.option_strings or action.dest in left_out | {"help"}:
             continue
         value = getattr(options, action.dest)
-        if value == action.default:
+        # Even the default, if it is given, overrides what a lab pins.
+        if value == action.default and not (
+            action.dest == "search" and getattr(options, "is_unpinned", False)
+        ):
             continue
         values = value if isinstance(value, list) else [value]
         for each in values:

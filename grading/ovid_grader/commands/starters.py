@@ -32,7 +32,7 @@ def files(lab: str, language: str) -> dict[str, bytes]:
     """
     if language not in LANGUAGES:
         raise ValueError(f"there is no starter code in {language!r}; choose one of {', '.join(LANGUAGES)}")
-    if lab not in _LAYERS:
+    if lab not in _LAYERS or not _ROOT.is_dir():
         return {}
     # A checkout may hold build products, since the chat room's starters can be built in place.
     ignored = [line.strip("/") for line in (_ROOT / language / ".gitignore").read_text("utf-8").split()]

@@ -10,6 +10,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from ovid_master import VERSION
 from ovid_master.script import labs
 from ovid_master.script.lab_file import LabMistake
 from ovid_master.system.text import plain, printable
@@ -30,6 +31,7 @@ class Handout:
     folder: Path
     lab: str
     is_own: bool = False  # whether the lab is a teacher's own, and described in LAB_FOLDER
+    version: str = ""  # of the ovid that wrote it; empty if that did not say
 
     def lab_argument(self) -> str:
         """The value of `--lab` that selects the lab."""
@@ -38,7 +40,7 @@ class Handout:
 
 def contents(lab: str, is_own: bool) -> bytes:
     """The contents of FILE."""
-    return (json.dumps({"format": FORMAT, "lab": lab, "own": is_own}) + "\n").encode()
+    return (json.dumps({"format": FORMAT, "lab": lab, "own": is_own, "version": VERSION}) + "\n").encode()
 
 
 def find(folder: Path) -> Handout | None:
@@ -49,16 +51,16 @@ def find(folder: Path) -> Handout | None:
     remedy = "restore it from the handout, or name the lab with --lab"
     try:
         entries = json.loads(_head(path))
-        version = entries["format"]
-        if version != FORMAT:
+        if entries["format"] != FORMAT:
             raise LabMistake(printable(f"{path} was written by a later version of ovid; update ovid"))
         lab, is_own = entries["lab"], entries["own"]
+        version = printable(str(entries.get("version", "")))
     except (OSError, ValueError, LookupError, TypeError, RecursionError) as error:
         raise LabMistake(printable(f"{path} is damaged; {remedy}")) from error
     # The name of an included lab must not be a path.
     if not isinstance(lab, str) or not (is_own is True or INCLUDED_NAME.fullmatch(lab)):
         raise LabMistake(printable(f"{path} names no lab; {remedy}"))
-    return Handout(folder, lab, is_own is True)
+    return Handout(folder, lab, is_own is True, version)
 
 
 def _by_title(folder: Path) -> Handout | None:

@@ -33,6 +33,7 @@ ANSWERS = (PRINT_WORD, PRINT_REST, PRINT_LINE, PRINT_NOTHING, LEADER)
 NEWLINE, LENGTH = "newline", "length"
 EXACT, RULES = "exact", "rules"
 COMPARISONS = (EXACT, RULES)
+REAL, VIRTUAL = "real", "virtual"
 # What the relay does with the links between a server and the ids in the arguments of a verb.
 KEEP, CUT, RESTORE = "keep", "cut", "restore"
 ID, PORT, COUNT = "id", "port", "n"
@@ -142,6 +143,9 @@ class LabFile:
     ports: tuple[tuple[int, int], ...] = faults.ALL_PORTS
     fault_model: faults.FaultModel = field(default_factory=faults.FaultModel)
     lists_faults: bool = False  # or has the default model
+    # How the grader runs the tests, if the lab does not leave that to the grader's defaults.
+    clock: str | None = None
+    search: int | None = None
 
     def usage(self, verb: LabVerb) -> str:
         """Deprecated: use `LabVerb.usage`."""
@@ -216,7 +220,11 @@ class _Reader:
             ports=self._ports(table.pop("ports")) if "ports" in table else faults.ALL_PORTS,
             lists_faults="faults" in table,
             fault_model=self._fault_model(table),
+            clock=self._choice(table.pop("clock"), (REAL, VIRTUAL), ("clock",)) if "clock" in table else None,
+            search=self._count(table.pop("search"), ("search",)) if "search" in table else None,
         )
+        if lab.clock == REAL and lab.search:
+            self._fail(("search",), f'the search needs virtual time, but the clock is "{REAL}"')
         self._no_more(table, ())
         return lab
 
@@ -346,6 +354,11 @@ class _Reader:
         if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 <= value < math.inf:
             self._fail(place, f"must be a number, zero or more, not {_shown(value)}")
         return float(value)
+
+    def _count(self, value: object, place: tuple[str, ...]) -> int:
+        if isinstance(value, bool) or not isinstance(value, int) or value < 0:
+            self._fail(place, f"must be a whole number, zero or more, not {_shown(value)}")
+        return value
 
     def _flag(self, value: object, place: tuple[str, ...]) -> bool:
         if not isinstance(value, bool):

@@ -279,7 +279,7 @@ class Grading:
         if failed is not None:
             raise failed
         kinds = {kind for kind, _ in self.files.wanted}
-        if summary.is_machine_fault and kinds & reports.HOSTED:
+        if summary.is_machine_fault and (kinds & reports.HOSTED or summary.build_failed):
             return USAGE
         if kinds & reports.NEED_STATUS_ZERO and status in (SOME_WRONG, BUILD_FAILED):
             return ALL_CORRECT

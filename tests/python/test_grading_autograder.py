@@ -47,8 +47,10 @@ class Autograder(unittest.TestCase):
             (programs / name).chmod(0o755)
         return {"PATH": str(programs), "AUTOGRADER_ROOT": str(self.folder)}
 
-    def run_script(self, name: str, environment: dict[str, str]) -> subprocess.CompletedProcess:
-        with zipfile.ZipFile(self.zip("a.zip")) as archive:
+    def run_script(
+        self, name: str, environment: dict[str, str], languages: str = "python"
+    ) -> subprocess.CompletedProcess:
+        with zipfile.ZipFile(self.zip("a.zip", languages)) as archive:
             archive.extractall(self.folder / "source")
         return subprocess.run(
             ["bash", str(self.folder / "source" / name)],
@@ -59,9 +61,10 @@ class Autograder(unittest.TestCase):
             check=False,
         )
 
-    def zip(self, name: str) -> Path:
+    def zip(self, name: str, languages: str = "python") -> Path:
         path = self.folder / name
         words = ["--autograder-zip", path, "--tests", self.folder / "tests", "--one-pace", "--limit", "50"]
+        words += ["--languages", languages] if languages else []
         subprocess.run([sys.executable, GRADER, *words], check=True, capture_output=True, timeout=60)
         return path
 
@@ -120,6 +123,18 @@ class Autograder(unittest.TestCase):
         done = self.run_script("setup.sh", self.pretend_old_python("python3.9"))
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertTrue((self.folder / "programs" / "python3.9").is_symlink())
+
+    def test_set_up_installs_the_languages_of_the_starters(self) -> None:
+        environment, programs = self.pretend_old_python("python3.9"), self.folder / "programs"
+        for name in ("python3.9", "rustc", "cargo", "cc"):
+            (programs / name).symlink_to(sys.executable)
+        (programs / "apt-get").write_text(
+            f'#!/bin/sh\necho "$4"; [ "$4" != golang-go ] || ln -s {sys.executable} {programs}/go\n'
+        )
+        done = self.run_script("setup.sh", environment, languages="")
+        self.assertEqual((done.returncode, done.stdout.split()), (1, ["golang-go", "default-jdk-headless"]))
+        self.assertIn("cannot install javac", done.stderr)
+        self.assertEqual(self.run_script("setup.sh", environment, "Go, rust").returncode, 0)
 
     def test_a_run_with_an_old_python_says_whose_fault_it_is(self) -> None:
         done = self.run_script("run_autograder", self.pretend_old_python("nothing"))

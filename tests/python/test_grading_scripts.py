@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import unittest
 
@@ -65,6 +66,27 @@ class Scripts(InSandbox):
         done = grade(*words, env={**os.environ, "PATH": search_path})
         self.assertEqual(done.returncode, 3, done.stdout + done.stderr)
         self.assertIn(f"({compiler} is not readable by submissions; install it for all users", done.stdout)
+
+    def test_a_missing_compiler_or_runtime_is_the_machines_fault(self) -> None:
+        absent = next(name for name in ("swiftc", "kotlinc", "ocaml", "zig") if not shutil.which(name))
+        write_tests(self.tests, ["alive"])
+        report = self.folder / "reports" / "results.json"
+        for process, build, status in (
+            (SERVE, f"exec {absent} main", 2),
+            (SERVE, f"env {absent}", 2),
+            (f"exec {absent} main", "exit 0", 2),
+            (SERVE, "mkae all", 3),
+            (SERVE, "echo 'sh: 1: python3: not found'; exit 127", 3),
+        ):
+            with self.subTest(build):
+                write_submission(self.submission, process, build=build)
+                done = grade(self.submission, "--tests", self.tests, "--report", f"gradescope={report}")
+                self.assertEqual((done.returncode, report.exists()), (status, status == 3), done.stdout)
+                self.assertEqual(f"{absent} is not installed" in done.stdout, status == 2)
+        write_submission(self.folder / "class" / "ada", SERVE, build=absent)
+        words = ["--class", self.folder / "class", "--out", self.folder / "out"]
+        done = grade("--lab", "chatroom", "--tests", self.tests, *words)
+        self.assertRegex(done.stdout, f"ada: not graded.*{absent} is not installed")
 
     def test_go_builds_programs_without_modules(self) -> None:
         # Go itself need not be here: this is what it asks.

@@ -10,9 +10,12 @@ import os
 import re
 import shlex
 import zipfile
+from collections.abc import Sequence
 
 from ovid_grader import sources
+from ovid_grader.commands import handout_contents, starters
 from ovid_grader.commands import options as command_line
+from ovid_grader.intake import toolchains
 from ovid_grader.judge import duration
 from ovid_grader.judge.tester import LAB_PACE
 from ovid_grader.lab import lab_model, tables
@@ -48,6 +51,7 @@ LOCAL_OPTIONS = {
     "runs",
     "stop_at",
     "lab",
+    "languages",
 }
 # The beginning of an ELF file for x86-64, without the bytes that vary.
 GRADESCOPE_PROGRAM = re.compile(rb"\x7fELF\x02\x01.{12}\x3e\x00", re.DOTALL)
@@ -67,12 +71,19 @@ FIND_PYTHON = """find_python() {
 }"""
 
 SETUP = """#!/usr/bin/env bash
-# Runs once, when the image of the autograder is made. The grader needs Python 3.9 or later and nothing else; add here
-# what the submissions need: compilers, runtimes.
+# Runs once, when the image of the autograder is made. It installs Python 3.9 or later for the grader, and the course's
+# languages. Add anything else that submissions need at the end.
 set -euo pipefail
+export DEBIAN_FRONTEND=noninteractive
 FIND_PYTHON
+# need 'PROGRAM...' PACKAGE...: installs the packages, unless all programs are there.
+need() {
+    for name in $1; do
+        command -v "$name" >/dev/null || { apt-get update && apt-get install -y --no-install-recommends "${@:2}"; }
+        command -v "$name" >/dev/null || { echo "setup.sh: cannot install $name in this image." >&2 && exit 1; }
+    done
+}
 if ! find_python; then
-    export DEBIAN_FRONTEND=noninteractive
     apt-get update
     for package in python3 python3.13 python3.12 python3.11 python3.10 python3.9; do
         if ! find_python && apt-cache show "$package" >/dev/null 2>&1; then
@@ -151,7 +162,9 @@ def create(
         # The zip's lab gets these tests in place of its own, so it also needs their points.
         replaced["lab/lab.json"] = lab.for_master.encode()
         replaced["lab/tests/points.json"] = points_file(lab.cases(tests, stored.seeds)) or b"{}"
-    write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part)
+    languages = _languages(options.languages, lab)
+    write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part, languages)
+    installed = f"The zip's setup.sh installs {', '.join(languages)}; --languages selects others."
     warnings = (
         []
         if program
@@ -159,8 +172,25 @@ def create(
     )
     if program and not options.real_time:
         # The estimate counts waits, which then matter only if tests fall back to real time.
-        return [_set_timeout(stored.run_limit)]
-    return [*advice(seconds, needed([LAB_PACE]), stored.run_limit), *warnings]
+        return [installed, _set_timeout(stored.run_limit)]
+    return [installed, *advice(seconds, needed([LAB_PACE]), stored.run_limit), *warnings]
+
+
+def _languages(named: str | None, lab: GradedLab) -> list[str]:
+    """The languages of --languages, or else those of the lab's starter code, or else those of ovid's."""
+    if named is None:
+        known = [
+            name.lower() for name in handout_contents.languages(lab) if name.lower() in toolchains.LANGUAGES
+        ]
+        return known or list(starters.LANGUAGES)
+    names = list(dict.fromkeys(name.strip().lower() for name in named.split(",")))
+    for name in names:
+        if name not in toolchains.LANGUAGES:
+            raise UsageError(
+                f"--languages: {name!r} is not one of {', '.join(toolchains.LANGUAGES)}; "
+                "to install another language, edit the zip's setup.sh"
+            )
+    return names
 
 
 def _gradescope_program(needs_full_build: bool) -> bytes | None:
@@ -222,6 +252,7 @@ def write(
     replaced: dict[str, bytes] | None = None,
     program: bytes | None = None,
     part: str = "",
+    languages: Sequence[str] = (),
 ) -> None:
     """Write the zip; `options` are given to every call of the grader there. `lab` is the folder of a lab.
 
@@ -248,7 +279,11 @@ def write(
     for file in glob.glob(os.path.join(glob.escape(home), lab_model.FILES)):
         entries[f"{place}/{os.path.basename(file)}"] = (_read(file), 0o644)
     folder_of_tests = "tests" if lab is None else "lab/tests"
-    entries["setup.sh"] = (SETUP.encode(), 0o755)
+    needs = [toolchains.LANGUAGES[name] for name in languages]
+    setup = SETUP + "".join(
+        f"{shlex.join(['need', ' '.join(each.programs), *each.packages])}\n" for each in needs
+    )
+    entries["setup.sh"] = (setup.encode(), 0o755)
     run = (
         RUN.replace("PRIVATE", private)
         .replace("LAB_AND_TESTS", chosen)

@@ -58,7 +58,7 @@ class Graders:
             record = replace(base, graded_at=time.time(), outcomes=kept)
             values = _read(report)
             # Any other status means that the report is missing or unfinished.
-            if status not in (0, 1, 3) or values is None:
+            if values is None or status not in (0, 1, 3, *[2] * values["build_failed"]):
                 record.problem = f"the grader ended with status {status}: {said}"
             elif not values["build_failed"]:
                 _add_outcomes(record, cases, values["tests"], Traces(traces))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import selectors
+import shutil
 import signal
 import stat
 import subprocess
@@ -19,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from ovid_grader import MASTER
-from ovid_grader.intake import scripts
+from ovid_grader.intake import scripts, toolchains
 from ovid_grader.judge import build_cache, cargo
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
@@ -310,6 +311,8 @@ class Submission:
             self.notes.append(
                 f"{name} was not executable; the grader set the bit for this run (fix it with chmod +x {name})"
             )
+        if program := toolchains.missing_for_script(path, self._is_installed):
+            raise BuildFailed(f"{name}: {toolchains.explain(program)}", Blame.ENVIRONMENT)
         problem = scripts.problem(path, tree, self.folder, self._environment("", "", "")["PATH"])
         if problem is not None:
             raise BuildFailed(f"{name}: {printable(problem)}")
@@ -323,6 +326,12 @@ class Submission:
             self.remarks.append(
                 f"{name}: refers to ../, but files outside the submission are hidden (--show exposes them)"
             )
+
+    def _is_installed(self, program: str) -> bool:
+        """Whether the submission's identity finds a program."""
+        folders = self._environment("", "", "")["PATH"].split(os.pathsep)
+        found = [path for folder in folders if (path := shutil.which(program, path=folder))]
+        return any(self.isolation.uid is None or readable_by_others(os.path.realpath(path)) for path in found)
 
     def _build_here(self, limit_seconds: float | None, on_line: Callable[[str], None]) -> None:
         """The checkout's own servers: built as the caller would, with the caller's tools and caches."""
@@ -367,6 +376,8 @@ class Submission:
             return f"build: {text}\n{output}", blame if outcome.limit == "time" else Blame.SUBMISSION
         if outcome.interrupted:
             return "build: interrupted", Blame.ENVIRONMENT
+        if outcome.status != 0 and (program := toolchains.missing_in_output(output, self._is_installed)):
+            return f"build: {toolchains.explain(program)}\n{output}", Blame.ENVIRONMENT
         if outcome.status != 0:
             is_cut_off = self.isolation.side_by_side() and not network
             asked_for_it = is_cut_off and any(word in output.lower() for word in NETWORK_WORDS)

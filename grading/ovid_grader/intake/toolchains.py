@@ -1,0 +1,85 @@
+"""The compilers and runtimes that a course provides. If one is missing, the machine is at fault and not the student."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ovid_grader.intake import scripts
+
+
+class Toolchain(NamedTuple):
+    """What a language needs."""
+
+    programs: tuple[str, ...]
+    packages: tuple[str, ...]  # of Debian and Ubuntu
+
+
+_C = Toolchain(("cc", "gcc", "c++", "g++", "make"), ("build-essential",))
+LANGUAGES = {
+    "python": Toolchain(("python3",), ("python3",)),
+    "go": Toolchain(("go",), ("golang-go",)),
+    "java": Toolchain(("javac", "java"), ("default-jdk-headless",)),
+    "rust": Toolchain(("rustc", "cargo", "cc"), ("rustc", "cargo", "build-essential")),
+    "c": _C,
+    "c++": _C,
+    "javascript": Toolchain(("node", "npm"), ("nodejs", "npm")),
+}
+# Any other name is more likely a typing mistake, or a program that the build failed to make.
+PROGRAMS = {program for each in LANGUAGES.values() for program in each.programs} | {
+    *("clang", "clang++", "cmake", "mvn", "gradle", "ant", "kotlinc", "scala", "scalac", "sbt", "dotnet"),
+    *(
+        "ghc",
+        "cabal",
+        "stack",
+        "ocaml",
+        "dune",
+        "erl",
+        "erlc",
+        "elixir",
+        "mix",
+        "ruby",
+        "tsc",
+        "zig",
+        "swiftc",
+    ),
+}
+# How shells, rustc, env, make and Python report a program that is not on the PATH.
+NOT_FOUND = re.compile(
+    r"(?:^|[ `])([\w+]+)`?:? (?:command )?not found|(?:env|make(?:\[\d+\])?): \W?([\w+]+)\W?: No such file"
+    r"|command not found: ([\w+]+)|No such file or directory: '([\w+]+)'",
+    re.MULTILINE,
+)
+# The interpreter of a script, and the program that a shell script certainly becomes.
+INTERPRETER = re.compile(rb"#! ?/(?:usr/)?bin/env(?: -S)? +([\w+]+)(?:\s|$)")
+EXEC = re.compile(rb"^exec +([\w+]+)\s", re.MULTILINE)
+
+
+def missing_in_output(output: str, is_installed: Callable[[str], bool]) -> str | None:
+    """The program for want of which a build failed. A build can print anything, so the claim is checked."""
+    return _missing(["".join(groups) for groups in NOT_FOUND.findall(output)], is_installed)
+
+
+def missing_for_script(path: str, is_installed: Callable[[str], bool]) -> str | None:
+    """The program without which a script cannot start."""
+    data = scripts.head(path)
+    names = [found[1]] if (found := INTERPRETER.match(data)) else []
+    # An earlier command may choose another program, or another PATH.
+    if (
+        not re.search(rb"PATH|\0|\bexit 0|\bif\b|^\s*(\.|source) ", data, re.MULTILINE)
+        and data.count(b"exec ") == 1
+    ):
+        names += EXEC.findall(data)
+    return _missing([name.decode() for name in names], is_installed)
+
+
+def explain(program: str) -> str:
+    """The first line of the finding."""
+    return (
+        f"{program} is not installed on the grading machine, or not for all users; install it and grade again"
+    )
+
+
+def _missing(names: list[str], is_installed: Callable[[str], bool]) -> str | None:
+    return next((name for name in names if name in PROGRAMS and not is_installed(name)), None)

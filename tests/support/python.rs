@@ -148,6 +148,7 @@ const QUICK: &[&str] = &[
     "test_aliases.py",
     "test_class_export.py",
     "test_class_files.py",
+    "test_class_rosters.py",
     "test_dry_run.py",
     "test_gradebook.py",
     "test_grading_builds.py",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import math
 import re
 
 from ovid_grader.lab.cases import UsageError
@@ -14,6 +15,10 @@ NAMES = {
     "out",
     "roster",
     "column",
+    "sheet",
+    "maximum",
+    "groups",
+    "unpack",
     "student",
     "deadline",
     "late_penalty",
@@ -28,6 +33,9 @@ NEEDS = {
     "extension_file": "deadline",
     "late_penalty": "deadline",
     "column": "roster",
+    "sheet": "roster",
+    "maximum": "roster",
+    "groups": "roster",
 }
 # Options for a single submission, each with the reason why a class does not take it.
 SINGLE = {
@@ -58,6 +66,14 @@ def percent(text: str) -> float:
     return value
 
 
+def maximum(text: str) -> float:
+    """A number of points, with a decimal point or comma."""
+    value = float(text.replace(",", "."))
+    if not 0 < value < math.inf:
+        raise argparse.ArgumentTypeError("must be greater than 0")
+    return value
+
+
 def add_to(parser: argparse.ArgumentParser) -> None:
     """Adds the options."""
     group = parser.add_argument_group("a whole class")
@@ -65,8 +81,8 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         "--class",
         dest="export",
         metavar="EXPORT",
-        help="grade every student in this zip or folder, as exported by Canvas, Moodle, Gradescope, Blackboard "
-        "or GitHub Classroom",
+        help="grade every student in this zip or folder, as exported by Canvas, Moodle, Gradescope, Blackboard, "
+        "Brightspace or GitHub Classroom",
     )
     group.add_argument(
         "--out",
@@ -82,6 +98,27 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         "--column",
         metavar="TITLE",
         help="the roster's column for the scores, or `new` to add one (default: the column named after the lab)",
+    )
+    group.add_argument(
+        "--sheet",
+        metavar="NAME",
+        help="the workbook's sheet for the scores (default: the one with the column)",
+    )
+    group.add_argument(
+        "--maximum",
+        type=maximum,
+        metavar="POINTS",
+        help="scale the scores in the roster to this maximum (default: the column's, otherwise the lab's points)",
+    )
+    group.add_argument(
+        "--groups",
+        metavar="FILE",
+        help="a table with each student's group; a member without an upload gets the grade of the group's",
+    )
+    group.add_argument(
+        "--unpack",
+        metavar="DIR",
+        help="write each upload to a folder in DIR, for a plagiarism checker, and grade nothing",
     )
     group.add_argument(
         "--dry-run", action="store_true", help="list the students and their uploads, and grade nothing"
@@ -139,12 +176,13 @@ def check(parser: argparse.ArgumentParser, options: argparse.Namespace, words: l
     typed = {word.partition("=")[0] for word in words}
     if "--lab" not in typed:
         raise UsageError("--class needs --lab; `ovid lab list` shows the labs")
+    options.dry_run = options.dry_run or options.unpack is not None
     if options.out is None and not options.dry_run:
         raise UsageError("--class needs --out DIR, the folder for the results")
     for name, needed in NEEDS.items():
         if getattr(options, name) not in (None, []) and getattr(options, needed) is None:
             raise UsageError(f"{flags[name]} needs {flags[needed]}")
-    modes = [flags[name] for name in ("student", "shard", "merge", "dry_run") if name in given]
+    modes = [flags[name] for name in ("student", "shard", "merge", "dry_run", "unpack") if name in given]
     if len(modes) > 1:
         raise UsageError(f"{modes[0]} and {modes[1]} cannot be used together")
     if "--jobs" not in typed:

@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from ovid_grader import sources
-from ovid_grader.commands import class_options
+from ovid_grader.commands import class_copies, class_options
 from ovid_grader.commands import options as command_line
 from ovid_grader.course import class_listing, class_queue, deadlines, filled_roster
 from ovid_grader.course.class_entries import Entry, Intake, find_student, matching
@@ -84,9 +84,17 @@ class ClassRun:
         options = self.options
         self.progress.show("reading the export")
         os.mkdir(unpacked := os.path.join(work, "export"))
-        export = class_export.read(options.export, unpacked, options.roster)
+        export = class_export.read(
+            options.export,
+            unpacked,
+            options.roster,
+            options.column or self.results.lab,
+            options.sheet,
+            options.groups,
+        )
         students = export.students
         intake = Intake(options.out and self.results.folder, work, self.lab.programs, self._deadlines(export))
+        intake = replace(intake, solutions=class_copies.solutions_of(self.lab))
         intake.check_overrides(students)
         chosen = {find_student(students, name, "--student").key for name in options.student}
         self.progress.note(
@@ -135,7 +143,9 @@ class ClassRun:
     def _list(self, export: class_export.Export, intake: Intake) -> int:
         """The dry run."""
         entries = self._entries(export.students, intake)
-        for line in class_listing.lines(entries, export.unassigned):
+        folder = self.options.unpack
+        written = folder and class_copies.unpack(entries, intake, self.lab, folder, self.progress)
+        for line in class_listing.lines(entries, export.unassigned, written or "nothing was written"):
             self.progress.say(line)
         self._target(export)
         is_open = export.unassigned or any(entry.unusable or entry.is_unmatched for entry in entries)
@@ -145,7 +155,7 @@ class ClassRun:
         if export.roster is None:
             return None
         target = filled_roster.choose(
-            export.roster, self.options.column, self.results.lab, self.results.points
+            export.roster, self.options.column, self.results.lab, self.results.points, self.options.maximum
         )
         is_unscaled = not target.is_new and not target.column.maximum
         self.progress.note(f"{'warning: ' * is_unscaled}{self.options.roster}: {target.describe()}")
@@ -255,7 +265,11 @@ class ClassRun:
 
     def _private_paths(self) -> list[str]:
         options = self.options
-        return list(filter(None, (options.export, options.out, options.roster, options.extension_file)))
+        return list(
+            filter(
+                None, (options.export, options.out, options.roster, options.extension_file, options.groups)
+            )
+        )
 
     def _grade_all(self, tasks: list[Task], jobs: int, intake: Intake, work: str) -> None:
         hidden = [*self._private_paths(), work]

@@ -14,6 +14,7 @@ from ovid_grader.course.class_records import hash_tree
 from ovid_grader.course.deadlines import Deadlines, days
 from ovid_grader.intake import class_export, scripts, uploads
 from ovid_grader.intake.class_export import Attempt, Student
+from ovid_grader.intake.similarity import Solutions
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.sandbox.work_folder import remove_tree
 
@@ -38,6 +39,7 @@ class Entry:
     # What the teacher should check, although the student gets a grade.
     warnings: list[str] = field(default_factory=list)
     is_unmatched: bool = False
+    copied: str = ""  # what the upload has of a known solution; it changes no grade
 
     def lateness(self) -> str:
         """The extension and the late days in a few words, or nothing."""
@@ -55,6 +57,7 @@ class Intake:
     work: str
     programs: list[str]
     deadlines: Deadlines
+    solutions: Solutions | None = None
 
     def entry(self, student: Student) -> Entry:
         """Unpacks the student's upload once, to see whether it is usable and whether it has changed."""
@@ -73,6 +76,7 @@ class Intake:
                 with self.unpacked(entry.attempt) as prepared:
                     entry.submission_hash = hash_tree(prepared.folder)
                     entry.notes += prepared.notes
+                    entry.copied = self.solutions.copied_in(prepared.folder) if self.solutions else ""
                 if prepared.rivals and override is None:
                     entry.warnings.append(
                         f"the upload has a second, different submission in {scripts.listed(prepared.rivals)}; "

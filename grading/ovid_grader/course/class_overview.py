@@ -60,6 +60,7 @@ def render(
             if replaced
             else []
         ),
+        *_copies(grades, links),
         *_section("Scores", _scores(grades, points), "No student has a score yet."),
         *_section("Tests that fail most", _failures(grades, cases, links), "No test failed."),
         *_section(
@@ -105,6 +106,13 @@ def _attention(grades: list[Grade], export: Export) -> Html | None:
         if concerns := grade.concerns():
             rows.append([who, join(tag("div", text) for text in concerns)])
     return table(["Student or file", "Why"], rows) if rows else None
+
+
+def _copies(grades: list[Grade], links: dict[str, Html]) -> list[Html]:
+    rows = [[links[each.entry.student.key], each.entry.copied] for each in grades if each.entry.copied]
+    return (
+        _section("Copies of a reference solution", table(["Student", "The upload"], rows), "") if rows else []
+    )
 
 
 def _scores(grades: list[Grade], points: float) -> Html | None:

@@ -141,6 +141,10 @@ class Results:
         if published and published.conflicts:
             lines.append("scores that the roster already had:")
             lines += [f"    {each.student.key}: {each.text}" for each in published.conflicts]
+        copies = [
+            f"    {each.entry.student.key}: {each.entry.copied}" for each in grades if each.entry.copied
+        ]
+        lines += ["copies of a reference solution:", *copies] if copies else []
         counts = Counter(grade.status for grade in grades).most_common()
         lines.append(f"{len(grades)} students" + "".join(f", {count} {status}" for status, count in counts))
         if published is None:

@@ -54,6 +54,8 @@ def _canvas_name(student: Student) -> str | None:
     """The name of one of the student's uploads, since Canvas needs the upload's id as well as the student's."""
     names = [os.path.basename(path) for attempt in student.attempts[-1:] for path in attempt.paths]
     uploads = [name for name in names if (match := PATTERNS[CANVAS].fullmatch(name)) and match["upload"]]
+    # The members of a group share an upload, and Canvas has one place for its feedback.
+    uploads = [name for name in uploads if student.ids.get("ID", "") in ("", *name.split("_"))]
     name = max(uploads, key=lambda name: name.lower().endswith((".zip", ".tar.gz", ".tgz")), default=None)
     # Canvas ignores a file if the last part of its name begins with "link".
     return name and re.sub(r"_(?=link[^_]*$)", "_feedback-", printable(name).replace("\\", "-"))

@@ -6,19 +6,17 @@ Invariant: only the cells of one column change, and only in the rows of students
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ovid_grader.course.gradebook import Row, score_text
-from ovid_grader.intake import roster_file, students
+from ovid_grader.intake import roster_file
 from ovid_grader.intake.roster_file import Column, Roster
-from ovid_grader.intake.students import MOODLE, PLAIN, Student
+from ovid_grader.intake.students import BRIGHTSPACE, MOODLE, PLAIN, Student
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.report.reports import FORMULA_STARTS
 from ovid_master.system.text import printable
 
 NEW = "new"
-# What Canvas and Blackboard append to the title of an assignment: "Paxos (812)", "Paxos [Total Pts: 100 Score] |812".
-COLUMN_ID = re.compile(r"\s*\((\d+)\)$|(?:\s*\[[^\[\]]*\])?\s*\|(\d+)$")
 EXCUSED = {"ex", "excused", "exempt"}
 NO_SCORE = {"", "-", "needs grading", "in progress"}
 
@@ -47,7 +45,10 @@ class Target:
             return (
                 f"{place}, scaled from {score_text(self.points)} to {score_text(self.column.maximum)} points"
             )
-        return f"{place}, which has no maximum, so they are out of the lab's {score_text(self.points)} points"
+        return (
+            f"{place}, which has no maximum, so they are out of the lab's {score_text(self.points)} points"
+            + ("" if self.is_new else "; --maximum scales them")
+        )
 
     def fill(self, rows: list[Row]) -> tuple[bytes, list[Conflict]]:
         """The file with the scores, and the students who already had another one."""
@@ -86,9 +87,10 @@ class Target:
         """Every row gets a cell, because Canvas recognizes the separator by rows of equal length."""
         header = self.column.header
         cells = {self.roster.header.line: "'" * header.startswith(FORMULA_STARTS) + header}
+        maximum = score_text(self.column.maximum or self.points).replace(".", self._decimal_mark())
         for line in lines:
             is_maximum = line == self.roster.points_line
-            cells[line] = score_text(self.points).replace(".", self._decimal_mark()) if is_maximum else ""
+            cells[line] = maximum if is_maximum else ""
         return cells
 
     def _decimal_mark(self) -> str:
@@ -100,41 +102,36 @@ class Target:
         return next((match[1] for match in marks if match), ".")
 
 
-def choose(roster: Roster, wanted: str | None, lab: str, points: float) -> Target:
-    """The column that --column names, or else the one that certainly is the lab's. Otherwise raises UsageError."""
+def choose(
+    roster: Roster, wanted: str | None, lab: str, points: float, maximum: float | None = None
+) -> Target:
+    """The column that --column names, or else the one that certainly is the lab's. Otherwise raises UsageError.
+
+    `maximum` replaces the column's own.
+    """
     columns = roster.columns
-    if wanted is None and roster.system == MOODLE:
-        found = columns
-    else:
-        found = [each for each in columns if each.header == wanted] or [
-            each for each in columns if students.words(wanted or lab) in _names(each)
-        ]
+    found = columns if wanted is None and roster.system == MOODLE else roster.columns_named(wanted or lab)
     if len(found) == 1:
+        lines = {line for entry in roster.entries for line in entry.lines}
         for row in roster.sheet.rows:
-            if found[0].index in row.formulas and row.line not in (roster.header.line, roster.points_line):
+            if found[0].index in row.formulas and row.line in lines:
                 raise UsageError(
                     f'{roster.path}:{row.line}: the column "{found[0].header}" has a formula; '
                     "clear it, or name another column with --column"
                 )
-        return Target(roster, found[0], points)
-    can_add = roster.system != MOODLE
+        return Target(roster, replace(found[0], maximum=maximum or found[0].maximum), points)
+    # A row of Brightspace must end with its end-of-line indicator.
+    can_add = roster.system not in (MOODLE, BRIGHTSPACE)
     if (
         can_add
         and not found
         and (wanted == NEW or (wanted is None and (roster.system == PLAIN or not columns)))
     ):
         width = max(len(row.cells) for row in roster.sheet.rows if row.line >= roster.header.line)
-        return Target(roster, Column(width, lab), points, is_new=True)
+        return Target(roster, Column(width, lab, maximum), points, is_new=True)
     count = f"{len(found)} columns are" if found else "no column is"
     raise UsageError(
         f'{roster.path}: {count} named "{wanted or lab}". Pass --column with one of these titles'
         + (f", or --column {NEW} to add a column:" if can_add and not found else ":")
         + "".join(f"\n    {printable(each.header)}" for each in found or columns)
     )
-
-
-def _names(column: Column) -> list[list[str]]:
-    """The words of the whole header, of the title alone, and of the id alone."""
-    suffix = COLUMN_ID.search(column.header)
-    parts = [column.header[: suffix.start()], suffix[1] or suffix[2]] if suffix else []
-    return [words for words in map(students.words, [column.header, *parts]) if words]

@@ -14,11 +14,11 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from ovid_grader.intake import archives, class_roster, export_formats, roster_file, scripts
+from ovid_grader.intake import archives, class_roster, export_formats, named_groups, roster_file, scripts
 from ovid_grader.intake.archives import Member, Unusable
 from ovid_grader.intake.export_formats import Listing
 from ovid_grader.intake.roster_file import Roster
-from ovid_grader.intake.students import GITHUB, MOODLE, Attempt, Student
+from ovid_grader.intake.students import BRIGHTSPACE, GITHUB, MOODLE, Attempt, Student
 from ovid_grader.intake.unpacking import DEPTH_MAX, MIB, Budget, Unpacker
 from ovid_grader.lab.cases import UsageError
 from ovid_master.system.text import printable
@@ -45,9 +45,21 @@ class Export:
     has_commit_times: bool = False  # whether the submission times are commit dates, which students can set
 
 
-def read(path: str, work: str, roster: str | None = None) -> Export:
-    """Read an export, or raise UsageError. `path` is only read; archives are unpacked into the empty folder `work`."""
-    rows = given = roster_file.read(roster) if roster is not None else None
+def read(
+    path: str,
+    work: str,
+    roster: str | None = None,
+    column: str | None = None,
+    sheet: str | None = None,
+    groups: str | None = None,
+) -> Export:
+    """Read an export, or raise UsageError. `path` is only read; archives are unpacked into the empty folder `work`.
+
+    `sheet`, or else the title `column`, selects one of a workbook's sheets. `groups` is the file of --groups.
+    """
+    rows = given = roster_file.read(roster, column, sheet) if roster is not None else None
+    if rows is not None and groups is not None:
+        rows = named_groups.assign(rows, groups)
     if not os.path.exists(path):
         raise UsageError(f"{path}: no such file or folder")
     try:
@@ -60,8 +72,8 @@ def read(path: str, work: str, roster: str | None = None) -> Export:
         raise UsageError(f"{path}: {error}") from error
     if not students:
         raise UsageError(
-            f"{path}: no submissions found. Pass the download of Canvas, Moodle, Gradescope, Blackboard or "
-            "GitHub Classroom, or a folder with one folder or archive per student"
+            f"{path}: no submissions found. Pass the download of Canvas, Moodle, Gradescope, Blackboard, "
+            "Brightspace or GitHub Classroom, or a folder with one folder or archive per student"
         )
     if rows is None and system == GITHUB and export_formats.CLASSROOM_50_SCORES in listing.paths:
         rows = roster_file.read(listing.paths[export_formats.CLASSROOM_50_SCORES])
@@ -107,7 +119,7 @@ def _printable(student: Student) -> Student:
 def _is_wrapper(names: set[str], inner_files: set[str]) -> bool:
     """Whether the only entry of a folder holds the export, and is not the folder of the only student."""
     is_student = (
-        MOODLE in export_formats.schemes(list(names)).values()
+        {MOODLE, BRIGHTSPACE} & {*export_formats.schemes(list(names)).values()}
         or any(re.fullmatch(r"submission_\d+", name) for name in names)
         or inner_files & SUBMISSION_FILES
     )

@@ -21,7 +21,7 @@ from ovid_grader.intake.roster_file import (
     Entry,
     Roster,
 )
-from ovid_grader.intake.students import BLACKBOARD, CANVAS, MOODLE, PLAIN, Attempt, Student
+from ovid_grader.intake.students import BLACKBOARD, CANVAS, MOODLE, Attempt, Student
 from ovid_grader.lab.cases import UsageError
 
 # The cells that identify a student in each system.
@@ -55,7 +55,7 @@ def apply(roster: Roster, submitters: list[Student], system: str) -> list[Studen
         if index in claims or not is_test_student:
             joined.append(_student(roster, entry, owners.get(index), claims.get(index, []), system))
     matched = {student.key for student in owners.values()}
-    may_have_groups = roster.is_translated or any("group" in entry.cells for entry in entries)
+    may_have_groups = roster.is_translated or any(entry.group or "group" in entry.cells for entry in entries)
     for student in submitters:
         if student.key not in matched:
             note = "this submission matches no single student of the roster"
@@ -87,18 +87,24 @@ def _claims(
         tiers = [
             _index(entries, texts) for texts in (_exact_ids, _mailboxes, lambda entry: {_name(entry.name())})
         ]
-    claims = defaultdict(list)
+    named = _index(entries, lambda entry: {students.squeezed(entry.group)})
+    claims, shared = defaultdict(list), defaultdict(list)
     for student in submitters:
         texts = {value.casefold() for value in student.ids.values()} | {_name(student.name)}
         fitting = ({index for text in texts for index in tier.get(text, [])} for tier in tiers)
         found = next(filter(None, fitting), set())
         members = groups.get(students.slug(student.name), []) or groups.get(student.attempts[-1].label, [])
-        if system == MOODLE and (groups or is_translated):
+        if system == MOODLE and (groups or named or is_translated):
             # A group's folder ends in the group's number, which may also be some participant's.
             found = {index for index in found if _is_named(entries[index], student.name)}
+        team = named.get(students.squeezed(student.name), [])
         for index in members or (found if len(found) == 1 else []):
             claims[index].append(student)
-    return claims
+            team = team or named.get(students.squeezed(entries[index].group), [])
+        for index in team:
+            shared[index].append(student)
+    # In a group that the teacher has named, a member's own upload counts, or else a partner's.
+    return {**shared, **claims}
 
 
 def _index(entries: list[Entry], texts: Callable[[Entry], set[str]]) -> dict[str, list[int]]:
@@ -155,7 +161,7 @@ def _ids(entry: Entry) -> dict[str, str]:
 def _student(
     roster: Roster, entry: Entry, owner: Student | None, claims: list[Student], system: str
 ) -> Student:
-    if roster.system == PLAIN:
+    if roster.system not in KEPT:
         ids = _ids(entry)
     else:
         ids = {header: entry.get(header.casefold()) for header in KEPT[roster.system]}
@@ -170,15 +176,19 @@ def _student(
         attempts = [
             Attempt("ambiguous", [], problem="several submissions match this student", warnings=[warning])
         ]
-    elif attempts and (roster.system == system or roster.system == PLAIN):
+    elif attempts and (roster.system == system or roster.system not in KEPT):
         attempts[-1] = _with_time(attempts[-1], entry)
     elif roster.system == system and entry.get("status").casefold().startswith("submitted"):
         attempts = [Attempt("missing", [], problem="the roster lists a submission, but the export has none")]
     is_group = (
         owner is not None
-        and bool(_groups(entry) - {""})
+        and bool((_groups(entry) | {entry.group}) - {""})
         and not ({value.casefold() for value in owner.ids.values()} & _exact_ids(entry))
     )
+    if entry.group and attempts:
+        attempts[-1] = replace(
+            attempts[-1], notes=[*attempts[-1].notes, f"submitted for the group {entry.group}"]
+        )
     key = owner.key if owner and not is_group else _key(roster.system, name, ids)
     extension, warning = moodle_worksheet.extension(entry.cells) if roster.system == MOODLE else (None, "")
     if attempts and warning:

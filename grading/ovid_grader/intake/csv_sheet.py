@@ -32,7 +32,7 @@ def readings(path: str, data: bytes) -> Iterator[CsvSheet]:
 class CsvSheet:
     """A text with one separator."""
 
-    suffix = ".csv"
+    suffix, name = ".csv", ""
 
     def __init__(self, text: str, separator: str, mark: bytes, encoding: str) -> None:
         self._text, self._separator, self._mark, self._encoding = text, separator, mark, encoding

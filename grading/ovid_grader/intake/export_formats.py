@@ -13,9 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from ovid_grader.intake import archives, gradescope_metadata, scripts, students
+from ovid_grader.intake import archives, brightspace, gradescope_metadata, scripts, students
 from ovid_grader.intake.students import (
     BLACKBOARD,
+    BRIGHTSPACE,
     CANVAS,
     GITHUB,
     GRADESCOPE,
@@ -32,6 +33,7 @@ GRADESCOPE_METADATA = "submission_metadata.yml"
 CLASSROOM_50_SCORES = "scores.csv"
 # In the order in which they are tried. The lazy groups keep a file name from posing as another student's prefix.
 PATTERNS = {
+    BRIGHTSPACE: brightspace.ENTRY,
     MOODLE: re.compile(
         r"(?P<name>.*?)(?:_(?P<id>\d+))?_assignsubmission_(?P<plugin>[a-z0-9]+)(?:_(?P<file>.*))?", re.DOTALL
     ),
@@ -106,6 +108,8 @@ def schemes(names: list[str]) -> dict[str, str]:
         has_receipt = f"{match.string[: match.end('time')]}.txt" in found
         if found[match.string] == BLACKBOARD and match["word"] != "attempt" and not has_receipt:
             found[match.string] = CANVAS if PATTERNS[CANVAS].fullmatch(match.string) else PLAIN
+    if BRIGHTSPACE in found.values() and brightspace.INDEX in found:
+        found[brightspace.INDEX] = BRIGHTSPACE
     if GRADESCOPE_METADATA in names:
         found.update({name: GRADESCOPE for name in names if name.startswith("submission_")})
     return found
@@ -123,7 +127,7 @@ def owner(system: str, name: str) -> str:
     match = PATTERNS[system].fullmatch(name) if system in PATTERNS else None
     if match is None:
         return DOWNLOADED_AGAIN.sub("", archives.SUFFIX.sub("", name)).strip() or name
-    return match["id"] if system == BLACKBOARD else f"{match['name']}_{match['id']}"
+    return match["id"] if system in (BLACKBOARD, BRIGHTSPACE) else f"{match['name']}_{match['id']}"
 
 
 def _as_guest(student: Student, system: str) -> Student:
@@ -233,6 +237,27 @@ def _receipt(path: str) -> str:
     return archives.composed(plain(scripts.head(path))).replace("\r", "") if os.path.isfile(path) else ""
 
 
+def _brightspace(listing: Listing) -> list[Student]:
+    found = []
+    for number, matches in listing.by_owner(BRIGHTSPACE).items():
+        attempts = [
+            _brightspace_attempt(listing, [match for match in matches if match["time"] == time])
+            for time in dict.fromkeys(match["time"] for match in matches)
+        ]
+        _order_by_time(attempts)
+        # A group's name is followed by that of the member who submitted.
+        name = matches[0]["name"].partition(" - ")[0]
+        found.append(Student(students.key_with_id(name, number), name, {}, attempts))
+    return found
+
+
+def _brightspace_attempt(listing: Listing, matches: list[re.Match[str]]) -> Attempt:
+    names = {listing.paths[match.string]: match["file"] for match in matches if match["file"]}
+    paths = [listing.paths[match.string] for match in matches]
+    problem = listing.problem([match.string for match in matches])
+    return Attempt(matches[0]["time"], paths, brightspace.time_of(matches[0]), names=names, problem=problem)
+
+
 def _gradescope(listing: Listing) -> list[Student]:
     if GRADESCOPE_METADATA in listing.problems:
         raise UsageError(f"{GRADESCOPE_METADATA}: {listing.problems[GRADESCOPE_METADATA]}")
@@ -339,6 +364,7 @@ READERS: dict[str, Callable[[Listing], list[Student]]] = {
     CANVAS: _canvas,
     MOODLE: _moodle,
     BLACKBOARD: _blackboard,
+    BRIGHTSPACE: _brightspace,
     GRADESCOPE: _gradescope,
     PLAIN: _plain,
 }

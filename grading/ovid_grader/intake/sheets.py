@@ -31,6 +31,7 @@ class Sheet(Protocol):
     """One table."""
 
     suffix: str  # of the file that `filled` returns
+    name: str  # in a workbook
     rows: list[Row]
 
     def filled(self, column: int, cells: dict[int, str]) -> bytes:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 CANVAS, MOODLE, BLACKBOARD, GRADESCOPE = "Canvas", "Moodle", "Blackboard", "Gradescope"
-GITHUB, PLAIN = "GitHub Classroom", "plain"
+BRIGHTSPACE, GITHUB, PLAIN = "Brightspace", "GitHub Classroom", "plain"
 SLUG_CHARACTERS_MAX = 40
 # Device names of Windows, and the name that a web server gives a folder's own page.
 RESERVED = re.compile(r"con|prn|aux|nul|(com|lpt)\d|index")
@@ -70,6 +70,11 @@ def key_of(identity: str, name: str | None = None) -> str:
 def slug(text: str) -> str:
     """Lowercase letters, digits and hyphens."""
     return "-".join(words(text))[:SLUG_CHARACTERS_MAX].strip("-") or "student"
+
+
+def squeezed(text: str) -> str:
+    """The same for "Team 1", "team-1" and Canvas's "team1"."""
+    return "".join(words(text))
 
 
 def words(text: str) -> list[str]:

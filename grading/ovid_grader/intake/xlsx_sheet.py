@@ -36,12 +36,17 @@ def readings(path: str, data: bytes) -> list[XlsxSheet]:
         }
         shared = [name for name in targets.values() if name.lower().endswith("sharedstrings.xml")]
         strings = [_text(each) for name in shared for each in _parse(parts[name]).find("si")]
-        visible = [
-            targets[each.attributes["id"]]
+        listed = {
+            targets[each.attributes["id"]]: each.attributes
             for each in _parse(parts[WORKBOOK]).find("sheets", "sheet")
-            if each.attributes.get("state", "visible") == "visible"
+        }
+        # Hidden sheets are read too, because their formulas may use the scores.
+        book = [XlsxSheet(parts, part, each.get("name", ""), strings) for part, each in listed.items()]
+        for sheet in book:
+            sheet.book = book
+        return [
+            sheet for sheet, each in zip(book, listed.values()) if each.get("state", "visible") == "visible"
         ]
-        return [XlsxSheet(parts, name, strings) for name in dict.fromkeys(visible)]
     except Exception as error:  # zipfile and expat raise many unrelated types for damaged input.
         cause = f"{error} is missing" if isinstance(error, KeyError) else str(error)
         raise UsageError(
@@ -54,12 +59,13 @@ class XlsxSheet:
 
     suffix = ".xlsx"
 
-    def __init__(self, parts: dict[str, bytes], name: str, strings: list[str]) -> None:
-        self._parts, self._name = parts, name
+    def __init__(self, parts: dict[str, bytes], part: str, name: str, strings: list[str]) -> None:
+        self._parts, self._part, self.name = parts, part, name
+        self.book = [self]  # all sheets of the workbook
         self._cells: dict[int, dict[int, _Element]] = {}
         self.rows: list[Row] = []
         line = size = 0
-        for row in _parse(parts[name]).find("sheetData", "row"):
+        for row in _parse(parts[part]).find("sheetData", "row"):
             line, index = int(row.attributes.get("r", line + 1)), -1
             cells = self._cells[line] = {}
             for cell in row.find("c"):
@@ -76,21 +82,43 @@ class XlsxSheet:
 
     def filled(self, column: int, cells: dict[int, str]) -> bytes:
         """See `Sheet`."""
-        xml, pieces, copied = self._parts[self._name], [], 0
-        for line in sorted(filter(cells.get, cells), key=lambda line: self._span(line, column)):
-            start, end = self._span(line, column)
-            pieces += [xml[copied:start], self._markup(line, column, cells[line]).encode()]
-            copied = end
-        # The optional dimension may now be too small, and formulas that use the scores have outdated results.
-        xml = re.sub(rb"<(\w+:)?dimension [^<>]*/>", b"", b"".join([*pieces, xml[copied:]]), count=1)
+        new = {
+            self._span(line, column): self._markup(line, column, text).encode()
+            for line, text in cells.items()
+            if text
+        }
+        changed = {
+            sheet._part: sheet._edited(new if sheet is self else {}, column if sheet is self else 0)
+            for sheet in (self.book if new else [])
+        }
         workbook = re.sub(
             rb"<(\w+:)?calcPr\b(?![^<>]*fullCalcOnLoad)", rb'\g<0> fullCalcOnLoad="1"', self._parts[WORKBOOK]
         )
         output = io.BytesIO()
         with zipfile.ZipFile(output, "w") as archive:
-            for name, data in {**self._parts, self._name: xml, WORKBOOK: workbook}.items():
+            for name, data in {**self._parts, **changed, WORKBOOK: workbook}.items():
                 archive.writestr(zipfile.ZipInfo(name), data, zipfile.ZIP_DEFLATED)
         return output.getvalue()
+
+    def _edited(self, new: dict[tuple[int, int], bytes], column: int) -> bytes:
+        """The XML with new cells in place of some spans, and without the results that these may have outdated.
+
+        LibreOffice ignores `fullCalcOnLoad`, and computes only the formulas that have no stored result. Texts to
+        the left of `column` stay: they are names and addresses, which ovid needs if this file is the next roster.
+        """
+        edits = dict(new)
+        for cells in self._cells.values():
+            for index, cell in cells.items():
+                is_label = index < column and cell.attributes.get("t") == "str"
+                if any(cell.find("f")) and not is_label and (cell.start, cell.end) not in new:
+                    edits.update({(value.start, value.end): b"" for value in cell.find("v")})
+        xml, pieces, copied = self._parts[self._part], [], 0
+        for (start, end), markup in sorted(edits.items()):
+            pieces += [xml[copied:start], markup]
+            copied = end
+        xml = b"".join([*pieces, xml[copied:]])
+        # The optional dimension may now be too small.
+        return re.sub(rb"<(\w+:)?dimension [^<>]*/>", b"", xml, count=1) if new else xml
 
     def _span(self, line: int, column: int) -> tuple[int, int]:
         """The bytes of a cell, or the place for it. Empty cells are usually left out."""

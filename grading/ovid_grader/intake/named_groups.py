@@ -40,6 +40,8 @@ def assign(roster: Roster, path: str) -> Roster:
             raise UsageError(
                 f"{place}: an earlier row puts this student into the group {groups[min(found)]!r}"
             )
+    if not groups:
+        raise UsageError(f"{path}: no student has a group")
     return replace(
         roster, entries=[replace(each, group=groups.get(each.lines, "")) for each in roster.entries]
     )

@@ -161,10 +161,8 @@ def _names(tables: list[Sheet]) -> str:
 def _without_summaries(entries: list[Entry], rows: list[Row]) -> list[Entry]:
     """The rows of students. A teacher's own table also has rows such as "Maximum" and "Average"."""
     formulas = {row.line: row.formulas for row in rows}
-    ids = {
-        each.lines: each.get(*LOGIN_COLUMNS, *NUMBER_COLUMNS, *EMAIL_COLUMNS, "identifier")
-        for each in entries
-    }
+    columns = (*LOGIN_COLUMNS, *NUMBER_COLUMNS, *EMAIL_COLUMNS, "identifier", "roster identifier")
+    ids = {each.lines: " ".join(map(each.get, columns)).strip() for each in entries}
     complete = [each.lines[0] for each in entries if ids[each.lines] and each.name()]
     usual = frozenset().union(*(formulas[line] for line in complete))
 
@@ -229,7 +227,9 @@ def _system(names: list[str]) -> str | None:
         return CANVAS
     if {"identifier", "grade"} <= set(names):
         return MOODLE
-    if brightspace.LAST_COLUMN in names:
+    if brightspace.LAST_COLUMN in names or any(
+        name.endswith(">") and brightspace.POINTS.search(name) for name in names
+    ):
         return BRIGHTSPACE
     if "username" in names and any(
         name == "last access" or BLACKBOARD_ASSIGNMENT.fullmatch(name) for name in names

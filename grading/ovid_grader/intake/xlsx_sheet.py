@@ -39,6 +39,7 @@ def readings(path: str, data: bytes) -> list[XlsxSheet]:
         listed = {
             targets[each.attributes["id"]]: each.attributes
             for each in _parse(parts[WORKBOOK]).find("sheets", "sheet")
+            if each.attributes.get("id")  # A module of macros has none.
         }
         # Hidden sheets are read too, because their formulas may use the scores.
         book = [XlsxSheet(parts, part, each.get("name", ""), strings) for part, each in listed.items()]

@@ -60,6 +60,7 @@ def render(
             if replaced
             else []
         ),
+        *_copies(grades, links),
         *_section("Changed scores", _changes(grades, links), "No regrade has changed a verdict."),
         *(
             tag("p", f"Graded again because {reason}.")
@@ -132,6 +133,13 @@ def _origins(grades: list[Grade], links: dict[str, Html]) -> list[Html]:
     rows = [[links[grade.entry.student.key], grade.origin] for grade in grades if grade.origin]
     title = "Verdicts of other versions or options"
     return _section(title, table(["Student", "Graded by"], rows), "") if rows else []
+
+
+def _copies(grades: list[Grade], links: dict[str, Html]) -> list[Html]:
+    rows = [[links[each.entry.student.key], each.entry.copied] for each in grades if each.entry.copied]
+    return (
+        _section("Copies of a reference solution", table(["Student", "The upload"], rows), "") if rows else []
+    )
 
 
 def _scores(grades: list[Grade], points: float) -> Html | None:

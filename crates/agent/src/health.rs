@@ -80,6 +80,9 @@ impl Problem {
 impl LogStatus {
     /// The problems of the log, as far as its member `own`, which has reported this status, knows them.
     pub fn problems(&self, own: &str) -> Vec<Problem> {
+        if self.members.iter().any(|member| member.name == own && member.differs()) {
+            return self.members.iter().flat_map(LogMember::problems).collect();
+        }
         if let Some(why) = &self.trouble {
             return vec![Problem::trouble(own, why)];
         }
@@ -101,7 +104,7 @@ impl LogStatus {
 
 impl LogMember {
     fn problems(&self) -> impl Iterator<Item = Problem> {
-        let absence = match (self.reachable, self.behind) {
+        let absence = match (self.reachable, self.behind && !self.differs()) {
             (false, _) => Some("is unreachable, so its log survives fewer failures"),
             (true, true) => Some("does not keep up with its leader, so its log survives fewer failures"),
             (true, false) => None,
@@ -115,6 +118,14 @@ impl LogMember {
             );
             Problem::new(ProblemKind::Divergence, &self.name, &what)
         });
-        [absence, self.disk_full.then(|| Problem::full_disk(&self.name)), divergence].into_iter().flatten()
+        let fork = self.lost_entries_upto.map(|last| {
+            let what = format!(
+                "has committed entries that its group has lost, up to entry {last}, and answers no request: \
+                 keep its data folder until you have chosen which history to continue"
+            );
+            Problem::new(ProblemKind::Divergence, &self.name, &what)
+        });
+        let full_disk = self.disk_full.then(|| Problem::full_disk(&self.name));
+        [absence, full_disk, divergence, fork].into_iter().flatten()
     }
 }

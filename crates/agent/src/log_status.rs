@@ -65,4 +65,15 @@ pub struct LogMember {
     /// The first record at which the member's data was found to differ from its leader's.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub diverged_at: Option<u64>,
+    /// If the member has committed entries that its leader lacks, the index of the last one.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub lost_entries_upto: Option<u64>,
+}
+
+impl LogMember {
+    /// Whether the member's log or state differs from its leader's, so that it answers no request.
+    #[doc(hidden)]
+    pub fn differs(&self) -> bool {
+        self.diverged_at.or(self.lost_entries_upto).is_some()
+    }
 }

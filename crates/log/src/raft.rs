@@ -20,6 +20,8 @@
 //!   that no-op. By then it has every entry that it may have acknowledged, and no candidate that it may have
 //!   voted for can still win (based on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
 //!   Storage", FAST 2018). A member that has lost entries which it acknowledged is repaired in the same way.
+//! - Terms are partly random, and a follower checks that a leader has the entries that it has committed. So a
+//!   disk that was rolled back cannot make two histories pass for one (see the module `forks`).
 //! - A leader steps down if it cannot commit, even while a majority answers its heartbeats.
 //! - A follower whose link to the leader breaks starts an election without waiting for the full election
 //!   timeout.
@@ -46,9 +48,11 @@ mod disk;
 mod election;
 mod entry;
 mod follower;
+mod forks;
 mod goal;
 mod health;
 mod leadership;
+mod lineage;
 mod log;
 mod membership;
 mod message;
@@ -82,9 +86,11 @@ use self::change::Changes;
 use self::disk::{Deferred, Disk};
 use self::election::Ballot;
 use self::entry::{AUDIT_SESSION, Payload};
+use self::forks::Forks;
 use self::goal::GoalState;
-use self::health::{BEHIND_REPORT, DIVERGENCE_REPORT, Health};
+use self::health::{BEHIND_REPORT, DIVERGENCE_REPORT, FORK_REPORT, Health};
 use self::leadership::Leadership;
+use self::lineage::Lineage;
 use self::log::Log;
 pub use self::membership::Membership;
 use self::membership::Memberships;
@@ -136,6 +142,7 @@ pub struct Raft {
     leadership: Option<Box<Leadership>>,
     stall: Stall,
     health: Health,
+    forks: Forks,
     up: BTreeSet<MemberId>,
 
     proposals: Proposals,
@@ -157,7 +164,10 @@ struct ApplyState {
     /// The number of service records applied since the start of the log.
     records: Index,
     sessions: Sessions,
+    lineage: Lineage,
     delivers_audits: bool,
+    /// The last entry that the log had when this member started.
+    recovered: Index,
     rows: Rows,
     /// The snapshot that is being received from the leader.
     incoming: Option<Incoming>,
@@ -256,6 +266,7 @@ impl Raft {
             leadership: None,
             stall: Stall::default(),
             health: Health::default(),
+            forks: Forks::default(),
             up: BTreeSet::new(),
             proposals,
             pending_reads: PendingReads::default(),
@@ -373,7 +384,7 @@ impl Raft {
         if let Message::Joining { founding, members } = message {
             return self.on_joining(&founding, members);
         }
-        if self.identity.is_waiting() || self.identity.is_foreign(from) {
+        if self.identity.is_waiting() || self.identity.is_foreign(from) || self.refuses(from, &message) {
             return;
         }
         match message {
@@ -407,6 +418,7 @@ impl Raft {
             Message::ForwardReply { session: DIVERGENCE_REPORT, next } => {
                 self.on_divergence_report(from, next);
             }
+            Message::ForwardReply { session: FORK_REPORT, next } => self.on_fork_report(from, next),
             Message::ForwardReply { session, next } => self.on_forward_reply(from, session, next),
             Message::Open { nonce } => self.on_open(from, nonce),
             Message::ReadIndex { id } => self.on_read_index(from, id),
@@ -570,6 +582,14 @@ impl ReplicatedLog for Raft {
 
     fn set_divergence(&mut self, record: Option<Index>) {
         self.health.own_divergence = record;
+    }
+
+    fn is_excluded(&self) -> bool {
+        self.differs()
+    }
+
+    fn wants_rows_before_stop(&self) -> bool {
+        self.phase == Phase::Running && self.applying.rows.deadline().is_some()
     }
 
     fn set_goal(&mut self, goal: &Goal) {

@@ -23,10 +23,12 @@
 //!   is complete.
 //! - The rows that the service gives to the log reflect exactly the records applied so far.
 //! - Once the service or the log has [halted](Agent::halted), neither gets any further input.
+//! - While the replica differs from its leader, the service gets no request and sends nothing.
 //! - Commands whose first word is `log` go to the log, even if the service has a command of that name.
 
 mod audit;
 mod commands;
+mod exclusion;
 mod goal;
 mod level;
 mod log;
@@ -374,7 +376,10 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             Input::Computed { token, done }
                 if self.offer_to_log(now, HostEvent::Computed { token, done: &done }, out) => {}
             Input::Outside(event) => self.pass_to_service(now, Input::Outside(event), out),
-            Input::Stopping => self.pass_to_service(now, Input::Stopping, out),
+            Input::Stopping => {
+                self.rows_wanted |= self.phase == Phase::Running && self.log.wants_rows_before_stop();
+                self.pass_to_service(now, Input::Stopping, out);
+            }
             Input::Computed { token, done } => {
                 self.pass_to_service(now, Input::Computed { token, done }, out);
             }
@@ -541,6 +546,10 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 commands.take();
                 let request = commands.will_answer();
                 return self.command(now, request, line, out);
+            }
+            if self.log.is_excluded() {
+                commands.take();
+                return out.reply(commands.will_answer(), format!("error failed {}", exclusion::EXCLUDED));
             }
             if self.phase != Phase::Running {
                 self.counts.early += 1;

@@ -25,6 +25,7 @@ pub(crate) mod store;
 mod tests;
 mod upkeep;
 pub(crate) mod voter;
+mod witness;
 
 use std::time::Duration;
 
@@ -44,6 +45,7 @@ use self::links::{LinkEvent, Links};
 use self::packet::{Local, Packet, Status, encode, json_of};
 use self::store::{Command, Query, Store, UNCHANGED};
 use self::upkeep::Upkeep;
+use self::witness::Witness;
 use super::Key;
 use super::overlay::Overlay;
 
@@ -64,6 +66,7 @@ pub(super) struct Quorum {
     /// The links on which Raft packets for the local voter were dropped (see `Group::is_from_other_log`).
     filtered: SortedSet<u32>,
     upkeep: Upkeep,
+    witness: Witness,
     /// The source of session ids.
     secret: Key,
     /// The messages for this daemon's own voter.
@@ -77,6 +80,8 @@ enum Caller {
     /// The long poll that keeps the directory's external nodes up to date.
     Nodes,
     Reaper,
+    /// A read of the store's index, which must be at least this high.
+    Witness(u64),
     /// A command whose reply does not matter.
     Nobody,
 }
@@ -123,6 +128,7 @@ impl Quorum {
             partial: SortedMap::new(),
             filtered: SortedSet::new(),
             upkeep: Upkeep::default(),
+            witness: Witness::default(),
             secret: secret.derived(b"sessions"),
             to_voter: Vec::new(),
         }
@@ -296,6 +302,7 @@ impl Quorum {
         if target != self.target {
             self.target = target;
             self.client.resend(now);
+            self.check_index(now);
         }
         self.leaderless_since = (!self.has_leader()).then(|| self.leaderless_since.unwrap_or(now));
     }
@@ -352,11 +359,14 @@ impl Quorum {
         out: &mut Outbox<NoMessage>,
     ) {
         let reply = Reply::of(response);
+        if let Some(reply) = &reply {
+            self.witness.on_reply(caller, reply.index);
+        }
         match caller {
             Caller::Http(exchange) => self.respond(now, exchange, reply.ok_or(response), overlay, out),
             Caller::Nodes => self.on_nodes(now, reply, overlay),
             Caller::Reaper => self.on_leases(now, reply, overlay),
-            Caller::Nobody => {}
+            Caller::Witness(_) | Caller::Nobody => {}
         }
     }
 }

@@ -55,10 +55,14 @@ impl Raft {
             }
         };
         self.applying.applied = entry.index;
+        self.applying.lineage.push(entry.index, entry.term);
         self.applying.rows.entry_applied(entry.index, entry.record.len(), self.options.compact_bytes / SPANS);
         match payload {
             Payload::Record { session: AUDIT_SESSION, record, .. } => {
-                if self.applying.delivers_audits {
+                // A former leader's audit is not repeated after a restart. If that leader's data was wrong,
+                // the audit would exclude the correct replicas after every restart.
+                let is_outdated = entry.index <= self.applying.recovered && entry.term < self.term;
+                if self.applying.delivers_audits && !is_outdated {
                     self.out.push(LogOutput::Committed { index: Index(0), record });
                 }
             }
@@ -125,6 +129,7 @@ impl Raft {
             members_index: index,
             members,
             sessions: self.applying.sessions.clone(),
+            lineage: self.applying.lineage.clone(),
         }
     }
 }

@@ -12,8 +12,10 @@ impl Raft {
     /// Sends the batch. A leader sends to all members, and a follower sends to the leader.
     pub(super) fn flush(&mut self) {
         (self.batch.is_due, self.batch.bytes) = (false, 0);
-        self.submit();
-        self.submit_reads();
+        if self.shares_history() {
+            self.submit();
+            self.submit_reads();
+        }
         if self.leadership.is_some() {
             self.begin_round_for_reads();
             self.send_all();

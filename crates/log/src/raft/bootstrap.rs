@@ -87,9 +87,10 @@ impl LogIdentity {
 
 impl Raft {
     /// Gives the log an identity, so that a member that comes back without its disk is detected and repaired.
+    /// Each leadership gets one too, so that a fork after a disk was rolled back is detected.
     #[must_use]
     pub fn with_identity(mut self) -> Self {
-        self.identity.checked = true;
+        (self.identity.checked, self.forks.are_checked) = (true, true);
         self
     }
 
@@ -330,6 +331,10 @@ impl Raft {
             return Err(
                 "this server's log is incomplete: run the command on a server with a complete log".to_owned()
             );
+        }
+        if self.health.own_divergence.is_some() {
+            return Err("this replica has diverged: to keep its data, stop the other members and restart it"
+                .to_owned());
         }
         if self.follower.leader.is_some() {
             return Err(

@@ -41,7 +41,7 @@ impl Raft {
         self.counters.elections += 1;
         self.lose_leader();
         self.election.ballot = Some(Ballot::new(true, false));
-        let candidacy = self.candidacy(self.term.next(), false);
+        let candidacy = self.candidacy(self.next_term(), false);
         self.send_to_voters(&Message::PreVote(candidacy));
         self.count_pre_vote(self.id);
     }
@@ -50,7 +50,7 @@ impl Raft {
     /// because it may be the only member that has the entry with the removal (thesis, section 4.2.2).
     fn may_campaign(&self) -> bool {
         let has_vote = || self.members.history().iter().any(|(_, members)| members.is_voter(self.id));
-        self.phase == Phase::Running && !self.identity.is_waiting() && self.repair.is_none() && has_vote()
+        self.phase == Phase::Running && !self.identity.is_waiting() && self.counts() && has_vote()
     }
 
     fn candidacy(&self, term: Term, transfer: bool) -> Candidacy {
@@ -86,15 +86,16 @@ impl Raft {
     fn may_vote_for(&self, candidacy: Candidacy) -> bool {
         let is_new =
             !self.rules.vote_checks_log || self.log.is_no_newer_than(candidacy.last, candidacy.last_term);
-        is_new && self.repair.is_none()
+        is_new && self.counts() && !self.has_refused(candidacy.last_term)
     }
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool) {
         if !granted {
             self.observe_term(term);
         }
+        let next_term = self.next_term();
         let Some(ballot) = self.election.ballot.as_mut().filter(|ballot| ballot.pre) else { return };
-        if granted && term == self.term.next() {
+        if granted && term == next_term {
             self.count_pre_vote(from);
         } else if !granted {
             ballot.refused.insert(from);
@@ -117,7 +118,8 @@ impl Raft {
     /// disk. Otherwise a crash could erase the vote, and the server could be a candidate twice in one term,
     /// with two different logs.
     pub(super) fn campaign(&mut self, transfer: bool) {
-        self.set_term(self.term.next());
+        let term = self.draw_term();
+        self.set_term(term);
         self.voted_for = Some(self.id);
         self.persist();
         self.out.note(|| format!("raft: became candidate term={}", self.term));
@@ -254,7 +256,7 @@ impl Raft {
         self.term = term;
         self.voted_for = None;
         self.follower.confirmed = Index(0);
-        self.follower.agreed = self.committed;
+        self.follower.agreed = self.agreed_in_advance();
         self.follower.acknowledged = Index(0);
         self.step_down();
         self.disk.drop_deferred_sends();

@@ -61,7 +61,7 @@ impl Raft {
             // Everything is durable. Acknowledge even if nothing is new, because an earlier reply may have
             // been lost.
             self.follower.acknowledged = stored;
-            let repairing = self.repair.is_some();
+            let repairing = !self.counts();
             self.send_when_durable(from, Message::Appended { term: self.term, stored, repairing });
         } else {
             self.acknowledge();
@@ -71,7 +71,11 @@ impl Raft {
     /// Notes that this log matches the leader's up to `agreed`. Then advances the commit index to
     /// `committed`, but not past the last matching entry.
     pub(super) fn agree(&mut self, agreed: Index, committed: Index) {
+        let shared_before = self.shares_history();
         self.follower.agreed = self.follower.agreed.max(agreed);
+        if !shared_before && self.shares_history() {
+            self.on_shared_history();
+        }
         let committed = committed.min(self.follower.agreed);
         if committed > self.committed {
             self.commit(committed);
@@ -81,7 +85,7 @@ impl Raft {
 
     /// Builds the rejection for a failed consistency check, with a hint about where the logs may match.
     fn rejection(&self, prev: Index) -> Rejection {
-        let (last, repairing) = (self.log.last(), self.repair.is_some());
+        let (last, repairing) = (self.log.last(), !self.counts());
         let position = if prev > last { last } else { prev };
         let before = if prev > last { last } else { Index(prev.0.saturating_sub(1)) };
         Rejection {
@@ -141,7 +145,7 @@ impl Raft {
         let stored = self.stored_as_agreed();
         if stored > self.follower.acknowledged {
             self.follower.acknowledged = stored;
-            let repairing = self.repair.is_some();
+            let repairing = !self.counts();
             self.send_when_durable(leader, Message::Appended { term: self.term, stored, repairing });
         }
     }
@@ -158,7 +162,7 @@ impl Raft {
         self.agree(Index(0), committed);
         if round > 0 {
             let (agreed, stored) = (self.follower.agreed, self.stored_as_agreed());
-            let repairing = self.repair.is_some();
+            let repairing = !self.counts();
             let reply = Message::HeartbeatReply { term: self.term, round, agreed, stored, repairing };
             self.send_when_durable(from, reply);
         }

@@ -1,14 +1,14 @@
 //! What a member knows about the health of its log. It is derived from progress: a connection to a member
 //! proves nothing about the member's disk.
 //!
-//! Only the leader sees which members fall behind, and only a replica sees that it has diverged. They repeat
+//! Only the leader sees which members fall behind, and only a replica sees that it differs. They repeat
 //! such news to the others while it is true, so that the status of any one member covers the whole log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::time::Time;
-use ovid_agent::{Index, LogStatus};
+use ovid_agent::{Index, LogMember, LogStatus};
 
 use super::Raft;
 use super::message::Message;
@@ -16,9 +16,11 @@ use super::progress::Progress;
 use crate::replicated::MemberId;
 
 /// The session numbers that mark a [`Message::ForwardReply`] as a report. It carries the ID of a member that
-/// is behind, or the record at which the sender has diverged. Earlier versions ignore unknown sessions.
+/// is behind, the record at which the sender has diverged, or the commit index of a sender whose history has
+/// forked. Earlier versions ignore unknown sessions.
 pub(super) const BEHIND_REPORT: u64 = u64::MAX;
 pub(super) const DIVERGENCE_REPORT: u64 = u64::MAX - 1;
+pub(super) const FORK_REPORT: u64 = u64::MAX - 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
@@ -29,6 +31,8 @@ pub(super) struct Health {
     /// The first record at which each member has diverged, and when the member last said so.
     diverged: BTreeMap<MemberId, (u64, Time)>,
     pub(super) own_divergence: Option<Index>,
+    /// The commit index of each member whose history has forked, and when the member last said so.
+    forked: BTreeMap<MemberId, (u64, Time)>,
     report_at: Time,
 }
 
@@ -52,7 +56,8 @@ impl Raft {
         let all = self.leadership.iter().flat_map(|leadership| &leadership.progress);
         let behind = all.filter(|(_, progress)| self.lags(progress)).map(|(id, _)| (BEHIND_REPORT, id.0));
         let divergence = self.health.own_divergence.map(|record| (DIVERGENCE_REPORT, record.0));
-        for (session, next) in behind.chain(divergence).collect::<Vec<_>>() {
+        let fork = self.forks.is_forked.then_some((FORK_REPORT, self.committed.0));
+        for (session, next) in behind.chain(divergence).chain(fork).collect::<Vec<_>>() {
             for member in self.up.clone() {
                 self.send(member, Message::ForwardReply { session, next });
             }
@@ -84,6 +89,12 @@ impl Raft {
         }
     }
 
+    pub(super) fn on_fork_report(&mut self, from: MemberId, committed: u64) {
+        if self.members.latest().contains(from) {
+            self.health.forked.insert(from, (committed, self.now));
+        }
+    }
+
     pub(super) fn describe_health(&self, status: &mut LogStatus) {
         let is_fresh = |at: &Time| self.now.since(*at) < REPORT_INTERVAL * 2 + self.options.election * 2;
         status.stalled =
@@ -99,11 +110,16 @@ impl Raft {
                 self.health.diverged.get(&id).filter(|(_, at)| is_fresh(at)).map(|(record, _)| *record);
             let own = self.health.own_divergence.filter(|_| id == self.id);
             member.diverged_at = own.map(|record| record.0).or(reported);
+            member.lost_entries_upto = match self.health.forked.get(&id) {
+                Some((committed, at)) => is_fresh(at).then_some(*committed),
+                None => (id == self.id && self.forks.is_forked).then_some(self.committed.0),
+            };
         }
         let counts = |id: MemberId| {
             let member = status.members.iter().find(|member| MemberId::of(&member.name) == id);
             let is_intact = id != self.id || self.repair.is_none();
-            is_intact && member.is_some_and(|member| member.reachable && !member.behind && !member.disk_full)
+            let is_fit = |it: &LogMember| it.reachable && !it.behind && !it.disk_full && !it.differs();
+            is_intact && member.is_some_and(is_fit)
         };
         status.failure_tolerance = Some(self.members.latest().failure_tolerance(counts));
     }

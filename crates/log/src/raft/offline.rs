@@ -110,7 +110,8 @@ mod tests {
         sessions.open(Index(2), 10);
         assert!(sessions.take(2, 1, Index(7)));
         let members = Membership::of_voters(voters);
-        let meta = Meta { records: Index(1), members_index: Index(1), members, sessions }.to_bytes();
+        let lineage = crate::raft::lineage::Lineage::default();
+        let meta = Meta { records: Index(1), members_index: Index(1), members, sessions, lineage }.to_bytes();
         Applied { index: Index(7), term: Term(1), meta }
     }
 

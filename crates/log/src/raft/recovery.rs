@@ -50,11 +50,12 @@ impl Raft {
             let meta = Meta::decode(&applied.meta)
                 .map_err(|error| unknown_data::error(format_args!("the snapshot on the disk ({error})")))?;
             meta_members = Some((meta.members_index, meta.members.clone()));
-            (self.committed, self.applying.applied, self.follower.agreed) =
-                (applied.index, applied.index, applied.index);
-            self.restore_meta(meta);
+            (self.committed, self.applying.applied) = (applied.index, applied.index);
+            self.follower.agreed = self.agreed_in_advance();
+            self.restore_meta(meta, applied.term);
         }
         self.examine_log(recovered, &mut plan)?;
+        self.applying.recovered = self.log.last();
         // The storage layer has verified the checksum. So if the hard state cannot be decoded, its format is
         // unknown, and it must not be treated as damaged.
         let state = recovered.state.as_ref().map(HardState::decode).transpose();

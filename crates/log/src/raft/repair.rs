@@ -17,7 +17,8 @@
 //! index in its heartbeats never exceeds what the receiver has acknowledged, and a member that lacks such an
 //! entry starts a repair. Without that evidence, as after a change of the leader, the member catches up like
 //! one that was merely down. If it votes before it has caught up, it can help to elect a leader that lacks a
-//! committed entry. No protocol can prevent that and still restart after a power failure.
+//! committed entry. No protocol can prevent that and still restart after a power failure. The module
+//! [`forks`](super::forks) handles the consequences.
 
 use ovid_agent::{Index, Term};
 

@@ -19,6 +19,7 @@ impl Raft {
         assert!(!self.leads(), "a member is elected at most once in term {}", self.term);
         self.out.note(|| format!("raft: became leader term={}", self.term));
         self.counters.leaderships += 1;
+        self.forks.is_forked = false;
         self.follower.leader = Some(self.id);
         self.reset_election_backoff();
         self.election.deadline = None;

@@ -6,6 +6,7 @@ use ovid_agent::{Applied, Entry, Index, Term, WireError, Write};
 use super::bootstrap::founder;
 use super::disk::HardState;
 use super::entry::Payload;
+use super::lineage::Lineage;
 use super::membership::Membership;
 use super::message::Founding;
 use super::rows::Meta;
@@ -61,7 +62,8 @@ impl FromLocal<'_> {
     /// session for all the remaining records.
     pub fn begin(&self) -> Vec<Write> {
         let (index, members) = (self.covered, Membership::of_voters([self.member]));
-        let meta = Meta { records: index, members_index: index, members, sessions: Sessions::default() };
+        let (sessions, lineage) = (Sessions::default(), Lineage::default());
+        let meta = Meta { records: index, members_index: index, members, sessions, lineage };
         let applied = Applied { index, term: LOCAL_TERM, meta: meta.to_bytes() };
         let install = (index.0 > 0).then_some(Write::Install { applied });
         install.into_iter().chain([Self::append_after(index, &Payload::Open { nonce: 0 })]).collect()

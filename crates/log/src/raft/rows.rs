@@ -8,8 +8,9 @@ use ovid_agent::time::Time;
 use ovid_agent::{Applied, Index, Read, Row, WireError, Write};
 
 use super::Raft;
-use super::codec::{Encoded, Reader, encoded};
+use super::codec::{Encoded, Reader};
 use super::disk::Deferred;
+use super::lineage::Lineage;
 use super::membership::Membership;
 use super::sessions::Sessions;
 use crate::replicated::LogOutput;
@@ -131,16 +132,18 @@ pub(super) struct Meta {
     pub(super) members_index: Index,
     pub(super) members: Membership,
     pub(super) sessions: Sessions,
+    pub(super) lineage: Lineage,
 }
-
-encoded! { struct Meta { records, members_index, members, sessions } }
 
 const FORMAT_VERSION: u64 = 1;
 
 impl Meta {
     pub(super) fn to_bytes(&self) -> Bytes {
-        let mut bytes = FORMAT_VERSION.encoded();
-        self.put(&mut bytes);
+        let mut sessions = self.sessions.clone();
+        self.lineage.store_in(&mut sessions);
+        let mut bytes = (FORMAT_VERSION, self.records, self.members_index).encoded();
+        self.members.put(&mut bytes);
+        sessions.put(&mut bytes);
         bytes.into()
     }
 
@@ -152,7 +155,9 @@ impl Meta {
                 "the snapshot metadata has format {version}; only format {FORMAT_VERSION} is known"
             )));
         }
-        reader.read_all()
+        let (records, members_index, members, mut sessions) = reader.read_all()?;
+        let lineage = Lineage::take_from(&mut sessions);
+        Ok(Self { records, members_index, members, sessions, lineage })
     }
 }
 
@@ -234,6 +239,8 @@ impl Raft {
 
 #[cfg(test)]
 mod tests {
+    use ovid_agent::Term;
+
     use super::*;
 
     #[test]
@@ -254,7 +261,9 @@ mod tests {
         let mut sessions = Sessions::default();
         sessions.open(Index(3), 9);
         let members = Membership::of_voters(["a", "b"]);
-        let meta = Meta { records: Index(7), members_index: Index(2), members, sessions };
+        let mut lineage = Lineage::default();
+        lineage.push(Index(9), Term(4));
+        let meta = Meta { records: Index(7), members_index: Index(2), members, sessions, lineage };
         assert_eq!(Meta::decode(&meta.to_bytes()), Ok(meta));
     }
 }

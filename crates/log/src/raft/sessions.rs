@@ -54,6 +54,17 @@ impl Sessions {
             _ => false,
         }
     }
+
+    /// Stores a number under a key that is no session's ID. Earlier versions take it for a session that was
+    /// never used, and evict it first, so they keep the same real sessions as this version.
+    pub(super) fn annotate(&mut self, key: u64, value: u64) {
+        self.known.insert(key, Session { next: value, used: Index(0) });
+    }
+
+    /// Removes and returns the annotations, whose keys start at `first_key`.
+    pub(super) fn take_annotations(&mut self, first_key: u64) -> impl Iterator<Item = (u64, u64)> {
+        self.known.split_off(&first_key).into_iter().map(|(key, session)| (key, session.next))
+    }
 }
 
 #[cfg(test)]

@@ -206,14 +206,16 @@ impl Raft {
         (self.committed, self.applying.applied, self.follower.agreed) = (index, index, index);
         self.follower.acknowledged = Index(0);
         self.applying.disk_reads.clear();
-        self.restore_meta(meta);
+        self.restore_meta(meta, term);
+        self.on_shared_history();
         self.adopt_log_id_of(from);
         self.skip_proposals();
         self.restore(index);
     }
 
-    /// Restores the record count and the sessions from the snapshot metadata.
-    pub(super) fn restore_meta(&mut self, meta: Meta) {
+    /// Restores the metadata of a snapshot whose last entry has the term `term`.
+    pub(super) fn restore_meta(&mut self, meta: Meta, term: Term) {
+        self.applying.lineage = meta.lineage.ending_at(self.applying.applied, term);
         self.applying.records = meta.records;
         self.applying.sessions = meta.sessions;
         self.applying.rows = Rows::new(self.applying.applied);

@@ -31,6 +31,9 @@ impl Raft {
     /// On the leader, returns why it must step down now, if it must.
     pub(super) fn reason_to_step_down(&mut self) -> Option<String> {
         let (leadership, members) = (self.leadership.as_ref()?, self.members.latest());
+        if self.differs() {
+            return Some("its data differs from its predecessor's".to_owned());
+        }
         let names = |is_fine: &dyn Fn(MemberId) -> bool| {
             let voters = members.named(members.all_voters().iter().filter(|id| !is_fine(**id)));
             let mut names: Vec<String> = voters.into_iter().map(|(_, name)| name).collect();

@@ -40,6 +40,7 @@ impl Raft {
         let members = self.members.latest();
         let role = match &self.phase {
             Phase::Failed(_) => MemberRole::Failed,
+            _ if self.differs() => MemberRole::Failed,
             _ if self.leads() => MemberRole::Leader,
             _ if self.identity.is_waiting() => MemberRole::Waiting,
             _ if self.stands_by() => return Status { role: MemberRole::Standby, ..Status::default() },
@@ -73,6 +74,8 @@ impl Raft {
                 .collect(),
             trouble: match &self.phase {
                 Phase::Failed(why) => Some(why.clone()),
+                _ if self.forks.is_forked => Some("it has committed entries that its group has lost".into()),
+                _ if self.differs() => Some("its data has diverged from its leader's".into()),
                 _ => None,
             },
         }

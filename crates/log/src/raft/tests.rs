@@ -4,6 +4,7 @@
 mod bootstrap;
 mod clients;
 mod elections;
+mod forks;
 mod health;
 mod membership;
 mod messages;

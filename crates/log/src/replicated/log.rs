@@ -76,6 +76,19 @@ pub trait ReplicatedLog {
     #[doc(hidden)]
     fn set_divergence(&mut self, _record: Option<Index>) {}
 
+    /// Whether this replica must answer no request, because its log or its state differs from its leader's.
+    #[doc(hidden)]
+    fn is_excluded(&self) -> bool {
+        false
+    }
+
+    /// Whether the log wants [`LogInput::StoreRows`] before its server stops. The rows are the only proof on
+    /// the disk that entries are committed.
+    #[doc(hidden)]
+    fn wants_rows_before_stop(&self) -> bool {
+        false
+    }
+
     /// Sets the desired membership. Called before the first input, and again whenever the configuration
     /// changes.
     fn set_goal(&mut self, _goal: &Goal) {}

@@ -212,6 +212,10 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         if !self.accepts(&input) || self.halted().is_some() {
             return;
         }
+        let is_excluded = self.log.is_excluded();
+        if is_excluded && Self::refuse_request(&input, out) {
+            return;
+        }
         let level = self.level();
         if self.level_reported.replace(level) != Some(level) {
             self.service.set_feature_level(level);
@@ -245,6 +249,11 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                     self.scans.insert(self.last_scan_id, scan.token);
                     self.log_requests
                         .push_back(LogRequest::Scan(RangeScan { token: self.last_scan_id, ..scan }));
+                }
+                output if is_excluded => {
+                    if let Some(output) = Self::withhold(output) {
+                        out.push(output.map(ReplicatedMessage::Service));
+                    }
                 }
                 output => out.push(output.map(ReplicatedMessage::Service)),
             }

@@ -1,7 +1,8 @@
 //! Tests of a service on a fake single-member log. The test simulates the disk.
 
 use ovid_agent::{
-    Applied, Commands, Index, Lsn, NoMessage, Output, RangeRows, Read, Session, Term, Text, Write,
+    Applied, Commands, Conn, Exchange, HttpRequest, Index, Lsn, NetworkEvent, NetworkRequest, NoMessage,
+    Output, PortId, RangeRows, Read, Session, Term, Text, Write,
 };
 
 use super::*;
@@ -23,6 +24,7 @@ struct FakeLog {
     late: Vec<RangeRows>,
     inputs: Vec<String>,
     trouble: Option<String>,
+    is_excluded: bool,
 }
 
 impl ReplicatedLog for FakeLog {
@@ -103,6 +105,10 @@ impl ReplicatedLog for FakeLog {
         None
     }
 
+    fn is_excluded(&self) -> bool {
+        self.is_excluded
+    }
+
     fn status(&self) -> Status {
         Status { records: Index(self.last), trouble: self.trouble.clone(), ..Status::default() }
     }
@@ -153,6 +159,9 @@ impl Agent for TestService {
                 self.last = Some(Bytes::copy_from_slice(record));
                 if text == "twice" {
                     out.propose(b"again".to_vec());
+                } else if text == "push" {
+                    out.send("others", Text(text));
+                    out.outside(NetworkRequest::Frames { conn: Conn(2), bytes: "news".into() });
                 }
             }
             Input::Message { message, .. } => out.send("others", message),
@@ -258,6 +267,27 @@ fn commands_for_the_log_may_be_mixed_with_those_for_the_service() {
         ["error busy another change is in progress: try again when it has finished"]
     );
     assert_eq!(harness.agent.service.inputs, ["barrier { token: 3 }"]);
+}
+
+#[test]
+fn an_excluded_replica_answers_no_request_and_sends_no_data() {
+    let mut harness = Harness::started();
+    harness.lines(b"push\n");
+    harness.agent.log.is_excluded = true;
+    harness.lines(b"one\n");
+    harness.lines(b"log members\n");
+    assert_eq!(harness.replies(), [format!("error failed {}", exclusion::EXCLUDED), "ok ".to_owned()]);
+    let message = ReplicatedMessage::Service(Text("get".into()));
+    harness.input(Input::Message { from: BOB, port: Port(1), message });
+    let (port, exchange, request) = (PortId(1), Exchange(1), &HttpRequest::new("GET", "/?stale"));
+    harness.input(Input::Outside(NetworkEvent::HttpRequest { port, exchange, request }));
+    harness.input(Input::Outside(NetworkEvent::Bytes { conn: Conn(1), bytes: b"get" }));
+    harness.input(Input::Stored { upto: Lsn(1) });
+    let response = ovid_agent::HttpResponse::error(503, exclusion::EXCLUDED);
+    let hang_up = |conn| NetworkRequest::HangUp { conn: Conn(conn) };
+    let expected = [NetworkRequest::Respond { to: exchange, response }, hang_up(1), hang_up(2)];
+    assert_eq!(harness.outputs, expected.map(Output::Outside));
+    assert_eq!(harness.agent.service.inputs, ["1 push"]);
 }
 
 #[test]

@@ -163,6 +163,12 @@ impl Group {
                  and move their data folders away"
             );
         }
+        let excluded = self.statuses().filter(|(.., status)| status.is_excluded);
+        let causes: SortedSet<_> =
+            excluded.flat_map(|(.., status)| &status.problems).map(|problem| &*problem.text).collect();
+        if !causes.is_empty() {
+            return causes.into_iter().collect::<Vec<_>>().join("; ");
+        }
         if let Some(disagreement) = self.disagreement().filter(|_| !self.has_log()) {
             return disagreement;
         }

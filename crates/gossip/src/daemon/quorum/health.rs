@@ -31,6 +31,7 @@ impl Quorum {
             .and_then(|own| own.trouble.as_ref());
         problems.extend(own.map(|why| format!("this daemon cannot vote: {why}")));
         problems.extend(self.replacement());
+        problems.extend(self.witness.problem());
         problems
     }
 

@@ -103,8 +103,10 @@ pub(crate) struct Status {
     /// Whether `has_state` is true and the candidate is the leader or follows a leader.
     pub(crate) is_ready: bool,
     pub(crate) seats: Vec<Seat>,
-    /// The error, if the candidate's disk has failed.
+    /// The error, if the candidate's disk has failed or it is excluded.
     pub(crate) trouble: Option<String>,
+    /// Whether the candidate has a copy of the store that differs from its leader's.
+    pub(crate) is_excluded: bool,
     /// The health report of the log, as far as this candidate knows it.
     pub(crate) problems: Vec<Problem>,
     pub(crate) failure_tolerance: u32,

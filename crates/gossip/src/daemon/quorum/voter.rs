@@ -122,6 +122,7 @@ impl Agent for Voter {
                 self.trouble = Some(why.to_owned());
                 self.pass(now, Input::StoreFailed { why });
             }
+            Input::Stopping => self.pass(now, Input::Stopping),
             Input::Stored { upto } => self.pass(now, Input::Stored { upto }),
             Input::Found { found } => self.pass(now, Input::Found { found }),
             _ => {}
@@ -345,6 +346,7 @@ impl Voter {
             is_ready: has_state && has_leader,
             seats: seats.collect(),
             trouble: log.trouble,
+            is_excluded: member.log().is_excluded(),
             problems,
             failure_tolerance,
             is_disk_full,

@@ -6,7 +6,7 @@ use crate::raft::testing::{Cluster, ms};
 use crate::replicated::ReplicatedLog as _;
 
 /// The failure tolerance and the problems that `name` reports, while all links are up.
-fn health(cluster: &Cluster, name: &str) -> (u32, Vec<String>) {
+pub(super) fn health(cluster: &Cluster, name: &str) -> (u32, Vec<String>) {
     let mut status = LogStatus::default();
     status.leader = Some("a".to_owned());
     for name in ["a", "b", "c"] {

@@ -267,6 +267,7 @@ fn the_disk_format_is_stable() {
     let mut sessions = Sessions::default();
     sessions.open(Index(3), 10);
     sessions.open(Index(300), 10);
-    let meta = Meta { records: Index(7), members_index: Index(2), members, sessions };
+    let lineage = crate::raft::lineage::Lineage::default();
+    let meta = Meta { records: Index(7), members_index: Index(2), members, sessions, lineage };
     assert_eq!(format!("{:x}", meta.to_bytes()), "010702020161016201016101016302030103ac0201ac02");
 }

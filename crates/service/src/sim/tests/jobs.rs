@@ -176,7 +176,10 @@ fn half_upgraded<const BUG: u8>(upgraded: usize, commands: &[&str]) -> (u16, Vec
     wait(&mut world);
     let problems = |peer: &Peer| {
         assert_eq!(world.agent(*peer).unwrap().0.halted(), None);
-        log(&world, *peer).unwrap().problems("it").into_iter().map(|problem| problem.text).collect()
+        let log = log(&world, *peer).unwrap();
+        // A follower knows only its own progress.
+        let own = log.members.iter().find(|member| member.stored.is_some()).unwrap();
+        log.problems(&own.name).into_iter().map(|problem| problem.text).collect()
     };
     (status, replicas.iter().map(problems).collect())
 }
@@ -188,7 +191,11 @@ fn every_replica_reports_the_first_record_at_which_one_has_diverged() {
     for upgraded in 0..3 {
         assert!(half_upgraded::<CORRECT>(upgraded, &[push, urgent, take]).1.concat().is_empty());
         let record = |commands: &[&str]| {
-            let (_, reports) = half_upgraded::<IGNORES_VERSION>(upgraded, commands);
+            let (_, mut reports) = half_upgraded::<IGNORES_VERSION>(upgraded, commands);
+            // If both followers differ from their leader, it loses its quorum.
+            for report in reports.iter_mut().filter(|report| report.len() > 2) {
+                assert!(report.remove(0).ends_with("knows no leader"));
+            }
             assert!(!reports[0].is_empty() && reports.iter().all(|it| *it == reports[0]), "{reports:?}");
             let (_, rest) = reports[0][0].split_once("first at record ").unwrap();
             rest.split(':').next().unwrap().parse::<u64>().unwrap()

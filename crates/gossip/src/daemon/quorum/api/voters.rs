@@ -133,7 +133,9 @@ impl Quorum {
             (Change::Recover, Some((_, leader, _))) => {
                 return Err(error(409, format!("the group needs no recovery: {leader} is its leader")));
             }
-            (Change::Recover, None) if self.group.own_status().is_some_and(|status| status.has_state) => {
+            (Change::Recover, None)
+                if self.group.own_status().is_some_and(|own| own.has_state || own.is_excluded) =>
+            {
                 LOCAL
             }
             (Change::Recover, None) => {

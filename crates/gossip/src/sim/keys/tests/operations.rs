@@ -234,3 +234,77 @@ fn requests_are_read_as_consul_reads_them() {
         assert!(site.get(0, "/v1/agent/checks").contains(&format!(r#""Output":"{note}""#)));
     }
 }
+
+/// Host 0 grants a lock with host 1, whose data folder then goes back to an earlier copy. Hosts 1 and 2 grant
+/// the lock again before host 0 returns. Returns the two sessions.
+fn forked() -> (Site, [String; 2]) {
+    let mut site = Site::new(3, 3, 3);
+    let copy = site.world.durable(Peer(1)).unwrap().clone();
+    site.world.crash(Peer(2));
+    site.world.crash(Peer(0));
+    site.start(0);
+    site.wait(6000);
+    let first = site.lock(0, r#"{"NodeChecks": []}"#);
+    site.world.crash(Peer(0));
+    site.world.crash(Peer(1));
+    site.world.roll_back(Peer(1), copy);
+    (1..3).for_each(|host| site.start(host));
+    site.wait(6000);
+    let second = site.lock(1, r#"{"NodeChecks": []}"#);
+    site.start(0);
+    site.wait(15_000);
+    (site, [first, second])
+}
+
+#[test]
+fn a_fork_leaves_one_holder_of_a_lock_and_names_the_voter_with_the_lost_entries() {
+    let (mut site, [first, second]) = forked();
+    for host in 0..3 {
+        assert!(site.holds(host, &second) && !site.get(host, "/v1/kv/lock?stale").contains(&first));
+        let voters: Value = serde_json::from_str(&site.get(host, "/api/voters")).unwrap();
+        let problem = voters["problems"][0].as_str().unwrap();
+        assert!(problem.starts_with("host0 has committed entries that its group has lost"), "{voters}");
+        assert_health(&mut site, host, &[problem], 0);
+    }
+    site.wipe(0);
+    site.wait(15_000);
+    assert!(site.holds(0, &second));
+    assert_health(&mut site, 0, &[], 1);
+}
+
+#[test]
+fn the_voter_with_the_lost_entries_can_replace_its_group() {
+    let (mut site, _) = forked();
+    assert_eq!(site.put(1, "/v1/kv/later"), 200);
+    assert_eq!(site.ask(0, "POST", "/api/voters", r#""recover""#).0, 409);
+    (1..3).for_each(|host| site.world.crash(Peer(host)));
+    site.wait(8000);
+    assert!(site.get(0, "/v1/kv/lock").contains("host0 has committed entries"));
+    assert_eq!(site.ask(0, "POST", "/api/voters", r#""recover""#).0, 200);
+    (1..3).for_each(|host| site.wipe(host));
+    site.wait(8000);
+    let add = r#"{"voters": {"add": ["host1", "host2"], "remove": []}}"#;
+    assert_eq!(site.ask(0, "POST", "/api/voters", add).0, 200);
+    site.wait(8000);
+    assert_eq!(["lock", "later"].map(|key| site.ask(1, "GET", &format!("/v1/kv/{key}"), "").0), [200, 404]);
+    assert_health(&mut site, 1, &[], 1);
+}
+
+#[test]
+fn a_daemon_reports_that_the_group_has_gone_back_behind_an_index_that_it_has_seen() {
+    let mut site = Site::new(4, 3, 3);
+    let copies = [0, 1, 2].map(|host| site.world.durable(Peer(host)).unwrap().clone());
+    (0..5).for_each(|_| assert_eq!(site.put(3, "/v1/kv/a"), 200));
+    for is_rolled_back in [false, true] {
+        (0..3).for_each(|host| site.world.crash(Peer(host)));
+        for (host, copy) in (0..).zip(&copies) {
+            if is_rolled_back {
+                site.world.roll_back(Peer(host), copy.clone());
+            }
+            site.start(host);
+        }
+        site.wait(15_000);
+        let problems = site.get(3, "/api/problems");
+        assert_eq!(problems.contains("the group has lost committed writes"), is_rolled_back, "{problems}");
+    }
+}

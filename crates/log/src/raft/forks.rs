@@ -1,0 +1,160 @@
+//! Detects that a leader's history differs from the entries that this member has committed.
+//!
+//! **Problem.** Raft assumes that a disk forgets nothing. A member that restarts from an older copy of its
+//! disk can vote twice in a term, and can help to elect a leader that lacks committed entries. No protocol
+//! can prevent that loss (see [`repair`](super::repair)), but the two histories must not be mixed.
+//!
+//! **Rules.**
+//! - A candidate draws the last six digits of its term at random, so a term identifies one leadership even if
+//!   votes were forgotten. The consistency check of `AppendEntries` then compares whole histories, also on
+//!   members of earlier versions, and no message or file changes its format.
+//! - A follower does not assume Leader Completeness. Until a leader's log is known to match up to the
+//!   follower's commit index, the follower acknowledges only the matching part, and submits no request.
+//! - A member refuses a leader whose entries or snapshot contradict a committed entry. It also votes for no
+//!   candidate whose log ends in that leader's term. So the history that a majority has committed prevails.
+//! - From then on the member is *excluded*: it keeps its data, serves nothing, and reports the fork, until it
+//!   finds a leader with its own history or is elected itself.
+//!
+//! **Limit.** After a restart, a member knows only that its snapshot is committed. It truncates later entries
+//! as usual, because it cannot tell them from those of a leader that never reached a majority.
+
+use std::collections::VecDeque;
+
+use ovid_agent::{Index, Term};
+
+use super::Raft;
+use super::message::{Append, Message, Snapshot};
+use super::rows::Meta;
+use crate::replicated::{LogOutput, MemberId};
+
+#[derive(Debug, Default)]
+pub(super) struct Forks {
+    /// Whether this member follows the rules in the module documentation.
+    pub(super) are_checked: bool,
+    /// The latest terms whose leaders lack entries that this member has committed.
+    refused: VecDeque<Term>,
+    /// Whether this member has refused a leader, and has not found one with its own history since.
+    pub(super) is_forked: bool,
+}
+
+impl Raft {
+    /// Assumes that no disk is ever rolled back, to test that the checkers detect the resulting forks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_fork_checks(mut self) -> Self {
+        self.forks.are_checked = false;
+        self
+    }
+
+    /// Returns the lowest term in which this member may campaign.
+    pub(super) fn next_term(&self) -> Term {
+        if !self.forks.are_checked {
+            return self.term.next();
+        }
+        Term((self.term.0 / TERMS_PER_ELECTION + 1).saturating_mul(TERMS_PER_ELECTION))
+    }
+
+    pub(super) fn draw_term(&mut self) -> Term {
+        let offset = if self.forks.are_checked { self.rng.below(TERMS_PER_ELECTION) } else { 0 };
+        Term(self.next_term().0.saturating_add(offset))
+    }
+
+    /// Returns the last entry that is assumed to match the log of a leader that has sent nothing yet.
+    pub(super) fn agreed_in_advance(&self) -> Index {
+        if self.forks.are_checked { Index(0) } else { self.committed }
+    }
+
+    /// Whether the leader is known to have every entry that this member has committed. Otherwise its read
+    /// indexes and session IDs may refer to another history.
+    pub(super) fn shares_history(&self) -> bool {
+        self.leads() || self.follower.agreed >= self.committed
+    }
+
+    pub(super) fn on_shared_history(&mut self) {
+        self.forks.is_forked = false;
+        self.batch.is_due |= self.proposals.is_waiting() || self.pending_reads.is_waiting();
+    }
+
+    pub(super) fn has_refused(&self, term: Term) -> bool {
+        self.forks.refused.contains(&term)
+    }
+
+    /// Whether `message` must be ignored, because it comes from a leader with another history.
+    pub(super) fn refuses(&mut self, from: MemberId, message: &Message) -> bool {
+        let (Message::Append(Append { term, .. })
+        | Message::Snapshot(Snapshot { term, .. })
+        | Message::Heartbeat { term, .. }
+        | Message::RepairReply { term, .. }) = *message
+        else {
+            return false;
+        };
+        // A stale leader lacks later commits without any fork.
+        if !self.forks.are_checked || term < self.term {
+            return false;
+        }
+        if self.has_refused(term) {
+            return true;
+        }
+        let Some(index) = self.contradicted_by(message) else { return false };
+        self.observe_term(term);
+        self.refuse_leader(from, index);
+        true
+    }
+
+    /// Returns a committed entry to which the message gives another term.
+    fn contradicted_by(&self, message: &Message) -> Option<Index> {
+        let differs =
+            |(index, term): &(Index, Term)| self.committed_term(*index).is_some_and(|own| own != *term);
+        let found = match message {
+            Message::Append(Append { prev, prev_term, entries, .. }) => {
+                let entries = entries.iter().map(|entry| (entry.index, entry.term));
+                let all = [(*prev, *prev_term)].into_iter().chain(entries);
+                all.take_while(|(index, _)| *index <= self.committed).find(differs)
+            }
+            Message::Snapshot(Snapshot { applied, .. }) => {
+                let index = applied.index.min(self.committed);
+                let lineage =
+                    Meta::decode(&applied.meta).ok()?.lineage.ending_at(applied.index, applied.term);
+                lineage.term(index).map(|term| (index, term)).filter(differs)
+            }
+            _ => None,
+        };
+        found.map(|(index, _)| index)
+    }
+
+    fn committed_term(&self, index: Index) -> Option<Term> {
+        self.log.term(index).or_else(|| self.applying.lineage.term(index))
+    }
+
+    fn refuse_leader(&mut self, leader: MemberId, index: Index) {
+        if self.forks.refused.len() == REFUSED_TERMS_MAX {
+            self.forks.refused.pop_front();
+        }
+        self.forks.refused.push_back(self.term);
+        self.step_down();
+        self.follower.last_contact = None;
+        self.reset_election_backoff();
+        self.set_election_timer();
+        if !std::mem::replace(&mut self.forks.is_forked, true) {
+            let leader = self.members.latest().named([&leader]).remove(0).1;
+            self.out.push(LogOutput::Warning(format!(
+                "the leader {leader} lacks entry {index}, which this server has committed, so the group has \
+                 lost committed entries: this server keeps them, and answers no request"
+            )));
+        }
+    }
+
+    /// Whether this member differs from its leader, by its log or by the digests of its state.
+    pub(super) fn differs(&self) -> bool {
+        self.forks.is_forked || self.health.own_divergence.is_some()
+    }
+
+    /// Whether this member may vote, lead, and count towards the leader's quorums.
+    pub(super) fn counts(&self) -> bool {
+        self.repair.is_none() && self.health.own_divergence.is_none()
+    }
+}
+
+/// Two leaders share a term with a probability of one in this number, and only after a rollback.
+const TERMS_PER_ELECTION: u64 = 1_000_000;
+const REFUSED_TERMS_MAX: usize = 16;

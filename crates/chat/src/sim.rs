@@ -32,7 +32,7 @@ use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated};
 use ovid_sim::address_swaps::{AddressSwaps, exchange};
 use ovid_sim::{
     Carrier, Checker, Delay, FailureModel, Fault, Outcome, PartitionId, Plan, Scenario, Service, Settings,
-    Severity, World, run_service,
+    Severity, World, run_service_with_rollbacks,
 };
 use ovid_trace::Event;
 
@@ -78,7 +78,8 @@ impl Scenario for MessengerScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        run_service(&mut Chat::new(plan, Setting::of(plan), |messenger| messenger), plan, trace)
+        let mut chat = Chat::new(plan, Setting::of(plan), |messenger| messenger);
+        run_service_with_rollbacks(&mut chat, plan, trace)
     }
 }
 

@@ -79,7 +79,7 @@ impl Scenario for ReplicatedKvsScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        run_service(&mut Cluster::replicated_of(plan, store), plan, trace)
+        ovid_sim::run_service_with_rollbacks(&mut Cluster::replicated_of(plan, store), plan, trace)
     }
 }
 

@@ -9,6 +9,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Agent, Peer};
 use ovid_trace::Event;
 
+use crate::rollbacks::{self, Forks, Rollbacks};
 use crate::{Delay, Faults, HttpReply, Outcome, Plan, Settings, Severity, UNDECIDED, Violation, World};
 
 /// A safety or liveness property of a service. [`Checker::check`] runs after every event, so it should
@@ -92,6 +93,26 @@ pub trait Service {
 
 /// Runs a service according to a plan, and stores the events in `trace` if one is given.
 pub fn run_service<S: Service>(service: &mut S, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+    drive(service, plan, trace, false)
+}
+
+/// Like [`run_service`], but the fault `damage` also replaces disks with older copies, without any limit. The
+/// agents must pass on the `about` and the `log_status` of their replicated logs.
+#[doc(hidden)]
+pub fn run_service_with_rollbacks<S: Service>(
+    service: &mut S,
+    plan: &Plan,
+    trace: Option<&mut Vec<Event>>,
+) -> Outcome {
+    drive(service, plan, trace, true)
+}
+
+fn drive<S: Service>(
+    service: &mut S,
+    plan: &Plan,
+    trace: Option<&mut Vec<Event>>,
+    rolls_back: bool,
+) -> Outcome {
     let mut world = World::new(service.settings(plan));
     if trace.is_some() {
         world.start_trace();
@@ -102,7 +123,18 @@ pub fn run_service<S: Service>(service: &mut S, plan: &Plan, trace: Option<&mut 
     let faults = Faults::new(plan, service.severity(plan), faults);
     service.build(&mut world, plan);
     let checkers = service.checkers();
-    let mut driver = Driver { world, service, checkers, faults, pace, acts };
+    let rollbacks = Rollbacks::of(plan, rng.fork()).filter(|_| rolls_back);
+    let mut driver = Driver {
+        world,
+        service,
+        checkers,
+        faults,
+        rollbacks,
+        forks: Forks::default(),
+        is_healed: false,
+        pace,
+        acts,
+    };
     let violation = driver.run(plan).err().or_else(|| driver.undecided(plan.steps));
     if let Some(trace) = trace {
         *trace = driver.world.take_trace();
@@ -118,6 +150,9 @@ struct Driver<'a, S: Service> {
     service: &'a mut S,
     checkers: Vec<Box<dyn Checker<S::Agent>>>,
     faults: Faults,
+    rollbacks: Option<Rollbacks>,
+    forks: Forks,
+    is_healed: bool,
     pace: Rng,
     acts: Rng,
 }
@@ -131,16 +166,33 @@ impl<S: Service> Driver<'_, S> {
             let service = &*self.service;
             self.faults.step(&mut self.world, |world, peer| service.spares(world, peer));
             self.check(step)?;
+            if let Some(rollbacks) = &mut self.rollbacks {
+                let make = |peer, seed| self.service.make(peer, seed);
+                self.forks.has_rolled_back |= rollbacks.step(&mut self.world, make);
+                self.check(step)?;
+            }
             let mut rng = self.acts.fork();
             self.service.act(&mut self.world, step, &mut rng);
             self.check(step)?;
         }
+        self.is_healed = true;
+        self.rollbacks.iter_mut().for_each(|rollbacks| rollbacks.heal(&mut self.world));
         let service = &mut *self.service;
         self.faults.heal(&mut self.world, |peer, seed| service.make(peer, seed));
         self.check(plan.steps)?;
         self.service.last_act(&mut self.world);
         self.check(plan.steps)?;
-        self.settle(plan.steps)
+        self.settle(plan.steps, Self::unsettled)?;
+        if !self.is_excused() {
+            return Ok(());
+        }
+        self.run_until(self.world.now() + ELECTIONS_AFTER_ROLLBACK, plan.steps)?;
+        self.settle(plan.steps, |it| it.forks.settled(&it.world).err().map(|what| (rollbacks::NAME, what)))
+    }
+
+    /// Whether rollbacks have done more harm than the scenario's checkers allow for.
+    fn is_excused(&self) -> bool {
+        self.forks.has_lost() || self.is_healed && self.forks.explains_outage(&self.world)
     }
 
     /// Advances simulated time, healing each fault when its duration ends.
@@ -180,18 +232,22 @@ impl<S: Service> Driver<'_, S> {
         if let Some(wrong) = self.world.wrong() {
             return Err(self.violation(wrong.law, step, wrong.what.clone()));
         }
+        if self.rollbacks.is_some() {
+            self.forks.check(&self.world).map_err(|what| self.violation(rollbacks::NAME, step, what))?;
+        }
         for position in 0..self.checkers.len() {
-            let checker = &mut self.checkers[position];
-            if let Err(what) = checker.check(&self.world) {
-                let name = checker.name();
-                return Err(self.violation(name, step, what));
+            // The checkers keep running after a loss, because some of them drive the workload.
+            if let Err(what) = self.checkers[position].check(&self.world)
+                && !self.is_excused()
+            {
+                return Err(self.violation(self.checkers[position].name(), step, what));
             }
         }
         Ok(())
     }
 
     fn undecided(&self, step: u64) -> Option<Violation> {
-        let mut checkers = self.checkers.iter();
+        let mut checkers = self.checkers.iter().filter(|_| !self.forks.has_lost());
         let (name, what) = checkers.find_map(|checker| Some((checker.name(), checker.undecided()?)))?;
         Some(self.violation(UNDECIDED, step, format!("{name}: {what}")))
     }
@@ -202,7 +258,11 @@ impl<S: Service> Driver<'_, S> {
 
     /// Runs until all liveness checkers pass. Checks may be expensive, so the interval between them doubles
     /// each time, up to a limit.
-    fn settle(&mut self, step: u64) -> Result<(), Violation> {
+    fn settle(
+        &mut self,
+        step: u64,
+        unsettled: fn(&mut Self) -> Option<(&'static str, String)>,
+    ) -> Result<(), Violation> {
         let (healed_at, timeout) = (self.world.now(), self.service.patience());
         let mut wait = FIRST_SETTLED_CHECK;
         loop {
@@ -210,7 +270,7 @@ impl<S: Service> Driver<'_, S> {
             // faults, so the timeout starts only after the last one.
             let edited_until = self.world.edited_until();
             let give_up = healed_at.max(edited_until) + timeout;
-            let unsettled = self.unsettled();
+            let unsettled = unsettled(self);
             if unsettled.is_none() && self.world.now() >= edited_until {
                 return Ok(());
             }
@@ -227,6 +287,9 @@ impl<S: Service> Driver<'_, S> {
     }
 
     fn unsettled(&mut self) -> Option<(&'static str, String)> {
+        if self.is_excused() {
+            return None;
+        }
         let world = &self.world;
         self.checkers.iter_mut().find_map(|checker| {
             let name = checker.name();
@@ -235,5 +298,7 @@ impl<S: Service> Driver<'_, S> {
     }
 }
 
+/// The sides of a fork need time to meet and to elect a leader. Until then, any outcome would be provisional.
+const ELECTIONS_AFTER_ROLLBACK: Duration = Duration::from_secs(3);
 const FIRST_SETTLED_CHECK: Duration = Duration::from_millis(20);
 const SETTLED_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(2);

@@ -18,6 +18,7 @@ pub mod host_work;
 pub mod linear;
 pub mod network;
 pub mod queue;
+mod rollbacks;
 mod run;
 mod scenario;
 mod shrink;
@@ -30,7 +31,7 @@ pub use ovid_agent::hash::scramble;
 
 pub use self::delay::Delay;
 pub use self::digest::Digest;
-pub use self::driver::{Checker, Service, run_service};
+pub use self::driver::{Checker, Service, run_service, run_service_with_rollbacks};
 pub use self::explore::{Exploration, Model, ShortestPath, explore};
 pub use self::faults::{Faults, Severity};
 pub use self::run::{PlanError, panic_text, parse_faults, replay_command, run_safely, validate};

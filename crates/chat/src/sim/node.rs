@@ -52,6 +52,10 @@ impl Agent for Node {
         }
     }
 
+    fn log_status(&self) -> Option<ovid_agent::LogStatus> {
+        if let Self::Server(server) = self { server.log_status() } else { None }
+    }
+
     fn about(&self) -> Option<String> {
         match self {
             Self::Server(server) => server.about(),

@@ -10,12 +10,12 @@ use ovid_agent::Peer;
 use ovid_agent::rng::Probability;
 use ovid_agent::sorted::SortedMap;
 use ovid_sim::tiers;
-use ovid_sim::{FailureModel, Fault, Plan, Scenario, Severity, Violation};
+use ovid_sim::{FailureModel, Fault, Plan, Scenario, Severity, Violation, run_service};
 
 use self::bugs::{Broken, FailsTo};
 use super::checkers::{Presence, Rule, Shown};
 use super::journal::{Observation, Received, Room};
-use super::{CalendarSetting, Chat, MessengerScenario, Setting, run_service};
+use super::{CalendarSetting, Chat, MessengerScenario, Setting};
 
 fn plan(seed: u64) -> Plan {
     let failure_model = if seed.is_multiple_of(2) { FailureModel::Rst } else { FailureModel::Send };

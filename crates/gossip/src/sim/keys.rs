@@ -31,7 +31,7 @@ use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS};
 use ovid_agent::{HttpRequest, Peer};
 use ovid_sim::{
     Carrier, Checker, Damage, Delay, FailureModel, Fault, HttpReply, Outcome, Plan, RequestId, Scenario,
-    Service, Settings, Severity, World, run_service,
+    Service, Settings, Severity, World, run_service_with_rollbacks,
 };
 use ovid_trace::Event;
 
@@ -67,7 +67,7 @@ impl Scenario for KeysScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        run_service(&mut Cluster::new(plan, |request| request), plan, trace)
+        run_service_with_rollbacks(&mut Cluster::new(plan, |request| request), plan, trace)
     }
 }
 

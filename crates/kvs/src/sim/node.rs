@@ -129,6 +129,10 @@ impl<M: ServiceMessage> Agent for Node<M> {
         }
     }
 
+    fn log_status(&self) -> Option<ovid_agent::LogStatus> {
+        if let Self::Store(store) = self { store.log_status() } else { None }
+    }
+
     fn about(&self) -> Option<String> {
         match self {
             Self::Store(store) => store.about(),

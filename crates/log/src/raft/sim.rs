@@ -6,12 +6,12 @@
 //!
 //! All kinds of faults are injected, with one limit: only a few servers at a time have a damaged or failed
 //! disk, so that a majority of every voter set stays intact. At most one server is affected in runs with
-//! membership changes (half of all runs), and a minority of the voters in other runs.
+//! membership changes (half of all runs), and a minority of the voters in other runs. Rollbacks of disks have
+//! no such limit.
 
 mod counter;
 mod logs;
 mod replies;
-mod rollback;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -24,14 +24,14 @@ use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::{Peer, Port, Session};
 use ovid_sim::address_swaps::{AddressSwaps, exchange};
 use ovid_sim::{
-    Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
+    Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World,
+    run_service_with_rollbacks,
 };
 use ovid_trace::Event;
 
 use self::counter::{Counter, Feed};
 use self::logs::{Completeness, Durable, Matching};
 use self::replies::{Acknowledged, CommittedRecords, Progress, SameRecords};
-use self::rollback::Rollbacks;
 use self::watch::{OneLeader, SharedViews, Views, Watch};
 use super::{Options, Raft, Reads, RuleSwitches};
 use crate::replicated::{Identity, LOG_ROUTE, MemberId, Replicated};
@@ -64,7 +64,7 @@ impl Scenario for RaftScenario {
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
-        run_service(&mut Cluster::new(plan, RuleSwitches::ALL), plan, trace)
+        run_service_with_rollbacks(&mut Cluster::new(plan, RuleSwitches::ALL), plan, trace)
     }
 }
 
@@ -82,13 +82,13 @@ struct Cluster {
     rules: RuleSwitches,
     /// Whether members detect that they have lost their disk.
     checks_identity: bool,
+    checks_forks: bool,
     /// See [`Settings::forgetful_disks`].
     forgetful_disks: bool,
     /// The severity of faults, or `None` to choose it at random.
     severity: Option<Severity>,
     members: Rc<[MemberId]>,
     moves: AddressSwaps,
-    rollbacks: Option<Rollbacks>,
     views: SharedViews,
     feed: Feed,
     records: CommittedRecords,
@@ -200,10 +200,10 @@ impl Cluster {
         let members = names(parameters.servers).iter().map(|name| MemberId::of(name)).collect();
         let moves = AddressSwaps::of(plan, parameters.servers);
         Self {
-            rollbacks: (plan.faults.contains(&Fault::Damage) && !parameters.changes).then(Rollbacks::default),
             parameters,
             rules,
             checks_identity: true,
+            checks_forks: true,
             forgetful_disks: false,
             severity: None,
             members,
@@ -246,6 +246,7 @@ impl Service for Cluster {
         let name = format!("s{}", self.moves.addresses.server_at(peer));
         let raft = Raft::new(self.parameters.options.clone(), &name, &voters, seed).with_rules(self.rules);
         let raft = if self.checks_identity { raft.with_identity() } else { raft };
+        let raft = if self.checks_forks { raft } else { raft.without_fork_checks() };
         let counter = Counter::new(peer, seed, Rc::clone(&self.feed));
         let greets = (self.parameters.carrier == Carrier::Datagram)
             .then_some((GREETING_INTERVAL, self.members.len() - 1));
@@ -276,9 +277,7 @@ impl Service for Cluster {
             && exchange(self, world, &self.moves.addresses.clone(), pair)
         {
             self.views.borrow_mut().exchange(pair);
-            self.rollbacks.iter_mut().for_each(Rollbacks::forget_copy);
         }
-        self.copy_or_roll_back(world, rng);
     }
 
     fn last_act(&mut self, world: &mut World<Node>) {

@@ -31,6 +31,8 @@ pub(super) struct Store {
     found: VecDeque<Found>,
     snapshots: SortedMap<u64, RowSnapshot>,
     failed: bool,
+    /// An earlier state of `durable`. It is kept here so that it moves with the disk.
+    copy: Option<Contents>,
 }
 
 impl Store {
@@ -56,7 +58,7 @@ impl Store {
             self.durable = Contents::default();
         }
         let durable = std::mem::take(&mut self.durable);
-        *self = Self { seen: durable.clone(), durable, ..Self::default() };
+        *self = Self { seen: durable.clone(), durable, copy: self.copy.take(), ..Self::default() };
     }
 
     fn read(&mut self, read: &Read) -> Option<Found> {
@@ -133,6 +135,16 @@ impl<A: Agent> World<A> {
         store.durable.roll_back(copy);
         store.seen = store.durable.clone();
         self.trace_event(peer, |_| What::Note { text: "its disk is replaced by an older copy".to_owned() });
+    }
+
+    pub(crate) fn copy_disk(&mut self, peer: Peer) {
+        if let Some(store) = self.store_mut(peer) {
+            store.copy = Some(store.durable.clone());
+        }
+    }
+
+    pub(crate) fn copy_of_disk(&self, peer: Peer) -> Option<&Contents> {
+        self.store(peer)?.copy.as_ref()
     }
 
     /// Swaps the disks of two crashed agents, to model servers that restart at each other's address.

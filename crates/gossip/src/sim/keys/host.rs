@@ -108,6 +108,10 @@ impl Agent for Host {
         self.daemon().halted().or_else(|| self.candidate()?.voter.halted())
     }
 
+    fn log_status(&self) -> Option<ovid_agent::LogStatus> {
+        self.candidate()?.voter.log_status()
+    }
+
     fn about(&self) -> Option<String> {
         self.candidate()?.voter.about()
     }

@@ -1,6 +1,6 @@
 mod operations;
 
-use ovid_sim::tiers;
+use ovid_sim::{run_service, tiers};
 
 use super::*;
 

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use ovid_agent::rng::Probability;
 use ovid_sim::tiers;
-use ovid_sim::{Carrier, FailureModel, Fault, Plan, Scenario, Severity, Violation, replay_command};
+use ovid_sim::{
+    Carrier, FailureModel, Fault, Plan, Scenario, Severity, Violation, replay_command, run_service,
+};
 
-use super::{Cluster, RaftScenario, run_service};
+use super::{Cluster, RaftScenario, run_service_with_rollbacks};
 use crate::raft::{Reads, RuleSwitches};
 
 fn plan(seed: u64) -> Plan {
@@ -44,7 +46,7 @@ fn tuned(rules: RuleSwitches, tune: fn(&mut Plan, &mut Cluster), seed: u64) -> O
     let mut plan = plan(seed);
     // Choose the cluster's parameters with all faults enabled. Only then narrow the plan to the faults that
     // matter for the disabled rule.
-    let mut cluster = Cluster { rollbacks: None, ..Cluster::new(&plan, rules) };
+    let mut cluster = Cluster::new(&plan, rules);
     tune(&mut plan, &mut cluster);
     run_service(&mut cluster, &plan, None).violation
 }
@@ -136,16 +138,20 @@ fn the_correct_raft_keeps_its_guarantees() {
 const SEEDS: u64 = 20;
 
 #[test]
-fn members_recover_from_rolled_back_disks() {
-    let mut count = 0;
-    for seed in 1..=12 {
-        let plan = Plan { faults: [Fault::Damage].into(), servers: 3, ..plan(seed) };
-        let mut cluster = Cluster::new(&plan, RuleSwitches::ALL);
-        let violation = run_service(&mut cluster, &plan, None).violation;
-        assert_eq!(violation, None, "{}", replay_command("ovid", &RaftScenario, &plan));
-        count += cluster.rollbacks.map_or(0, |rollbacks| rollbacks.count);
+fn forks_after_rollbacks_are_reported_and_unnoticed_ones_are_caught() {
+    let run = |seed, checks_forks| {
+        let plan = Plan { faults: [Fault::Damage, Fault::Partition].into(), servers: 3, ..plan(seed) };
+        let mut cluster = Cluster { checks_forks, ..Cluster::new(&plan, RuleSwitches::ALL) };
+        run_service_with_rollbacks(&mut cluster, &plan, None).violation
+    };
+    let seeds = (1..RUNS).filter(|seed| seed % 4 >= 2);
+    for seed in seeds.clone().take(20) {
+        assert_eq!(run(seed, true), None, "seed {seed}");
     }
-    assert!(count >= 5, "only {count} disks were rolled back");
+    let caught = seeds.filter_map(|seed| Some((seed, run(seed, false)?)));
+    let caught: Vec<_> = caught.filter(|(_, it)| it.checker == "safe or reported").take(3).collect();
+    println!("{caught:#?}");
+    assert_eq!(caught.len(), 3);
 }
 
 #[test]
@@ -174,7 +180,9 @@ fn voting_for_a_candidate_with_an_older_log_is_caught() {
 
 #[test]
 fn voting_twice_in_a_term_is_caught() {
-    assert_eq!(caught(|rules| rules.one_vote_a_term = false, unchanged, 1), "one leader a term");
+    // With random terms, two candidates almost never compete for the same one.
+    let with_consecutive_terms = |_: &mut Plan, cluster: &mut Cluster| cluster.checks_forks = false;
+    assert_eq!(caught(|rules| rules.one_vote_a_term = false, with_consecutive_terms, 1), "one leader a term");
 }
 
 #[test]

@@ -25,7 +25,8 @@ from herd import Herd
 import ovid_chat
 
 FIRST_RELEASE = "d053322"
-LAST_RELEASE = "5c4e4beb"
+# The releases that have today's feature levels and stored formats.
+CURRENT_RELEASES = ("5c4e4beb", "57b29c28")
 SERVICES = {
     "store": Store,
     "local-stores": LocalStores,
@@ -178,16 +179,16 @@ def final_level(load: Load) -> int:
 
 
 def rolling(load: Load, release: str, old: Path, new: Path) -> None:
-    is_first, is_last = release == FIRST_RELEASE, release == LAST_RELEASE
+    is_first, is_current = release == FIRST_RELEASE, release in CURRENT_RELEASES
     replace(load, 0, new, signal.SIGTERM)
     replace(load, 1, new, signal.SIGKILL)
-    check_level(load, 0 if is_first else final_level(load) if is_last else 1)
+    check_level(load, 0 if is_first else final_level(load) if is_current else 1)
     if not is_first:
         replace(load, 1, old, signal.SIGTERM)
         replace(load, 1, new, signal.SIGTERM)
     replace(load, 2, new, signal.SIGTERM)
     check_level(load, final_level(load))
-    replace_all(load, old if is_last or (not is_first and final_level(load) == 1) else new)
+    replace_all(load, old if is_current or (not is_first and final_level(load) == 1) else new)
 
 
 def at_once(load: Load, _release: str, _old: Path, new: Path) -> None:

@@ -92,12 +92,15 @@ impl Raft {
         if !self.forks.are_checked || term < self.term {
             return false;
         }
-        if self.has_refused(term) {
-            return true;
+        if !self.has_refused(term) {
+            let Some(index) = self.contradicted_by(message) else { return false };
+            self.observe_term(term);
+            self.refuse_leader(from, index);
         }
-        let Some(index) = self.contradicted_by(message) else { return false };
-        self.observe_term(term);
-        self.refuse_leader(from, index);
+        // Elect nobody while this leader stays in office. If the histories have different voters, both may
+        // have a quorum, and would serve in turns. A leader without a quorum soon steps down.
+        self.follower.last_contact = Some(self.now);
+        self.set_election_timer();
         true
     }
 
@@ -132,9 +135,7 @@ impl Raft {
         }
         self.forks.refused.push_back(self.term);
         self.step_down();
-        self.follower.last_contact = None;
         self.reset_election_backoff();
-        self.set_election_timer();
         if !std::mem::replace(&mut self.forks.is_forked, true) {
             let leader = self.members.latest().named([&leader]).remove(0).1;
             self.out.push(LogOutput::Warning(format!(

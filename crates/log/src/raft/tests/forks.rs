@@ -98,6 +98,37 @@ fn the_operator_can_continue_either_history() {
 }
 
 #[test]
+fn histories_with_different_voters_do_not_serve_in_turns() {
+    let mut cluster = Cluster::unstarted(&["a", "b", "c"], Options::default());
+    cluster.add_node("d");
+    cluster.check_identity();
+    cluster.start_all();
+    write(&mut cluster, "a", "shared", 3);
+    let copy = cluster.node("b").durable.clone();
+    cluster.crash("c");
+    cluster.change("a", 1, Change::SetVoters(["a", "b", "d"].map(str::to_owned).into()));
+    cluster.advance(ms(3000));
+    assert_eq!(cluster.node("a").changed, [(1, Ok(()))]);
+    cluster.crash("b");
+    cluster.node_mut("b").durable = copy;
+    for (one, other) in [("a", "b"), ("a", "c"), ("d", "b"), ("d", "c")] {
+        cluster.partition(one, other);
+    }
+    cluster.start_all();
+    cluster.advance(ms(3000));
+    assert_eq!(cluster.leaders().len(), 2);
+    cluster.heal();
+    cluster.advance(ms(5000));
+    let state = |cluster: &Cluster| {
+        ["a", "b"].map(|name| (cluster.status(name).term, cluster.raft_of(name).is_excluded()))
+    };
+    let before = state(&cluster);
+    cluster.advance(ms(5000));
+    assert_eq!((state(&cluster), cluster.leaders().len()), (before, 1));
+    assert_ne!(before[0].1, before[1].1);
+}
+
+#[test]
 fn a_diverged_replica_counts_for_no_quorum_while_it_differs() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");

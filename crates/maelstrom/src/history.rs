@@ -142,11 +142,11 @@ impl Verdict {
         }
     }
 
-    /// Whether the checker has found no violation, except of the kind `late`, which means that data has not
-    /// arrived yet.
-    pub(crate) fn allows_waiting(&self, late: &str) -> bool {
+    /// Whether the checker has found no violation, except of the kinds in `late`, which later requests can
+    /// withdraw.
+    pub(crate) fn allows_waiting(&self, late: &[&str]) -> bool {
         let kinds = self.figures.get("mistakes").and_then(Value::as_object);
-        kinds.is_none_or(|kinds| kinds.keys().all(|kind| kind == late))
+        kinds.is_none_or(|kinds| kinds.keys().all(|kind| late.contains(&kind.as_str())))
     }
 }
 

@@ -30,7 +30,9 @@ impl Report {
     /// Builds the report of a run. `work` is the CPU time that this process used for the run.
     pub(super) fn of(run: &Run, args: &TestArgs, work: Duration) -> Self {
         let present = run.present();
-        let Verdict { validity, findings, figures } = run.load().check(&present);
+        let verdict = run.load().check(&present);
+        let is_final = !verdict.allows_waiting(&["lost", "unseen", "wrong", "no commit"]);
+        let Verdict { validity, findings, figures } = verdict;
         let mut report = Self {
             title: format!("{} with {}", args.workload_name(), plural(present.len(), "node")),
             validity,
@@ -48,8 +50,8 @@ impl Report {
             remarks: run.remarks().iter().cloned().chain(args.typographic_dash_warnings()).collect(),
         };
         if run.is_interrupted() {
-            // A violation counts however the run ends, unless further final reads could have withdrawn it.
-            if !report.has_violation || run.final_reads().is_some() {
+            // A violation counts however the run ends, unless the remaining requests could have withdrawn it.
+            if !is_final {
                 report.validity = Validity::Unknown;
             }
             report.remarks.push("The run was interrupted.".to_owned());
@@ -63,7 +65,8 @@ impl Report {
         }
         report.check_successes(run, args);
         report.check_availability(run, args);
-        if run.has_missed_faults() {
+        // Among several seeds, some may miss the faults by chance.
+        if run.has_missed_faults() && args.test_count == 1 {
             report.doubt("No fault was injected.".to_owned());
         }
         if let Some(first) = run.first_unanswered().filter(|_| report.validity == Validity::Unknown) {

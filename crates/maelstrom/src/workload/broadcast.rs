@@ -114,7 +114,7 @@ impl Workload for Sets {
         };
         let agree = present.iter().map(size).collect::<SortedSet<_>>().len() == 1;
         self.have_answered.clear();
-        (verdict.validity != Validity::Valid || !agree) && verdict.allows_waiting("lost")
+        (verdict.validity != Validity::Valid || !agree) && verdict.allows_waiting(&["lost"])
     }
 
     fn body(&self, call: &SetCall) -> Body {

@@ -25,6 +25,7 @@ pub struct Kafka {
     sends: u64,
     /// The highest acknowledged or polled offset of each key.
     known: Offsets,
+    has_committed: bool,
     is_thorough: bool,
     burst: Option<u64>,
 }
@@ -58,6 +59,7 @@ impl Kafka {
             final_readers,
             sends: 0,
             known: BTreeMap::new(),
+            has_committed: false,
             is_thorough: false,
             burst: None,
         }
@@ -145,16 +147,20 @@ impl Workload for Kafka {
                 *known = (*known).max(*offset);
                 None
             }
-            // A commit would hide the loss of an earlier one.
             (KafkaCall::Poll { offsets, last: true }, KafkaAnswer::Polled { messages })
                 if self.is_thorough =>
             {
                 let before = self.final_readers.entry(client.place).or_default().advances;
-                self.advance(client, true, messages);
+                let read = self.advance(client, true, messages);
                 let reader = self.final_readers.entry(client.place).or_default();
                 if reader.advances == before {
                     reader.stalled.extend(offsets.keys().cloned());
                 }
+                // A further commit would hide the loss of an earlier one.
+                (!self.has_committed && !read.is_empty()).then_some(KafkaCall::Commit { offsets: read })
+            }
+            (KafkaCall::Commit { .. }, _) => {
+                self.has_committed = true;
                 None
             }
             (KafkaCall::Poll { last, .. }, KafkaAnswer::Polled { messages }) => {
@@ -207,7 +213,10 @@ impl Workload for Kafka {
     fn progress(&self) -> u64 {
         // A correct node returns at least one sent message in each poll that advances. The bound stops a node
         // that invents messages from prolonging the run forever.
-        self.final_readers.values().map(|reader| reader.advances.min(self.sends) + reader.listed as u64).sum()
+        self.final_readers
+            .values()
+            .map(|reader| reader.advances.min(self.sends) + self.next_key.min(reader.listed as u64))
+            .sum()
     }
 
     fn note_burst(&mut self, number: Option<u64>) {
@@ -220,7 +229,8 @@ impl Workload for Kafka {
         present: &[u32],
     ) -> bool {
         self.final_readers.values_mut().for_each(|reader| reader.stalled.clear());
-        durability::find_loss(history, present).is_some() && checkers::kafka(history).allows_waiting("unseen")
+        durability::find_loss(history, present).is_some()
+            && checkers::kafka(history).allows_waiting(&["unseen"])
     }
 
     fn body(&self, call: &KafkaCall) -> Body {

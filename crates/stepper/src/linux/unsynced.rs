@@ -3,7 +3,7 @@
 //! The model is a file system that journals only metadata, in order, as ext4 does. A sync makes the changes
 //! durable that preceded its start. Of a file's later writes, the seed keeps the first few, and may tear the
 //! next one at a sector boundary. Pages that were changed through a [`mapped`] region survive independently.
-//! A rename is durable after any sync or any later change to a folder. Creating, deleting and truncating a
+//! A rename is durable after any sync or any later change to a folder. Creating, deleting and shortening a
 //! file are durable at once.
 //!
 //! **Invariant.** A power failure leaves only states that Linux could leave. Where the model is not exact,

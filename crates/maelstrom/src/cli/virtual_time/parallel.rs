@@ -9,6 +9,7 @@ use ovid_agent::time::Time;
 
 use super::recording::Recording;
 use super::{Case, Session, Subject, host};
+use crate::history::Validity;
 
 /// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
 pub(super) struct ProgressLog {
@@ -75,7 +76,7 @@ impl Session<'_> {
         Ok(self.first_of(1, |_| case.clone(), |_, _| true, &bar, None)?.map(|(_, recording)| recording))
     }
 
-    /// Runs a case twice in parallel.
+    /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
     pub(super) fn run_twice(&self, case: &Case) -> anyhow::Result<(Recording, Option<Recording>)> {
         let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
         let runs = Mutex::new([None, None]);
@@ -84,7 +85,11 @@ impl Session<'_> {
             runs.lock().unwrap_or_else(PoisonError::into_inner)[place] = Some(recording);
             Ok(())
         })?;
-        let [first, second] = runs.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut runs = runs.into_inner().unwrap_or_else(PoisonError::into_inner);
+        runs.sort_by_key(|run| {
+            run.as_ref().map(|run| (run.validity != Validity::Invalid, run.validity == Validity::Valid))
+        });
+        let [first, second] = runs;
         Ok((first.expect("both runs have finished"), second))
     }
 

@@ -60,7 +60,6 @@ enum Stage {
     Faults { until: Time },
     Recovering { since: Time, until: Time },
     Finishing,
-    FinalReads,
 }
 
 struct Driver {
@@ -197,7 +196,7 @@ impl Host<'_> {
         let (stage_end, timeout) = match self.stage {
             Stage::StartingServers => (None, None),
             Stage::Faults { until } | Stage::Recovering { until, .. } => (Some(until), self.run.deadline()),
-            Stage::StartingClients | Stage::Finishing | Stage::FinalReads => (None, self.run.deadline()),
+            Stage::StartingClients | Stage::Finishing => (None, self.run.deadline()),
         };
         let until = [stage_end, timeout].into_iter().flatten().fold(self.now + TURN_MAX, Time::min);
         self.exchange(until)?;
@@ -231,10 +230,6 @@ impl Host<'_> {
                     _ => return Ok(()),
                 }
                 Stage::Finishing
-            }
-            (Stage::Finishing, Phase::Last { .. }) => {
-                self.actions.push(json!({"action": "count"}));
-                Stage::FinalReads
             }
             (stage, _) => stage,
         };
@@ -285,7 +280,12 @@ impl Host<'_> {
     }
 
     fn apply(&mut self, entry: Entry) {
-        for output in entry.apply(self.now, &mut self.run) {
+        let had_final_reads = self.run.final_reads().is_some();
+        let outputs = entry.apply(self.now, &mut self.run);
+        if !had_final_reads && self.run.final_reads().is_some() {
+            self.actions.push(json!({"action": "count"}));
+        }
+        for output in outputs {
             self.actions.extend(match output {
                 Output::Start(node) => Some(json!({"action": "start", "node": node})),
                 Output::Write { node, line } => {

@@ -132,7 +132,12 @@ fn ovid_new_writes_a_crate_and_overwrites_nothing() {
     // `.ci/service` builds such a crate.
     assert!(read("Cargo.toml").contains(r#"ovid = { path = "vendor/ovid","#));
     assert_eq!(read("vendor/ovid/crates/service/src/lib.rs"), text("crates/service/src/lib.rs"));
-    assert_eq!(read("Cargo.lock"), text("Cargo.lock"));
+    assert!(read("Cargo.lock").contains("my-queue") && !read("Cargo.lock").contains("ovid-chat"));
+    let stale = folder.path().join("a/my-queue/vendor/ovid/src/stale.rs");
+    fs::write(&stale, "").unwrap();
+    new(&["--upgrade", "a/my-queue"]).ok();
+    assert!(!stale.exists() && read("vendor/ovid/src/lib.rs") == text("src/lib.rs"));
+    new(&["--upgrade", "a"]).fails(2, &["a is not a crate"]);
     new(&["a"]).fails(2, &["a already exists"]);
     new(&["two words"]).fails(2, &["is not a valid service name"]);
     new(&["b", "--ovid", "a"]).fails(2, &["neither a checkout"]);

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use anyhow::Context;
 
+use super::manifests;
+
 pub(super) struct Source {
     /// The field of Cargo.toml that locates ovid.
     pub(super) dependency: String,
@@ -39,20 +41,24 @@ pub(super) fn source(given: Option<&str>) -> anyhow::Result<Source> {
 }
 
 fn vendored() -> Vec<(String, String)> {
+    copy().into_iter().map(|(name, text)| (format!("{VENDORED}/{name}"), text)).collect()
+}
+
+/// The files of the folder [`VENDORED`], with their contents.
+pub(super) fn copy() -> Vec<(String, String)> {
     let file = |(name, bytes): &(&str, &[u8])| {
-        let text = String::from_utf8_lossy(bytes);
-        let text = if name.ends_with("Cargo.toml") { without_tests(&text) } else { text.into_owned() };
-        (format!("{VENDORED}/{name}"), text)
+        let mut text = String::from_utf8_lossy(bytes).into_owned();
+        if name.ends_with("Cargo.toml") {
+            let to_root = "../".repeat(name.matches('/').count());
+            text = manifests::standalone(&text, include_str!("../../../Cargo.toml"), &to_root);
+        }
+        ((*name).to_owned(), text)
     };
-    FILES.iter().map(file).collect()
+    // `cargo fmt --all` visits dependencies too, and would look for the test modules, which are not copied.
+    let rustfmt = ("rustfmt.toml".to_owned(), "disable_all_formatting = true\n".to_owned());
+    FILES.iter().map(file).chain([rustfmt]).collect()
 }
 
-/// Removes the tests and examples from a manifest, because their files are not copied.
-fn without_tests(manifest: &str) -> String {
-    let is_kept = |paragraph: &&str| !paragraph.contains("[[test]]") && !paragraph.contains("[[example]]");
-    manifest.split_inclusive("\n\n").filter(is_kept).collect()
-}
-
-const VENDORED: &str = "vendor/ovid";
+pub(super) const VENDORED: &str = "vendor/ovid";
 /// The source of the reduced build, which `build.rs` lists.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/source.rs"));

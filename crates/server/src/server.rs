@@ -435,7 +435,7 @@ impl Server {
         self.on_box(now, |core| core.store_space(log, space, now));
     }
 
-    /// Reports that a log which has failed for lack of space can be opened again. Its agent is restarted.
+    /// Reports that a log which has failed can be opened again. Its agent is restarted.
     pub fn store_has_room(&mut self, log: LogId, now: Time) {
         self.on_box(now, |core| core.store_has_room(log, now));
     }

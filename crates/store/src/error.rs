@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use rustix::io::Errno;
 use thiserror::Error;
 
 use super::reserve::is_no_space;
@@ -56,10 +57,21 @@ pub enum StoreError {
 
 impl StoreError {
     /// Whether the only cause is a lack of space, so that the log may be opened again once there is room.
+    pub fn is_disk_full(&self) -> bool {
+        self.allows_reopening() && matches!(self, Self::Io { source, .. } if is_no_space(source))
+    }
+
+    /// Whether this is an I/O error after which the log may be opened again.
     ///
     /// This is never true of a failed sync. The page cache may then hold data that is not on the disk, and
-    /// reopening the log would sync again and wrongly treat that data as durable.
-    pub fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Io { doing, source, .. } if is_no_space(source) && !doing.starts_with("sync"))
+    /// reopening the log would sync again and wrongly treat that data as durable. Nor is it true of a deleted
+    /// log, which would come back empty. Where `doing` does not tell, both have the kind `Other` or
+    /// `NotFound`.
+    pub fn allows_reopening(&self) -> bool {
+        let Self::Io { doing, source, .. } = self else { return false };
+        // Without a descriptor for the folder, its sync has not begun.
+        let lacks_descriptor = matches!(Errno::from_io_error(source), Some(Errno::MFILE | Errno::NFILE));
+        let is_final = matches!(source.kind(), io::ErrorKind::Other | io::ErrorKind::NotFound);
+        lacks_descriptor || !(is_final || doing.starts_with("sync"))
     }
 }

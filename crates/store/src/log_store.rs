@@ -345,10 +345,10 @@ impl<F: Files> LogStore<F> {
 
     /// Stops all writing, and returns the error to report.
     fn fail(&mut self, error: StoreError) -> StoreError {
-        // If the background commit has failed too, its error replaces two kinds of error. A disk-full error
-        // would allow the log to be reopened, which is unsafe after a failed sync of the rows. An invalid
-        // write may be just a consequence of the failed commit.
-        let is_secondary = error.is_disk_full() || matches!(error, StoreError::InvalidWrite { .. });
+        // If the background commit has failed too, its error replaces two kinds of error. One would
+        // allow the log to be reopened, which is unsafe after a failed sync of the rows. An invalid write may
+        // be just a consequence of the failed commit.
+        let is_secondary = error.allows_reopening() || matches!(error, StoreError::InvalidWrite { .. });
         let mut error = match self.rows.abandon() {
             Err(of_rows) if is_secondary => of_rows.at(&self.path),
             _ => error,

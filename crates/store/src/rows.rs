@@ -521,7 +521,7 @@ impl<F: Files> StorageBackend for Backend<F> {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        // Hide the kind of the error, so that a failed sync never counts as `StoreError::is_disk_full`.
+        // Hide the kind of the error, so that a failed sync fails `StoreError::allows_reopening`.
         Ok(self.files.sync(&self.file).map_err(io::Error::other)?)
     }
 

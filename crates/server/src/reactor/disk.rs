@@ -98,8 +98,8 @@ pub(super) enum Response {
         log: LogId,
         space: DiskSpace,
     },
-    /// The log has failed for lack of space, and the disk now has room to open it again.
-    HasRoom {
+    /// The log has failed, and it is time to open it again.
+    MayReopen {
         log: LogId,
     },
     /// The log could not be opened, or accepts no more writes.

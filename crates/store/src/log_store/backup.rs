@@ -64,7 +64,7 @@ impl<F: Files> LogStore<F> {
             }
             let file = self.files.create(IDENTITY)?;
             self.files.write_at(&file, &fresh.to_le_bytes(), 0)?;
-            // A failed sync must not count as `StoreError::is_disk_full`.
+            // A failed sync must fail `StoreError::allows_reopening`.
             self.files.sync(&file).and_then(|()| self.files.sync_folder()).map_err(io::Error::other)?;
             Ok(fresh)
         };

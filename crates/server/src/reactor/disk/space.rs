@@ -1,5 +1,4 @@
-//! Decides which disk space reports are sent to the event loop, and when to reopen a log that has run out of
-//! space.
+//! Decides which disk space reports are sent to the event loop, and when to reopen a log that has failed.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,6 +7,7 @@ use log::{info, warn};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::{DiskSpace, Index};
 use ovid_store::{StoreError, has_room_to_open};
+use rustix::fs::{Access, access};
 
 use super::Response;
 use crate::server::LogId;
@@ -20,9 +20,10 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct SpaceWatch {
     /// The last report on each log, and whether its disk has ever been full.
     reported: SortedMap<LogId, (DiskSpace, bool)>,
-    /// The logs that have failed for lack of space, each with its folder and the earliest time to reopen it.
-    starved: SortedMap<LogId, (PathBuf, u64)>,
-    /// For each folder, the time at which its log last ran out of space, and the delay before reopening it.
+    /// The failed logs that may be reopened, each with its folder, the earliest time to reopen it, and
+    /// whether it has run out of space.
+    failed: SortedMap<LogId, (PathBuf, u64, bool)>,
+    /// For each folder, the time at which its log last failed, and the delay before reopening it.
     delays: SortedMap<PathBuf, (u64, u64)>,
     checks: u64,
 }
@@ -47,34 +48,41 @@ impl SpaceWatch {
         })
     }
 
-    /// Notes that the log in the folder `path` has failed. If it keeps running out of space, the delay before
-    /// it is reopened doubles.
+    /// Notes that the log in the folder `path` has failed. If it keeps failing, the delay before it is
+    /// reopened doubles.
     pub(super) fn failed(&mut self, log: LogId, path: &Path, error: &StoreError) {
-        if !error.is_disk_full() {
+        if !error.allows_reopening() {
             return;
         }
         let recent = self.delays.get(path).filter(|(at, _)| self.checks < at + 4 * DELAY_MAX);
         let delay = recent.map_or(1, |(_, delay)| DELAY_MAX.min(2 * delay));
         self.delays.insert(path.to_owned(), (self.checks, delay));
-        self.starved.insert(log, (path.to_owned(), self.checks + delay));
+        self.failed.insert(log, (path.to_owned(), self.checks + delay, error.is_disk_full()));
     }
 
-    /// Reports on the logs that have run out of space. Call this once per [`CHECK_INTERVAL`].
+    /// Reports on the failed logs. Call this once per [`CHECK_INTERVAL`].
     pub(super) fn watch_failed_logs(&mut self, responses: &mut Vec<Response>) {
         self.checks += 1;
-        for (&log, (path, at)) in &self.starved {
-            responses.push(if *at <= self.checks && has_room_to_open(path) {
-                Response::HasRoom { log }
-            } else {
-                Response::Space { log, space: DiskSpace::new(true, 0, Index(0)) }
-            });
+        for (&log, (path, at, is_full)) in &self.failed {
+            if *at <= self.checks && is_writable(path) && has_room_to_open(path) {
+                responses.push(Response::MayReopen { log });
+            } else if *is_full {
+                responses.push(Response::Space { log, space: DiskSpace::new(true, 0, Index(0)) });
+            }
         }
     }
 
     pub(super) fn forget(&mut self, log: LogId) {
         self.reported.remove(&log);
-        self.starved.remove(&log);
+        self.failed.remove(&log);
     }
+}
+
+/// Whether a log could be opened or created at `path`. An attempt restarts the agent and disconnects its
+/// clients, so a hopeless one is avoided.
+fn is_writable(path: &Path) -> bool {
+    let folder = path.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("."));
+    folder.read_dir().is_ok() && access(folder, Access::WRITE_OK).is_ok()
 }
 
 /// The longest delay before a log is reopened, in checks.
@@ -82,25 +90,30 @@ const DELAY_MAX: u64 = 8;
 
 #[cfg(test)]
 mod tests {
-    use std::io::ErrorKind;
+    use rustix::io::Errno;
 
     use super::*;
 
     #[test]
     fn a_log_is_reopened_with_backoff_but_never_after_a_failed_sync() {
         let (folder, mut watch) = (tempfile::tempdir().expect("a folder"), SpaceWatch::default());
-        let mut checks_until_reopened = |doing| {
-            let error = StoreError::Io { doing, path: "a".into(), source: ErrorKind::StorageFull.into() };
+        let mut checks_until_reopened = |doing, source| {
+            let error = StoreError::Io { doing, path: "a".into(), source };
             watch.forget(LogId(1));
             watch.failed(LogId(1), &folder.path().join("not/created/yet"), &error);
             (1..100).find(|_| {
                 let mut responses = Vec::new();
                 watch.watch_failed_logs(&mut responses);
-                matches!(responses[..], [Response::HasRoom { .. }])
+                matches!(responses[..], [Response::MayReopen { .. }])
             })
         };
-        assert_eq!(["write to"; 5].map(&mut checks_until_reopened), [1, 2, 4, 8, 8].map(Some));
-        assert_eq!(checks_until_reopened("sync"), None);
-        assert_eq!(checks_until_reopened("write to"), Some(1), "the earlier failures were long ago");
+        let errors = [Errno::NOSPC, Errno::MFILE, Errno::IO, Errno::ACCESS, Errno::NOSPC];
+        let delays = errors.map(|error| checks_until_reopened("write to", error.into()));
+        assert_eq!(delays, [1, 2, 4, 8, 8].map(Some));
+        for (doing, error) in [("sync", Errno::NOSPC), ("sync", Errno::IO), ("write to", Errno::NOENT)] {
+            assert_eq!(checks_until_reopened(doing, error.into()), None, "{doing}: {error}");
+        }
+        let folder_not_opened = checks_until_reopened("sync", Errno::MFILE.into());
+        assert_eq!(folder_not_opened, Some(1), "the earlier failures were long ago");
     }
 }

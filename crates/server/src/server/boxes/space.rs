@@ -1,5 +1,5 @@
 //! Handles the host's disk space reports: passes them to the agents and shows them in the status. If an
-//! agent's log has run out of space, restarts the agent once there is room again.
+//! agent's log has failed, restarts the agent once the log can be reopened.
 
 use log::warn;
 use ovid_agent::time::Time;
@@ -44,11 +44,11 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Restarts the agent of a log that ran out of space. A failed log does not know which of its last writes
+    /// Restarts the agent of a failed log. Such a log does not know which of its last writes
     /// have reached the disk, so the agent must recover as it would after a crash.
     pub(in crate::server) fn store_has_room(&mut self, log: LogId, now: Time) {
         let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
-        warn!("server: reopening a log whose disk has room again agent={}", self.role.agent_name(agent));
+        warn!("server: reopening a failed log agent={}", self.role.agent_name(agent));
         self.restart_agent(agent, now);
     }
 }

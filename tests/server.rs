@@ -32,6 +32,8 @@ mod messenger;
 mod multicast;
 mod outside;
 mod overlay;
+#[cfg(target_os = "linux")]
+mod refusals;
 mod replicated;
 mod secrets;
 mod small_disks;

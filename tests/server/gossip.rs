@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::support::{Console, Process, Run, connect, loopback_network, ovid, temp_dir, wait_until};
 
 pub(super) struct Daemon {
-    process: Process,
+    pub(super) process: Process,
     pub(super) ip: String,
 }
 

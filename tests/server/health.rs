@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::server::backups::{lose, moment};
 use crate::server::boxes::Boxes;
-use crate::support::{Run, free_ports, http, localhost, wait_for, wait_until};
+use crate::support::{Run, free_ports, http, localhost, ovid, wait_for, wait_until};
 
 /// A store with a client port on each of `n` boxes, starting at `port`.
 fn store(n: u16, port: u16, more: &str) -> String {
@@ -59,6 +59,35 @@ fn a_closed_port_and_a_deleted_folder_are_problems() {
     fs::remove_dir_all(boxes.data_of(0)).expect("removed");
     wait_for_problem(&boxes, "was deleted, moved or replaced");
     assert_eq!(kv(port, "PUT", "b"), None);
+}
+
+#[test]
+fn a_quota_warns_before_it_is_a_problem_and_deleting_ends_both() {
+    let (_, port) = free_ports(1);
+    let mut boxes = Boxes::new(1, &store(1, port, r#", "quota_bytes": 2000"#));
+    boxes.start(0, &[]);
+    put(port, "first");
+    let mut warned = false;
+    for key in (0..100).take_while(|key| kv(port, "PUT", &format!("k{key}")).is_some()) {
+        let status = boxes.ovid("grid status grid.json");
+        warned |= status.is_ok() && status.stdout.contains("has used 80% or more of its limit");
+        assert!(key > 0 || !warned);
+    }
+    assert!(warned);
+    wait_for_problem(&boxes, "has reached its limit of 2000 stored bytes");
+    wait_until("the keys are deleted", || kv(port, "DELETE", "k?recurse").is_some());
+    assert!(!wait_for_health(&boxes).contains("limit"));
+}
+
+#[test]
+fn a_certificate_is_a_problem_weeks_before_it_expires() {
+    let tls = r#", "tls": {"certificate": "c/certificate.pem", "key": "c/key.pem", "authority": "c/authority.pem"}"#;
+    let mut boxes = Boxes::with(1, r#""a": {"type": "dummy", "box": "{0}"}"#, |_| tls.to_owned());
+    ovid(&["cert", "--days", "14", "--out"]).arg(boxes.folder().join("c")).run().ok();
+    boxes.start(0, &[]);
+    for file in ["certificate", "authority"] {
+        wait_for_problem(&boxes, &format!("expires within 21 days: renew c/{file}.pem"));
+    }
 }
 
 #[test]

@@ -66,6 +66,14 @@ impl Process {
         kill_process(Pid::from_child(&self.0), signal).expect("the process runs");
     }
 
+    /// Changes the soft limit of open files while the process runs.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn limit_files(&self, count: u64) {
+        use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
+        let limit = Rlimit { current: Some(count), ..getrlimit(Resource::Nofile) };
+        prlimit(Some(Pid::from_child(&self.0)), Resource::Nofile, limit).expect("our child");
+    }
+
     pub(crate) fn has_ended(&mut self) -> bool {
         self.0.try_wait().expect("our child").is_some()
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::{Agent, DiskSpace, Input, LogStatus, Outbox, Port, Row, StateDigest, Wire, WireError};
+use crate::health::Vitals;
 use crate::time::Time;
 
 /// An encoded message.
@@ -46,6 +47,12 @@ pub trait ErasedAgent: Send {
     fn log_status(&self) -> Option<LogStatus> {
         None
     }
+
+    #[doc(hidden)]
+    fn vitals(&self, _vitals: &mut Vitals) {}
+
+    #[doc(hidden)]
+    fn set_process_vitals(&mut self, _vitals: &Vitals) {}
 
     /// See [`Agent::halted`].
     fn halted(&self) -> Option<&str> {
@@ -148,6 +155,14 @@ where
 
     fn log_status(&self) -> Option<LogStatus> {
         self.agent.log_status()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.agent.vitals(vitals);
+    }
+
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.agent.set_process_vitals(vitals);
     }
 
     fn halted(&self) -> Option<&str> {
@@ -265,6 +280,10 @@ impl Agent for AnyAgent {
 
     fn log_status(&self) -> Option<LogStatus> {
         self.agent.log_status()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.agent.vitals(vitals);
     }
 
     fn halted(&self) -> Option<&str> {

@@ -1,11 +1,16 @@
 //! The one definition of health. Every status command, page and metric shows these problems, and a service is
-//! healthy if it has none.
+//! healthy if it has none. Problems come from the progress of logs, and from what clients get ([`Vitals`]).
+
+mod refusals;
+mod vitals;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::refusals::Refusals;
+pub use self::vitals::{Certificate, Limit, Report, Vitals};
 use crate::{LogMember, LogStatus};
 
-/// A reason why writes fail, or why the next failure would do more harm than it should.
+/// A reason why requests fail, or why the next failure would do more harm than it should.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -39,6 +44,12 @@ pub enum ProblemKind {
     Link,
     /// A backup or an archive cannot be written.
     Backup,
+    /// Clients keep being refused.
+    Refusals,
+    /// A limit that all clients share is reached.
+    Limit,
+    /// A certificate has expired, or soon will.
+    Certificate,
     /// An agent has not started, has halted, or has lost its log. Also stands for the kinds of later
     /// versions.
     #[serde(other)]
@@ -56,6 +67,9 @@ impl ProblemKind {
         (Self::Configuration, "configuration"),
         (Self::Link, "link"),
         (Self::Backup, "backup"),
+        (Self::Refusals, "refusals"),
+        (Self::Limit, "limit"),
+        (Self::Certificate, "certificate"),
         (Self::Agent, "agent"),
     ];
 }

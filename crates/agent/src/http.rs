@@ -58,7 +58,8 @@ pub struct HttpSettings {
     pub access: HttpAccess,
     /// The maximum size of a request body, in bytes. A larger body is rejected with status 413.
     pub body_bytes_max: usize,
-    /// The maximum number of open connections. Additional connections wait.
+    /// The maximum number of open connections. Additional connections wait. Once a port has been full for
+    /// 5 s, they get status 503, except for a `GET` without a query, such as a request for the status.
     pub connections_max: usize,
     /// How long the agent may take to respond before the client gets status 504.
     pub time_max: Duration,
@@ -253,6 +254,19 @@ impl HttpResponse {
         serde_json::from_slice(&self.body)
     }
 
+    /// Whether the service has failed to serve the request: the status is 429, or 500 and above except for
+    /// 501. A server that keeps sending such responses reports a problem.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.status, 429 | 500 | 502..) && self.header(NOT_A_REFUSAL).is_none()
+    }
+
+    /// Marks a response whose status does not mean that the service is in trouble, such as status 429 for one
+    /// client's own rate limit. The mark is not sent to the client.
+    #[must_use]
+    pub fn not_a_refusal(self) -> Self {
+        if self.is_refusal() { self.with_header(NOT_A_REFUSAL, "") } else { self }
+    }
+
     /// Sets the status code.
     #[must_use]
     pub fn with_status(self, status: u16) -> Self {
@@ -298,6 +312,8 @@ fn json_of(value: &impl Serialize) -> Vec<u8> {
 }
 
 const CONTENT_TYPE: &str = "content-type";
+/// A pseudo-header, because a new field would break programs that build a response.
+const NOT_A_REFUSAL: &str = ":not-a-refusal";
 const JSON: &str = "application/json";
 /// The content type of Server-Sent Events.
 pub const EVENT_STREAM: &str = "text/event-stream";

@@ -99,6 +99,7 @@ pub use self::storage::{
 };
 pub use self::work::{CommandExit, CommandResult, Done, HostCommand, PasswordCost, Secret, Work};
 pub use crate::grid::Port;
+use crate::health::Vitals;
 use crate::time::Time;
 
 /// An ID by which an agent refers to another agent (in the chatroom lab, another server). IDs are local to a
@@ -182,6 +183,15 @@ pub trait Agent {
     fn log_status(&self) -> Option<LogStatus> {
         None
     }
+
+    /// Reports the agent's limits, and the refusals of clients that do not use HTTP. The host calls this once
+    /// per second. An agent that wraps another agent forwards the call.
+    #[doc(hidden)]
+    fn vitals(&self, _vitals: &mut Vitals) {}
+
+    /// Gives a daemon, which serves its own status, the vitals of its whole process, once per second.
+    #[doc(hidden)]
+    fn set_process_vitals(&mut self, _vitals: &Vitals) {}
 
     /// Returns the reason why the agent must not continue, if there is one. An agent halts when it gets a
     /// record or a row that it does not understand, because skipping it would leave the state permanently

@@ -53,6 +53,7 @@ mod testing;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -213,6 +214,12 @@ impl Agent for Messenger {
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.state.take_rows()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.front.add_vitals(vitals);
+        self.interfaces.add_vitals(vitals);
+        vitals.limit("users", self.state.users(), self.state.limits().users_max);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

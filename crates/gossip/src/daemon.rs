@@ -53,6 +53,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use log::{error, warn};
+use ovid_agent::health::Vitals;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::{Calendar, Time};
@@ -67,7 +68,7 @@ pub use self::cluster::keys::Key;
 use self::directory::Directory;
 use self::dns::{Dns, Questions};
 use self::gossiperl::Protocol;
-use self::model::Command;
+use self::model::{Command, Problem, ProblemKind};
 use self::overlay::{Overlay, OverlayContext, Ports};
 use self::quorum::Quorum;
 use self::reads::Reads;
@@ -228,6 +229,19 @@ impl Agent for Gossip {
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.storage.take_rows()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.quorum.add_vitals(vitals);
+        self.overlays.iter().for_each(|overlay| consul::add_vitals(&overlay.directory, vitals));
+    }
+
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        let process = self.quorum.set_process_report(vitals.clone().renamed(&self.settings.name));
+        let shown = |text: &str| Problem { kind: ProblemKind::Service, text: text.to_owned() };
+        for overlay in &mut self.overlays {
+            overlay.process_problems = process.problems.iter().map(|problem| shown(&problem.text)).collect();
+        }
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::health::Vitals;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
     Agent, Carries, Configure, Framing, Input, Mistake, NetworkEvent, NetworkRequest, NoMessage, Opening,
@@ -144,6 +145,10 @@ impl Agent for IrcServer {
 
     fn deadline(&self) -> Option<Time> {
         [self.listen_at, self.irc.deadline(), self.web.deadline()].into_iter().flatten().min()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("IRC clients", self.irc.len(), self.connections_max);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

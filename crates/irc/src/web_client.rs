@@ -45,6 +45,7 @@ mod views;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, Exchange, HttpRequest, HttpResponse, HttpSettings, NetworkRequest, web};
@@ -112,6 +113,10 @@ impl WebFrontEnd {
 
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
+    }
+
+    pub fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("web sessions", self.sessions.len(), SESSIONS_MAX);
     }
 
     pub fn deadline(&self) -> Option<Time> {
@@ -270,7 +275,7 @@ impl WebFrontEnd {
             Plan::Listen => {
                 if session.streams.len() >= STREAMS_MAX {
                     let why = format!("{STREAMS_MAX} streams are open already");
-                    return Err(HttpResponse::error(429, why));
+                    return Err(HttpResponse::error(429, why).not_a_refusal());
                 }
                 session.streams.insert(exchange);
                 let after = request.header("last-event-id").map(str::to_owned);
@@ -302,7 +307,7 @@ impl WebFrontEnd {
         let Some(session) = self.sessions.get_mut(&conn) else { return Ok(()) };
         if session.jobs.len() >= JOBS_MAX {
             let why = "this session has too many pending requests";
-            return Err(HttpResponse::error(429, why).with_header("retry-after", "1"));
+            return Err(HttpResponse::error(429, why).with_header("retry-after", "1").not_a_refusal());
         }
         self.open.insert(job.exchange, conn);
         session.jobs.push_back(job);

@@ -18,6 +18,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -146,6 +147,10 @@ impl Gateway {
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.calls.deadline().into_iter().chain(self.port.deadline()).min()
+    }
+
+    pub(crate) fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("HTTP requests in progress", self.jobs.len(), JOBS_MAX);
     }
 
     pub(crate) fn counters(&self) -> [(&'static str, u64); 3] {

@@ -70,6 +70,7 @@ mod workload;
 use std::convert::Infallible;
 
 use ovid_agent::grid::Port;
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
@@ -358,6 +359,11 @@ impl Agent for Kvs {
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.state.take_rows()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.quota.add_vitals(&self.state, vitals);
+        vitals.limit("waiting requests", self.waiting.len(), WAITING_MAX);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -11,6 +11,7 @@
 //! response, so it marks every copy of the put as refused.
 
 use ovid_agent::Key;
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedMap;
 use ovid_log::front::SHARDS_MAX;
 
@@ -32,11 +33,22 @@ pub(super) struct Quota {
     pending_bytes: u64,
     /// The number of substitutes proposed.
     pub(super) refused: u64,
+    /// The growth of the last put that did not fit, unless a later one has.
+    refused_growth: u64,
 }
 
 impl Quota {
     pub(super) fn new(bytes_max: Option<u64>) -> Self {
-        Self { bytes_max, is_disk_full: false, pending: SortedMap::new(), pending_bytes: 0, refused: 0 }
+        let pending = SortedMap::new();
+        Self { bytes_max, is_disk_full: false, pending, pending_bytes: 0, refused: 0, refused_growth: 0 }
+    }
+
+    pub(super) fn add_vitals(&self, state: &State, vitals: &mut Vitals) {
+        if let Some(bytes_max) = self.bytes_max {
+            // Every replica knows that the store is full once the smallest new entry does not fit.
+            let step = self.refused_growth.max(state.growth(" ", &[]));
+            vitals.limit_for("stored bytes", state.bytes(), bytes_max, step);
+        }
     }
 
     /// Checks a request against the quota before it is proposed. Returns its substitute if it is refused.
@@ -55,6 +67,9 @@ impl Quota {
         let decision = self.decide(growth, state);
         let has_room = decision.is_ok();
         self.refused += u64::from(!has_room);
+        if growth > 0 && !self.is_disk_full {
+            self.refused_growth = if has_room { 0 } else { growth };
+        }
         self.pending_bytes += decision.as_ref().unwrap_or(&0);
         self.pending.insert(id, decision);
         has_room

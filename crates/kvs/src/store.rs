@@ -3,6 +3,7 @@
 //! port.
 
 use ovid_agent::codec::Encoded as _;
+use ovid_agent::health::Vitals;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -83,6 +84,11 @@ impl Agent for Store {
 
     fn deadline(&self) -> Option<Time> {
         self.gateway.iter().filter_map(Gateway::deadline).chain(self.kvs.deadline()).min()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.kvs.vitals(vitals);
+        self.gateway.iter().for_each(|gateway| gateway.add_vitals(vitals));
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
@@ -211,6 +217,10 @@ impl Agent for Console {
 
     fn deadline(&self) -> Option<Time> {
         self.gateway.iter().filter_map(Gateway::deadline).chain(self.pool.deadline()).min()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.gateway.iter().for_each(|gateway| gateway.add_vitals(vitals));
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

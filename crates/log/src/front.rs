@@ -32,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub use ovid_agent::FRONT;
+use ovid_agent::health::Vitals;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, AgentBytes, Commands, Dest, Division, ErasedAgent, Gateway, Input, Key, Mistake, Outbox, Outcome,
@@ -314,6 +315,10 @@ impl Agent for Front {
     fn deadline(&self) -> Option<Time> {
         let console = self.console.as_ref().and_then(|console| console.deadline());
         [self.probe_at, console].into_iter().flatten().min()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.console.iter().for_each(|console| console.vitals(vitals));
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

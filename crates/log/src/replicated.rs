@@ -40,6 +40,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::health::Vitals;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Commands, Epoch, Input, LogStatus, Outbox, Peer, Port, RangeScan, Recovered, Refusal, Request,
@@ -294,6 +295,10 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.service.take_rows()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.service.vitals(vitals);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

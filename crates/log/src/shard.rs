@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use log::warn;
+use ovid_agent::health::Vitals;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -452,6 +453,10 @@ impl<A: Divisible> Agent for Shard<A> {
             rows.push(Row { key: Bytes::from_static(MARK), value: Some(marked(&self.ownership).into()) });
         }
         rows
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.service.vitals(vitals);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -24,6 +24,7 @@ mod backups;
 mod commands;
 mod console;
 mod dead_peers;
+mod descriptors;
 #[cfg(feature = "service")]
 mod disk;
 mod handle;
@@ -45,6 +46,8 @@ mod threads;
 #[cfg(feature = "service")]
 mod tls;
 mod transfer;
+#[cfg(feature = "service")]
+mod vitals;
 #[cfg(feature = "service")]
 mod worker;
 
@@ -291,6 +294,8 @@ impl Reactor {
                     self.read(conn, server);
                 }
             }
+            #[cfg(feature = "service")]
+            self.check_vitals(server, unix_ms);
             server.timeout(self.now());
             self.settle(server);
             self.close_dead_connections(server);

@@ -8,6 +8,7 @@ mod queries;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ovid_agent::health::Vitals;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 
@@ -58,6 +59,10 @@ impl<C: Copy + Ord> Client<C> {
     pub fn new(rng: &mut Rng, timing: Timing) -> Self {
         let (batches, queries) = (Batches::new(rng.number(), timing), Queries::new(rng.number(), timing));
         Self { batches, queries, sweep_at: None, events: Vec::new() }
+    }
+
+    pub fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("requests in flight", self.len(), PENDING_MAX);
     }
 
     /// Checks that there is room for another request.

@@ -14,6 +14,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::health::Vitals;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Commands, Configure, Exchange, HttpRequest, Input, Mistake, NetworkEvent, Outbox, Request, Setup,
@@ -138,6 +139,10 @@ impl<S: StateMachine> Agent for Gateway<S> {
 
     fn deadline(&self) -> Option<Time> {
         self.client.deadline().into_iter().chain(self.port.deadline()).min()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.client.add_vitals(vitals);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -81,6 +81,10 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
         let _ = from;
         Ok(state)
     }
+
+    /// Reports the limits of a machine without a [`KEY`](Self::KEY).
+    #[doc(hidden)]
+    fn vitals(&self, _vitals: &mut ovid_agent::health::Vitals) {}
 }
 
 /// The inputs of [`StateMachine::apply`] besides the command. They are the same on every replica.

@@ -15,6 +15,7 @@ mod ticks;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use ovid_agent::health::Vitals;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{
@@ -263,6 +264,10 @@ impl<S: StateMachine> Agent for Replica<S> {
             self.halted = Some(why);
             Vec::new()
         })
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.state.vitals(vitals);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -23,6 +23,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use ovid_agent::hash::{chain, fnv};
+use ovid_agent::health::Vitals;
 
 use self::idempotency::Remembered;
 use self::long_rows::LongRows;
@@ -162,6 +163,13 @@ impl<S: StateMachine> State<S> {
             self.prune(&key);
         }
         Ok(())
+    }
+
+    pub(crate) fn vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("bytes of idempotency keys", self.remembered.bytes(), idempotency::BYTES_MAX);
+        if let Some(state) = self.states.get("").filter(|_| S::KEY.is_none()) {
+            state.vitals(vitals);
+        }
     }
 
     pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -351,6 +351,7 @@ impl Cluster {
             ));
         }
         hints.extend(control::failure_tolerances(self.asked.values().flatten()));
+        hints.extend(control::warnings(self.asked.values().flatten()));
         for problem in control::problems(self.asked.values().flatten()) {
             is_healthy = false;
             hints

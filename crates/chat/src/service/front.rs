@@ -53,6 +53,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::warn;
+use ovid_agent::health::{Refusals, Vitals};
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
@@ -148,6 +149,7 @@ pub(super) struct Front {
     unknown_names: SortedMap<String, Time>,
     guest_checks: revocation::GuestChecks,
     counts: Counts,
+    refusals: Refusals,
 }
 
 /// Whether this server has applied everything that was committed when it started. Until it has, its address
@@ -212,6 +214,7 @@ impl Front {
             unknown_names: SortedMap::new(),
             guest_checks: revocation::GuestChecks::default(),
             counts: Counts::default(),
+            refusals: Refusals::default(),
         }
     }
 
@@ -410,6 +413,11 @@ impl Front {
         &self.advertise
     }
 
+    pub(super) fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.refusals(&self.refusals);
+        vitals.limit("clients", self.clients.len(), self.settings.connections_max);
+    }
+
     pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
         vec![
             ("connections", self.clients.len() as u64),
@@ -448,6 +456,9 @@ fn refusal(id: i64, why: Refused) -> Route {
     wire::failed(id, code, why.to_string())
 }
 
+/// The kinds of refusals in the health report.
+const REQUESTS: &str = "requests";
+const CONNECTIONS: &str = "connections";
 /// How long a step may take before the client gets an error.
 const STEP_TIMEOUT: Duration = REQUEST_TIMEOUT;
 /// The token of the barrier that shows that this server has caught up. Barriers for clients use larger

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::warn;
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::wire::LengthFrames;
@@ -120,6 +121,10 @@ impl Interfaces {
     pub(super) fn page(&self) -> Option<String> {
         let scheme = if self.settings.tls { "https" } else { "http" };
         self.serving.map(|at| format!("{scheme}://{at}"))
+    }
+
+    pub(super) fn add_vitals(&self, vitals: &mut Vitals) {
+        self.web.add_vitals(vitals);
     }
 
     /// The number of clients on each configured interface.

@@ -111,6 +111,9 @@ fn list(ListArgs { daemon, json }: &ListArgs) -> anyhow::Result<ExitCode> {
             if count == 1 { "failure" } else { "failures" }
         ));
     }
+    for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        print_note(&format!("warning: {}", printable(warning, "")));
+    }
     let problems: Vec<&str> =
         answer["problems"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     for problem in &problems {

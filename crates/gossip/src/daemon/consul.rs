@@ -48,6 +48,7 @@ use ovid_agent::{Exchange, HttpRequest, HttpResponse};
 use ovid_service::consul_kv::{ReadOptions, read_options};
 use serde_json::Value;
 
+pub(super) use self::agent::add_vitals;
 use self::blocking_queries::BlockingQueries;
 pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
 pub(super) use self::description::API_VERSION;
@@ -202,7 +203,7 @@ impl Consul {
 
 /// The response to a request for a datacenter that is not one of this daemon's clusters.
 pub fn no_datacenter() -> HttpResponse {
-    refused(500, "No path to datacenter")
+    refused(500, "No path to datacenter").not_a_refusal()
 }
 
 /// The response that lists this daemon's clusters as datacenters.

@@ -296,4 +296,6 @@ pub(super) enum ProblemKind {
     Connect,
     /// The health report of the voters has a problem.
     Quorum,
+    /// This daemon refuses its clients, or has reached a limit.
+    Service,
 }

@@ -88,6 +88,7 @@ pub(super) struct Overlay {
     pub(super) adverts: SortedMap<String, Advert>,
     pub(super) has_had_log: bool,
     pub(super) quorum_problems: Vec<Problem>,
+    pub(super) process_problems: Vec<Problem>,
     /// Whether this member expects other members.
     pub(super) has_contacts: bool,
 }
@@ -207,6 +208,7 @@ impl Overlay {
             adverts: SortedMap::new(),
             has_had_log: false,
             quorum_problems: Vec::new(),
+            process_problems: Vec::new(),
             has_contacts,
             cluster,
             settings,
@@ -348,7 +350,9 @@ impl Overlay {
         self.handlers.timeout(now);
         self.streams.timeout(now);
         self.publish_coordinate(now);
-        let problems = self.cluster.problems(now).into_iter().chain(self.quorum_problems.clone()).collect();
+        let mut problems = [self.cluster.problems(now), self.quorum_problems.clone()].concat();
+        let is_new = |own: &&Problem| self.quorum_problems.iter().all(|known| known.text != own.text);
+        problems.extend(self.process_problems.iter().filter(is_new).cloned());
         problems::show(now, problems, &mut self.directory, &mut self.page);
         for request in self.page.timeout(now) {
             out.outside(request);

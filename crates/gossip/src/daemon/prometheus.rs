@@ -190,6 +190,7 @@ pub fn counts(directory: &Directory) -> Vec<Count> {
         (ProblemKind::IncompleteTable, "incomplete_table"),
         (ProblemKind::Connect, "connect"),
         (ProblemKind::Quorum, "quorum"),
+        (ProblemKind::Service, "service"),
     ];
     let problems = kinds.map(|(kind, state)| Count {
         name: "ovid_gossip_problems",

@@ -29,6 +29,7 @@ pub(crate) mod voter;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::health::Report;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
@@ -64,6 +65,8 @@ pub(super) struct Quorum {
     /// The links on which Raft packets for the local voter were dropped (see `Group::is_from_other_log`).
     filtered: SortedSet<u32>,
     upkeep: Upkeep,
+    /// The health report of this process, without its log.
+    process: Report,
     /// The source of session ids.
     secret: Key,
     /// The messages for this daemon's own voter.
@@ -123,6 +126,7 @@ impl Quorum {
             partial: SortedMap::new(),
             filtered: SortedSet::new(),
             upkeep: Upkeep::default(),
+            process: Report::default(),
             secret: secret.derived(b"sessions"),
             to_voter: Vec::new(),
         }
@@ -190,7 +194,7 @@ impl Quorum {
     fn on_link_event(&mut self, now: Time, event: LinkEvent) {
         match event {
             LinkEvent::Up { link, name, is_candidate } => {
-                if let Some(status) = self.group.own_status().map(json_of) {
+                if let Some(status) = self.announced_status().as_ref().map(json_of) {
                     self.links.send(link, &Packet::Status(status.into()));
                 }
                 if !is_candidate {
@@ -267,7 +271,7 @@ impl Quorum {
     /// Broadcasts the local voter's status. A daemon without a voter sends a keepalive instead.
     fn announce(&mut self) {
         let packet = match self.group.size {
-            Some(_) => Packet::Status(json_of(&self.group.own_status()).into()),
+            Some(_) => Packet::Status(json_of(&self.announced_status()).into()),
             None => Packet::Ping,
         };
         self.links.broadcast(&packet);

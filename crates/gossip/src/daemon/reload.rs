@@ -139,7 +139,7 @@ impl Gossip {
             }
             Err(why) => {
                 error!("gossip: {}", printable(&why, "\n"));
-                refused(500, why)
+                refused(500, why).not_a_refusal()
             }
         };
         if let Some(exchange) = self.reloads.waiting.remove(&request) {

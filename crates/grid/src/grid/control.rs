@@ -70,6 +70,8 @@ pub struct Status {
     /// The box's health report. Earlier versions send none.
     #[serde(default)]
     problems: Option<Vec<Problem>>,
+    #[serde(default)]
+    warnings: Vec<Problem>,
 }
 
 /// One box's view of another box.
@@ -88,6 +90,12 @@ pub fn problems<'s>(statuses: impl IntoIterator<Item = &'s Status>) -> Vec<Strin
     problems.sort();
     problems.dedup();
     problems.into_iter().map(|problem| printable(&problem.text, "").into_owned()).collect()
+}
+
+/// Merges the warnings of boxes, as lines to print.
+pub fn warnings<'s>(statuses: impl IntoIterator<Item = &'s Status>) -> Vec<String> {
+    let warnings = statuses.into_iter().flat_map(|status| &status.warnings);
+    warnings.map(|warning| format!("warning: {}", printable(&warning.text, ""))).collect()
 }
 
 /// Says for each replicated log how many more failures it survives, according to its most cautious member.

@@ -24,6 +24,7 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
     show(&describe(&responses))?;
     let mut notes = control::failure_tolerances(responses.iter().flat_map(|(_, response)| response));
     notes.extend(configuration.pending_moves(&control::reports(&responses)));
+    notes.extend(control::warnings(responses.iter().flat_map(|(_, response)| response)));
     if !notes.is_empty() {
         show(&[String::new(), notes.join("\n")])?;
     }

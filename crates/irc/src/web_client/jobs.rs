@@ -266,7 +266,9 @@ pub(super) fn error(event: &Event) -> Option<HttpResponse> {
         }
         _ => return None,
     };
-    Some(HttpResponse::error(status, text))
+    // Status 429 stands for one user's limit of channels.
+    let response = HttpResponse::error(status, text);
+    Some(if status == 429 { response.not_a_refusal() } else { response })
 }
 
 const CONVERSATIONS_MAX: usize = 1000;

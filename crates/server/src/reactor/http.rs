@@ -14,12 +14,14 @@
 //!   and the port's channel has room for that many events.
 //! - An agent is notified if its response was not sent completely.
 
+mod admission;
 mod client;
 mod cors;
 mod feed;
 #[cfg_attr(not(feature = "full"), path = "http/fetch/absent.rs")]
 mod fetch;
 mod linger;
+mod outcomes;
 mod port;
 #[cfg_attr(not(feature = "full"), path = "http/protocols/absent.rs")]
 mod protocols;
@@ -36,11 +38,13 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 use log::{debug, warn};
 use mio::{Registry, Token, Waker};
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpResponse, HttpSettings, log_throttle};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
+use self::admission::OpenPort;
 use self::feed::FeedWriter;
 pub(super) use self::fetch::Fetches;
 use self::port::Port;
@@ -50,7 +54,7 @@ pub(crate) use self::roots::client_tls;
 use self::thread::HttpThread;
 use super::listener::Listener;
 use super::network::NO_CREDENTIALS;
-use super::{ACCEPTS_PER_TURN, Credentials, Reactor, Threads};
+use super::{Credentials, Reactor, Threads};
 use crate::server::{Action, ListenerId, Server};
 
 /// The maximum number of events handled per port in one iteration of the event loop.
@@ -77,14 +81,6 @@ struct HttpPort {
     /// `None` once the agent has closed the port. Events of the port's last requests may still arrive.
     open: Option<OpenPort>,
     events: Receiver<Event>,
-}
-
-#[derive(Debug)]
-struct OpenPort {
-    listener: Listener<ListenerId>,
-    port: Arc<Port>,
-    /// Dropping this shuts the port's connections down gracefully.
-    closing: watch::Sender<()>,
 }
 
 /// A response that an agent has yet to send or finish.
@@ -132,7 +128,7 @@ impl Reactor {
         let waker = self.waker()?;
         let http = self.threads.start_http()?;
         let (sender, events) = bounded(Port::events_max(&settings));
-        let port = Arc::new(Port::new(settings, tls, sender, waker));
+        let port = Arc::new(Port::new(settings, tls, sender, waker, self.started));
         let at = http.open(listener, at, port, events, self.poll.registry())?;
         Ok(at)
     }
@@ -236,7 +232,7 @@ impl Http {
     ) -> io::Result<SocketAddr> {
         let listener = Listener::open(at, id, Token(id.0), registry)?;
         let at = listener.address()?;
-        let open = Some(OpenPort { listener, port, closing: watch::Sender::new(()) });
+        let open = Some(OpenPort::new(listener, port));
         self.ports.insert(id, HttpPort { open, events });
         Ok(at)
     }
@@ -246,11 +242,10 @@ impl Http {
         open.map(|open| open.listener.mark_ready()).is_some()
     }
 
-    /// The earliest time at which to accept again, among the ports that may have pending connections and have
-    /// room for them.
+    /// The earliest time at which to accept again, among the ports that may have pending connections.
     fn retry_at(&self) -> Option<Time> {
         let open = self.ports.values().filter_map(|port| port.open.as_ref());
-        open.filter(|open| !open.port.is_full()).filter_map(|open| open.listener.retry_at()).min()
+        open.filter_map(|open| open.listener.retry_at()).min()
     }
 
     /// Whether any events are queued for the event loop.
@@ -260,20 +255,20 @@ impl Http {
 
     fn accept(&mut self, now: Time) {
         let open = self.ports.values_mut().filter_map(|port| port.open.as_mut());
-        for OpenPort { listener, port, closing } in open {
-            for _ in 0..ACCEPTS_PER_TURN {
-                if listener.retry_at().is_none_or(|at| at > now) {
-                    break;
-                }
-                let Some(permit) = port.permit() else { break };
-                let Some((stream, peer)) = listener.accept(now) else { break };
-                let (port, closing) = (Arc::clone(port), closing.subscribe());
-                self.thread.spawn(async move {
-                    client::serve(Arc::clone(&port), stream, peer, closing).await;
-                    port.release(permit);
-                });
-            }
+        open.for_each(|open| open.accept(now, &self.thread));
+    }
+
+    /// Adds the limits and refusals of the ports. Returns the number of their connections.
+    pub(super) fn add_vitals(&self, server: &Server, now: Time, vitals: &mut Vitals) -> usize {
+        let mut connections = 0;
+        for (id, open) in self.ports.iter().filter_map(|(id, port)| Some((*id, port.open.as_ref()?))) {
+            let (Some(owner), Ok(at)) = (server.owner_of(id), open.listener.address()) else { continue };
+            let (used, max) = open.port.usage();
+            vitals.of(&owner, now).limit(&format!("connections at {at}"), used, max);
+            vitals.refusals(&open.port.outcomes.refusals());
+            connections += used;
         }
+        connections
     }
 
     fn next_event(&mut self, listener: ListenerId) -> Option<Event> {

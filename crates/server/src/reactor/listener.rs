@@ -64,6 +64,17 @@ impl<D: Copy + Debug> Listener<D> {
         self.ready.then_some(self.pause_until)
     }
 
+    /// Leaves the pending connections in the backlog for a moment.
+    pub(super) fn pause(&mut self, now: Time) {
+        self.pause_until = now + ACCEPT_BACKOFF;
+    }
+
+    /// Ends a pause.
+    #[cfg(feature = "service")]
+    pub(super) fn resume(&mut self) {
+        self.pause_until = Time::ZERO;
+    }
+
     /// Accepts the next connection. Returns it with the peer's address.
     pub(super) fn accept(&mut self, now: Time) -> Option<(TcpStream, SocketAddr)> {
         while self.ready && now >= self.pause_until {
@@ -78,7 +89,7 @@ impl<D: Copy + Debug> Listener<D> {
                             let (kind, so_far) = (self.kind, self.failures);
                             warn!("reactor: cannot accept door={kind:?} why=\"{error}\" so_far={so_far}");
                         }
-                        self.pause_until = now + ACCEPT_BACKOFF;
+                        self.pause(now);
                     }
                 },
             }

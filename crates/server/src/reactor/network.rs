@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use mio::{Registry, Token};
 use ovid_agent::Carries;
 
+use super::descriptors::Tier;
 use super::opportunistic::Negotiation;
 use super::ports::DATAGRAMS_PER_TURN;
 use super::socket::Socket;
@@ -20,7 +21,9 @@ impl Reactor {
             for _ in 0..ACCEPTS_PER_TURN {
                 let now = self.now();
                 let Some((stream, peer)) = self.ports.accept(listener, now) else { break };
-                if let Some(conn) = server.accepted_for_agent(listener, peer, now) {
+                if server.is_box() && !Tier::Streams.admits(&stream) {
+                    server.lacks_descriptors(peer);
+                } else if let Some(conn) = server.accepted_for_agent(listener, peer, now) {
                     let tls = self.ports.is_encrypted(listener).then(|| self.session_for_port());
                     self.add_socket(conn, tls, server, |session, token, registry| {
                         Socket::accepted(stream, session, token, registry)

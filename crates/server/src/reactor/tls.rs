@@ -4,6 +4,7 @@
 mod anonymous;
 mod any;
 mod credentials;
+mod expiry;
 mod names;
 mod nats;
 mod trust;

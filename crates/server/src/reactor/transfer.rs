@@ -9,9 +9,10 @@ use ovid_agent::log_throttle;
 use ovid_agent::time::Time;
 
 use super::console::Console;
+use super::descriptors::Tier;
 use super::socket::{Progress, Read, Socket};
 use super::{ACCEPTS_PER_TURN, Reactor};
-use crate::server::{ConnId, Server};
+use crate::server::{ConnId, PortKind, Server};
 
 impl Reactor {
     /// Handles an event on a connection: a dial has completed, or the socket is readable or writable.
@@ -181,7 +182,12 @@ impl Reactor {
         let now = self.now();
         for index in 0..self.listeners.len() {
             for _ in 0..ACCEPTS_PER_TURN {
-                let Some((stream, _)) = self.listeners[index].accept(now) else { break };
+                let Some((stream, peer)) = self.listeners[index].accept(now) else { break };
+                let is_session = self.listeners[index].kind() == PortKind::Masters && server.is_box();
+                if is_session && !Tier::Status.admits(&stream) {
+                    server.lacks_descriptors(peer);
+                    continue;
+                }
                 let conn = server.accepted(self.listeners[index].kind(), now);
                 let socket = self
                     .session_for_link(self.listeners[index].kind())

@@ -27,6 +27,8 @@ mod openapi;
 mod space;
 mod status_port;
 mod stores;
+#[cfg_attr(not(feature = "service"), expect(dead_code, reason = "a lab server checks no vitals"))]
+mod vitals;
 
 use std::time::Duration;
 
@@ -46,6 +48,7 @@ use self::health::Digests;
 use self::lab::LabMasters;
 use self::logs::Logs;
 use self::status_port::StatusPort;
+use self::vitals::Checks;
 use super::agents::QueuedInput;
 use super::core::{Core, Role, SessionOutput};
 use super::link::Piece;
@@ -98,6 +101,7 @@ pub(super) struct BoxRole {
     registry: Registry,
     configuration: Configuration,
     digests: Digests,
+    checks: Checks,
     directory: Directory,
     /// The other boxes, each with the id by which this box refers to it.
     boxes: SortedMap<BoxAddress, ServerId>,
@@ -156,6 +160,7 @@ impl BoxSetup {
             registry,
             configuration: Configuration::default(),
             digests: Digests::default(),
+            checks: Checks::default(),
             directory: Directory::default(),
             boxes: SortedMap::new(),
             attached: SortedMap::new(),

@@ -226,6 +226,11 @@ impl Connections {
         self.refused
     }
 
+    /// The number of connections, and their limit.
+    pub(super) fn usage(&self) -> (usize, usize) {
+        (self.by_id.len(), self.count_max)
+    }
+
     /// Whether the connection limit is reached.
     pub(super) fn is_full(&self) -> bool {
         self.by_id.len() >= self.count_max

@@ -98,7 +98,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    fn count_refused(&mut self, peer: SocketAddr) {
+    pub(super) fn count_refused(&mut self, peer: SocketAddr) {
         if log_throttle::should_log(&mut self.connections.refused) {
             let so_far = self.connections.refused;
             warn!("server: too many connections refused={peer} so_far={so_far}");

@@ -126,7 +126,7 @@ pub(super) fn size(at: &ReplyKey, reply: &Reply) -> usize {
     at.key.len() + at.idempotency_key.len() + reply.response.body.len() + 200
 }
 
-const BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(super) const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The maximum number of expired replies removed per record. The commands in one record add fewer replies
 /// than this, so expiry keeps up. The limit prevents expiry from stalling the event loop.
 const EXPIRED_PER_RECORD: usize = 1024;

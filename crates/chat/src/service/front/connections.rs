@@ -13,7 +13,7 @@ use prost::DecodeError;
 
 use super::connection::{Client, Identity, Pacing, Session};
 use super::internal::InternalOutput;
-use super::{Front, Turn, touch, wire};
+use super::{CONNECTIONS, Front, REQUESTS, Turn, touch, wire};
 use crate::proto::{ErrorCode, NetworkDiscoveryPacket, Response, Route, read_envelope, read_route, route};
 use crate::service::State;
 
@@ -21,11 +21,13 @@ impl Front {
     /// Accepts a new client connection.
     pub(in crate::service) fn opened(&mut self, turn: &mut Turn<'_>, conn: Conn, peer: SocketAddr) {
         if let Err(why) = self.make_room(turn) {
+            self.refusals.refused(turn.now, CONNECTIONS, why);
             let mut bytes = Vec::new();
             wire::put_route(&wire::failed(0, ErrorCode::Busy, why), self.settings.quirks, &mut bytes);
             turn.out.outside(NetworkRequest::Frames { conn, bytes: bytes.into() });
             return turn.out.outside(NetworkRequest::HangUp { conn });
         }
+        self.refusals.served(turn.now, CONNECTIONS);
         self.clients.insert(conn, Client::new(peer));
     }
 
@@ -156,7 +158,24 @@ impl Front {
         std::mem::take(&mut self.cluster_handshakes)
     }
 
+    /// Sends a response, and notes for the health report whether the service could do its part.
     pub(super) fn answer(&mut self, now: Time, conn: Conn, route: &Route) {
+        match &route.payload {
+            Some(route::Payload::Response(Response {
+                error_code: Some(code), message: Some(why), ..
+            })) if [ErrorCode::Busy.into(), ErrorCode::Unknown.into()].contains(code) => {
+                self.refusals.refused(now, REQUESTS, why);
+            }
+            Some(route::Payload::Response(Response { success: Some(true), .. })) => {
+                self.refusals.served(now, REQUESTS);
+            }
+            _ => {}
+        }
+        self.answer_mistake(now, conn, route);
+    }
+
+    /// Sends a response that says nothing about the service's health, such as "busy" at one user's own limit.
+    pub(super) fn answer_mistake(&mut self, now: Time, conn: Conn, route: &Route) {
         let response = match &route.payload {
             Some(route::Payload::Response(response)) => Some(response),
             _ => None,
@@ -180,6 +199,7 @@ impl Front {
     /// if the server had crashed.
     pub(super) fn answer_unknown(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, why: &str) {
         if self.clients.get(&conn).is_some_and(Client::is_class_client) {
+            self.refusals.refused(turn.now, REQUESTS, why);
             self.hang_up(turn, conn);
         } else {
             self.answer(turn.now, conn, &wire::unknown(id, why));

@@ -71,7 +71,7 @@ impl Front {
             return self.check_at(turn, at, conn, credentials);
         }
         let why = "too many wrong passwords: try again in a while";
-        self.answer(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Busy, why));
+        self.answer_mistake(turn.now, conn, &wire::failed(credentials.id, ErrorCode::Busy, why));
     }
 
     /// Registers a user.
@@ -181,7 +181,7 @@ impl Front {
         }
         if self.sessions.get(&user).is_some_and(|all| all.len() >= self.settings.sessions_max) {
             let why = "the user has too many sessions on this server";
-            self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Busy, why));
+            self.answer_mistake(turn.now, conn, &wire::failed(id, ErrorCode::Busy, why));
             return self.release(turn, conn);
         }
         let welcome = login.map(|login| self.welcome(turn, user, login));

@@ -146,7 +146,7 @@ impl Front {
                     Some(why) => wire::failed(*id, ErrorCode::Forbidden, why),
                     None => refusal(*id, *why),
                 };
-                self.answer(turn.now, conn, &answer);
+                self.answer_mistake(turn.now, conn, &answer);
                 if matches!(on_commit, OnCommit::LogIn(_) | OnCommit::LogInClassClient) {
                     self.release(turn, conn);
                 }
@@ -154,6 +154,7 @@ impl Front {
             Outcome::Done(effects) => match (on_commit, effects.first()) {
                 (OnCommit::Posted(_), Some(Effect::Posted { conversation, message })) => {
                     self.counts.posted += 1;
+                    self.refusals.served(turn.now, super::REQUESTS);
                     let place = Place { conversation: *conversation, sequence: message.sequence };
                     let quirks = self.settings.quirks;
                     // Skip this response for a class client that displays only messages. Such a client fails

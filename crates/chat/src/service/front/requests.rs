@@ -48,7 +48,7 @@ impl Front {
                 None
             };
             if let Some(why) = busy {
-                return self.answer(turn.now, conn, &wire::failed(route.id, ErrorCode::Busy, why));
+                return self.answer_mistake(turn.now, conn, &wire::failed(route.id, ErrorCode::Busy, why));
             }
         }
         if !waits {
@@ -252,7 +252,7 @@ impl Front {
         why: Refused,
     ) {
         match client {
-            None => self.answer(turn.now, conn, &refusal(id, why)),
+            None => self.answer_mistake(turn.now, conn, &refusal(id, why)),
             Some((client, number)) => {
                 let waiter = Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::MessageRefused });
                 self.propose(turn, Command::Refuse { from, client, number, why }, waiter);
@@ -315,7 +315,7 @@ impl Front {
                         let payload = Some(route::Payload::Group(group));
                         self.find_recipient(turn.now, conn, Route { payload, ..route }, &name);
                     }
-                    None => self.answer(turn.now, conn, &refusal(id, why)),
+                    None => self.answer_mistake(turn.now, conn, &refusal(id, why)),
                 }
             }
             Err(_) => {

@@ -293,6 +293,12 @@ impl TestCluster {
         }
     }
 
+    pub(super) fn problems(&self, server: usize) -> Vec<String> {
+        let mut vitals = ovid_agent::health::Vitals::default();
+        self.servers[server].messenger.vitals(vitals.of("chat", self.now));
+        vitals.report(Vec::new()).problems.into_iter().map(|problem| problem.text).collect()
+    }
+
     /// Refuses all pending proposals.
     pub(super) fn refuse_proposals(&mut self, why: &Refusal) {
         for (server, record) in std::mem::take(&mut self.proposed) {

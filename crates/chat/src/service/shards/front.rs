@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use log::{info, warn};
+use ovid_agent::health::Vitals;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Configure, Epoch, Input, Mistake, Outbox, Output, Peer, Port, Refusal, Setup, WireError,
@@ -140,6 +141,10 @@ impl Agent for ShardFront {
 
     fn halted(&self) -> Option<&str> {
         self.chat.halted()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.chat.vitals(vitals);
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -1,5 +1,6 @@
 //! The `/v1/agent` endpoints, which read and change this member's services and checks.
 
+use ovid_agent::health::Vitals;
 use ovid_agent::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 
@@ -120,7 +121,7 @@ fn health(
         Status::Critical => 503,
     };
     if request.param("format").as_deref() == Some("text") {
-        return refused(status, format!("{worst:?}").to_ascii_lowercase());
+        return refused(status, format!("{worst:?}").to_ascii_lowercase()).not_a_refusal();
     }
     let entries = found.iter().map(|&found| {
         let checks: Vec<_> = found.checks().map(|check| Check::of(directory, found.member, check)).collect();
@@ -129,7 +130,7 @@ fn health(
     });
     let entries: Vec<Value> = entries.collect();
     let response = if as_list { HttpResponse::json(&entries) } else { HttpResponse::json(&entries[0]) };
-    response.with_status(status)
+    response.with_status(status).not_a_refusal()
 }
 
 fn metrics(directory: &Directory, request: &HttpRequest) -> HttpResponse {
@@ -190,6 +191,13 @@ fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpRespons
         ));
     }
     Ok(())
+}
+
+/// Reports the limits on this member's registrations.
+pub(in crate::daemon) fn add_vitals(directory: &Directory, vitals: &mut Vitals) {
+    let (own, overlay) = (directory.own(), directory.overlay());
+    vitals.limit(&format!("services in {overlay}"), directory.services_of(own).count(), SERVICES_MAX);
+    vitals.limit(&format!("checks in {overlay}"), directory.checks_of(own).count(), CHECKS_MAX);
 }
 
 fn check_capacity(directory: &Directory, checks: &[CheckSpec]) -> Result<(), HttpResponse> {

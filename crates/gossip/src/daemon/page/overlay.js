@@ -13,6 +13,7 @@ const DAEMON_PROBLEMS = {
   incomplete_table: "incomplete table",
   connect: "cannot connect",
   quorum: "voters",
+  service: "this daemon",
 };
 
 /** The colour and label for each member state and check status. */

@@ -227,6 +227,10 @@ impl Quorum {
         let parsed = || serde_json::from_slice::<Value>(&body).unwrap_or_default();
         let response = match body.first() {
             Some(b'n') => HttpResponse::empty(status),
+            // As in Consul, the store answers a client's unknown session with this status.
+            Some(b'"') if status == 500 => {
+                error(status, parsed().as_str().unwrap_or_default()).not_a_refusal()
+            }
             Some(b'"') => error(status, parsed().as_str().unwrap_or_default()),
             _ if is_raw => consul_kv::raw(
                 STANDARD.decode(parsed()[0]["Value"].as_str().unwrap_or_default()).unwrap_or_default(),

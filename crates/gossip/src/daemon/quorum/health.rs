@@ -2,6 +2,7 @@
 //! daemon's problems, its metrics and Consul's `autopilot/health` show.
 
 use ovid_agent::HttpResponse;
+use ovid_agent::health::{ProblemKind, Report, Vitals};
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::metrics::{Kind, Page};
 use serde_json::{Value, json};
@@ -13,8 +14,45 @@ use crate::daemon::directory::Directory;
 use crate::daemon::model::MemberState;
 
 impl Quorum {
-    /// Empty if writes commit and every voter counts.
+    /// The problems of the group and of this daemon.
     pub(super) fn problems(&self) -> Vec<String> {
+        let mut problems = self.group_problems();
+        let own = self.process.problems.iter().map(|problem| problem.text.clone());
+        problems.extend(own.filter(|text| !problems.contains(text)).collect::<Vec<_>>());
+        problems
+    }
+
+    pub(super) fn warnings(&self) -> SortedSet<&str> {
+        let reported = self.reports().flat_map(|status| &status.warnings);
+        reported.chain(&self.process.warnings).map(|warning| &*warning.text).collect()
+    }
+
+    /// An outage is reported to the host too, so that it forgets the refusals when the outage ends.
+    pub(in crate::daemon) fn add_vitals(&self, vitals: &mut Vitals) {
+        self.client.add_vitals(vitals);
+        if self.has_voters() && !self.has_leader() {
+            vitals.problem(ProblemKind::Writes, "cannot reach a leader for keys and sessions".to_owned());
+        }
+    }
+
+    pub(in crate::daemon) fn set_process_report(&mut self, vitals: Vitals) -> &Report {
+        self.process = vitals.report(Vec::new());
+        // `group_problems` says more about an outage.
+        self.process.problems.retain(|problem| problem.kind != ProblemKind::Writes);
+        &self.process
+    }
+
+    /// The local voter's status for the other daemons, which would otherwise not learn of its clients'
+    /// trouble.
+    pub(super) fn announced_status(&self) -> Option<Status> {
+        let mut status = self.group.own_status()?.clone();
+        status.problems.extend_from_slice(&self.process.problems);
+        status.warnings.clone_from(&self.process.warnings);
+        Some(status)
+    }
+
+    /// Empty if writes commit and every voter counts.
+    pub(super) fn group_problems(&self) -> Vec<String> {
         if !self.has_voters() {
             return Vec::new();
         }
@@ -64,10 +102,11 @@ impl Quorum {
             "Healthy": problems.is_empty(), "FailureTolerance": self.failure_tolerance(),
             "Servers": self.group.seats().iter().map(server).collect::<Value>(), "Problems": problems,
         });
-        HttpResponse::json(&health).with_status(if problems.is_empty() { 200 } else { 429 })
+        HttpResponse::json(&health).with_status(if problems.is_empty() { 200 } else { 429 }).not_a_refusal()
     }
 
     pub(in crate::daemon) fn add_metrics(&self, page: &mut Page) {
+        self.process.add_metrics(page);
         let tolerance = self.has_voters().then(|| (Vec::new(), self.failure_tolerance()));
         let help = "How many more voters may fail before writes stop.";
         page.family("ovid_log_failure_tolerance", Kind::Gauge, help, tolerance);

@@ -1,5 +1,6 @@
 //! The daemon of `ovid gossip serve --voters`, which exchanges messages with the voter in its process.
 
+use ovid_agent::health::Vitals;
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Configure, Input, Mistake, NoMessage, Outbox, Row, Setup};
 
@@ -44,6 +45,14 @@ impl Agent for VotingDaemon {
 
     fn halted(&self) -> Option<&str> {
         self.daemon.halted()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.daemon.vitals(vitals);
+    }
+
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.daemon.set_process_vitals(vitals);
     }
 
     fn keeps_rows(&self) -> bool {

@@ -107,6 +107,8 @@ pub(crate) struct Status {
     pub(crate) trouble: Option<String>,
     /// The health report of the log, as far as this candidate knows it.
     pub(crate) problems: Vec<Problem>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<Problem>,
     pub(crate) failure_tolerance: u32,
     pub(crate) is_disk_full: bool,
     pub(crate) disk_free_bytes: Option<u64>,

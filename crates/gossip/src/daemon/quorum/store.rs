@@ -24,7 +24,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use ovid_service::consul_kv::Entry;
+use ovid_agent::health::Vitals;
+use ovid_service::consul_kv::{self, Entry};
 use ovid_service::schemars::{JsonSchema, Schema, SchemaGenerator};
 use ovid_service::{Context, StateMachine, Table};
 use serde::{Deserialize, Serialize};
@@ -205,6 +206,14 @@ impl StateMachine for Store {
     }
 
     /// A full disk must neither end sessions, nor keep locks from being released or keys from being deleted.
+    fn vitals(&self, vitals: &mut Vitals) {
+        let value_bytes = consul_kv::VALUE_BYTES_MAX as u64;
+        vitals.limit_for("bytes of keys", self.key_bytes as u64, keys::QUOTA_BYTES as u64, value_bytes);
+        let (used, node_bytes) = (self.node_bytes as u64, nodes::NODE_BYTES_MAX as u64);
+        vitals.limit_for("bytes of external nodes", used, nodes::NODES_BYTES_MAX as u64, node_bytes);
+        vitals.limit("sessions", self.sessions.len(), sessions::SESSIONS_MAX);
+    }
+
     fn needs_space(command: &Command) -> bool {
         match command {
             Command::Write(op) => op.needs_space(),
@@ -276,7 +285,7 @@ impl Store {
             ),
             Read::Names { prefix, separator } => {
                 let keys = under(&self.keys, prefix).map(|(key, _)| key.as_str());
-                let names = ovid_service::consul_kv::names(keys, prefix, separator);
+                let names = consul_kv::names(keys, prefix, separator);
                 if names.is_empty() && !prefix.is_empty() {
                     return Err(Refusal(404, Body::Nothing));
                 }

@@ -97,7 +97,7 @@ impl Quorum {
     /// Shows problems only once they have lasted for a while. Their causes change several times while a group
     /// forms or a voter restarts, and each change would log a warning.
     fn show_problems(&mut self, overlay: &mut Overlay) {
-        let problems = self.problems();
+        let problems = self.group_problems();
         let is_shown = overlay.quorum_problems.iter().map(|problem| &problem.text).eq(&problems);
         self.upkeep.problem_ticks = if is_shown { 0 } else { self.upkeep.problem_ticks + 1 };
         if problems.is_empty() || self.upkeep.problem_ticks > PROBLEM_TICKS {

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use log::warn;
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -148,6 +149,10 @@ impl Agent for Voter {
 
     fn log_status(&self) -> Option<LogStatus> {
         self.member.as_ref()?.log_status()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.member.iter().for_each(|member| member.vitals(vitals));
     }
 
     fn set_disk_space(&mut self, space: DiskSpace) {
@@ -346,6 +351,7 @@ impl Voter {
             seats: seats.collect(),
             trouble: log.trouble,
             problems,
+            warnings: Vec::new(),
             failure_tolerance,
             is_disk_full,
             disk_free_bytes,

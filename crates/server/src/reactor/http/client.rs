@@ -29,6 +29,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take to send a request's headers, counted from the last response. This is therefore
 /// also the idle timeout.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a spare connection may stay silent at first, and how long it may stay at all.
+const SPARE_IDLE_TIMEOUT: Duration = Duration::from_millis(250);
+const SPARE_LIFETIME: Duration = Duration::from_secs(3);
 /// An idle HTTP/2 connection is closed after one to two of these intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The connection is closed if the client accepts no data for this long, because the client has then either
@@ -45,6 +48,8 @@ pub(super) struct Client {
     /// The local address of the connection.
     pub(super) at: SocketAddr,
     pub(super) peer: SocketAddr,
+    /// Whether this is a [spare connection](super::admission).
+    pub(super) is_spare: bool,
     /// The number of requests started and finished.
     pub(super) begun: AtomicU64,
     pub(super) ended: AtomicU64,
@@ -57,13 +62,18 @@ pub(super) async fn serve(
     port: Arc<Port>,
     stream: mio::net::TcpStream,
     peer: SocketAddr,
+    is_spare: bool,
     closing: watch::Receiver<()>,
 ) {
     let served = match set_up(stream) {
+        Ok((stream, _)) if is_spare && timeout(SPARE_IDLE_TIMEOUT, stream.readable()).await.is_err() => {
+            Ok(())
+        }
         Ok((stream, at)) => {
-            let client = Client::new(port, at, peer);
+            let client = Client::new(port, at, peer, is_spare);
             let wire = LingeringStream::new(stream, Arc::clone(&client.has_unread));
-            client.handshake(wire, peer, closing).await
+            let serving = pin!(client.handshake(wire, peer, closing));
+            if is_spare { timeout(SPARE_LIFETIME, serving).await.unwrap_or(Ok(())) } else { serving.await }
         }
         Err(error) => Err(error),
     };
@@ -83,9 +93,9 @@ fn set_up(stream: mio::net::TcpStream) -> io::Result<(TcpStream, SocketAddr)> {
 }
 
 impl Client {
-    pub(super) fn new(port: Arc<Port>, at: SocketAddr, peer: SocketAddr) -> Arc<Self> {
+    pub(super) fn new(port: Arc<Port>, at: SocketAddr, peer: SocketAddr, is_spare: bool) -> Arc<Self> {
         let (begun, ended, has_unread) = (AtomicU64::new(0), AtomicU64::new(0), Arc::default());
-        Arc::new(Self { port, at, peer, begun, ended, has_unread })
+        Arc::new(Self { port, at, peer, is_spare, begun, ended, has_unread })
     }
 
     /// Performs the TLS handshake if the port uses TLS, then serves the client.

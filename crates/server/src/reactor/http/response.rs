@@ -32,7 +32,8 @@ static INVALID: AtomicU64 = AtomicU64::new(0);
 pub(super) fn build(answer: AgentResponse, call: Call) -> Response<ResponseBody> {
     let AgentResponse { response, rest } = answer;
     let mut headers = HeaderMap::with_capacity(response.headers.len());
-    for (name, value) in &response.headers {
+    // Pseudo-headers are for the host.
+    for (name, value) in response.headers.iter().filter(|(name, _)| !name.starts_with(':')) {
         match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), _) if HOST_HEADERS.contains(&name) => {}
             (Ok(name), Ok(value)) => drop(headers.append(name, value)),

@@ -33,11 +33,11 @@ impl Connection {
         let (sender, events) = bounded(Port::events_max(&settings));
         let poll = Poll::new().expect("a poll");
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).expect("a waker"));
-        let port = Arc::new(Port::new(settings, None, sender, waker));
+        let port = Arc::new(Port::new(settings, None, sender, waker, Instant::now().into_std()));
         let (client, stream) = duplex(1 << 16);
         let closing = watch::Sender::new(());
         tokio::spawn(
-            Client::new(port, ([127, 0, 0, 1], 80).into(), ([127, 0, 0, 1], 1).into())
+            Client::new(port, ([127, 0, 0, 1], 80).into(), ([127, 0, 0, 1], 1).into(), false)
                 .serve(stream, closing.subscribe()),
         );
         Self { client, events, _closing: closing }

@@ -17,8 +17,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
-use super::Session;
 use super::names::NameVerifier;
+use super::{Session, expiry};
 use crate::config::TlsSettings;
 
 /// A server's certificate and key, and the authority that must have signed other servers' certificates.
@@ -32,6 +32,8 @@ pub struct Credentials {
     out: Arc<ClientConfig>,
     links: bool,
     own: OwnCertificate,
+    /// The files of the certificate and of its authority, each with the Unix time at which it expires.
+    pub(in crate::reactor) expiries: Vec<(String, i64)>,
 }
 
 /// This server's certificate, and the verifiers that other servers would apply to it.
@@ -50,7 +52,12 @@ impl Credentials {
         let chain = certificates(&path).context("tls.certificate")?;
         let key = private_key(&folder.join(&settings.key)).context("tls.key")?;
         let mut authority = RootCertStore::empty();
-        for certificate in certificates(&folder.join(&settings.authority)).context("tls.authority")? {
+        let authorities = certificates(&folder.join(&settings.authority)).context("tls.authority")?;
+        let files = [settings.certificate.clone(), settings.authority.clone()];
+        let expiries = files.into_iter().zip(expiry::of(&chain, &authorities));
+        let mut expiries: Vec<_> = expiries.filter_map(|(file, at)| Some((file, at?))).collect();
+        expiries.dedup_by(|authority, own| authority.0 == own.0);
+        for certificate in authorities {
             authority.add(certificate).context("tls.authority")?;
         }
         let (authority, provider) = (Arc::new(authority), Arc::new(ring::default_provider()));
@@ -82,6 +89,7 @@ impl Credentials {
             links_in: Arc::new(links_in.context(own)?),
             out: Arc::new(out.context(own)?),
             links: settings.links,
+            expiries,
             own: OwnCertificate { path, chain: own_chain, server_verifier: servers, client_verifier },
         })
     }

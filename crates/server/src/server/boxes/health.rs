@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use ovid_agent::Port;
 use ovid_agent::grid::ServerId;
-use ovid_agent::health::{Problem, ProblemKind};
+use ovid_agent::health::{Problem, ProblemKind, Report};
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::wire::frame;
@@ -24,8 +24,8 @@ use crate::server::status::{AgentStatus, BoxStatus};
 pub(super) struct BoxReport {
     #[serde(flatten)]
     pub(super) status: BoxStatus,
-    /// Empty if the box and its logs are healthy.
-    pub(super) problems: Vec<Problem>,
+    #[serde(flatten)]
+    pub(super) health: Report,
 }
 
 /// The digests of the configurations. Each starts with the program's version, because another version may
@@ -68,9 +68,9 @@ impl Core<BoxRole> {
 
     pub(super) fn report(&self, now: Time) -> BoxReport {
         let (status, role) = (self.box_status(now), &self.role);
-        let own = format!("box {}", status.address);
+        let own = role.own_name();
         let mut problems: Vec<Problem> = status.agents.iter().flat_map(AgentStatus::problems).collect();
-        for (agent, at, why) in self.connections.ports.failures() {
+        for (agent, at, _, why) in self.connections.ports.failures() {
             let what = format!("cannot open its port at {at}: {why}");
             problems.push(Problem::new(ProblemKind::Port, role.agent_name(agent), &what));
         }
@@ -91,9 +91,7 @@ impl Core<BoxRole> {
                 what,
             ));
         }
-        problems.sort();
-        problems.dedup();
-        BoxReport { status, problems }
+        BoxReport { status, health: self.vitals(now).report(problems) }
     }
 }
 

@@ -14,10 +14,10 @@ use crate::server::link_manager::PeerState;
 use crate::server::status::{AgentStatus, BoxStatus};
 
 /// Renders the metrics of a box.
-pub(super) fn of(BoxReport { status, problems }: &BoxReport) -> String {
+pub(super) fn of(BoxReport { status, health }: &BoxReport) -> String {
     let mut page = Page::default();
     let counts = ProblemKind::ALL.iter().map(|(kind, name)| {
-        (vec![("kind", *name)], problems.iter().filter(|problem| problem.kind == *kind).count())
+        (vec![("kind", *name)], health.problems.iter().filter(|problem| problem.kind == *kind).count())
     });
     page.family(
         "ovid_problems",
@@ -25,6 +25,7 @@ pub(super) fn of(BoxReport { status, problems }: &BoxReport) -> String {
         "The problems in the health report of this box, by kind.",
         counts,
     );
+    health.add_metrics(&mut page);
     boxes(&mut page, status);
     agents(&mut page, &status.agents);
     logs(&mut page, &status.agents);
@@ -193,6 +194,8 @@ fn seconds(ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ovid_agent::health::{Report, Vitals};
+
     use super::*;
 
     fn agent(id: &str, counters: &[(&str, u64)]) -> AgentStatus {
@@ -204,14 +207,15 @@ mod tests {
     #[test]
     fn label_values_are_escaped() {
         let status = BoxStatus { agents: vec![agent("a\"} 7\nb\\", &[("n", 1)])], ..BoxStatus::default() };
-        let text = of(&BoxReport { status, problems: Vec::new() });
+        let text = of(&BoxReport { status, health: Report::default() });
         assert!(text.contains("\novid_agent_n{agent=\"a\\\"} 7\\nb\\\\\",type=\"t\"} 1\n"), "{text}");
     }
 
     #[test]
     fn problems_are_counted_by_kind() {
         let problems = ["a", "b"].map(ovid_agent::health::Problem::full_disk).into();
-        let text = of(&BoxReport { status: BoxStatus::default(), problems });
+        let text =
+            of(&BoxReport { status: BoxStatus::default(), health: Vitals::default().report(problems) });
         assert!(
             text.contains("ovid_problems{kind=\"disk\"} 2\n") && text.contains("{kind=\"port\"} 0\n"),
             "{text}"
@@ -223,7 +227,7 @@ mod tests {
         let one = agent("one", &[("a b", 1), ("a-b", 2), ("c", 3)]);
         let other = agent("other", &[("a-b", 4), ("c", 5)]);
         let status = BoxStatus { agents: vec![one, other], ..BoxStatus::default() };
-        let text = of(&BoxReport { status, problems: Vec::new() });
+        let text = of(&BoxReport { status, health: Report::default() });
         let counters: Vec<&str> = text.lines().filter(|line| line.starts_with("ovid_agent_")).collect();
         let expected = [
             "ovid_agent_a_b{agent=\"one\",type=\"t\"} 1",

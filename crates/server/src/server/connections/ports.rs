@@ -38,8 +38,8 @@ pub(in crate::server) enum Traffic {
 pub(in crate::server) struct Ports {
     ports: SortedMap<(Peer, PortId), Port>,
     listeners: SortedMap<ListenerId, Listener>,
-    /// The address and the error of each port whose last attempt to open has failed.
-    failures: SortedMap<(Peer, PortId), (SocketAddr, String)>,
+    /// The address, the traffic and the error of each port whose last attempt to open has failed.
+    failures: SortedMap<(Peer, PortId), (SocketAddr, Traffic, String)>,
 }
 
 #[derive(Debug)]
@@ -195,14 +195,14 @@ impl Ports {
             self.ports.values().filter(|port| port.listener == listener).copied().collect();
         for port in &theirs {
             self.ports.remove(&(port.agent, port.id));
-            self.failures.insert((port.agent, port.id), (requested, why.to_owned()));
+            self.failures.insert((port.agent, port.id), (requested, port.carries, why.to_owned()));
         }
         theirs
     }
 
-    /// The agent, the address and the error of each port that could not be opened.
-    pub(in crate::server) fn failures(&self) -> impl Iterator<Item = (Peer, SocketAddr, &str)> {
-        self.failures.iter().map(|((agent, _), (at, why))| (*agent, *at, why.as_str()))
+    /// The agent, the address, the traffic and the error of each port that could not be opened.
+    pub(in crate::server) fn failures(&self) -> impl Iterator<Item = (Peer, SocketAddr, Traffic, &str)> {
+        self.failures.iter().map(|((agent, _), (at, carries, why))| (*agent, *at, *carries, why.as_str()))
     }
 
     pub(in crate::server) fn forget_failures(&mut self, agent: Peer) {

@@ -34,10 +34,11 @@ pub(super) fn create(
     let session = session_of(&if given.is_null() { json!({}) } else { given }, directory).map_err(invalid)?;
     // Clients depend on status 500 for both errors below, and on the prefix "Invalid Session TTL".
     if session.lease.ttl_ms > 0 && !TTLS.contains(&Duration::from_millis(session.lease.ttl_ms)) {
-        return Err(error(500, format!("Invalid Session TTL {:?}: expected 10s to 24h", session.ttl)));
+        let why = format!("Invalid Session TTL {:?}: expected 10s to 24h", session.ttl);
+        return Err(error(500, why).not_a_refusal());
     }
     check_health(&session.lease, directory)
-        .map_err(|why| error(500, format!("cannot create a session: {why}")))?;
+        .map_err(|why| error(500, format!("cannot create a session: {why}")).not_a_refusal())?;
     let id = uuid(u128::from_be_bytes(*random.bytes().first_chunk().expect("32 bytes")));
     Ok(Call::Command(Command::CreateSession(id, session)))
 }

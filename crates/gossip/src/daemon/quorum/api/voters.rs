@@ -80,6 +80,7 @@ impl Quorum {
         HttpResponse::json(&json!({
             "voters": names.into_iter().map(describe).collect::<Value>(), "problem": problem,
             "problems": self.problems(), "failure_tolerance": self.failure_tolerance(),
+            "warnings": self.warnings().into_iter().collect::<Value>(),
         }))
     }
 

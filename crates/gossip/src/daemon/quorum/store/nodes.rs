@@ -29,9 +29,9 @@ pub(crate) struct Registration {
 }
 
 /// The maximum total size of all external nodes. Every daemon fetches all of them after each change.
-const NODES_BYTES_MAX: usize = 4 << 20;
+pub(super) const NODES_BYTES_MAX: usize = 4 << 20;
 /// The maximum size of one node. A restore is sent in parts, and a node must fit into one part.
-const NODE_BYTES_MAX: usize = 256 << 10;
+pub(super) const NODE_BYTES_MAX: usize = 256 << 10;
 
 impl Node {
     pub(crate) fn bytes(&self, name: &str) -> usize {

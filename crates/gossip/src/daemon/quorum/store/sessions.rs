@@ -77,7 +77,7 @@ pub(super) struct SessionInfo {
     modify_index: u64,
 }
 
-const SESSIONS_MAX: usize = 10_000;
+pub(super) const SESSIONS_MAX: usize = 10_000;
 /// Consul's limit.
 const LOCK_DELAY_MS_MAX: u64 = 60_000;
 

@@ -59,6 +59,10 @@ function findProblems(status) {
     const [what, ...why] = text.split(": ");
     add(level, what, why.join(": "), text);
   }
+  for (const { text } of status.warnings) {
+    const [what, ...why] = text.split(": ");
+    add("warn", what, why.join(": "), text);
+  }
   status.boxes.forEach((box) => checkBox(box, status, add));
   checkTraffic(status, add);
   return found.sort((one, other) => (other.level === "bad") - (one.level === "bad"));

@@ -1,0 +1,27 @@
+//! The vitals that only the event loop knows: descriptors, certificates and HTTP ports.
+
+use ovid_agent::health::Vitals;
+
+use super::Reactor;
+use super::descriptors::{Tier, lowest_free};
+use crate::server::Server;
+
+impl Reactor {
+    /// Passes the vitals to the server, if it wants new ones. Heartbeats keep the loop turning, so this needs
+    /// no deadline.
+    pub(super) fn check_vitals(&mut self, server: &mut Server, unix_ms: Option<u64>) {
+        let now = self.now();
+        let Some(own) = server.vitals_due(now) else { return };
+        let (mut vitals, mut connections) = (Vitals::default(), self.sockets.len());
+        if let Some(http) = &self.threads.http {
+            connections += http.add_vitals(server, now, &mut vitals);
+        }
+        let bound = Tier::Http.bound();
+        vitals.of(&own, now).limit("open files", lowest_free().max(connections).min(bound), bound);
+        let seconds = unix_ms.unwrap_or(0).cast_signed() / 1000;
+        for (file, expires_at) in self.credentials.iter().flat_map(|credentials| &credentials.expiries) {
+            vitals.certificate(file, expires_at - seconds);
+        }
+        server.check_vitals(vitals, now);
+    }
+}

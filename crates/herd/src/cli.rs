@@ -32,7 +32,7 @@ pub struct HerdArgs {
 enum HerdCommand {
     /// Run the node of this machine; the same as `ovid herd` without a command
     Serve(Box<serve::ServeArgs>),
-    /// Show whether the running node is connected, and its counters
+    /// Show whether the running node is connected, and its counters; the exit status is 1 if it has a problem
     Status(client::NodeArgs),
     /// Follow a group, by name or by invitation
     Follow(client::FollowArgs),
@@ -68,7 +68,7 @@ pub fn run(args: &HerdArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     match command {
         HerdCommand::Serve(args) => return serve::run(args, registry),
         HerdCommand::Manager(args) => return manager::run(args, registry),
-        HerdCommand::Status(node) => client::status(node),
+        HerdCommand::Status(node) => return client::status(node),
         HerdCommand::Follow(args) => client::follow(args),
         HerdCommand::Leave(args) => client::leave(args),
         HerdCommand::Say(args) => client::say(args, "say"),

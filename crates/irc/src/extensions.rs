@@ -58,6 +58,8 @@ pub enum Registration {
 pub enum Delivery {
     /// Only the user's own node has it.
     Waiting,
+    /// Only the user's own node has it, and its outbox is full.
+    Full,
     /// A relay holds it, but a recipient is not known to use that relay.
     Unreachable,
     /// A relay holds it for a recipient.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _, stderr, stdin};
 use std::net::SocketAddr;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -10,12 +11,13 @@ use bytes::Bytes;
 use clap::Args;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use ovid_agent::health::{Problem, Report};
 use ovid_agent::text::{printable, stdout};
 use ovid_grid::grid::table;
 use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request};
 
 use super::{HTTP, HTTP_FALLBACK};
-use crate::groups::console::{Answer, GroupLine, MessageLine, OFFLINE, PersonLine};
+use crate::groups::console::{Answer, GroupLine, LEFT, MessageLine, OFFLINE, PersonLine};
 use crate::groups::follower::WriteError;
 use crate::groups::node::{Connection, Delivery, NOT_ADMITTED};
 
@@ -133,10 +135,22 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const POLLS: u32 = 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) fn status(node: &NodeArgs) -> anyhow::Result<()> {
-    show_done(node.send("status")?)?;
+pub(super) fn status(node: &NodeArgs) -> anyhow::Result<ExitCode> {
+    // Ask for the report first, because a full port serves nothing else. Earlier versions have none.
+    let report = request(node.address(), "GET", "/v1/health", Bytes::new(), REQUEST_TIMEOUT).ok();
+    let report: Report = report.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+    for (label, list) in [("warning", &report.warnings), ("problem", &report.problems)] {
+        for Problem { text, .. } in list {
+            print_note(&format!("{label}: {text}"));
+        }
+    }
+    let is_healthy = report.problems.is_empty();
+    match node.send("status") {
+        Err(_) if !is_healthy => {}
+        answer => show_done(answer?)?,
+    }
     node.note("connection");
-    Ok(())
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 pub(super) fn follow(args: &FollowArgs) -> anyhow::Result<()> {
@@ -276,7 +290,7 @@ pub(super) fn who(args: &WhoArgs, verb: &str) -> anyhow::Result<()> {
     let row = |person: &PersonLine| {
         let role = if person.role == "member" { "" } else { &person.role };
         let away = match person.away.as_deref() {
-            Some(OFFLINE) if verb == "members" => OFFLINE.to_owned(),
+            Some(state @ (OFFLINE | LEFT)) if verb == "members" => state.to_owned(),
             away => away.map(|away| format!("away: {away}")).unwrap_or_default(),
         };
         vec![person.name.clone(), role.to_owned(), away]

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use log::info;
 use ovid_agent::grid::BoxAddress;
+use ovid_agent::health::{Report, Vitals};
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
@@ -39,6 +40,7 @@ pub struct Herd {
     lists: SortedMap<Search, Requester>,
     watcher: Option<Watcher>,
     replay: ReplayCheck,
+    health: Report,
 }
 
 /// A callback that receives each event of the node.
@@ -138,6 +140,7 @@ impl Configure for Herd {
             lists: SortedMap::new(),
             watcher: None,
             replay: ReplayCheck::new(super::stored::is_readable),
+            health: Report::default(),
         })
     }
 }
@@ -205,6 +208,15 @@ impl Agent for Herd {
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.node.stored.take_rows()
+    }
+
+    fn vitals(&self, vitals: &mut Vitals) {
+        self.node.add_vitals(vitals);
+        self.clients.add_vitals(vitals);
+    }
+
+    fn set_process_vitals(&mut self, vitals: &Vitals) {
+        self.health = vitals.clone().renamed("this node").report(Vec::new());
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
@@ -330,7 +342,7 @@ impl Herd {
     fn http(&mut self, now: Time, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<NoMessage>) {
         let is_own = request.peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
         match (&*request.method, &*request.segments()) {
-            ("POST", ["v1", "command"]) if !is_own => {
+            ("POST", ["v1", "command"]) | ("GET", ["v1", "health"]) if !is_own => {
                 out.respond(
                     exchange,
                     HttpResponse::error(403, "commands are accepted only from this machine"),
@@ -340,6 +352,7 @@ impl Herd {
                 Ok(line) => self.command(now, line.trim_end(), Requester::Http(exchange), out),
                 Err(_) => out.respond(exchange, HttpResponse::error(400, "the command is not UTF-8")),
             },
+            ("GET", ["v1", "health"]) => out.respond(exchange, HttpResponse::json(&self.health)),
             _ => self.clients.http(now, &mut self.node, exchange, request),
         }
     }

@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use log::{info, warn};
 use ovid_agent::codec::{Encoded as _, Reader};
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -166,6 +167,11 @@ impl Clients {
             let carries = Carries::Stream(Stream { framing: Framing::Raw, tls: false });
             out.outside(NetworkRequest::Listen { port: PORT, at, carries });
         }
+    }
+
+    pub(super) fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("IRC clients", self.irc.len(), CLIENTS_MAX);
+        self.web.add_vitals(vitals);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {

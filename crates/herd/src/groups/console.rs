@@ -73,6 +73,8 @@ pub enum Outcome {
 const LOG_DEFAULT: usize = 50;
 /// The away message of a member who is not online.
 pub(crate) const OFFLINE: &str = "offline";
+/// The away message of a member who has left the group.
+pub(crate) const LEFT: &str = "left";
 
 impl Node {
     /// Runs one command. If the command writes a message, the resulting event carries the token `writer`, so
@@ -247,6 +249,7 @@ impl Node {
                 .to_owned(),
                 away: match group.follower().people().get(person).filter(|known| known.is_online) {
                     Some(known) => known.away.clone(),
+                    None if group.follower().policy().left_at_ms(person).is_some() => Some(LEFT.to_owned()),
                     None => Some(OFFLINE.to_owned()),
                 },
             })

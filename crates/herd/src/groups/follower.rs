@@ -72,6 +72,7 @@ pub struct Follower {
     /// How many of the `written` messages date from before the user last left the group.
     written_before: u64,
     last_own: Option<Place>,
+    has_left: bool,
     /// The time of the next announcement of the user's presence.
     announce_at: Time,
     expire_at: Time,
@@ -139,6 +140,7 @@ impl Follower {
             written: 0,
             written_before: 0,
             last_own: None,
+            has_left: false,
             announce_at: now,
             expire_at: now + EXPIRE_PERIOD,
             sends: VecDeque::new(),
@@ -316,6 +318,22 @@ impl Follower {
     /// Announces that the user is leaving.
     pub fn leave(&mut self, at: Moment, me: &Me) {
         self.broadcast_presence(at, me, 0);
+    }
+
+    /// Tells a private group to wait no longer for the user's receipts.
+    pub(super) fn say_farewell(&mut self, at: Moment, me: &Me) {
+        if let Some(setting) = self.policy.farewell(&me.identity, at.unix_ms) {
+            self.has_left = true;
+            self.publish_settings(at, vec![setting]);
+        }
+    }
+
+    /// Takes back a farewell of the user, who has returned or still follows the group on this machine.
+    fn revoke_farewell(&mut self, at: Moment, me: &Me) {
+        if !self.has_left && self.policy.left_at_ms(me.identity.id()).is_some() {
+            // This fails only for a user who is not a member.
+            let _ = self.introduce(at, me, None);
+        }
     }
 
     fn broadcast_presence(&mut self, at: Moment, me: &Me, lasts_ms: u64) {

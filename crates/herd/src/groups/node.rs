@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ovid_agent::grid::BoxAddress;
+use ovid_agent::health::{ProblemKind, Vitals};
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::{Calendar, Time};
@@ -340,6 +341,16 @@ impl Node {
     /// The number of DHT contacts.
     pub fn contacts(&self) -> usize {
         self.dht.as_ref().map_or(0, Dht::contacts)
+    }
+
+    pub(super) fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("groups", self.groups.len(), GROUPS_MAX);
+        self.relay.add_vitals(vitals);
+        self.relays.outbox.add_vitals(vitals);
+        for (id, _) in self.groups.iter().filter(|(_, group)| group.follower.is_blocked()) {
+            let what = format!("has no room in its outbox for new messages to {}", self.label(*id));
+            vitals.problem(ProblemKind::Limit, format!("{what}: they wait until earlier ones are confirmed"));
+        }
     }
 
     /// The counters for the server's status.

@@ -26,6 +26,7 @@
 
 mod admission;
 mod changes;
+mod farewell;
 mod setting;
 #[cfg(test)]
 mod tests;
@@ -309,6 +310,11 @@ impl GroupPolicy {
         self.view.is_removed(person)
     }
 
+    /// The time at which a user was readmitted after a removal, or 0.
+    pub(super) fn readmitted_at_ms(&self, person: PersonId) -> u64 {
+        self.view.readmitted_at_ms(person)
+    }
+
     /// The members of a private group whose encryption keys are known.
     pub fn members(&self) -> &BTreeMap<PersonId, Member> {
         &self.view.members
@@ -399,6 +405,10 @@ impl GroupPolicy {
     fn quota(&self, register: Register, author: PersonId) -> Option<Quota> {
         if self.view.may_set(author, register) {
             return Some(Quota::Leader(author, register.kind()));
+        }
+        if register == Register::Muted(author) && self.view.members.contains_key(&author) {
+            // Each member has at most one farewell.
+            return None;
         }
         if !self.counts(register, author) {
             return Some(Quota::Pool);

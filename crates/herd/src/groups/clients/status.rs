@@ -203,6 +203,7 @@ fn shown(delivery: Delivery) -> irc::Delivery {
     match delivery {
         Delivery::Waiting => irc::Delivery::Waiting,
         Delivery::Unreachable => irc::Delivery::Unreachable,
+        Delivery::OutboxFull => irc::Delivery::Full,
         Delivery::Held => irc::Delivery::Held,
         Delivery::Delivered { to, of } if to < of => irc::Delivery::Partial,
         Delivery::Delivered { .. } => irc::Delivery::Delivered,

@@ -213,6 +213,11 @@ impl Follower {
 
     /// Decrypts the messages that the history has released for display, and emits their events.
     pub(super) fn settle(&mut self, at: Moment, me: &Me) {
+        self.revoke_farewell(at, me);
+        let readmitted_ms = self.policy.readmitted_at_ms(me.identity.id());
+        if std::mem::replace(&mut self.encryption.unread.readmitted_ms, readmitted_ms) != readmitted_ms {
+            self.show_ready(at.now);
+        }
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {
             self.mail.has_changed = true;

@@ -25,6 +25,7 @@ use crate::groups::policy::Role;
 use crate::groups::relay::Slot;
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Mail {
     /// For each reader, the local user's messages that the reader has confirmed.
     receipts: Receipts,
@@ -42,6 +43,7 @@ pub(super) struct Mail {
     /// The messages that were replaced after a clock correction, and may still be in the outbox.
     pub(super) redated: Vec<MessageId>,
     pub(super) lacks_room: bool,
+    pub(super) is_blocked: bool,
     pub(super) sender: Option<PersonId>,
 }
 
@@ -82,9 +84,13 @@ impl Follower {
             Access::Direct { people, .. } => Some([people.0, people.1]),
             _ => None,
         };
-        pair.into_iter().flatten().chain(self.policy.members().keys().copied()).filter(move |person| {
+        pair.into_iter().flatten().chain(self.policy.recipients()).filter(move |person| {
             *person != id.stream.author && self.mail.receipts.get(person).is_none_or(|runs| !covers(runs, id))
         })
+    }
+
+    pub(super) fn has_receipt(&self, id: MessageId) -> bool {
+        self.mail.receipts.values().any(|runs| covers(runs, id))
     }
 
     /// Whether a message has at least one receipt, and all other members have confirmed it.

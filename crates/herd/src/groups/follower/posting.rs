@@ -83,16 +83,17 @@ impl Follower {
             Purpose::Message { id, .. } => self.is_delivered(id) || redated.contains(&id),
             _ => false,
         });
+        self.enforce_budgets(post);
         let posted: SortedSet<MessageId> = post.messages().map(|(id, _)| id).collect();
         let waiting = self.history.written_by(post.me);
         let waiting = waiting.filter(|it| !posted.contains(&it.id) && !self.is_delivered(it.id));
-        let (new, mut old): (Vec<&Message>, _) = waiting.partition(|it| self.readers(it.id).0 == 0);
+        let (new, mut old): (Vec<&Message>, _) = waiting.partition(|it| !self.has_receipt(it.id));
         // The history for a newcomer, who may never return, must leave room for new messages.
         old.sort_by_key(|message| Reverse(message.place()));
         for (messages, is_new) in [(new, true), (old, false)] {
             for message in messages {
-                if !post.outbox.has_room(post.topic, message.size(), if is_new { 1 } else { 4 }) {
-                    self.mail.lacks_room = true;
+                if !post.outbox.has_room(post.topic, message.size(), is_new) {
+                    (self.mail.lacks_room, self.mail.is_blocked) = (true, is_new);
                     return;
                 }
                 let packet = Packet::Message(message.clone()).encoded();
@@ -103,7 +104,41 @@ impl Follower {
                 post.outbox.post((post.topic, slot), purpose, message.time_ms, seal);
             }
         }
-        self.mail.lacks_room = false;
+        (self.mail.lacks_room, self.mail.is_blocked) = (false, false);
+    }
+
+    /// Of the messages that some member has confirmed, keeps only the latest for each recipient who lacks
+    /// them. A silent member would otherwise take the room that the others need.
+    fn enforce_budgets(&self, post: &mut Post<'_>) {
+        let confirmed = post.outbox.pending(post.topic).filter_map(|(slot, entry)| match entry.purpose {
+            Purpose::Message { id, .. } if self.has_receipt(id) => {
+                Some((entry.time_ms, id, slot, entry.size()))
+            }
+            _ => None,
+        });
+        let mut confirmed: Vec<_> = confirmed.collect();
+        let bytes = confirmed.iter().map(|(.., size)| size).sum();
+        let budget = post.outbox.recipient_budget(bytes);
+        if bytes <= budget {
+            return;
+        }
+        confirmed.sort_unstable();
+        let (mut used, mut excess) = (SortedMap::<PersonId, usize>::new(), SortedSet::new());
+        for (_, id, slot, size) in confirmed.into_iter().rev() {
+            let mut is_kept = false;
+            for person in self.lacking(id) {
+                let used = used.entry(person).or_default();
+                *used += size;
+                is_kept |= *used <= budget;
+            }
+            excess.extend((!is_kept).then_some(slot));
+        }
+        post.outbox.retire(post.topic, |slot, _| excess.contains(&slot));
+    }
+
+    /// Whether a message that no other member has waits for room in the outbox.
+    pub(in crate::groups) fn is_blocked(&self) -> bool {
+        self.mail.is_blocked
     }
 
     /// Whether some messages wait for room in the outbox.

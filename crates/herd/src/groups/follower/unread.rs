@@ -23,6 +23,8 @@ pub(super) struct Unread {
     due_at: Option<Time>,
     /// The last result of [`Unread::take_held`].
     stored: Vec<MessageId>,
+    /// When the user was readmitted to the group. Earlier messages may have keys that the user never gets.
+    pub(super) readmitted_ms: u64,
 }
 
 #[derive(Debug)]
@@ -62,9 +64,10 @@ impl Unread {
     /// Whether a message must wait for a predecessor. A predecessor in `behind` always makes it wait. A
     /// locked predecessor does so only if `waits_for_keys` is set.
     pub(super) fn must_wait(&self, message: &Message, waits_for_keys: bool) -> bool {
-        let holds_up =
-            |place| self.behind.contains_key(place) || (waits_for_keys && self.locked.contains_key(place));
-        message.after.iter().any(holds_up)
+        message.after.iter().any(|place| {
+            let expects_key = waits_for_keys && place.time_ms >= self.readmitted_ms;
+            self.behind.contains_key(place) || (expects_key && self.locked.contains_key(place))
+        })
     }
 
     /// Holds a message back. If the queue is full, returns the content instead, to be shown immediately.

@@ -33,6 +33,8 @@ pub enum Delivery {
     Held,
     /// A relay has stored the message, but a recipient is not known to use that relay.
     Unreachable,
+    /// No other node is known to have the message, and the outbox has no room for it.
+    OutboxFull,
     /// `to` is the number of users who have signed a receipt for the message, and `of` is the number of
     /// intended recipients.
     Delivered { to: usize, of: usize },
@@ -84,6 +86,9 @@ impl Node {
         };
         if let (to @ 1.., lacking) = follower.readers(message.id) {
             return Some(Delivery::Delivered { to, of: to + lacking });
+        }
+        if follower.is_blocked() && !self.is_posted(id, message.id) {
+            return Some(Delivery::OutboxFull);
         }
         let (topic, inbox) =
             (group.topic.filter(|_| follower.has_posted_policy()), group.other(me).map(Topic));
@@ -199,6 +204,7 @@ impl fmt::Display for Delivery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Waiting => f.write_str("waiting"),
+            Self::OutboxFull => f.write_str("waiting: your outbox is full of unconfirmed messages"),
             Self::Held => f.write_str("held by a relay"),
             Self::Unreachable => f.write_str("waiting: a recipient is not known to use your relay"),
             Self::Delivered { to, of } if to < of => write!(f, "delivered to {to} of {of}"),

@@ -212,6 +212,7 @@ impl Node {
     pub fn unfollow(&mut self, now: Time, id: GroupId) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
+        group.follower.say_farewell(at, &self.me);
         group.follower.leave(at, &self.me);
         self.settle_group(now, id);
         self.post_mail(now, id);

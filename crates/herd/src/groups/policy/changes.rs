@@ -94,7 +94,8 @@ impl GroupPolicy {
         let (person, box_key, nick) = (me.id(), me.box_key(), nick.to_owned());
         let change = PolicyChange::Member { person, box_key, nick, ticket };
         check_text(&change)?;
-        Ok(self.sign(me, now_ms, change))
+        let after_farewell_ms = self.left_at_ms(person).map_or(0, |left_ms| left_ms + 1);
+        Ok(self.sign(me, now_ms.max(after_farewell_ms), change))
     }
 
     pub(super) fn own_ticket(&self, person: PersonId) -> Option<Ticket> {

@@ -55,7 +55,7 @@ encoded! { struct Source(prefix) }
 pub(super) const ITEM_BYTES_MAX: usize = 64 << 10;
 pub(super) const KEY_BYTES_MAX: usize = 4 << 20;
 pub(super) const SOURCE_BYTES_MAX: usize = 16 << 20;
-const ALL_BYTES_MAX: usize = 128 << 20;
+pub(super) const ALL_BYTES_MAX: usize = 128 << 20;
 pub(super) const AGE_MS_MAX: u64 = 30 * 86_400_000;
 /// The bytes charged for an item in addition to its body. This also bounds the number of items.
 pub(super) const ITEM_OVERHEAD: usize = 512;

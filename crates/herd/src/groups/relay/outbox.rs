@@ -2,16 +2,19 @@
 //! belongs to.
 //!
 //! **Invariants.**
-//! - An entry is [retired](Outbox::retire) only because its recipients have confirmed it, or because another
-//!   entry replaces it. Only retired entries are deleted at a relay. An item that the outbox does not know
-//!   may come from a later state or a copy of this folder, so it stays at the relay until it expires there.
-//! - A message enters only if there is [room](Outbox::has_room). Nothing is evicted for it.
+//! - An entry is [retired](Outbox::retire) only because its recipients have confirmed it, because another
+//!   entry replaces it, or because those who lack it are over their [budget](Outbox::recipient_budget) and
+//!   can get it from a member who has confirmed it. Only retired entries are deleted at a relay. An item that
+//!   the outbox does not know may come from a later state or a copy of this folder, so it stays at the relay
+//!   until it expires there.
+//! - A message enters only if there is [room](Outbox::has_room).
 //! - An entry that has expired by the local clock is forgotten but not retired, since the clock may be wrong.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, encoded};
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_log::values::under;
 
@@ -38,7 +41,7 @@ pub(in crate::groups) struct Entry {
     /// Whether the entry can only expire, because the node no longer knows who has to confirm it.
     is_pinned: bool,
     /// The Unix time from which the entry's age is counted.
-    time_ms: u64,
+    pub time_ms: u64,
     /// The encrypted item.
     pub body: Bytes,
 }
@@ -65,8 +68,16 @@ encoded! {
 /// The part of a node's quota at a relay that the outbox uses. The rest is for receipts, key requests and
 /// settings that are made while the outbox is full.
 const BYTES_MAX: usize = KEY_BYTES_MAX / 8 * 7;
+const BACKLOG_DIVISOR: usize = 4;
 /// The maximum number of tombstones, which pile up while a relay is unreachable.
 const RETIRED_MAX: usize = 10_000;
+
+impl Entry {
+    /// The bytes of relay quota that the entry uses.
+    pub(in crate::groups) fn size(&self) -> usize {
+        if self.purpose == Purpose::Retired { 0 } else { ITEM_OVERHEAD + self.body.len() }
+    }
+}
 
 impl Outbox {
     pub(in crate::groups) fn restore(former: &BTreeMap<String, Bytes>) -> Self {
@@ -108,11 +119,23 @@ impl Outbox {
         self.entries.get(&(topic, slot)).is_some_and(|entry| entry.purpose != Purpose::Retired)
     }
 
-    /// Whether a topic may add a message of this size. A topic may use up to 1/`divisor` of the room that is
-    /// still free, so a few busy groups cannot lock out the others (the dynamic threshold of shared buffers).
-    pub(in crate::groups) fn has_room(&self, topic: Topic, bytes: usize, divisor: usize) -> bool {
+    /// Whether a topic may add a message of this size. A topic may use as much as is still free, so a few
+    /// busy groups cannot lock out the others (the dynamic threshold of shared buffers). For a message that
+    /// some member already has, it may use only a part of that.
+    pub(in crate::groups) fn has_room(&self, topic: Topic, bytes: usize, is_new: bool) -> bool {
+        let divisor = if is_new { 1 } else { BACKLOG_DIVISOR };
         let used = self.used.get(&topic).copied().unwrap_or(0);
         used + ITEM_OVERHEAD + bytes <= BYTES_MAX.saturating_sub(self.bytes) / divisor
+    }
+
+    /// How much of a topic's mail is kept for one recipient alone, where `bytes` of it have reached another.
+    /// This leaves room for new messages, however many groups have a silent member.
+    pub(in crate::groups) fn recipient_budget(&self, bytes: usize) -> usize {
+        BYTES_MAX.saturating_sub(self.bytes - bytes) / BACKLOG_DIVISOR
+    }
+
+    pub(in crate::groups) fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("bytes in the outbox", self.bytes, BYTES_MAX);
     }
 
     /// Adds an entry, unless its slot is pending already.
@@ -167,9 +190,7 @@ impl Outbox {
     }
 
     fn set(&mut self, key: (Topic, Slot), entry: Option<Entry>) {
-        let size = |entry: Option<&Entry>| {
-            entry.filter(|it| it.purpose != Purpose::Retired).map_or(0, |it| ITEM_OVERHEAD + it.body.len())
-        };
+        let size = |entry: Option<&Entry>| entry.map_or(0, Entry::size);
         let (added, removed) = (size(entry.as_ref()), size(self.entries.remove(&key).as_ref()));
         let used = self.used.remove(&key.0).unwrap_or(0) + added - removed;
         self.used.extend((used > 0).then_some((key.0, used)));

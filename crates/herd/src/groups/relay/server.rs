@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, Reader};
+use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::wire::length_frame;
 use ovid_agent::{Carries, Conn, NetworkRequest};
 
-use super::mailbox::{Account, Item, ItemKey, Mailbox, Source};
+use super::mailbox::{self, Account, Item, ItemKey, Mailbox, Source};
 use super::{
     HANDSHAKE_TIMEOUT, NEIGHBOURS_MAX, OWN, PACKET_BYTES_MAX, PORT, PORT_NAME, Refusal, Reply, Request,
     SILENCE_MAX, TOPICS_MAX, Topic, frame, proof, stream,
@@ -101,6 +102,12 @@ impl Relay {
     /// The number of other nodes that are logged in.
     pub(in crate::groups) fn clients(&self) -> usize {
         self.by_key.len() - usize::from(self.sessions.get(&OWN).is_some_and(|own| own.key.is_some()))
+    }
+
+    pub(in crate::groups) fn add_vitals(&self, vitals: &mut Vitals) {
+        vitals.limit("relay clients", self.sessions.len(), SESSIONS_MAX);
+        let (used, item_bytes) = (self.mailbox.bytes() as u64, mailbox::ITEM_BYTES_MAX as u64);
+        vitals.limit_for("bytes of relayed mail", used, mailbox::ALL_BYTES_MAX as u64, item_bytes);
     }
 
     /// The number of items held, and the bytes charged for them.

@@ -71,7 +71,7 @@ fn a_full_outbox_keeps_the_key_and_the_older_messages_and_new_ones_wait() {
     let Answer::Messages(states) = nodes.ask(ANN, "delivery tea 130") else { panic!("no states") };
     let held = states.iter().take_while(|state| state.text == HELD).count();
     assert!((40..130).contains(&held), "{held} messages are held");
-    assert!(states[held..].iter().all(|state| state.text == "waiting"));
+    assert!(states[held..].iter().all(|state| state.text.starts_with("waiting: your outbox is full")));
     nodes.take_turns(ANN, BEN);
     let read =
         |nodes: &mut Nodes| nodes.log(BEN, "tea 200").iter().filter(|line| line.ends_with('x')).count();
@@ -80,6 +80,54 @@ fn a_full_outbox_keeps_the_key_and_the_older_messages_and_new_ones_wait() {
     nodes.take_turns(BEN, ANN);
     nodes.take_turns(ANN, BEN);
     assert_eq!(read(&mut nodes), 130);
+}
+
+#[test]
+fn a_silent_member_leaves_room_for_the_others_and_gets_the_latest_mail() {
+    let (mut nodes, _) = ann_alone();
+    nodes.restart(BEN);
+    for number in 0..130 {
+        nodes.done(ANN, &format!("say tea {number} {}", "x".repeat(15_000)));
+    }
+    nodes.run(10);
+    nodes.world.crash(Peer(BEN));
+    nodes.say_held(ANN, &"y".repeat(15_000));
+    nodes.take_turns(ANN, EVE);
+    nodes.run(35);
+    let read = nodes.log(EVE, "tea 200");
+    assert!((50..130).contains(&read.len()) && read[read.len() - 2].starts_with("n1 129 "), "{}", read.len());
+}
+
+#[test]
+fn nobody_waits_for_a_member_who_has_left_until_that_member_returns() {
+    let (mut nodes, invitation) = ann_alone();
+    nodes.take_turns(ANN, EVE);
+    nodes.script(&[(EVE, "leave tea")]);
+    nodes.take_turns(EVE, ANN);
+    nodes.restart(ANN);
+    nodes.restart(BEN);
+    let state = |nodes: &mut Nodes| {
+        nodes.script(&[(ANN, "say tea more")]);
+        nodes.run(5);
+        let Answer::People(people) = nodes.ask(ANN, "members tea") else { panic!("no members") };
+        (people[2].away.clone().unwrap_or_default(), nodes.states(ANN, "tea").pop().unwrap_or_default())
+    };
+    assert_eq!(state(&mut nodes), ("left".to_owned(), "delivered".to_owned()));
+    nodes.restart(EVE);
+    nodes.script(&[(EVE, &format!("follow {invitation}"))]);
+    nodes.run(5);
+    nodes.world.crash(Peer(EVE));
+    assert_eq!(state(&mut nodes).1, "delivered to 1 of 2");
+}
+
+#[test]
+fn a_readmitted_member_does_not_wait_for_what_was_written_meanwhile() {
+    let mut nodes = homes(3);
+    nodes.tea(ANN, &[BEN]);
+    nodes.script(&[(ANN, "remove tea n2"), (ANN, "say tea one"), (ANN, "readmit tea n2")]);
+    nodes.done(ANN, "say tea two");
+    nodes.run(1);
+    assert_eq!(nodes.log(BEN, "tea").last().map(String::as_str), Some("n1 two"));
 }
 
 #[test]

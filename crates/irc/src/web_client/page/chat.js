@@ -63,6 +63,11 @@ async function attempt(act) {
   }
 }
 
+/** Removes the banner if it has this text, which is no longer true. */
+function endRemark(text) {
+  if (byId("remark").textContent.includes(text)) remark("");
+}
+
 /** Shows a banner above the messages, optionally with an action button. */
 function remark(text, label = "", act = null) {
   const close = make("button", { type: "button", ariaLabel: "Close" }, "✕");
@@ -307,6 +312,7 @@ const listeners = {
     // Remove the pending copy of the user's own message, since this event can arrive before the POST's response.
     const sent = own && conversation.outbox.find(({ text, error }) => text.trimEnd() === message.text && !error);
     if (sent) drop(conversation, sent);
+    if (own) endRemark("The servers have no majority");
     addMessage(conversation, message);
     if (!own) {
       conversation.unread = (conversation.unread ?? 0) + 1;
@@ -316,6 +322,7 @@ const listeners = {
     show();
   },
   async joined({ nick, channel }) {
+    if (isOwn(nick)) endRemark(`has removed you from ${channel}.`);
     if (isOwn(nick)) await attempt(() => Promise.all([loadConversations(), loadOverview()]));
     changed(channel);
   },

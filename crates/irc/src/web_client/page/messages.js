@@ -6,7 +6,7 @@ const WHOLE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "full", timeS
 /** Consecutive messages from one sender within this time are grouped. */
 const TOGETHER_MS = 5 * 60_000;
 
-const DELIVERIES = { waiting: "Waiting on this node", unreachable: "Waiting: a recipient is not known to use your relay", held: "Held by a relay", partial: "Delivered to some members", delivered: "Delivered" };
+const DELIVERIES = { waiting: "Waiting on this node", full: "Waiting: your outbox is full of unconfirmed messages", unreachable: "Waiting: a recipient is not known to use your relay", held: "Held by a relay", partial: "Delivered to some members", delivered: "Delivered" };
 
 const deliveryOf = (message) => (chat.deliveries.has(message.id) ? chat.deliveries.get(message.id) : message.delivery);
 const dayOf = (message) => new Date(message.time_ms).toDateString();

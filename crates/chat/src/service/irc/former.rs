@@ -4,7 +4,7 @@
 use ovid_agent::Conn;
 use ovid_irc::{Event, Events};
 
-use super::super::{ConversationId, Kind, Place, Sequence};
+use super::super::{ConversationId, Kind, Place, Sequence, UserId};
 use super::Chat;
 use super::names::Names;
 
@@ -28,12 +28,40 @@ impl Chat<'_, '_> {
     pub(super) fn report_new_owner(&self, client: Conn, place: Place, events: &mut Events) {
         if place.sequence == Sequence(1)
             && let Some(nick) = self.place_name(client, place.conversation)
-            && let Some(former) =
-                self.latest_former(client, &nick).and_then(|id| self.former_nick(client, id))
+            && let Some((_, text)) = self.new_owner_remark(client, &nick)
         {
-            let text = format!("{nick} is a new user. Your conversation with the deleted {nick} is {former}");
             events.send([client], Event::Remark(text));
         }
+    }
+
+    /// Refuses, once, a first message to `other` from a client that may still show the conversation with the
+    /// name's former owner. Returns whether it has refused.
+    pub(super) fn refuse_new_owner(
+        &mut self,
+        client: Conn,
+        other: UserId,
+        nick: &str,
+        events: &mut Events,
+    ) -> bool {
+        if self.user(client).is_some_and(|own| self.turn.state.direct(own, other).is_none())
+            && let Some((former, text)) = self.new_owner_remark(client, nick)
+            && self.sessions.get_mut(&client).is_some_and(|session| session.known_former.insert(former))
+        {
+            events.numeric(
+                404,
+                &[nick],
+                &format!("{text}. Send the message again if it is for the new user"),
+            );
+            events.send([client], Event::Remark(text));
+            return true;
+        }
+        false
+    }
+
+    fn new_owner_remark(&self, client: Conn, nick: &str) -> Option<(ConversationId, String)> {
+        let id = self.latest_former(client, nick)?;
+        let former = self.former_nick(client, id)?;
+        Some((id, format!("{nick} is a new user. Your conversation with the deleted {nick} is {former}")))
     }
 
     fn deleted_nick(&self, client: Conn, id: ConversationId) -> Option<String> {

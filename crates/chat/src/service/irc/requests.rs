@@ -221,6 +221,10 @@ impl Chat<'_, '_> {
                 return Progress::Done;
             }
             let nick = names.nick_of(&name, None);
+            if state.find_user(&name).is_some_and(|other| self.refuse_new_owner(client, other, &nick, events))
+            {
+                return Progress::Done;
+            }
             (name, nick)
         };
         let prefix = KINDS.iter().find(|(other, _)| *other == kind).map_or("", |(_, prefix)| prefix);

@@ -20,6 +20,7 @@ use crate::proto::{
 
 /// The maximum number of groups that a client joins automatically. It can join the others explicitly.
 const GROUPS_MAX: usize = 500;
+const NO_MAJORITY: &str = "The servers have no majority at the moment, so your message has to wait";
 
 impl Chat<'_, '_> {
     /// Handles a `Route` from the chat. Returns `true` if it completes the client's pending request.
@@ -49,6 +50,9 @@ impl Chat<'_, '_> {
         if let Some(message) =
             self.retransmission(client, &mut pending, error.as_ref().map(|(code, _)| *code), &route)
         {
+            if let Some((ErrorCode::Unknown, _)) = error {
+                events.send([client], Event::Remark(NO_MAJORITY.to_owned()));
+            }
             self.ask(client, message_route(message), pending);
             return false;
         }
@@ -176,6 +180,10 @@ impl Chat<'_, '_> {
         if let Some(place) = place {
             self.report_new_owner(client, place, events);
         }
+        let is_echo = |echo: &mut Message| echo.payload.ends_with(&text);
+        let echo = self.sessions.get_mut(&client).and_then(|session| session.echo.take_if(is_echo));
+        let place = place.or_else(|| echo.as_ref()?.position.map(Place::from));
+        let time_ms = time_ms.or_else(|| u64::try_from(echo?.time_ms?).ok());
         let Some(from) = self.user(client).and_then(|user| self.person(client, user)) else { return };
         let stamp = Stamp { id: place.map(id_of), time_ms: time_ms.unwrap_or(self.turn.unix_ms) };
         let other = if is_channel { None } else { Names::of(client).find_user(self.turn.state, &to) };
@@ -214,7 +222,9 @@ impl Chat<'_, '_> {
             Some(route::Payload::MessagesResponse(MessagesResponse { messages, .. })) => {
                 for message in messages {
                     let Some(place) = message.position.map(Place::from) else { continue };
-                    if self.sessions.get_mut(&client).is_some_and(|session| session.receives(place))
+                    let Some(session) = self.sessions.get_mut(&client) else { return };
+                    session.note_echo(&message);
+                    if session.receives(place)
                         && let Some(said) = self.said(client, &message)
                     {
                         self.report_new_owner(client, place, events);

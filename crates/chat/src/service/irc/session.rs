@@ -38,6 +38,11 @@ pub(super) struct Session {
     /// The client's own messages that were accepted before the earlier messages of their conversation had
     /// been sent to the client.
     own: SortedSet<(ConversationId, Sequence)>,
+    /// The conversations whose other user the client knows to be deleted.
+    pub(super) known_former: SortedSet<ConversationId>,
+    /// The push of a message that the client was still waiting to have accepted. The response to a
+    /// retransmission does not say where the message is.
+    pub(super) echo: Option<Message>,
 }
 
 /// What to do when the response to a request arrives.
@@ -159,6 +164,10 @@ impl Session {
     pub(super) fn log_in(&mut self, state: &State, user: UserId, name: Arc<str>) {
         let marks = state.conversations_of(user).filter_map(|id| Some((id, state.mark(user, id)?)));
         self.sent = marks.collect();
+        let is_former = |id: &_| {
+            state.conversation(*id).is_some_and(|it| matches!(it.kind(), super::super::Kind::Former { .. }))
+        };
+        self.known_former = state.conversations_of(user).filter(is_former).collect();
         self.own.clear();
         self.others.clear();
         self.user = Some((user, name));
@@ -167,6 +176,20 @@ impl Session {
     /// Notes that the user has joined a group, and is to be sent only the messages after `since`.
     pub(super) fn joined(&mut self, conversation: ConversationId, since: Sequence) {
         self.sent.entry(conversation).or_insert(since);
+    }
+
+    /// Keeps a pushed message if it is the one whose outcome the client does not know yet.
+    pub(super) fn note_echo(&mut self, pushed: &Message) {
+        let pending = match &self.pending {
+            Some((_, Pending::Say { numbered: Some(numbered), .. })) => Some(&numbered.message),
+            _ => None,
+        };
+        let mut unknown = pending.into_iter().chain(self.numbers.iter().flat_map(|it| &it.in_doubt));
+        if unknown.any(|sent| sent.payload == pushed.payload && sent.receiver_id == pushed.receiver_id)
+            && self.user.as_ref().is_some_and(|(_, own)| **own == pushed.sender_id)
+        {
+            self.echo = Some(pushed.clone());
+        }
     }
 
     /// Records a pushed message. Returns `true` if the client does not have it yet.
@@ -207,14 +230,17 @@ impl Session {
 
     /// Removes from `routes` the pushed messages that precede the client's own accepted message in its
     /// conversation, and returns them so that they can be delivered first. The server sends responses before
-    /// pushes, so the echo of the client's message would otherwise overtake them.
+    /// pushes, so the echo of the client's message would otherwise overtake them. If the response has no
+    /// place, all pushed messages are returned, since one of them may be the client's own.
     pub(super) fn take_earlier(&self, routes: &mut [Route]) -> Option<Route> {
         let Some((id, Pending::Say { .. })) = &self.pending else { return None };
-        let own = routes.iter().find(|route| route.id == *id)?.posted.as_ref()?.position?;
+        let own =
+            routes.iter().find(|route| route.id == *id)?.posted.as_ref().and_then(|posted| posted.position);
         let mut messages = Vec::new();
         for route in routes.iter_mut().filter(|route| route.id == 0) {
             if let Some(route::Payload::MessagesResponse(response)) = &mut route.payload {
                 messages.extend(response.messages.extract_if(.., |message| {
+                    let Some(own) = own else { return true };
                     message
                         .position
                         .is_some_and(|at| at.conversation == own.conversation && at.sequence < own.sequence)

@@ -333,3 +333,36 @@ fn the_conversations_with_a_deleted_user_and_with_the_new_owner_of_the_name_stay
         "{lines:?}"
     );
 }
+
+#[test]
+fn the_first_message_to_the_new_owner_of_a_name_is_refused_once() {
+    let mut cluster = TestCluster::with(1, WEB);
+    let ann = register(&mut cluster, 0, "ann");
+    let say = |cluster: &mut _| ann.ask(cluster, "POST", "/v1/people/bob/messages", &json!({ "text": "hi" }));
+    cluster.user(0, "bob");
+    assert_eq!(say(&mut cluster).0, 201);
+    cluster.admin(AccessCommand::Delete { user: cluster.user_id("bob") });
+    let new = cluster.user(0, "bob");
+    let (status, refusal) = say(&mut cluster);
+    assert!(status == 403 && refusal.to_string().contains("bob is a new user"), "{status} {refusal}");
+    assert_eq!(cluster.texts(new), [""; 0]);
+    assert_eq!((say(&mut cluster).0, cluster.texts(new)), (201, vec!["hi".to_owned()]));
+}
+
+#[test]
+fn a_message_that_waits_for_a_majority_gets_a_remark_and_then_its_id() {
+    let mut cluster = TestCluster::with(1, WEB);
+    let ann = register(&mut cluster, 0, "ann");
+    cluster.user(0, "bob");
+    let stream = cluster.send_http(0, &ann.request("GET", "/v1/events"));
+    cluster.is_up = false;
+    let request = ann.request("POST", "/v1/people/bob/messages").with_json(&json!({ "text": "hi" }));
+    let exchange = cluster.send_http(0, &request);
+    cluster.advance(16_000);
+    assert!(String::from_utf8_lossy(&cluster.response(0, stream).body).contains("no majority"));
+    assert!(cluster.problems(0)[0].starts_with("chat keeps refusing requests"), "{:?}", cluster.problems(0));
+    cluster.is_up = true;
+    assert_eq!(cluster.response(0, exchange).read::<Value>().expect("JSON")["id"], "1-1");
+    cluster.advance(6_000);
+    assert_eq!(cluster.problems(0), [""; 0]);
+}

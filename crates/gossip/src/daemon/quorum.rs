@@ -30,6 +30,7 @@ mod witness;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::health::Report;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
@@ -67,6 +68,8 @@ pub(super) struct Quorum {
     filtered: SortedSet<u32>,
     upkeep: Upkeep,
     witness: Witness,
+    /// The health report of this process, without its log.
+    process: Report,
     /// The source of session ids.
     secret: Key,
     /// The messages for this daemon's own voter.
@@ -129,6 +132,7 @@ impl Quorum {
             filtered: SortedSet::new(),
             upkeep: Upkeep::default(),
             witness: Witness::default(),
+            process: Report::default(),
             secret: secret.derived(b"sessions"),
             to_voter: Vec::new(),
         }
@@ -196,7 +200,7 @@ impl Quorum {
     fn on_link_event(&mut self, now: Time, event: LinkEvent) {
         match event {
             LinkEvent::Up { link, name, is_candidate } => {
-                if let Some(status) = self.group.own_status().map(json_of) {
+                if let Some(status) = self.announced_status().as_ref().map(json_of) {
                     self.links.send(link, &Packet::Status(status.into()));
                 }
                 if !is_candidate {
@@ -273,7 +277,7 @@ impl Quorum {
     /// Broadcasts the local voter's status. A daemon without a voter sends a keepalive instead.
     fn announce(&mut self) {
         let packet = match self.group.size {
-            Some(_) => Packet::Status(json_of(&self.group.own_status()).into()),
+            Some(_) => Packet::Status(json_of(&self.announced_status()).into()),
             None => Packet::Ping,
         };
         self.links.broadcast(&packet);

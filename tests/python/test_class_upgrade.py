@@ -4,6 +4,7 @@
 time and without traces.
 """
 
+import json
 import os
 import re
 import shutil
@@ -16,6 +17,7 @@ from grading_support import CHECKOUT, DEFAULT_CLOCK, InSandbox, grade
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
 # Release 0.2.0 lacks real-time-restart.
 TESTS = ["-k", "*-single", "-k", "*-restart"]
+ALIVE = ["-k", "chatroom/alive-single"]
 # The stored runs were in real time. In virtual time, the year is 2024.
 SERVER = """#!/usr/bin/env python3
 import socket, sys, time
@@ -52,7 +54,7 @@ class WithOldResults(InSandbox):
         ]
         done = grade(DEFAULT_CLOCK, *words, env={**os.environ, "OVID_BIN": OVID})
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
-        return done.stdout
+        return done.stdout + done.stderr
 
     def assert_unchanged(self, name, now=None):
         self.assertEqual((now or self.out / name).read_bytes(), (self.stored / name).read_bytes())
@@ -98,10 +100,91 @@ class Upgrade(WithOldResults):
 
     def test_a_regrade_of_one_test_keeps_the_verdicts_of_the_others(self):
         self.restore("0.3.0")
-        self.run_class("--student", "ben", tests=["-k", "chatroom/alive-single"])
+        self.run_class("--student", "ben", tests=ALIVE)
         self.run_class("--merge", self.out)
         self.assertEqual(self.scores(), [("ada", "1,4"), ("ben", "1,4")])
         self.assertIn("2/2  ben", self.run_class("-k", "broadcast-single", "--jobs=1", tests=[]))
+
+
+class CountingRecords(WithOldResults):
+    def setUp(self):
+        super().setUp()
+        self.restore("0.3.0")
+        self.shard = self.folder / "shard"
+
+    def record(self, key):
+        return json.loads((self.out / f"records/{key}.json").read_text())
+
+    def add(self, folder, key, **fields):
+        """Adds a later variant of the stored record."""
+        record = json.loads((self.stored / f"records/{key}.json").read_text())
+        record.update(fields, graded_at=record["graded_at"] + 1)
+        path = folder / f"records/{key}.json"
+        if path.exists():
+            write(folder, {f"records/earlier/{key}/1.json": path.read_text()})
+        write(folder, {f"records/{key}.json": json.dumps(record)})
+
+    def assert_stored_scores(self):
+        self.assertEqual(self.scores(), [("ada", "1,4"), ("ben", "0,4")])
+
+    def test_a_weaker_shard_replaces_old_verdicts_only_with_consent(self):
+        self.run_class("--shard", "2/2", out=self.shard, tests=ALIVE)
+        path = self.shard / "records/ben.json"
+        record = json.loads(path.read_text())
+        checks = record["outcomes"][ALIVE[1]]["checks"]
+        for lacking, setup_hash, reason in (
+            ([], "other", "another setup"),
+            (["virtual_time"], record["setup_hash"], "fell back to real time"),
+        ):
+            checks.update(planned=["script", *lacking], finished=["script"], unavailable=lacking)
+            path.write_text(json.dumps({**record, "setup_hash": setup_hash, "graded_at": 2e10}))
+            self.assertIn(reason, self.run_class("--merge", self.shard, status=2, tests=ALIVE))
+            self.assert_unchanged("records/ben.json")
+        self.run_class("--merge", self.shard, "--accept-weaker", tests=ALIVE)
+        self.assertEqual(self.scores(), [("ada", "1,1"), ("ben", "1,1")])
+
+    def test_a_carried_verdict_outlives_the_upgrades_changes_to_the_tests(self):
+        outcomes = self.record("ben")["outcomes"]
+        outcomes["chatroom/broadcast-single"]["test_hash"] = "as before the upgrade"
+        del outcomes["chatroom/real-time-restart"]
+        self.add(self.out, "ben", outcomes=outcomes)
+        (self.out / "records/ada.json").unlink()
+        self.run_class("--student", "ben", status=1, tests=ALIVE)
+        self.run_class("--merge", self.out, status=1)
+        self.assertIn(("ben", "1,3"), self.scores())
+
+    def test_a_failed_regrade_loses_no_score_in_a_merge_or_with_keep_verdicts(self):
+        self.add(self.out, "ben", outcomes={}, problem="no compiler")
+        self.assertNotIn("1/1", self.run_class("--keep-verdicts", status=1))
+        self.assert_stored_scores()
+        source, self.out = self.out, self.folder / "merged"
+        self.assertIn("no compiler", self.run_class("--merge", source, status=1))
+        self.assert_stored_scores()
+
+    def test_a_new_member_of_a_group_gets_the_kept_verdicts(self):
+        shutil.rmtree(self.folder / "export/ada")
+        (self.out / "records/ada.json").unlink()
+        roster = "Student,ID,SIS User ID,SIS Login ID,Section\nAda,1,,ada,A\nBen,2,,ben,A\n"
+        write(self.folder, {"roster.csv": roster, "groups.csv": "login_id,group\nada,red\nben,red\n"})
+        files = ["--roster", self.folder / "roster.csv", "--groups", self.folder / "groups.csv"]
+        self.assertIn("1 of 1 submissions are already graded", self.run_class("--keep-verdicts", *files))
+        self.assert_unchanged("records/ben.json")
+        self.assertEqual(self.record("ada-1")["outcomes"][ALIVE[1]]["verdict"], "wrong")
+
+    def test_a_partial_old_record_does_not_replace_a_complete_one(self):
+        self.add(self.shard, "ben", outcomes={ALIVE[1]: self.record("ben")["outcomes"][ALIVE[1]]})
+        self.run_class("--merge", self.shard)
+        self.assert_stored_scores()
+
+    def test_what_keep_verdicts_adds_with_other_options_does_not_pass_for_the_original_setup(self):
+        self.run_class("--student", "ben", tests=ALIVE)
+        record = self.record("ben")
+        record["outcomes"][ALIVE[1]]["test_hash"] = "as before the teacher's edit"
+        (self.out / "records/ben.json").write_text(json.dumps(record))
+        self.assertIn("1/1  ben", self.run_class("--keep-verdicts", "--search", 0, tests=ALIVE))
+        said = self.run_class("--merge", self.out, out=self.shard, status=2, tests=ALIVE)
+        self.assertRegex(said, "ben in .*other options")
+        self.assertIn("1/1  ben", self.run_class("--shard", "2/2", tests=ALIVE))
 
 
 if __name__ == "__main__":

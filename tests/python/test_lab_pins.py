@@ -49,6 +49,15 @@ class Options(WithLab):
         self.assertEqual(self.chosen(f"--search={SCRIPTS}"), (True, SCRIPTS))
         self.assertEqual(self.chosen("--real-time"), "real")
 
+    def test_only_a_search_on_the_command_line_needs_virtual_time(self):
+        self.pin(search=8)
+        for words, option in (([], None), (["--search", "8"], "--search")):
+            parser = options.make_parser()
+            parsed = options.parse(parser, ["--lab", str(self.lab), *words])
+            lab_choice.choose(parsed)
+            self.assertEqual((parsed.search, options.needs_virtual_time(parsed)), (8, option))
+            self.assertEqual("--search" in options.same_options(parser, parsed, set()), bool(option))
+
     def test_mistakes_are_named(self):
         for entries in ({"clock": "wall"}, {"search": 1.5}, {"search": True}, {"clock": "real", "search": 2}):
             self.pin(**entries)

@@ -137,13 +137,11 @@ class ClassRun:
         if options.shard:
             students = students[options.shard[0] - 1 :: options.shard[1]]
         entries = self._entries(students, intake)
-        choices = self._choices(entries) if options.merge else []
+        choices = []
+        if options.merge:
+            choices = class_merge.choose(entries, self.ledger, options.merge, options.accept_weaker)
         self.results.create()
-        for choice in choices:
-            if choice.source != self.ledger.records and (
-                record := choice.source.load(choice.entry.student.key)
-            ):
-                self.ledger.add(choice.entry, record)
+        class_merge.take(choices, self.ledger)
         tasks = [] if options.merge else self._tasks(entries, chosen)
         jobs = self._check_isolation(fault_tests) if tasks else 0
         try:
@@ -245,10 +243,11 @@ class ClassRun:
 
     def _current(self, entry: Entry) -> Record:
         """The student's stored outcomes that this run does not replace, in a record that is ready for more."""
-        stored, options = self.ledger.stored(entry), self.options
+        keeps = self.options.keep_verdicts and not self.options.student
+        stored = self.ledger.counting(entry) if keeps else self.ledger.stored(entry)
         if stored is None or stored.build_failure:
             return self.ledger.fresh(entry)
-        if options.keep_verdicts and not options.student:
+        if keeps:
             return replace(stored, problem="", changes=[])
         if stored.setup_hash != self.ledger.setup_hash:
             return self.ledger.fresh(entry)
@@ -272,7 +271,7 @@ class ClassRun:
 
     def _missing(self, entry: Entry, scored: list[Case]) -> set[str]:
         record = self._current(entry)
-        cases = self.cases if self.ledger.setup.has_code_of(record.setup) else scored
+        cases = scored if self.ledger.old_tests(record) else self.cases
         return {case.name for case in cases if self.ledger.outcome_of(record, case) is None}
 
     def _tasks(self, entries: list[Entry], chosen: set[str]) -> list[Task]:
@@ -281,8 +280,9 @@ class ClassRun:
         for entry in entries:
             if entry.attempt is not None and entry.submission_hash:
                 by_upload.setdefault(tuple(entry.attempt.paths), []).append(entry)
-        tasks, scored = [], self.ledger.scored_cases(entries)
+        tasks, scored = [], self.ledger.scored_cases(map(self.ledger.counting, entries))
         for group in by_upload.values():
+            self.ledger.share(group)
             missing = {name for entry in group for name in self._missing(entry, scored)}
             if chosen:
                 is_chosen = any(entry.student.key in chosen for entry in group)
@@ -377,34 +377,20 @@ class ClassRun:
     def _store(self, task: Task, record: Record) -> str:
         """Saves a task's record, and returns a line about it."""
         self.ledger.mark_flaky(task.entries[0], record, task.cases)
+        if record.setup_hash != self.ledger.setup_hash:  # --keep-verdicts has added to an earlier record.
+            for name in record.outcomes.keys() & {case.name for case in task.cases}:
+                record.outcomes[name] = record.outcomes[name].carried_from(self.ledger.setup)
         remarks = [self.ledger.add(entry, record) for entry in task.entries]
         names = "; ".join(entry.student.name for entry in task.entries)
         grade = self.ledger.grade_of(task.entries[0], record, self.results.cases)
         return f"{names}: {self.results.describe(grade)}{remarks[0]}"
-
-    def _choices(self, entries: list[Entry]) -> list[class_merge.Choice]:
-        """The records that `--merge` takes, or a UsageError."""
-        ledger = self.ledger
-
-        def grade_of(entry: Entry, record: Record) -> Grade:
-            # Only a record of this version can be expected to have every test of this version.
-            is_old = (
-                ledger.has_ovids_tests and not ledger.setup.has_code_of(record.setup) and not record.problem
-            )
-            cases = [case for case in self.cases if not is_old or case.name in record.outcomes]
-            return ledger.grade_of(entry, record, cases)
-
-        choices = class_merge.choose(entries, ledger.records, self.options.merge, ledger.setup_hash, grade_of)
-        if not self.options.accept_weaker:
-            class_merge.check_alike(choices, ledger.records, ledger.setup_hash, ledger.setup)
-        return choices
 
     def _publish(
         self, entries: list[Entry], export: class_export.Export, target: filled_roster.Target | None
     ) -> tuple[list[Grade], Published | None]:
         """Writes the pages and the gradebook. A shard writes neither, so that shards can share a folder."""
         self.progress.show("writing the results")
-        cases = self.ledger.scored_cases(entries)
+        cases = self.ledger.scored_cases(map(self.ledger.counting, entries))
         self.results = replace(self.results, cases=cases)
         if cases != self.cases:
             self.progress.note(

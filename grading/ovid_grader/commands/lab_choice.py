@@ -93,7 +93,7 @@ def _apply_pins(options: argparse.Namespace, lab: lab_file.LabFile) -> None:
     elif lab.clock is not None:
         options.virtual_time = True
     if lab.search is not None:
-        options.is_unpinned = options.has_search
+        options.lab_pins_search = True
         options.search = options.search if options.has_search else lab.search
 
 

@@ -353,12 +353,12 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     if options.folder is not None:
         options.submission = _submission_argument(options)
     class_options.check(parser, options, words)
+    options.has_search = any(word.partition("=")[0] == "--search" for word in words)
     _check_virtual_time(options)
     if options.mutants and not options.check:
         raise UsageError("--mutants needs --check")
     if options.languages is not None and not options.autograder_zip:
         raise UsageError("--languages needs --autograder-zip")
-    options.has_search = any(word.partition("=")[0] == "--search" for word in words)
     options.is_handout = False  # whether lab_choice.py took the tests from the current folder
     options.has_lab = any(word.partition("=")[0] == "--lab" for word in words)
     options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
@@ -385,7 +385,7 @@ def needs_virtual_time(options: argparse.Namespace) -> str | None:
         "--mutants": options.mutants is not None,
         "--stop-at": options.stop_at is not None,
         "--seed": options.seed is not None,
-        "--search": options.search not in (0, search.SCRIPTS),
+        "--search": options.has_search and options.search not in (0, search.SCRIPTS),
     }
     return next((name for name, is_given in given.items() if is_given), None)
 
@@ -472,10 +472,11 @@ def same_options(
         if not action.option_strings or action.dest in left_out | {"help"}:
             continue
         value = getattr(options, action.dest)
-        # Even the default, if it is given, overrides what a lab pins.
-        if value == action.default and not (
-            action.dest == "search" and getattr(options, "is_unpinned", False)
-        ):
+        if action.dest == "search" and getattr(options, "lab_pins_search", False):
+            # As an option, the pin would require virtual time. Even the default, if it is given, overrides the pin.
+            if not options.has_search:
+                continue
+        elif value == action.default:
             continue
         values = value if isinstance(value, list) else [value]
         for each in values:

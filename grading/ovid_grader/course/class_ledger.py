@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 from ovid_grader.course import class_changes
 from ovid_grader.course.class_entries import Entry
-from ovid_grader.course.class_grades import GRADED, NOT_GRADED, Grade, grade_of
+from ovid_grader.course.class_grades import NOT_GRADED, Grade, grade_of
 from ovid_grader.course.class_records import Outcome, Record, Records, Setup
 from ovid_grader.judge.checks import NOT_RUN
 from ovid_grader.lab.cases import Case
@@ -34,20 +35,38 @@ class Ledger:
         record = self.records.load(entry.student.key)
         return record if record and record.submission_hash == entry.submission_hash else None
 
+    def counting(self, entry: Entry, source: Records | None = None) -> Record | None:
+        """The record for the current upload whose verdicts count, by default among this folder's.
+
+        It is the latest, unless that is a regrade that did not finish and an earlier one has verdicts.
+        """
+        latest = None
+        for record in (source or self.records).history(entry.student.key):
+            is_current = record.submission_hash == entry.submission_hash
+            if not record.problem:
+                return record if is_current and not (latest and record.build_failure) else latest
+            latest = latest or (record if is_current else None)
+        return latest
+
+    def old_tests(self, record: Record) -> set[str]:
+        """The tests of this run that have a verdict of another version of ovid."""
+        return {case.name for case in self.cases if self._is_old(record, case)}
+
     def outcome_of(self, record: Record, case: Case) -> Outcome | None:
         """A verdict ends when the teacher changes its test, but not when an upgrade does."""
-        if not self.setup.has_code_of(record.setup) and (self.has_ovids_tests or is_generated(case)):
-            return record.outcomes.get(case.name)
+        if self._is_old(record, case) and (self.has_ovids_tests or is_generated(case)):
+            return record.outcomes[case.name]
         return record.outcome_of(case)
 
-    def scored_cases(self, entries: list[Entry]) -> list[Case]:
-        """The tests without those that an upgrade has added, as long as a verdict from before it counts."""
+    def scored_cases(self, records: Iterable[Record | None]) -> list[Case]:
+        """The tests without those that an upgrade has added, as long as a record from before it lacks them."""
         names: set[str] = set()
-        for entry in entries if self.has_ovids_tests else []:
-            record = self._last_complete(entry)
-            is_current = record and record.submission_hash == entry.submission_hash
-            if record and is_current and not self.setup.has_code_of(record.setup):
-                names.update(record.outcomes)
+        graded = []
+        for record in records if self.has_ovids_tests else []:
+            if record and not record.problem and (old := self.old_tests(record)):
+                names |= old
+                graded.append(set(record.outcomes))
+        names |= set.intersection(*graded) if graded else set()
         return [case for case in self.cases if case.name in names] or self.cases
 
     def grade_of(self, entry: Entry, record: Record | None, cases: list[Case]) -> Grade:
@@ -59,7 +78,7 @@ class Ledger:
                 grade.other_setup = f"the options {record.setup.options or '(none)'}"
             elif record.setup and record.setup.lab != self.setup.lab:
                 grade.other_setup = "another description or model of the lab"
-        elif any(outcome.is_carried for outcome in grade.outcomes.values()):
+        if any(outcome.is_carried for outcome in grade.outcomes.values()):
             grade.version = "more than one version of ovid or set of options"
         return grade
 
@@ -68,8 +87,8 @@ class Ledger:
         record = self.records.load(entry.student.key)
         grade = self.grade_of(entry, record, cases)
         if record and record.problem and grade.status == NOT_GRADED:
-            earlier = self.grade_of(entry, self._last_complete(entry), cases)
-            if earlier.status == GRADED:
+            earlier = self.grade_of(entry, self.counting(entry), cases)
+            if earlier.status != NOT_GRADED:
                 grade = replace(earlier, failed_regrade=grade.cause)
         if record:
             grade.changes, grade.regraded_because = record.changes, record.regraded_because
@@ -90,6 +109,14 @@ class Ledger:
         texts = "; ".join(class_changes.differences(earlier, record, tests))
         return f" ({len(tests)} of its tests ran differently than before; what differed: {texts})"
 
+    def share(self, group: list[Entry]) -> None:
+        """Copies a member's verdicts to the members of the group who have none for its upload."""
+        records = [self.counting(entry) for entry in group]
+        if complete := [each for each in records if each and not each.problem and not each.build_failure]:
+            for entry, record in zip(group, records):
+                if record not in complete:
+                    self.add(entry, replace(complete[0], changes=[]))
+
     def mark_flaky(self, entry: Entry, record: Record, cases: list[Case]) -> None:
         """Notes in the new outcomes of these tests if the same upload had another verdict before."""
         earlier = self.stored(entry)
@@ -103,7 +130,7 @@ class Ledger:
 
         Returns whether the student has any such test.
         """
-        record = self.stored(entry)
+        record = self.counting(entry)
         if record is None:
             return False
         withheld = {
@@ -124,11 +151,17 @@ class Ledger:
             return record
         own, is_other = {case.name for case in self.cases}, earlier.setup_hash != record.setup_hash
         others = {
-            name: replace(each, is_carried=each.is_carried or is_other)
+            name: each.carried_from(earlier.setup) if is_other else each
             for name, each in earlier.outcomes.items()
             if name not in own
         }
         return replace(record, outcomes={**others, **record.outcomes})
+
+    def _is_old(self, record: Record, case: Case) -> bool:
+        outcome = record.outcomes.get(case.name)
+        if outcome and outcome.is_carried:
+            return outcome.code != self.setup.code
+        return outcome is not None and not self.setup.has_code_of(record.setup)
 
     def _last_complete(self, entry: Entry) -> Record | None:
         return next(

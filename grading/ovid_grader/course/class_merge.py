@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from ovid_grader.course import class_changes
 from ovid_grader.course.class_entries import Entry
-from ovid_grader.course.class_grades import BUILD_FAILED, NOT_GRADED, Grade
-from ovid_grader.course.class_records import Record, Records, Setup
+from ovid_grader.course.class_grades import BUILD_FAILED, NOT_GRADED
+from ovid_grader.course.class_ledger import Ledger
+from ovid_grader.course.class_records import Records, Setup
 from ovid_grader.judge.checks import GAPS, Check
 from ovid_grader.lab.cases import UsageError
 
@@ -19,7 +19,7 @@ STUDENTS_SHOWN_MAX = 10
 
 @dataclass(frozen=True)
 class Choice:
-    """The best record of one student, without its outcomes, which may be large."""
+    """The record that counts for one student in one folder, without its outcomes, which may be large."""
 
     entry: Entry
     source: Records
@@ -27,6 +27,7 @@ class Choice:
     setup_hash: str
     setup: Setup | None
     lacking: frozenset[Check]  # the checks that its machine did not have
+    is_mixed: bool  # whether some of its verdicts come from another setup
 
     @property
     def has_score(self) -> bool:
@@ -34,54 +35,76 @@ class Choice:
         return self.rank[0]
 
 
-def choose(
-    entries: list[Entry],
-    own: Records,
-    folders: list[str],
-    setup_hash: str,
-    grade_of: Callable[[Entry, Record], Grade],
-) -> list[Choice]:
-    """For each student: verdicts before a failed build, then the given setup, more checks, and the later one."""
+def choose(entries: list[Entry], ledger: Ledger, folders: list[str], accepts_weaker: bool) -> list[Choice]:
+    """For each student: verdicts before a failed build, then the ledger's setup, more checks, and the later one."""
+    own = ledger.records
     sources = [own, *(Records(os.path.abspath(folder), own.lab) for folder in folders)]
     for folder, source in zip(folders, sources[1:]):
         if not os.path.isdir(os.path.dirname(source.path(""))):
             raise UsageError(f"--merge {folder}: this is not the --out folder of a run with --class")
+    candidates = [_candidates(entry, ledger, sources) for entry in entries]
+    choices = [max(each, key=lambda choice: choice.rank) for each in candidates if each]
+    if not accepts_weaker:
+        held = [choice for each in candidates for choice in each if choice.source == own and choice.has_score]
+        _check_alike([each for each in choices if each.has_score], held, ledger)
+    return choices
 
-    def candidate(entry: Entry, source: Records, record: Record) -> Choice:
-        status, lacking = grade_of(entry, record).status, record.lacking()
-        is_current = record.setup_hash == setup_hash
-        rank = (status != NOT_GRADED, status != BUILD_FAILED, is_current, -len(lacking), record.graded_at)
-        return Choice(entry, source, rank, record.setup_hash, record.setup, lacking)
 
-    candidates = (
-        [candidate(entry, source, record) for source in sources if (record := source.load(entry.student.key))]
-        for entry in entries
+def take(choices: list[Choice], ledger: Ledger) -> None:
+    """Adds the chosen records to the ledger, each with the failed regrade that followed it, if any."""
+    for choice in (each for each in choices if each.source != ledger.records):
+        record = ledger.counting(choice.entry, choice.source)
+        latest = choice.source.load(choice.entry.student.key)
+        for each in filter(None, [latest] if record == latest else [record, latest]):
+            ledger.add(choice.entry, each)
+
+
+def _candidates(entry: Entry, ledger: Ledger, sources: list[Records]) -> list[Choice]:
+    records = {
+        source: record
+        for source in sources
+        if (record := ledger.counting(entry, source) or source.load(entry.student.key))
+    }
+    # A record of an earlier version is complete if it has every test that the student's other such records have.
+    old_cases = ledger.scored_cases(
+        each for each in records.values() if each.submission_hash == entry.submission_hash
     )
-    return [max(each, key=lambda choice: choice.rank) for each in candidates if each]
+    found = []
+    for source, record in records.items():
+        grade = ledger.grade_of(entry, record, old_cases if ledger.old_tests(record) else ledger.cases)
+        lacking, is_mixed = record.lacking(), any(each.is_carried for each in grade.outcomes.values())
+        is_current = record.setup_hash == ledger.setup_hash and not is_mixed
+        status = grade.status
+        rank = (status != NOT_GRADED, status != BUILD_FAILED, is_current, -len(lacking), record.graded_at)
+        found.append(Choice(entry, source, rank, record.setup_hash, record.setup, lacking, is_mixed))
+    return found
 
 
-def check_alike(choices: list[Choice], own: Records, setup_hash: str, setup: Setup) -> None:
+def _check_alike(scored: list[Choice], held: list[Choice], ledger: Ledger) -> None:
     """Raises UsageError if the same upload could have earned more in one record's way of grading than in another's.
 
-    The verdicts that an earlier version left in the folder `own` are exempt: they count until they are replaced.
+    `held` are the records that count before the merge. Those of an earlier version need no consent to keep counting,
+    but they set a standard for the others: their checks, and either their setup or that of the merge itself.
     """
-    scored = [
-        each
-        for each in choices
-        if each.has_score and not (each.source == own and not setup.has_code_of(each.setup))
-    ]
-    if not scored:
-        return
+    old = {each.setup_hash for each in held if not ledger.setup.has_code_of(each.setup)}
     counts = Counter(each.setup_hash for each in scored)
-    usual = max(scored, key=lambda each: (each.setup_hash == setup_hash, counts[each.setup_hash]))
+    usual = ledger.setup_hash
+    if counts and not old and usual not in counts:
+        usual = counts.most_common(1)[0][0]
+    usual_setup = next((each.setup for each in scored if each.setup_hash == usual), ledger.setup)
     # A failed build has no checks to compare.
-    built = [each.lacking for each in scored if each.rank[1]]
+    built = [each.lacking for each in [*scored, *held] if each.rank[1]]
     common = frozenset.intersection(*built) if built else frozenset()
     lines = []
     for each in scored:
+        is_own = each.source == ledger.records
+        if is_own and each.setup_hash in old:
+            continue
         texts = [f"its tests {GAPS[check]}" for check in Check if check in each.lacking - common]
-        if each.setup_hash != usual.setup_hash:
-            texts += class_changes.setup_differences(each.setup, usual.setup) or ["it has another setup"]
+        if each.setup_hash not in {usual, *old}:
+            texts += class_changes.setup_differences(each.setup, usual_setup) or ["it has another setup"]
+        if each.is_mixed and not is_own:
+            texts.append("some of its verdicts come from another version of ovid or other options")
         lines += [f"    {each.entry.student.key} in {each.source.results}: {'; '.join(texts)}"] * bool(texts)
     if lines:
         more = [f"    and {len(lines) - STUDENTS_SHOWN_MAX} more"] * (len(lines) > STUDENTS_SHOWN_MAX)

@@ -14,7 +14,7 @@ import json
 import os
 import stat
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -68,7 +68,8 @@ class Outcome:
     # The setup, the sandbox, the versions of the runtimes and the servers' variables, for people.
     conditions: dict[str, str] = field(default_factory=dict)
     failed_run: ReplayFile | None = None
-    is_carried: bool = False  # from a record with another setup, because the regrade left this test out
+    is_carried: bool = False  # whether its setup differs from that of its record
+    code: str = ""  # if it is carried, the `Setup.code` that gave it; format 1 has none
 
     @staticmethod
     def from_json(values: dict[str, Any]) -> Outcome:
@@ -77,6 +78,10 @@ class Outcome:
         outcome.checks = Checks.from_json(values["checks"]) if outcome.checks else None
         outcome.failed_run = ReplayFile(**values["failed_run"]) if outcome.failed_run else None
         return outcome
+
+    def carried_from(self, setup: Setup | None) -> Outcome:
+        """The outcome as a record with another setup stores it."""
+        return self if self.is_carried else replace(self, is_carried=True, code=setup.code if setup else "")
 
     @property
     def gaps(self) -> list[Check]:

@@ -140,11 +140,14 @@ fn the_api_description_matches_the_status() {
     let description: Value = serde_json::from_str(&host.get("/openapi.json")).expect("JSON");
     let mut status: Value = serde_json::from_str(&host.get("/status")).expect("JSON");
     let schemas = &description["components"]["schemas"];
-    // The response is a `BoxReport`: a `BoxStatus` with one more field.
+    // The response is a `BoxReport`: a `BoxStatus` with the fields of the health report.
     let report = &schemas["BoxReport"]["allOf"];
     assert_eq!(report[0]["$ref"], "#/components/schemas/BoxStatus");
-    let problems = status.as_object_mut().and_then(|fields| fields.remove("problems"));
-    assert!(problems.is_some() && report[1]["properties"]["problems"].is_object(), "{report}");
+    assert_eq!(report[1]["$ref"], "#/components/schemas/Report");
+    for name in ["problems", "warnings", "limits", "certificates"] {
+        let field = status.as_object_mut().and_then(|fields| fields.remove(name));
+        assert!(field.is_some() && schemas["Report"]["properties"][name].is_object(), "{name} in {schemas}");
+    }
     for (schema, value) in [
         ("BoxStatus", &status),
         ("AgentStatus", &status["agents"][0]),

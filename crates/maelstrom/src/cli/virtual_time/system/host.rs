@@ -243,7 +243,8 @@ impl Host<'_> {
         self.driver.send(&json!({"actions": actions, "until_us": until.as_nanos().div_ceil(1000)}))?;
         let Reply { now_us, events } = self.driver.receive()?;
         let now = Time::from_nanos(now_us * 1000);
-        // The last step may have run past several deadlines. Dating a request earlier than it was sent is safe.
+        // The last step may have run past several deadlines. Dating a request earlier than it was sent is
+        // safe.
         let mut last = None;
         while let Some(due) = self.run.deadline().filter(|&due| last < Some(due) && due <= now)
             && self.stage != Stage::StartingServers

@@ -144,7 +144,7 @@ fn run(args: &SystemArgs, driver: impl FnOnce() -> anyhow::Result<Command>) -> a
     Ok(outcome.validity())
 }
 
-/// Runs the seeds up to the first that does not pass its checks. Returns their summaries, and the last of these runs.
+/// Runs the seeds up to the first that does not pass its checks. Returns their summaries, and the last run.
 fn search(
     session: &Session<'_>,
     count: usize,

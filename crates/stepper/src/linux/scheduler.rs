@@ -47,7 +47,6 @@ pub(super) struct Stall {
     pub(super) cause: Cause,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a stall is boxed as a whole")]
 pub(super) enum Cause {
     /// The thread lost its CPU at the entry of this call, which has not been handled yet.
     Before(Call),

@@ -171,7 +171,9 @@ impl Recording {
             digest.bytes(text);
         }
         let mut report = Report::of(run, args, Duration::ZERO);
-        evidence.iter().for_each(|evidence| evidence.assign_blame(&mut report));
+        if let Some(evidence) = &evidence {
+            evidence.assign_blame(&mut report);
+        }
         let Report { validity, findings, .. } = report;
         let finding = findings.iter().find(|finding| !finding.operations.is_empty());
         let times = run.load().times();

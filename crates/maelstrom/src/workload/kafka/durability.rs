@@ -13,7 +13,7 @@ pub(super) fn find_loss(
     // The highest offset of each key, with the operation that shows it.
     let mut ends: SortedMap<&str, (u64, usize)> = SortedMap::new();
     // For each node and key: the highest offset in a final poll, and the last final poll that found nothing.
-    let mut polled: SortedMap<(u32, &str), (Option<u64>, Option<usize>)> = SortedMap::new();
+    let mut polled: SortedMap<(u32, &str), (Option<u64>, _)> = SortedMap::new();
     for (index, operation) in history.iter().enumerate() {
         let mut note = |key, offset| {
             let end = ends.entry(key).or_insert((offset, index));
@@ -24,7 +24,9 @@ pub(super) fn find_loss(
             (KafkaCall::Poll { offsets, last }, Outcome::Ok(KafkaAnswer::Polled { messages })) => {
                 for key in offsets.keys() {
                     let highest = messages.get(key).into_iter().flatten().map(|(offset, _)| *offset).max();
-                    highest.into_iter().for_each(|offset| note(key, offset));
+                    if let Some(offset) = highest {
+                        note(key, offset);
+                    }
                     if *last {
                         let (reached, empty) = polled.entry((operation.node, key)).or_default();
                         (*reached, *empty) = (highest.max(*reached), highest.is_none().then_some(index));

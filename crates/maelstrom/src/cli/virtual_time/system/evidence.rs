@@ -39,8 +39,8 @@ pub(in crate::cli::virtual_time) struct Evidence {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Gap {
     NoFault,
-    NoTraffic(Vec<u32>),
-    NoFinalTraffic(Vec<u32>),
+    SilentClients(Vec<u32>),
+    CachedFinalReads(Vec<u32>),
 }
 
 /// The sender, the receiver and the delivered bytes of each link, at one moment.
@@ -51,7 +51,7 @@ impl Evidence {
     /// the end.
     pub(super) fn count_traffic(&mut self, clients: &[u32], marks: &[Traffic]) {
         let [first, middle @ .., last] = marks else {
-            self.gap = Some(Gap::NoTraffic(clients.to_vec()));
+            self.gap = Some(Gap::SilentClients(clients.to_vec()));
             return;
         };
         let since = |mark: &Traffic, client: u32| {
@@ -64,8 +64,8 @@ impl Evidence {
             Some(clients.iter().copied().filter(|&client| is_silent(client)).collect::<Vec<_>>())
                 .filter(|found| !found.is_empty())
         };
-        self.gap = find(&|client| since(first, client).contains(&0)).map(Gap::NoTraffic).or_else(|| {
-            find(&|client| middle.iter().any(|mark| since(mark, client)[1] == 0)).map(Gap::NoFinalTraffic)
+        self.gap = find(&|client| since(first, client).contains(&0)).map(Gap::SilentClients).or_else(|| {
+            find(&|client| middle.iter().any(|mark| since(mark, client)[1] == 0)).map(Gap::CachedFinalReads)
         });
     }
 
@@ -109,13 +109,13 @@ impl fmt::Display for Gap {
             Self::NoFault => f.write_str(
                 "No fault hit a running server. Raise `time-limit` or --seeds, or lower `fault-interval`.",
             ),
-            Self::NoTraffic(nodes) => write!(
+            Self::SilentClients(nodes) => write!(
                 f,
                 "{} exchanged no data with any server, so the replies say nothing about the servers. Check \
                  the client's address, and turn off any cache or mock.",
                 clients(nodes)
             ),
-            Self::NoFinalTraffic(nodes) => write!(
+            Self::CachedFinalReads(nodes) => write!(
                 f,
                 "{} answered the final reads without data from any server, so a loss would go unseen. Turn \
                  off the client's cache.",

@@ -53,7 +53,9 @@ pub(super) fn write(
     let faults: Vec<_> = recording.replay(&mut run).into_iter().filter_map(describe).collect();
     let mut report = session.report(&run, recording);
     if report.validity == Validity::Valid {
-        gaps.iter().for_each(|gap| report.doubt(gap.to_string()));
+        for gap in gaps {
+            report.doubt(gap.to_string());
+        }
     }
     let servers = plural(cluster.system.servers.len(), "server");
     report.title = format!("{} on {servers} of {}", session.args.workload_name(), args.file.display());

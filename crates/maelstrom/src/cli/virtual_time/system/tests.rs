@@ -61,8 +61,8 @@ impl Store {
         }
     }
 
-    /// Executes a request, reading from `seen`.
-    fn execute(&mut self, now: Time, node: u32, request: &Value, mut seen: Lists) -> Value {
+    /// Executes a request, reading from `view`.
+    fn execute(&mut self, now: Time, node: u32, request: &Value, mut view: Lists) -> Value {
         let number = |name: &str| request[name].as_i64().unwrap_or_default();
         let key = request.get("key").map_or(String::new(), |key| key.to_string().replace('"', ""));
         let kind = request["type"].as_str().unwrap();
@@ -76,14 +76,14 @@ impl Store {
             && node == 2
             && is_read
         {
-            seen = self.before_crash.clone();
+            view = self.before_crash.clone();
         }
-        let list = seen.get(&key).cloned().unwrap_or_default();
-        let mut append = |seen: &mut Lists, key: &str, value: i64| {
-            seen.entry(key.to_owned()).or_default().push(value);
-            self.lists.insert(key.to_owned(), seen[key].clone());
+        let list = view.get(&key).cloned().unwrap_or_default();
+        let mut append = |view: &mut Lists, key: &str, value: i64| {
+            view.entry(key.to_owned()).or_default().push(value);
+            self.lists.insert(key.to_owned(), view[key].clone());
             self.writes.push((key.to_owned(), now));
-            json!({"offset": seen[key].len() - 1, "id": seen[key].len()})
+            json!({"offset": view[key].len() - 1, "id": view[key].len()})
         };
         match kind {
             "init" | "topology" => json!({}),
@@ -96,14 +96,14 @@ impl Store {
             }
             "add" if self.bug == Bug::AddsTwice && now >= at(RESTART_S) => {
                 self.bug = Bug::None;
-                append(&mut seen, &key, 2 * number("delta"))
+                append(&mut view, &key, 2 * number("delta"))
             }
             "txn" => {
                 let step = |step: &Value| {
                     let key = step[1].to_string();
                     match step[2].as_i64() {
-                        Some(value) => drop(append(&mut seen, &key, value)),
-                        None => return json!(["r", step[1], seen.get(&key)]),
+                        Some(value) => drop(append(&mut view, &key, value)),
+                        None => return json!(["r", step[1], view.get(&key)]),
                     }
                     step.clone()
                 };
@@ -112,22 +112,22 @@ impl Store {
             "poll" | "commit_offsets" | "list_committed_offsets" => {
                 let offsets = request["offsets"].as_object().cloned().unwrap_or_default();
                 for (key, offset) in offsets.iter().filter(|_| kind == "commit_offsets") {
-                    append(&mut seen, &format!("commit {key}"), offset.as_i64().unwrap());
+                    append(&mut view, &format!("commit {key}"), offset.as_i64().unwrap());
                 }
-                logs(&seen, offsets)
+                logs(&view, offsets)
             }
-            _ => append(&mut seen, &key, ["value", "to", "message", "delta", "msg"].map(number).iter().sum()),
+            _ => append(&mut view, &key, ["value", "to", "message", "delta", "msg"].map(number).iter().sum()),
         }
     }
 }
 
-fn logs(seen: &Lists, offsets: Map<String, Value>) -> Value {
+fn logs(view: &Lists, offsets: Map<String, Value>) -> Value {
     let polled = |(key, from): (String, Value)| {
-        let log = (0_u64..).zip(seen.get(&key).into_iter().flatten());
+        let log = (0_u64..).zip(view.get(&key).into_iter().flatten());
         let messages: Vec<_> = log.filter(|(offset, _)| Some(*offset) >= from.as_u64()).collect();
         (key, json!(messages))
     };
-    let committed = seen.iter().filter_map(|(key, list)| Some((key.strip_prefix("commit ")?, list.last()?)));
+    let committed = view.iter().filter_map(|(key, list)| Some((key.strip_prefix("commit ")?, list.last()?)));
     json!({"msgs": offsets.into_iter().map(polled).collect::<Map<_, _>>(), "offsets": committed.collect::<BTreeMap<_, _>>()})
 }
 
@@ -159,9 +159,9 @@ fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
             }
         }
         let outputs = if requests.front().is_some_and(|request| request.0 <= now) {
-            let (_, node, message, seen) = requests.pop_front().unwrap();
-            let (request, seen) = (&message["body"], seen.unwrap_or_else(|| store.lists.clone()));
-            let mut reply = store.execute(now, node, request, seen);
+            let (_, node, message, view) = requests.pop_front().unwrap();
+            let (request, view) = (&message["body"], view.unwrap_or_else(|| store.lists.clone()));
+            let mut reply = store.execute(now, node, request, view);
             for step in reply["txn"].as_array_mut().into_iter().flatten().filter(|_| has_registers) {
                 step[2] = step[2].as_array().and_then(|list| list.last()).unwrap_or(&step[2]).clone();
             }
@@ -176,9 +176,9 @@ fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
         };
         for output in outputs {
             if let Output::Write { node, line } = output {
-                let seen = (bug == Bug::Races).then(|| store.lists.clone());
+                let view = (bug == Bug::Races).then(|| store.lists.clone());
                 let due = now + Duration::from_millis(1);
-                requests.push_back((due, node, serde_json::from_slice(&line).unwrap(), seen));
+                requests.push_back((due, node, serde_json::from_slice(&line).unwrap(), view));
             }
         }
         let due = [run.deadline(), requests.front().map(|it| it.0), faults.front().map(|it| it.0)];

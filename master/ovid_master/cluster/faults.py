@@ -172,7 +172,8 @@ class Faults:
     def _restart_if_it_exits(self, number: int) -> Task:
         cluster, target = self._cluster, self._cluster.machines[number]
         process = target.process
-        assert process is not None
+        if process is None:  # A crash at the same instant has stopped the server, and restarts it.
+            return
         yield Wait(math.inf, lambda: target.process is not process or process.has_exited)
         if target.process is process and not target.is_disk_full:
             cluster.stop(number)

@@ -26,7 +26,7 @@ POINTS = re.compile(r"\s+points grade(?:\s*<numeric(?: maxpoints:([\d.,]+))?[^<>
 
 
 def time_of(entry: re.Match[str]) -> datetime | None:
-    """When an entry was submitted, in the zone of whoever downloaded it. None if the date is not understood."""
+    """The submission time in the downloading user's time zone, or None if the date cannot be parsed."""
     words = [_unabbreviated(word) for word in students.words(entry["date"])]
     return moodle_worksheet.time_in(
         f"{' '.join(words)} {entry['hour']}:{entry['minute']} {entry['half'] or ''}"

@@ -31,7 +31,7 @@ GAPS = {
     Check.VIRTUAL_TIME: "fell back to real time",
     Check.SEARCH: "did not finish the search",
 }
-# A submission can provoke the loss of any check. Real time can stand in for virtual time, but nothing for these.
+# A test cannot pass without these checks. A submission can prevent any check, and these have no fallback.
 REQUIRED = (Check.SCRIPT, Check.SEARCH)
 
 

@@ -217,6 +217,31 @@ class Conversion(unittest.TestCase):
         )
         self.assertEqual(sorted(path.name for path in self.folder.iterdir()), ["log.txt", "run.jsonl"])
 
+    def test_a_message_that_arrived_in_part_is_a_received_beginning_and_a_lost_rest(self) -> None:
+        for link, size in ((1, 4), (2, 6)):
+            self.write(3 * link, b"ping 0\n", link)
+            self.add(3 * link + 1, "deliver", size=size, link=link, **{"from": 0, "to": 1})
+            self.add(3 * link + 2, "close", link=link, why="reset")
+        self.convert()
+        self.assertEqual(
+            [event[2:] for event in self.events("send receive", "id", "kind", "text")],
+            [
+                ("send", 0, "ping", "the first 4 of 7 bytes: ping"),
+                ("send", 1, "ping", "the rest of: ping 0"),
+                ("receive", 0, "ping", "the first 4 of 7 bytes: ping"),
+                ("send", 2, "ping", "the first 6 of 7 bytes: ping 0"),
+                ("send", 3, "ping", "the rest of: ping 0"),
+                ("receive", 2, "ping", "the first 6 of 7 bytes: ping 0"),
+            ],
+        )
+        self.assertEqual(
+            self.events("drop", "id", "why"),
+            [
+                (5, "0", "drop", 1, "connection ended (reset); the first 4 of 7 bytes had arrived"),
+                (8, "0", "drop", 3, "connection ended (reset); the first 6 of 7 bytes had arrived"),
+            ],
+        )
+
     def test_servers_do_nothing_while_crashed_or_paused(self) -> None:
         self.add(1, "fault", text="pause 1")
         self.add(2, "died", server=0)

@@ -6,7 +6,7 @@ import base64
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ovid_master.trace import framing
@@ -39,6 +39,8 @@ class Message:
     received_ns: int | None = None
     lost_ns: int | None = None  # when it was certain not to arrive, if that was before the end of the capture
     why_lost: str = ""
+    # If only the beginning arrived: its size, and the size of the whole. The beginning and the rest are two messages.
+    partial: tuple[int, int] | None = None
     kind: str = ""
     text: str = ""
 
@@ -114,11 +116,17 @@ class Traffic:
         for (key, way), stream, frames in zip(self._directions.items(), streams, framing.cut(streams)):
             link, sender, receiver = key
             name, closed = self._link_name(link), self._closed.get(link)
-            for start, end in frames:
+            delivered = sum(way.delivery_ends[-1:])
+            for index, (start, end) in enumerate(frames):
                 sent_ns = way.write_times[bisect_left(way.write_ends, end)]
                 message = Message(sender, receiver, name, stream.data[start:end], sent_ns)
+                size = end - start + _has_terminator(stream.data, frames, index)
+                if start < delivered < start + size:
+                    message.partial = delivered - start, size
+                    head_ns = way.write_times[bisect_left(way.write_ends, delivered)]
+                    yield replace(message, sent_ns=head_ns, received_ns=way.delivery_times[-1])
                 delivery = bisect_left(way.delivery_ends, end)
-                if delivery < len(way.delivery_times):
+                if delivery < len(way.delivery_times) and not message.partial:
                     message.received_ns = way.delivery_times[delivery]
                 elif closed:
                     message.lost_ns, message.why_lost = closed["at_ns"], f"connection ended ({closed['why']})"
@@ -133,7 +141,7 @@ class Traffic:
         for message in messages:
             key = message.kind, message.sender, message.receiver
             outcome = message.payload, message.received_ns is None
-            (repeats if latest.get(key) == outcome else new).append(message)
+            (repeats if latest.get(key) == outcome and not message.partial else new).append(message)
             latest[key] = outcome
         chosen = {*_thin_out(new, MESSAGES_MAX), *_thin_out(repeats, max(MESSAGES_MAX - len(new), 0))}
         kept = [message for message in messages if message in chosen]
@@ -164,11 +172,20 @@ class Traffic:
         else:
             at_ns = max(self._end_ns if message.lost_ns is None else message.lost_ns, message.sent_ns)
             why = message.why_lost or self._why_pending
+            if message.partial:
+                why += "; the first {} of {} bytes had arrived".format(*message.partial)
             yield event(at_ns, message.sender, "drop", to=message.receiver, id=number, why=why)
 
 
 def _ends(record: Record) -> tuple[str, str]:
     return str(record["from"]), str(record["to"])
+
+
+def _has_terminator(data: bytes, frames: list[framing.Frame], index: int) -> bool:
+    """Whether a newline or a zero byte ends a frame. After a length prefix, such a byte begins the next prefix."""
+    end = frames[index].end
+    is_before_gap = index + 1 == len(frames) or frames[index + 1].start > end
+    return frames[0].start == 0 and is_before_gap and data.startswith((b"\n", b"\0"), end)
 
 
 def _thin_out(messages: list[Message], limit: int) -> Iterator[Message]:
@@ -193,3 +210,8 @@ def _label(messages: list[Message]) -> None:
     for message in messages:
         kind, message.text = descriptions[message.payload]
         message.kind = kind if kind in frequent else "other"
+        if message.partial and message.received_ns is None:
+            message.text = f"the rest of: {message.text}"
+        elif message.partial:
+            arrived, size = message.partial
+            message.text = f"the first {arrived} of {size} bytes: {describe(message.payload[:arrived])[1]}"

@@ -5,6 +5,8 @@
 //! field for them.
 
 #![warn(missing_docs)]
+#[cfg(feature = "full")]
+pub mod capture;
 mod clocks;
 mod event;
 mod history;

@@ -31,8 +31,10 @@ const FOLDERS: [(&str, &[&str]); 13] = [
 /// The text of the lab for students.
 const FILE: &str = "docs/lab/chatroom.md";
 /// The crates that the features `service` and `s3` need.
-const CRATES: [&str; 11] =
-    ["agent", "grid", "log", "overlay", "server", "service", "sim", "stepper", "store", "testbed", "trace"];
+const CRATES: [&str; 12] = [
+    "agent", "engine", "grid", "log", "overlay", "server", "service", "sim", "stepper", "store", "testbed",
+    "trace",
+];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -28,7 +28,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from ovid_master import aliases
-from ovid_master.relay.wire import Flood
 from ovid_master.run import inspection, network, trials
 from ovid_master.run.connection import LENGTH, NEWLINE
 from ovid_master.run.grid import Interrupted, LimitReached
@@ -48,8 +47,8 @@ from ovid_master.system.text import Lines, printable
 from ovid_master.system.traced_host import Unavailable
 from ovid_master.trace import report
 from ovid_master.trace.report import OutputLost, Report
-from ovid_master.virtual_time.stepped_process import Unsupported
-from ovid_master.virtual_time.virtual_time import Stopped, VirtualTime
+from ovid_master.virtual_time.engine import Unsupported
+from ovid_master.virtual_time.virtual_time import Flood, Stopped, VirtualTime
 
 aliases.install()
 
@@ -147,15 +146,8 @@ def virtual_time_of(options: argparse.Namespace, lab: Lab | LabFile, interactive
         usage(f"--virtual-time needs the relay, which --isolate {options.isolate} turns off")
     if sys.platform != "linux":
         usage("--virtual-time needs Linux on x86-64")
-    try:
-        virtual = clock.current = VirtualTime(
-            1 if options.seed is None else options.seed,
-            options.power_loss,
-            lab.fault_model.messages_max,
-            max(options.limit or 0, LIMIT_SECONDS),
-        )
-    except Unavailable as error:
-        usage(f"virtual time is not available here: {error}")
+    seed, limit = 1 if options.seed is None else options.seed, max(options.limit or 0, LIMIT_SECONDS)
+    virtual = clock.current = VirtualTime(seed, options.power_loss, lab.fault_model.messages_max, limit)
     virtual.stop_at = options.stop_at or math.inf
     return virtual
 

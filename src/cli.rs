@@ -71,6 +71,9 @@ enum Command {
     /// Run one program on a host of its own, for the master and the grader.
     #[command(hide = true)]
     Host(host::HostArgs),
+    /// Run servers in virtual time, for the master
+    #[command(hide = true)]
+    Engine(host::EngineArgs),
     #[command(flatten)]
     Whole(whole::Command),
 }
@@ -103,6 +106,7 @@ fn start(registry: Registry, extras: whole::Extras) -> ExitCode {
         Command::Server(args) => server::run(&args, &LABS, &registry),
         Command::Trace(command) => trace::run(&command),
         Command::Host(args) => host::run(args),
+        Command::Engine(args) => host::run_engine(&args),
         Command::Whole(command) => whole::run(command, &registry, extras),
     })
 }

@@ -93,12 +93,11 @@ fn a_run_that_differs_is_not_called_repeatable() {
 }
 
 #[test]
-fn a_refused_call_and_a_spinning_node_are_named() {
+fn a_refused_call_is_named_and_a_spinning_node_fails_repeatably() {
     let Some(done) = test_ids("", "socket") else { return };
     assert_prints(&done, 1, &["exited unexpectedly", "OSError", "opens a network socket"]);
-    let Some(done) = test_ids("--spin-limit 1", "spin") else { return };
-    assert_prints(&done, 2, &["cannot continue, because a thread spins"]);
-    assert!(!done.stdout.contains("To repeat it"), "{done}");
+    let Some(done) = test_ids("", "spin") else { return };
+    assert!(done.status != Some(0) && done.stdout.contains("To repeat it"), "{done}");
 }
 
 #[test]

@@ -30,6 +30,9 @@ enum Command {
     Trace(trace::TraceCommand),
     #[command(hide = true)]
     Host(host::HostArgs),
+    /// Run servers in virtual time, for the master
+    #[command(hide = true)]
+    Engine(host::EngineArgs),
     #[command(external_subcommand)]
     Other(Vec<OsString>),
 }
@@ -45,6 +48,7 @@ pub fn run(files: &'static [File]) -> ExitCode {
         Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
         Command::Trace(command) => trace::run(&command),
         Command::Host(args) => host::run(args),
+        Command::Engine(args) => host::run_engine(&args),
         Command::Other(words) => Err(anyhow!(
             "ovid for students has no command `{}`; `ovid --help` lists its commands, and the package \
              ovid-toolkit has all others",

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use ovid_agent::Registry;
 use ovid_grid::{backup, cert, grid, inspect};
-use ovid_labs::cli::{self as course, CourseCommand, File};
+use ovid_labs::cli::{CourseCommand, File};
 use ovid_sim::Scenario;
 
 pub(super) use super::guide::explain;
@@ -54,7 +54,7 @@ pub(super) enum Command {
     ///
     /// The exit status is 0 if all seeds are valid, 1 at a failure, and 2 if the test could not decide or
     /// could not run.
-    Test(Box<ovid_maelstrom::cli::SystemArgs>),
+    Test(Box<ovid_systems::SystemArgs>),
     /// Create TLS certificates for tests and small clusters.
     Cert(cert::CertArgs),
     /// Run a deterministic simulation with fault injection.
@@ -78,9 +78,7 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Log(command) => inspect::run(&command),
         Command::Backup(command) => backup::run(&command, registry),
         Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
-        Command::Test(args) => ovid_maelstrom::cli::test_system(&args, extras.files, || {
-            course::script("master/cluster.py", extras.files)
-        }),
+        Command::Test(args) => ovid_systems::test(&args, extras.files),
         Command::Cert(args) => cert::run(&args),
         Command::Sim(args) => sim::run(&args, extras.scenarios),
         Command::Completions(args) => manual::print_completions(&args),

@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 import tempfile
 import unittest
 import xml.etree.ElementTree as ET
@@ -182,9 +183,9 @@ def serve(line):
         self.assertRegex(self.finding(), f"(?s){NOT_LINEARIZABLE}.*n1 lost all of /dev/shm/log")
 
     def test_a_violation_counts_after_a_refused_call(self):
-        self.edit("server.py", "import os", "import os, ctypes; ctypes.CDLL(None).syscall(206, 8, 0)")
+        self.edit("server.py", "import os", "import os, ctypes; ctypes.CDLL(None).tee(0, 0, 0, 0)")
         self.edit("system.toml", ' --sync"', '"')
-        self.assertRegex(self.finding(), f"(?s){NOT_LINEARIZABLE}.*io_setup")
+        self.assertRegex(self.finding(), f"(?s){NOT_LINEARIZABLE}.*system call tee")
 
     def cache(self, write):
         cached = f"""
@@ -263,6 +264,32 @@ time.sleep(99)
         self.assertRegex(log, r"server n2 +tcp 127.0.10.1 udp 127.0.10.1 111")
         self.assertEqual(log.count("local 127.0.0.1"), 2)
 
+    def test_a_file_can_choose_its_network_and_needs_no_python_on_the_path(self):
+        self.write(
+            "print('I am', socket.gethostbyname('n1'), os.popen('/bin/hostname -I').read()); time.sleep(99)"
+        )
+        self.edit("system.toml", "[servers]", 'network = "10.7.0.0/16"\n[servers]')
+        self.edit("system.toml", "python3", sys.executable)
+        self.edit("client", "/usr/bin/env python3", sys.executable)
+        self.ovid("--seed", 1, status=0, PATH=str(self.folder))
+        self.assertIn("I am 10.7.10.1 10.7.10.1", (self.folder / "store/latest/log.txt").read_text())
+
+    def test_a_partition_drops_or_refuses_new_connections(self):
+        server = """
+threading.Thread(target=lambda: [listener.accept() and 0 for _ in iter(int, 1)]).start()
+time.sleep(0.5)
+while True:
+    began = time.monotonic()
+    try: socket.create_connection(({"n1": "n2", "n2": "n1"}[socket.gethostname()], 8000), 0.05).close()
+    except OSError as error: print("saw", type(error).__name__, time.monotonic() - began > 0.00006)
+    time.sleep(0.05)
+"""
+        self.write(
+            server, 'faults = ["partition"]\nfault-interval = 0.2', 'count = 2\nrun = "python3 server.py"'
+        )
+        outcomes = set(re.findall("saw (.+)", self.log().replace("saw timeout", "saw TimeoutError")))
+        self.assertEqual(outcomes, {"TimeoutError True", "ConnectionRefusedError True"})
+
     def test_the_calendar_jumps_but_the_monotonic_clock_does_not(self):
         server = "while True: print('offset', round(time.time() - time.monotonic(), 2)); time.sleep(0.05)"
         for fault, count in (("clock-jump", 2), ("clock-skew", 1)):
@@ -337,9 +364,9 @@ while True:
         )
 
     def test_an_exit_after_a_refused_call_is_not_blamed_on_the_system(self):
-        self.write("time.sleep(2); import ctypes; ctypes.CDLL(None).syscall(206, 8, 0)")
+        self.write("time.sleep(2); import ctypes; ctypes.CDLL(None).tee(0, 0, 0, 0)")
         self.assertRegex(
-            self.ovid("--seed", 1, status=2), "(?s)unknown: .*n1 exited.*refused a call.*io_setup"
+            self.ovid("--seed", 1, status=2), "(?s)unknown: .*n1 exited.*refused a call.*system call tee"
         )
 
     def test_traffic_does_not_displace_the_logs(self):

@@ -57,9 +57,14 @@ for line in master.makefile():
     master.sendall(f"mood {mood} {len(str(os.environ))}\\n".encode())
 """
 TIRES = 'mood = "sad" if time.time() > began + 60 else mood'
-REFUSED = "with contextlib.suppress(OSError): signal.setitimer(signal.ITIMER_VIRTUAL, 9999)"
-# A loop that never ends in virtual time, where the year is 2024.
-SPINS_LATE = "while time.gmtime().tm_year == 2024 and time.time() > began + 60: exec('while True: pass')"
+REFUSED = "import ctypes; ctypes.CDLL(None).tee(0, 0, 0, 0)"
+SPINS = "import threading; threading.active_count() > 1 or threading.Thread(target=exec, args=['while 1: 0']).start()"
+# Virtual time, where the year is 2024, cannot wait for room in the backlog of a Unix socket.
+BLOCKS_LATE = (
+    "if time.gmtime().tm_year == 2024 and time.time() > began + 60: "
+    "(full := socket.create_server('', family=socket.AF_UNIX, backlog=0)), "
+    "[socket.socket(socket.AF_UNIX).connect(full.getsockname()) for _ in range(9)]"
+)
 GENERATED = Case("generated/seed-1", "", "0 start 1 10000\n", PROMISES_ONLY, seed=1)
 
 
@@ -188,18 +193,23 @@ class WithMoodLab(InSandbox):
 
 
 class Class(WithMoodLab):
-    def test_neither_a_refused_call_nor_a_busy_loop_earns_points_and_the_teacher_decides(self):
-        self.submit("timer", REFUSED, TIRES)
-        self.submit("loop", SPINS_LATE, TIRES)
-        self.assertIn("--unsearched loop=pass", self.run_class(status=1))
-        self.assertEqual(self.scores(), {"timer": "0", "loop": ""})
-        self.assertIn("counts although server 0 uses a timer", self.outcome("timer")["explanation"])
-        pages = [(self.out / name).read_text() for name in ("index.html", "feedback/loop.html")]
-        for text in (self.rows()["loop"]["Remark"], *pages):
-            self.assertRegex(text, "not finish.* a thread spins: the main thread of `python")
-        self.assertIn("loop: from undecided to 1 points", self.run_class("--unsearched", "loop=pass"))
+    def test_neither_a_refused_call_nor_a_busy_loop_nor_a_stuck_run_earns_points_and_the_teacher_decides(
+        self,
+    ):
+        self.submit("refused", REFUSED, TIRES)
+        self.submit("spin", SPINS, TIRES)
+        self.submit("stuck", BLOCKS_LATE, TIRES)
+        self.assertIn("--unsearched stuck=pass", self.run_class(status=1))
+        self.assertEqual(self.scores(), {"refused": "0", "spin": "0", "stuck": ""})
+        self.assertIn(
+            "counts although server 0 uses the system call tee", self.outcome("refused")["explanation"]
+        )
+        pages = [(self.out / name).read_text() for name in ("index.html", "feedback/stuck.html")]
+        for text in (self.rows()["stuck"]["Remark"], *pages):
+            self.assertRegex(text, "not finish.* a thread is blocked in the system call connect")
+        self.assertIn("stuck: from undecided to 1 points", self.run_class("--unsearched", "stuck=pass"))
         self.run_class("--unsearched", "fail")
-        self.assertEqual(self.scores(), {"timer": "0", "loop": "1"})
+        self.assertEqual(self.scores(), {"refused": "0", "spin": "0", "stuck": "1"})
 
     def test_a_merge_refuses_the_shard_of_a_machine_without_virtual_time(self):
         for name in ("ada", "ben"):

@@ -19,7 +19,9 @@ from probe_support import START, WithProbes
 from test_relay import CONNECT
 
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
-SPIN = '0 do exec("while True: pass")'
+# Virtual time cannot wait for room in the backlog of a Unix socket.
+BLOCK = """0 do full = socket.create_server("", family=socket.AF_UNIX, backlog=0)
+0 do [socket.socket(socket.AF_UNIX).connect(full.getsockname()) for _ in range(9)]"""
 
 
 @unittest.skipUnless(platform.machine() == "x86_64", "virtual time needs x86-64")
@@ -36,9 +38,33 @@ class InVirtualTime(WithProbes):
 
 
 class Transparency(InVirtualTime, test_relay.Transparency):
-    def test_a_shared_port_is_refused_with_a_notice(self):
-        done = self.check("0 show [listen(20001, reuse_port=True) for _ in range(2)] -> OSError")
-        self.assertIn("shares a TCP port with SO_REUSEPORT", done.stderr)
+    def test_leaked_connections_are_reported_and_do_not_stop_the_relay(self):
+        """The engine needs no descriptors for connections."""
+        steps = """
+            1 do server = listen(20001, backlog=500)
+            0 do links = [dial(20001) for _ in range(150)]
+            1 show len([server.accept() for _ in range(150)]) -> 150
+        """
+        done = self.master(self.split(steps)[0], "--isolate", "all", before=["prlimit", "--nofile=256"])
+        self.assertEqual((done.stdout, done.returncode), ("150\n", 0), done.stderr)
+
+    def test_a_restarted_server_needs_so_reuseaddr_for_a_port_in_time_wait(self):
+        self.check(f"""{CONNECT}
+            1 crash
+            0 show link.recv(9), link.close() -> (b'', None)
+            1 start 10001
+            1 show socket.socket().bind(("127.0.0.1", 20001)) -> OSError
+            1 show listen(20001).close() -> None
+        """)
+
+    def test_a_refusal_across_a_partition_takes_a_round_trip(self):
+        self.check("""
+            1 do server = listen(20001)
+            partition 0 1
+            0 do began = time.time()
+            0 do for _ in range(100): socket.socket().connect_ex(("127.0.0.1", 20001))
+            0 show time.time() - began > 100 * 0.00006 -> True
+        """)
 
 
 class Faults(InVirtualTime, test_relay.Faults):
@@ -158,8 +184,8 @@ class Replay(InVirtualTime):
         self.assertEqual(seen, wanted)
 
     def test_what_can_differ_between_runs_is_named(self):
-        done = self.master(f"{START}0 do open('/proc/self/status')\n")
-        self.assertIn("server 0: reads /proc/self/status, which can make runs", done.stderr)
+        done = self.master(f"{START}0 do open('/proc/vmstat')\n")
+        self.assertIn("server 0: reads /proc/vmstat, which can make runs", done.stderr)
 
     def test_the_time_limit_is_virtual(self):
         done = self.master(f"{START}sleep 500000\n0 show 1\n", "--limit", "400")
@@ -251,7 +277,7 @@ class PowerLoss(InVirtualTime):
         options = ("--virtual-time", "--power-loss")
         steps = "0 do open('f', 'w').write('ab')\n0 crash\n0 start 10003\n0 show open('f').read() -> 'ab'"
         self.assertIn("actual:   ''", self.grade_steps(steps, *options, "--repeat", 5).stdout)
-        done = self.grade_steps(SPIN, *options)
+        done = self.grade_steps(BLOCK, *options)
         self.assertIn(
             "test not run\n    cannot run: --power-loss needs virtual time, but server 0", done.stdout
         )
@@ -277,14 +303,12 @@ class Grader(InVirtualTime):
         self.assertIn("1 of them wrong", done.stdout)
         self.assertIn("--seed 5 --runs none -k test", done.stdout)
 
-    def test_a_server_that_spins_is_graded_in_real_time(self):
+    def test_a_server_that_spins_stays_in_virtual_time(self):
         wait = "0 do import threading; done = []; threading.Timer(0.1, done.append, [1]).start()\n"
         done = self.grade_steps(
             wait + '0 do exec("while not done: pass")\n0 show done -> [1]', "--virtual-time"
         )
-        self.assertRegex(
-            done.stdout, r"^test correct \([0-9.]+ s\)\n    this test ran in real time .* a thread spins"
-        )
+        self.assertRegex(done.stdout, r"^test correct \([0-9.]+ s virtual")
 
     def test_a_failure_that_does_not_repeat_is_graded_in_real_time(self):
         steps = "0 show os.fstat(master.fileno()).st_ino -> never"
@@ -323,7 +347,7 @@ class Grader(InVirtualTime):
             0 show [name for name in os.environ if "BIN" in name] -> []
             0 show open(f"/proc/{{os.getppid()}}/exe", "rb") -> FileNotFoundError
             0 do others = [f"/proc/{{name}}" for name in os.listdir("/proc") if name.isdigit()]
-            0 show len([path for path in others if os.path.exists(path)]) -> 1
+            0 show others == ["/proc/1", f"/proc/{{os.getpid()}}"] -> True
             0 do proc = f"/proc/self/fd/{{os.open('/proc', os.O_RDONLY)}}"
             0 show sum(os.path.exists(f"{{proc}}/{{name}}/exe") for name in os.listdir(proc) if name.isdigit()) -> 1
             0 show len(os.listdir("/proc/self/fd")) -> 6

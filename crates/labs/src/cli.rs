@@ -77,7 +77,7 @@ fn become_script(
 }
 
 /// The command that runs an embedded script, given by its path in the repository.
-pub fn script(path: &str, files: &[File]) -> anyhow::Result<Command> {
+fn script(path: &str, files: &[File]) -> anyhow::Result<Command> {
     let path = scripts::unpack(files)?.join(path);
     let mut command = Command::new(find_python()?);
     command.arg(path);

@@ -1,18 +1,18 @@
 //! `ovid maelstrom`: tests programs that speak the protocol of Maelstrom, Jepsen's workbench for toy
 //! distributed systems. It takes the same arguments as Maelstrom.
 
-mod args;
+pub mod args;
 mod check;
-mod host;
-mod html;
+pub mod host;
+pub mod html;
 mod plot;
-mod process;
-mod report;
+pub mod process;
+pub mod report;
 mod results_edn;
 mod serve;
-mod store;
+pub mod store;
 mod timeline;
-mod virtual_time;
+pub mod virtual_time;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -29,7 +29,6 @@ use self::report::Report;
 use self::serve::ServeArgs;
 pub use self::serve::ServePages;
 use self::store::Store;
-pub use self::virtual_time::system::{SystemArgs, test as test_system};
 use crate::history::Validity;
 use crate::run::Run;
 
@@ -73,7 +72,7 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
 
 /// The first signal sets the flag, which stops the nodes. A second one exits this process, in case the
 /// checker takes too long.
-fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
+pub fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
@@ -82,7 +81,7 @@ fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
-fn exit_code(validity: Validity) -> ExitCode {
+pub fn exit_code(validity: Validity) -> ExitCode {
     ExitCode::from(match validity {
         Validity::Valid => 0,
         Validity::Invalid => 1,
@@ -116,7 +115,7 @@ fn test(args: &TestArgs, seed: u64, is_last: bool, stop: &AtomicBool) -> anyhow:
     let report = Report::of(&run, args, work);
     if args.for_grader.is_none() {
         store.write(&run, &report)?;
-        report.print(&run, &store)?;
+        report.print(&run, store.folder())?;
     } else if is_last || report.validity != Validity::Valid {
         store.end_trace()?;
         report.print_for_grader(&run, None)?;

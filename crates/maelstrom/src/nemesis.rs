@@ -94,7 +94,7 @@ fn wait(mean: Duration, rng: &mut Rng) -> Duration {
 
 /// Picks a random partition. It isolates one node, a third of the nodes or half of them, or it forms a ring
 /// in which each node reaches only its nearest neighbours.
-pub(crate) fn partition(present: &[u32], rng: &mut Rng) -> Vec<Cut> {
+pub fn partition(present: &[u32], rng: &mut Rng) -> Vec<Cut> {
     let mut nodes = present.to_vec();
     rng.shuffle(&mut nodes);
     let alone = match rng.below(if nodes.len() > 3 { 4 } else { 3 }) {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
+use crate::net::Network;
 use crate::{Error, Notice, Program, Step};
 
 /// A program in virtual time. None can exist on this platform.
@@ -12,7 +13,7 @@ pub struct Stepper(Infallible);
 
 impl Stepper {
     /// Always fails with [`Error::Unavailable`].
-    pub fn start(_: &Program) -> Result<Self, Error> {
+    pub fn start(_: &Program, _: Option<Box<dyn Network>>) -> Result<Self, Error> {
         Err(Error::Unavailable("it needs Linux on x86-64, and a build of ovid for glibc".to_owned()))
     }
 
@@ -27,35 +28,37 @@ impl Stepper {
     }
 
     /// Cannot be called.
-    pub fn kill(self) -> std::io::Result<()> {
+    pub fn kill(self) -> std::io::Result<Vec<String>> {
         match self.0 {}
     }
 
-    pub(crate) fn set_calendar_offset(&mut self, _: i64) {
+    /// Cannot be called.
+    pub fn set_calendar_offset(&mut self, _: i64) {
         match self.0 {}
     }
 
-    pub(crate) fn set_disk_full(&mut self, _: bool) {
+    /// Cannot be called.
+    pub fn set_disk_full(&mut self, _: bool) {
         match self.0 {}
     }
 
-    pub(crate) fn power_off(&mut self) -> std::io::Result<Vec<String>> {
+    /// Cannot be called.
+    pub fn sync_all(&mut self) {
         match self.0 {}
     }
 
-    pub(crate) fn sync_all(&mut self) {
+    /// Cannot be called.
+    pub fn waits(&self) -> Vec<String> {
         match self.0 {}
     }
 
-    pub(crate) fn waits(&mut self) -> Vec<String> {
+    /// Cannot be called.
+    pub fn write_cores(&self, _: &Path) -> std::io::Result<Vec<PathBuf>> {
         match self.0 {}
     }
 
-    pub(crate) fn write_cores(&self, _: &Path) -> std::io::Result<Vec<PathBuf>> {
-        match self.0 {}
-    }
-
-    pub(crate) fn request_stacks(&mut self) {
+    /// Cannot be called.
+    pub fn request_stacks(&mut self) {
         match self.0 {}
     }
 

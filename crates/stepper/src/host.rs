@@ -25,10 +25,11 @@
 pub(crate) mod call;
 pub(crate) mod filter;
 pub(crate) mod injection;
+pub(crate) mod landlock;
 pub(crate) mod launch;
 pub(crate) mod network;
 pub(crate) mod paths;
-mod procfs;
+pub(crate) mod procfs;
 pub(crate) mod socket;
 pub(crate) mod sockets;
 mod supervisor;
@@ -55,6 +56,8 @@ pub(crate) struct Interceptor {
     view: View,
     name: Option<String>,
     pub(crate) network: Option<Network>,
+    /// What precedes the names of the host's abstract Unix sockets, if they are private.
+    socket_prefix: Option<[u8; 8]>,
     inbox: Inbox,
     /// Events of other threads that arrived while the interceptor was waiting for one thread.
     events: VecDeque<(Tracee, c_int)>,
@@ -92,16 +95,17 @@ pub(crate) enum After {
     /// The call was given a copy of the first `mmsghdr` at this address. Copy its `msg_len` back.
     SentOne(u64),
     Return(i64),
-    Store(u64, [u64; 2]),
 }
 
 impl Interceptor {
-    /// `seed` decides the ephemeral ports.
-    pub(crate) fn new(host: &Host, seed: u64) -> io::Result<Self> {
+    /// `has_own_sockets` says whether the host's abstract Unix sockets are hidden from other hosts.
+    pub(crate) fn new(host: &Host, has_own_sockets: bool) -> io::Result<Self> {
+        let socket_prefix = has_own_sockets.then(|| (sys::random() << 8).to_le_bytes());
         Ok(Self {
             view: View::new(&host.mounts),
             name: host.name.clone(),
-            network: host.network.as_ref().map(|plan| Network::open(plan, seed)).transpose()?,
+            network: host.network.as_ref().map(Network::open).transpose()?,
+            socket_prefix,
             inbox: Inbox::new()?,
             events: VecDeque::new(),
             scratch: BTreeMap::new(),
@@ -136,9 +140,14 @@ impl Interceptor {
         self.running.insert(call.tracee, rewrite);
     }
 
+    /// Whether the thread must stop again at the end of a rewritten call.
+    pub(crate) fn is_in_call(&self, tracee: Tracee) -> bool {
+        self.running.contains_key(&tracee)
+    }
+
     /// Resumes a thread, and delivers `signal` unless it is 0.
     pub(crate) fn resume(&self, tracee: Tracee, signal: c_int) {
-        if self.running.contains_key(&tracee) {
+        if self.is_in_call(tracee) {
             tracee.resume_to_call_boundary();
         } else {
             tracee.resume(signal);
@@ -163,7 +172,6 @@ impl Interceptor {
                 sockets::copy_length(tracee, rewrite.arguments[1], header);
             }
             After::Return(value) if result >= 0 => result = value,
-            After::Store(address, words) => drop(tracee.write_words(address, &words)),
             _ => {}
         }
         rewrite.call.finish(result);

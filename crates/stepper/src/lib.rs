@@ -14,7 +14,8 @@
 //! - A system call is either known to be deterministic, or emulated, or reported in a [`Notice`].
 //! - No process outlives its [`Stepper`] or the thread that started it, even if that thread is killed.
 //!
-//! This is the only crate of the workspace that uses `unsafe`. It knows nothing about messages or links.
+//! This is the only crate of the workspace that uses `unsafe`. It knows nothing about other hosts: a
+//! server's sockets belong to the [`net::Network`] that the caller provides.
 
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
@@ -23,7 +24,7 @@
 mod host;
 #[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu")), path = "absent.rs")]
 mod linux;
-mod remote;
+pub mod net;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -36,7 +37,6 @@ use std::time::Duration;
 
 pub use self::host::supervise;
 pub use self::linux::{Stepper, pin_thread};
-pub use self::remote::serve;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
 /// `stall_limit` and `cancel` are equal.
@@ -53,7 +53,9 @@ pub struct Program {
     pub seed: u64,
     /// The program's process id, from 2 to 32,000. Its threads and children get the following ids.
     pub pid: u32,
-    /// How long a thread may compute, or block in the kernel, without a call that the stepper handles.
+    /// The variables of the environment, or `None` for those of this process.
+    pub environment: Option<Vec<(OsString, OsString)>>,
+    /// How long a thread may compute before the real clock preempts it, and how long it may block in the kernel.
     pub stall_limit: Duration,
     /// Setting this flag ends a step that is stalled.
     pub cancel: Arc<AtomicBool>,
@@ -75,6 +77,7 @@ impl Program {
             folder: folder.into(),
             seed,
             pid: 1000,
+            environment: None,
             stall_limit: Duration::from_secs(10),
             cancel: Arc::default(),
             host: None,
@@ -91,11 +94,14 @@ pub struct Host {
     /// The longest matching mount applies to a path. If two have the same real path, the server is told the
     /// first one's. Without a mount for `/`, the remaining paths are writable.
     pub mounts: Vec<Mount>,
-    /// The server's loopback network, or `None` for the machine's. Virtual time needs one.
+    /// In real time, the server's loopback network, or `None` for the machine's.
     pub network: Option<NetworkPlan>,
+    /// In virtual time, the address of the interface `eth0`, if the host has one.
+    pub address: Option<Ipv4Addr>,
     /// The host name, or `None` for the machine's.
     pub name: Option<String>,
-    /// The descriptor of a Landlock ruleset that restricts the server.
+    /// In real time, the descriptor of a Landlock ruleset that restricts the server. Virtual time derives
+    /// one from the mounts.
     pub landlock: Option<i32>,
     /// A folder that the ruleset allows, for the files that the stepper shows to the server.
     pub temporary: Option<PathBuf>,
@@ -128,22 +134,18 @@ pub struct NetworkPlan {
     pub port: u16,
     /// An existing folder that is shared with the relay.
     pub folder: PathBuf,
-    /// The host's own address in 127.0.0.0/8. Other hosts can then use the same ports. Without one, the hosts
-    /// share all addresses.
-    pub address: Option<Ipv4Addr>,
 }
 
 impl NetworkPlan {
     /// A plan with these fields.
     pub fn new(port: u16, folder: impl Into<PathBuf>) -> Self {
-        Self { port, folder: folder.into(), address: None }
+        Self { port, folder: folder.into() }
     }
 }
 
 /// The result of a step.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct Step {
     /// The program's output, in order.
     pub output: Vec<Output>,
@@ -156,12 +158,6 @@ pub struct Step {
     pub exit: Option<ExitStatus>,
     /// The status of the first process, even if others still run.
     pub first_exit: Option<ExitStatus>,
-    /// Whether a server may have opened or closed a port in this step.
-    pub may_have_changed_ports: bool,
-    /// Whether a server has sent more than its peers have room for, and needs a step when they read.
-    pub is_congested: bool,
-    /// Whether a server has sent a UDP datagram in this step.
-    pub has_sent_datagrams: bool,
     /// Whether a server's thread is about to change a file, or waits for a sync.
     pub is_using_disk: bool,
     /// A hash of everything that a server has written to its sockets so far, including the times of the
@@ -218,8 +214,6 @@ pub enum Error {
     Unavailable(String),
     /// The program could not be executed, for the given reason.
     Start(String),
-    /// The described thread used this much CPU time without a call that lets time pass or another thread run.
-    Spins(String, Duration),
     /// A thread is blocked in the named system call, which the stepper cannot wait for.
     Blocked(String),
     /// [`Program::cancel`] was set.
@@ -233,13 +227,6 @@ impl fmt::Display for Error {
         match self {
             Self::Unavailable(why) => write!(f, "virtual time is not available here: {why}"),
             Self::Start(why) => f.write_str(why),
-            Self::Spins(thread, limit) => write!(
-                f,
-                "a thread spins: {thread} used {} s of CPU time without sleeping, waiting or reading a \
-                 clock, so no other thread could run. Wait with a lock, a queue or a sleep instead of an \
-                 empty loop",
-                limit.as_secs_f64()
-            ),
             Self::Blocked(call) => {
                 write!(f, "a thread is blocked in the system call {call}, which virtual time cannot wait for")
             }
@@ -251,5 +238,16 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+/// The code with which a process has exited, or minus the signal that has killed it.
+pub fn exit_code(status: ExitStatus) -> i32 {
+    #[cfg(unix)]
+    if let Some(signal) = std::os::unix::process::ExitStatusExt::signal(&status) {
+        return -signal;
+    }
+    status.code().unwrap_or(1)
+}
+
+/// The calendar time at virtual time 0: the start of 2024 in UTC.
+pub const EPOCH_NS: u64 = 1_704_067_200_000_000_000;
 /// The path at which every program sees its [`Program::folder`], so that the real path cannot affect a run.
 pub const WORKING_DIRECTORY: &str = "/dev/shm/node";

@@ -4,10 +4,11 @@
 //! result could depend on the real world. The [`scheduler`] resumes one thread at a time, and [`tracing`]
 //! follows it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it,
 //! or leaves the thread stopped until the call can finish without blocking. A thread therefore never sleeps
-//! in the kernel; if one does, or if it keeps [`spinning`], the [`watchdog`] ends the run.
+//! in the kernel; if one does, the [`watchdog`] ends the run. A thread that makes no calls is preempted by
+//! [`spinning`].
 //!
-//! All waits on files use one mechanism: the stepper polls its own duplicate of the thread's descriptor. Only
-//! servers may open network sockets; `calls::streams` explains why those are deterministic.
+//! The [`table`] lists every system call. Sockets, epoll sets and signalfds are emulated [`descriptors`]. To
+//! wait for any other file, the stepper polls its own duplicate of the thread's descriptor.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -19,15 +20,19 @@
 mod calls;
 mod clock;
 mod core_file;
+mod descriptors;
 mod environment;
 mod filter;
+mod hardware_random;
 mod image;
 mod inspection;
+mod interfaces;
 mod layout;
 mod random;
 mod scheduler;
 mod setup;
 mod spinning;
+mod table;
 mod timers;
 mod tracing;
 mod unsynced;
@@ -37,27 +42,34 @@ mod watchdog;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, Write as _};
-use std::marker::PhantomData;
 use std::ops::Range;
 use std::os::fd::RawFd;
 use std::process::ExitStatus;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
+use self::calls::aio::Aio;
 use self::calls::attributes::Attributes;
 use self::calls::ids::Ids;
 use self::calls::segments::Segment;
-use self::calls::signalfd::SignalFile;
-use self::calls::streams::Streams;
+use self::calls::semaphores::Semaphores;
+use self::calls::sockets::Stack;
 use self::clock::Clock;
+use self::descriptors::Table;
+use self::interfaces::Interface;
 use self::random::Random;
 use self::scheduler::{State, Task};
 use self::setup::{Pipes, Private};
 use self::timers::Timer;
 use self::unsynced::{Unsynced, WHOLE};
 use self::watchdog::Watchdog;
-use crate::host::Interceptor;
 pub use crate::host::sys::pin_thread;
 use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Tracee;
+use crate::host::{Interceptor, ProcessIds as _};
+use crate::net::Network;
 use crate::{Error, Notice, Output, Program, Step};
 
 /// A program in virtual time. Dropping it kills all its processes.
@@ -69,7 +81,9 @@ pub struct Stepper {
     host: Interceptor,
     private: Private,
     pipes: Pipes,
-    watchdog: Watchdog,
+    watchdog: Rc<Watchdog>,
+    stall_limit: Duration,
+    cancel: Arc<AtomicBool>,
     clock: Clock,
     /// Separate streams, so that a program's use of random numbers does not change its schedule.
     schedule: Random,
@@ -79,7 +93,11 @@ pub struct Stepper {
     ids: Ids,
     /// Duplicates of the descriptors that each process has used and not closed.
     files: BTreeMap<(Tracee, RawFd), Descriptor>,
-    streams: Streams,
+    emulated: Table,
+    /// Only a server has a network.
+    stack: Option<Rc<Stack>>,
+    interfaces: Vec<Interface>,
+    epolls_created: u64,
     /// How much of its range `layout` has used.
     mapped_bytes: u64,
     first: Tracee,
@@ -87,8 +105,13 @@ pub struct Stepper {
     /// The number of processes that have exited. A parent that waits for a child retries when this number
     /// changes.
     exits: u64,
-    /// How often a thread has been stalled in a loop.
-    spins: u32,
+    /// The processes that have died and may not have been reaped.
+    zombies: Vec<Tracee>,
+    /// Counts the events that can release a lock or a semaphore, or finish asynchronous I/O.
+    changes: u64,
+    /// How often a thread has been resumed, and how often one has been parked since the last system call.
+    turns: u64,
+    parks_without_call: u32,
     /// New threads whose first stop was reported before their parent's.
     newborns: Vec<Tracee>,
     /// Whether a signal may be pending for a stopped thread.
@@ -97,7 +120,9 @@ pub struct Stepper {
     uses_io_signals: bool,
     /// The `sigaction` that each process has set for SIGSEGV.
     fault_handlers: BTreeMap<Tracee, [u64; 4]>,
-    signal_files: Vec<SignalFile>,
+    uses_signal_files: bool,
+    aio: Aio,
+    semaphores: Semaphores,
     segments: Vec<Segment>,
     timers: Vec<Timer>,
     /// Input that did not fit in the pipe.
@@ -109,9 +134,8 @@ pub struct Stepper {
     is_interactive: bool,
     is_disk_full: bool,
     was_disk_full: bool,
-    may_have_changed_ports: bool,
-    /// The number of times that the program has closed descriptors, and its value when the timers and
-    /// signalfds were last checked.
+    /// The number of times that the program has closed descriptors, and its value when the timers were last
+    /// checked.
     closes: u64,
     closes_at_timer_check: u64,
     digest: DefaultHasher,
@@ -120,73 +144,81 @@ pub struct Stepper {
     /// The usual duration of a sync.
     sync_ns: u64,
     is_using_disk: bool,
-    has_sent_datagrams: bool,
     attributes: Attributes,
     notices: BTreeSet<Notice>,
     failure: Option<Error>,
-    stays_on_thread: PhantomData<*const ()>,
 }
 
 impl Stepper {
-    /// Starts a program. It executes its first instruction in the first step.
-    pub fn start(program: &Program) -> Result<Self, Error> {
+    /// Starts a program. It executes its first instruction in the first step. A program with a host needs a
+    /// network.
+    pub fn start(program: &Program, network: Option<Box<dyn Network>>) -> Result<Self, Error> {
         let unavailable = |error| Error::Start(format!("cannot prepare virtual time: {error}"));
         sys::raise_file_limit();
+        sys::adopt_orphans();
         if program.host.is_some() {
             sys::hide_this_process();
         }
         let mut schedule = Random::new(program.seed);
         let private = Private::new(program).map_err(unavailable)?;
         let clock = Clock::new(&private.0.join(clock::FILE)).map_err(unavailable)?;
-        let watchdog = Watchdog::start(program)?;
+        let watchdog = Watchdog::of_this_thread()?;
+        watchdog.begin(&program.cancel, program.stall_limit);
         let host = private.host(program).map_err(unavailable)?;
-        let mut host = Interceptor::new(&host, Random::new(!program.seed).number()).map_err(unavailable)?;
+        let mut host = Interceptor::new(&host, network.is_some()).map_err(unavailable)?;
         let (pipes, launch) = setup::launch(program).map_err(unavailable)?;
         let first = host.launch(program, launch)?;
         let mut stepper = Self {
             attributes: Attributes::new(host.own_folders()),
             sync_ns: schedule.spread(SYNC_NS),
             is_using_disk: false,
-            has_sent_datagrams: false,
             host,
             private,
             clock,
             watchdog,
+            stall_limit: program.stall_limit,
+            cancel: Arc::clone(&program.cancel),
             pipes,
             entropy: Random::new(schedule.number()),
             schedule,
             tasks: Vec::new(),
             ids: Ids::new(program.pid.clamp(2, 32_000) as i32),
             files: BTreeMap::new(),
-            streams: Streams::default(),
+            emulated: Table::default(),
+            is_server: network.is_some(),
+            stack: network.map(|network| Rc::new(Stack::new(network))),
+            interfaces: interfaces::of_host(program.host.as_ref().and_then(|host| host.address)),
+            epolls_created: 0,
             mapped_bytes: 0,
             first,
             first_status: None,
             exits: 0,
-            spins: 0,
+            zombies: Vec::new(),
+            changes: 0,
+            turns: 0,
+            parks_without_call: 0,
             newborns: Vec::new(),
             may_have_signals: false,
             uses_io_signals: false,
             fault_handlers: BTreeMap::new(),
-            signal_files: Vec::new(),
+            uses_signal_files: false,
+            aio: Aio::default(),
+            semaphores: Semaphores::default(),
             segments: Vec::new(),
             timers: Vec::new(),
             unread: VecDeque::new(),
             output: Vec::new(),
             output_bytes: 0,
             step_end_ns: 0,
-            is_server: program.host.as_ref().is_some_and(|host| host.network.is_some()),
             is_interactive: program.is_interactive,
             is_disk_full: false,
             was_disk_full: false,
-            may_have_changed_ports: false,
             closes: 0,
             closes_at_timer_check: 0,
             digest: DefaultHasher::new(),
             unsynced: program.loses_unsynced_writes.then(Unsynced::default),
             notices: BTreeSet::new(),
             failure: None,
-            stays_on_thread: PhantomData,
         };
         stepper.adopt(first);
         stepper.prepare_image(first);
@@ -204,10 +236,12 @@ impl Stepper {
     pub fn step(&mut self, now_ns: u64) -> Result<Step, Error> {
         self.clock.advance_to(now_ns);
         self.step_end_ns = self.clock.now() + STEP_NS_MAX;
+        self.watchdog.begin(&self.cancel, self.stall_limit);
+        self.stack.iter().for_each(|stack| stack.deliver_wakes());
         let mut is_idle = false;
         while !is_idle && !self.is_step_over() {
             self.flush_input();
-            self.streams.flush();
+            self.finish_operations();
             self.fire_timers();
             match self.pick() {
                 Some((tracee, wake)) => self.run(tracee, wake),
@@ -223,23 +257,16 @@ impl Stepper {
             output: std::mem::take(&mut self.output),
             now_ns: self.clock.now(),
             deadline_ns: if is_idle { self.next_deadline() } else { Some(self.clock.now()) },
-            exit: self.first_status.filter(|_| self.tasks.is_empty() && !self.streams.has_unsent()),
-            is_congested: self.streams.is_congested(),
+            exit: self.first_status.filter(|_| self.tasks.is_empty()),
             first_exit: self.first_status,
-            may_have_changed_ports: std::mem::take(&mut self.may_have_changed_ports),
             is_using_disk: std::mem::take(&mut self.is_using_disk),
-            has_sent_datagrams: std::mem::take(&mut self.has_sent_datagrams),
             digest: self.digest.finish(),
         })
     }
 
     /// Kills the program, as dropping it does, and simulates a power failure if the [`Program`] asks for one.
-    pub fn kill(mut self) -> io::Result<()> {
-        self.power_off().map(drop)
-    }
-
-    /// Like [`Stepper::kill`], and describes the changes that are lost.
-    pub(crate) fn power_off(&mut self) -> io::Result<Vec<String>> {
+    /// Describes the changes to files that are lost.
+    pub fn kill(mut self) -> io::Result<Vec<String>> {
         // A program that gives up on a full disk has not lost power.
         if self.was_disk_full && self.tasks.is_empty() {
             self.sync_all();
@@ -251,18 +278,18 @@ impl Stepper {
 
     /// Sets the calendar this far ahead of the true time. Monotonic clocks, and waits that have begun, are
     /// not affected.
-    pub(crate) fn set_calendar_offset(&mut self, offset_ns: i64) {
+    pub fn set_calendar_offset(&mut self, offset_ns: i64) {
         self.clock.set_calendar_offset(offset_ns);
     }
 
     /// While the disk is full, a write that would lengthen a file fails.
-    pub(crate) fn set_disk_full(&mut self, is_full: bool) {
+    pub fn set_disk_full(&mut self, is_full: bool) {
         self.is_disk_full = is_full;
         self.was_disk_full |= is_full;
     }
 
     /// Makes all changes so far durable.
-    pub(crate) fn sync_all(&mut self) {
+    pub fn sync_all(&mut self) {
         if let Some(unsynced) = &mut self.unsynced {
             let barrier = unsynced.begin_sync(None, &WHOLE);
             unsynced.end_sync(barrier);
@@ -274,8 +301,8 @@ impl Stepper {
         &self.notices
     }
 
-    /// Lets a very short wait of a server pass within the step, because a step costs the master more than a
-    /// call. Go's runtime sleeps for a few microseconds all the time.
+    /// Lets a very short wait of a server pass within the step, so that the step's writes stay one message.
+    /// Go's runtime sleeps for a few microseconds all the time.
     fn skip_short_wait(&mut self) -> bool {
         let is_short = |&deadline_ns: &u64| deadline_ns <= self.clock.now() + SHORT_WAIT_NS;
         let deadline_ns =
@@ -291,9 +318,14 @@ impl Stepper {
         let waits = self.tasks.iter().filter_map(|task| match &task.state {
             State::Waiting(wait) => wait.deadline_ns,
             State::Stalled(stall) => Some(stall.until_ns),
+            State::Parked(parked) => parked.due_ns(self.turns),
             _ => None,
         });
-        waits.chain(self.next_timer()).min()
+        waits.chain(self.next_timer()).chain(self.aio.next_deadline()).min()
+    }
+
+    fn processes(&self) -> impl Iterator<Item = Tracee> {
+        self.tasks.iter().filter(|task| task.tracee == task.process).map(|task| task.process)
     }
 
     fn flush_input(&mut self) {
@@ -326,8 +358,12 @@ impl Stepper {
                 tracee.kill();
             } else {
                 alive.remove(&tracee);
+                self.zombies.push(tracee);
             }
         }
+        self.zombies.retain(|&zombie| !sys::reap(zombie));
+        // The real ids must not decide the order in which the peers see the connections close.
+        self.emulated.close_all(|process| self.ids.shown(process));
     }
 }
 

@@ -79,7 +79,7 @@ fn run(words: &[&str], seed: u64) -> Result<Finished, Error> {
 fn finish(program: &Program) -> Result<Finished, Error> {
     let _stepping = STEPPING.read();
     ovid_stepper::pin_thread(0);
-    let mut stepper = Stepper::start(program)?;
+    let mut stepper = Stepper::start(program, None)?;
     let (mut output, mut now_ns) = (Vec::new(), 0);
     loop {
         let step = stepper.step(now_ns)?;
@@ -163,7 +163,7 @@ fn a_shell_runs_pipelines_and_background_jobs() {
 fn input_of_any_size_reaches_a_program_behind_a_wrapper() {
     require!(available());
     let (folder, _stepping) = (tempfile::tempdir().unwrap(), STEPPING.read());
-    let mut stepper = Stepper::start(&program(&["sh", "-c", "cat; true"], folder.path(), 1)).unwrap();
+    let mut stepper = Stepper::start(&program(&["sh", "-c", "cat; true"], folder.path(), 1), None).unwrap();
     let (input, mut echoed, mut next) = (b"0123456789\n".repeat(100_000), Vec::new(), Some(5));
     stepper.push_input(&input);
     while let Some(now_ns) = next {
@@ -179,26 +179,41 @@ fn calls_that_virtual_time_does_not_cover_are_named() {
     let notices = run(&require!(python("uncovered")), 1).unwrap().notices;
     let expected = [
         Notice::Refused("opens a network socket".to_owned()),
-        Notice::Leak("reads /proc/self/status".to_owned()),
+        Notice::Leak("reads /proc/vmstat".to_owned()),
         Notice::Leak("writes /no-such-folder/log outside its working directory".to_owned()),
     ];
     assert_eq!(notices, expected);
 }
 
 #[test]
-fn a_thread_that_never_stops_is_reported() {
-    let limit = Duration::from_secs(1);
-    let [interpreter, ..] = require!(python("spins"));
-    let name = interpreter.rsplit('/').next().unwrap();
-    for (case, error) in [
-        ("spins", Error::Spins(format!("the main thread of `{name}`"), limit)),
-        ("thread_spins", Error::Spins(format!("thread 2 of `{name}` (counted by age)"), limit)),
-        ("blocks", Error::Blocked("openat".to_owned())),
-    ] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut program = program(&require!(python(case)), folder.path(), 1);
-        program.stall_limit = limit;
-        assert_eq!(finish(&program), Err(error));
+fn a_loop_without_progress_is_preempted_at_a_point_that_repeats() {
+    for case in ["spins", "spins_on_a_lock"] {
+        let finished = follows_the_seed(&require!(python(case)));
+        assert_eq!((finished.seconds, finished.notices), (20, Vec::new()), "{case}");
+    }
+}
+
+#[test]
+fn a_loop_that_counts_is_preempted_by_the_real_clock_with_a_notice() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut program = program(&require!(python("counts")), folder.path(), 1);
+    program.stall_limit = Duration::from_millis(200);
+    let Finished { seconds, code, notices, .. } = finish(&program).unwrap();
+    assert_eq!((seconds, code), (20, Some(0)));
+    assert!(
+        matches!(&notices[..], [Notice::Leak(what)] if what.contains("thread 2 of `python")),
+        "{notices:?}"
+    );
+}
+
+#[test]
+fn the_random_device_of_cpp_follows_the_seed() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let binary = folder.path().join("random");
+    for flag in ["-O0", "-static"] {
+        require!(tool(Command::new("c++").args([flag, "-o"]).arg(&binary).arg(source("random.cc"))));
+        follows_the_seed(&[binary.to_str().unwrap()]);
     }
 }
 
@@ -228,7 +243,7 @@ fn dropping_a_stepper_kills_even_detached_processes() {
     };
     let (folder, _stepping) = (tempfile::tempdir().unwrap(), STEPPING.read());
     let script = format!("(setsid sleep {marker} &); sleep {marker}");
-    let mut stepper = Stepper::start(&program(&["sh", "-c", &script], folder.path(), 1)).unwrap();
+    let mut stepper = Stepper::start(&program(&["sh", "-c", &script], folder.path(), 1), None).unwrap();
     while stepper.step(0).is_ok_and(|step| step.deadline_ns == Some(step.now_ns)) {}
     assert_eq!(sleepers(), 2);
     drop(stepper);

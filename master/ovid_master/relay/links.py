@@ -6,7 +6,6 @@ import math
 import random
 from dataclasses import dataclass, field
 
-from ovid_master.relay.wire import Wire
 from ovid_master.script import faults
 from ovid_master.script.faults import Fault
 
@@ -26,12 +25,7 @@ class Link:
     is_split: bool = False
     is_merged: bool = False
     delivered_bytes: int = 0
-    wire: Wire | None = None  # in virtual time
     _rng: random.Random = field(default_factory=lambda: random.Random(0))
-
-    def arrival(self, data: bytes, now: float) -> float:
-        """When data that is written now comes under the link's faults."""
-        return self.wire.carry(self.sender, self.receiver, data, now, self.is_cut) if self.wire else now
 
     def schedule(self, data: bytes, now: float) -> list[tuple[float, bytes]]:
         """The pieces in which stream data arrives, each with its earliest time."""
@@ -47,8 +41,7 @@ class Link:
 class Links:
     """All links of a run. Faults also apply to the links of servers that start later."""
 
-    def __init__(self, wire: Wire | None = None) -> None:
-        self._wire = wire
+    def __init__(self) -> None:
         self.all: dict[tuple[int, int], Link] = {}
         self._group_of: dict[int, int] = {}
         self._rules: list[Fault] = []
@@ -59,9 +52,13 @@ class Links:
         """The link from `sender` to `receiver`."""
         link = self.all.get((sender, receiver))
         if link is None:
-            link = self.all[sender, receiver] = Link(sender, receiver, wire=self._wire)
+            link = self.all[sender, receiver] = Link(sender, receiver)
             self._update(link)
         return link
+
+    def longest_delay_seconds(self) -> float:
+        """The longest delay on any link."""
+        return max((link.delay_seconds for link in self.all.values()), default=0.0)
 
     def apply(self, fault: Fault) -> None:
         """Applies a partition, delay, split, merge or heal."""

@@ -7,8 +7,6 @@ and there is no way around the relay.
 A network is a namespace of the kernel, or that of a traced host. The relay polls for new listeners.
 It also scans a server before it passes on anything from it: a peer that learns of a port, or of a crash, finds the
 mirrors up to date.
-
-In virtual time the relay runs inside the master instead, which tells it when a server's ports may have changed.
 """
 
 from __future__ import annotations
@@ -25,7 +23,6 @@ from ovid_master.relay.links import Link, Links, matches
 from ovid_master.relay.relay_loop import KernelNamespace, Loop, Namespace, SteeredNamespace
 from ovid_master.relay.relay_tcp import Dialer, Stream
 from ovid_master.relay.relay_udp import Datagrams, UdpMirror
-from ovid_master.relay.wire import Wire
 from ovid_master.script import faults
 from ovid_master.system import clock
 from ovid_master.system.listeners import Endpoint
@@ -56,15 +53,12 @@ class Peer:
 class Relay:
     """Serves the master's requests and the servers' traffic."""
 
-    def __init__(
-        self, ports: tuple[tuple[int, int], ...], capture: Capture | None, wire: Wire | None = None
-    ) -> None:
+    def __init__(self, ports: tuple[tuple[int, int], ...], capture: Capture | None) -> None:
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         self._ports = ports
-        self._polls = not clock.current.is_virtual
         self._loop = Loop(capture)
-        self._links = Links(wire)
+        self._links = Links()
         self._datagrams = Datagrams(self._loop, self._links, self._scan_once)
         self._peers: dict[int, Peer] = {}
         self._streams: dict[Stream, None] = {}
@@ -81,22 +75,6 @@ class Relay:
             self._loop.run_once()
             if self._has_request and not self._serve(control):
                 return
-
-    def run_pending(self) -> bool:
-        """Handles what can be handled now. Returns whether there was anything."""
-        return self._loop.run_once(may_wait=False)
-
-    def next_due(self) -> float:
-        """When the relay has work to do even if no server sends anything."""
-        return self._loop.next_due()
-
-    def rescan(self, server: int) -> bool:
-        """Updates the mirrors after a server may have opened or closed ports. Returns whether it has."""
-        before = self._peers[server].endpoints
-        for peer in self._peers.values():
-            if peer.lacks_mirrors or peer.namespace.server == server:
-                self._scan(peer)
-        return self._peers[server].endpoints != before
 
     # Requests of the master
 
@@ -138,7 +116,7 @@ class Relay:
             self._links.set_broken(server, request["others"], request["is_broken"])
             self._links_changed()
         elif what == "delay":
-            return max((link.delay_seconds for link in self._links.all.values()), default=0.0)
+            return self._links.longest_delay_seconds()
         elif what == "summary":
             links = [[*ends, link.delivered_bytes] for ends, link in self._links.all.items()]
             return {"links": [link for link in links if link[2]], "overload": self._overload}
@@ -147,9 +125,10 @@ class Relay:
     def _start(self, server: int, request: dict[str, Any], descriptors: list[int]) -> None:
         if server not in self._peers:
             network = request["network"]
-            network = SteeredNetwork(*network) if isinstance(network, list) else network
             namespace = (
-                SteeredNamespace(server, network) if network else KernelNamespace(server, descriptors[0])
+                SteeredNamespace(server, SteeredNetwork(*network))
+                if network
+                else KernelNamespace(server, descriptors[0])
             )
             for other in self._peers:
                 self._links.between(server, other)
@@ -198,7 +177,7 @@ class Relay:
     # Mirrors
 
     def _schedule_poll(self, due: float) -> None:
-        if self._polls and due < self._poll_at:
+        if due < self._poll_at:
             self._poll_at = due
             self._loop.call_at(due, lambda: self._poll(due))
 
@@ -218,7 +197,7 @@ class Relay:
         self._schedule_poll(max(next_at, now + STARTUP_SCAN_SECONDS))
 
     def _scan_once(self, server: int) -> None:
-        if self._polls and self._peers[server].scanned_in_turn != self._loop.turn:
+        if self._peers[server].scanned_in_turn != self._loop.turn:
             self._scan(self._peers[server])
 
     def _scan(self, peer: Peer) -> None:

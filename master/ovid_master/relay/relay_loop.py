@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import heapq
 import itertools
-import math
 import os
 import select
 import socket
@@ -26,14 +25,13 @@ class Loop:
         self.turn = 0
         self.ids = itertools.count(1)
         self._epoll = select.epoll()
-        # Each handler comes with its place in the order of registration.
-        self._handlers: dict[int, tuple[int, Callable[[int], None]]] = {}
+        self._handlers: dict[int, Callable[[int], None]] = {}
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
 
     def watch(self, sock: socket.socket, handler: Callable[[int], None]) -> None:
         """Calls `handler` with the epoll events whenever the state of the socket changes."""
-        self._handlers[sock.fileno()] = next(self._order), handler
+        self._handlers[sock.fileno()] = handler
         self._epoll.register(sock, select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET)
 
     def close(self, sock: socket.socket) -> None:
@@ -45,12 +43,8 @@ class Loop:
         """Calls `callback` once, not before the monotonic time `due`."""
         heapq.heappush(self._timers, (due, next(self._order), callback))
 
-    def next_due(self) -> float:
-        """When the next timer fires."""
-        return self._timers[0][0] if self._timers else math.inf
-
-    def run_once(self, may_wait: bool = True) -> bool:
-        """Handles the pending events and the timers that are due. Returns whether there were any."""
+    def run_once(self, may_wait: bool = True) -> None:
+        """Handles the pending events and the timers that are due."""
         timeout = 0.0
         if may_wait:
             timeout = max(0.0, self._timers[0][0] - clock.now()) if self._timers else -1
@@ -58,16 +52,11 @@ class Loop:
         if ready := self._epoll.poll(timeout):
             # A handler may close a socket whose descriptor is then reused, so handlers are looked up first.
             calls = [(self._handlers[fd], events) for fd, events in ready]
-            # The processes of a killed server close their sockets in no fixed order.
-            if len(calls) > 1 and clock.current.is_virtual:
-                calls.sort(key=lambda each: each[0][0])
-            for (_, handler), events in calls:
+            for handler, events in calls:
                 handler(events)
         now = clock.now()
-        was_active = bool(ready) or self.next_due() <= now
         while self._timers and self._timers[0][0] <= now:
             heapq.heappop(self._timers)[2]()
-        return was_active
 
 
 class Namespace:

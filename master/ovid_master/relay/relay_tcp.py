@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import math
 import select
 import socket
 import struct
@@ -34,8 +33,6 @@ class Direction:
 
     def __init__(self, link: Link) -> None:
         self.link = link
-        # Data waits for the link's latency in `on_wire`, and then for injected faults in `queue`.
-        self.on_wire: deque[tuple[float, bytes]] = deque()
         self.queue: deque[tuple[float, bytes]] = deque()
         self.ends_with_half = False  # whether the last entry of the queue is the second piece of a write
         self.queued_bytes = 0
@@ -48,17 +45,8 @@ class Direction:
 
     def discard(self) -> None:
         """Loses the queued data."""
-        self.on_wire.clear()
         self.queue.clear()
         self.queued_bytes = 0
-
-    def leave_wire(self, now: float) -> None:
-        """Applies the link's faults to the data that has crossed the wire."""
-        while self.on_wire and self.on_wire[0][0] <= now:
-            arrival, data = self.on_wire.popleft()
-            pieces = self.link.schedule(data, arrival)
-            self.queue.extend(pieces)
-            self.ends_with_half = len(pieces) > 1
 
 
 class Stream:
@@ -132,11 +120,9 @@ class Stream:
         """If the server's last write is split and has not arrived whole, the server dies in the middle of it."""
         self.pump()
         for direction in (self.forward, self.backward):
-            if direction.link.sender == server:
-                direction.leave_wire(math.inf)
-                if direction.queue and direction.ends_with_half:
-                    direction.queued_bytes -= len(direction.queue.pop()[1])
-                    direction.ends_with_half = False
+            if direction.link.sender == server and direction.queue and direction.ends_with_half:
+                direction.queued_bytes -= len(direction.queue.pop()[1])
+                direction.ends_with_half = False
 
     def abort(self, why: str) -> None:
         """Resets both ends."""
@@ -170,14 +156,14 @@ class Stream:
                 direction.end_due = now + direction.link.delay_seconds
                 return
             self._record("write", direction.link, "data", data)
-            direction.on_wire.append((direction.link.arrival(data, now), data))
-            direction.leave_wire(now)
+            pieces = direction.link.schedule(data, now)
+            direction.queue.extend(pieces)
+            direction.ends_with_half = len(pieces) > 1
             direction.queued_bytes += len(data)
             # After a short read the buffer is empty, and more data raises a new event.
             direction.may_read = len(data) == READ_BYTES or direction.has_hung_up
 
     def _write(self, direction: Direction, sink: socket.socket, now: float) -> None:
-        direction.leave_wire(now)
         queue = direction.queue
         while queue and queue[0][0] <= now:
             due, data = queue.popleft()
@@ -207,8 +193,8 @@ class Stream:
         may_read = direction.may_read and (direction is self.forward or self._far is not None)
         if direction.end_due is None and may_read and direction.queued_bytes < QUEUE_BYTES_MAX:
             self._pump_at(now)
-        elif queue or direction.on_wire:
-            self._pump_at(min(each[0][0] for each in (queue, direction.on_wire) if each))
+        elif queue:
+            self._pump_at(queue[0][0])
         elif direction.end_due is not None and not direction.is_done:
             self._finish(direction, sink, direction.end_due, now)
 

@@ -97,18 +97,12 @@ class Datagrams:
                 if capture is not None:
                     capture.write_bulk("arrive", id=number)
 
-        def leave_wire() -> None:
+        if not link.is_cut and self._delayed_bytes < DELAYED_BYTES_MAX:
+            self._delayed_bytes += len(data) + 1
             if link.delay_seconds:
                 self._loop.call_at(clock.now() + link.delay_seconds, deliver)
             else:
                 deliver()
-
-        if not link.is_cut and self._delayed_bytes < DELAYED_BYTES_MAX:
-            self._delayed_bytes += len(data) + 1
-            if link.wire:
-                self._loop.call_at(link.arrival(data, clock.now()), leave_wire)
-            else:
-                leave_wire()
 
     def _send(self, target: UdpMirror, source: Address, data: bytes) -> bool:
         """Sends to the socket that `target` stands for, from a mirror of `source`."""

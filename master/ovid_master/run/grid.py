@@ -97,7 +97,7 @@ class Grid:
         self._ends_at = None if limit_seconds is None else clock.now() + limit_seconds
         self._start_counts: dict[int, int] = {}
         self._ports_used: set[int] = set()
-        self._selector = selectors.DefaultSelector()
+        self._selector = clock.current.selector()
         self._wake_reader, self._wake_writer = socket.socketpair()
         self._wakes = b""
         for end in (self._wake_reader, self._wake_writer):
@@ -132,7 +132,7 @@ class Grid:
                     server.process.follow_errors()
             for key, _ in clock.current.select(self._selector, limit_seconds):
                 key.data()
-            if self.network.virtual:  # A step may have emptied the pipe before the selector saw it.
+            if self.network.virtual:  # There is no pipe that the selector could report.
                 for server in self.servers.values():
                     self._tell_refusals(server)
         if self.interrupted_by is not None:
@@ -212,12 +212,12 @@ class Grid:
     def send(self, server: Server, line: bytes, question: Question | None = None) -> None:
         assert server.connection is not None
         # On a direct connection, what a server sent to a peer before it answered would have arrived by now.
-        while self._heard:
+        while self._heard and not self.network.virtual:
             self.network.has_open_ports(self._heard.pop())
         if question is None or not question.hidden:
             self.out.event("sent", server=server.id, text=decode(line))
         if self.network.virtual:
-            self.network.virtual.wire.commands += 1
+            self.network.virtual.engine.tell("command", 0)
         if question is None:
             server.connection.send(line)
         else:

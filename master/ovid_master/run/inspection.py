@@ -9,10 +9,7 @@ from pathlib import Path
 from ovid_master.run.grid import Grid, Server
 from ovid_master.system import clock
 from ovid_master.virtual_time.stepped_process import SteppedProcess
-from ovid_master.virtual_time.virtual_time import SECOND_US
 
-# How long a server gets to print its stacks.
-STACKS_US, STACKS_STEPS = 20_000, 100
 SERVERS_MAX = 5
 
 
@@ -20,7 +17,7 @@ def waits(servers: Iterable[Server]) -> str:
     """Lines that say what the threads of the servers wait for, to append to a problem. Empty in real time."""
     lines = []
     for server in list(servers)[:SERVERS_MAX]:
-        counts = Counter(server.process.ask("waits") if isinstance(server.process, SteppedProcess) else [])
+        counts = Counter(server.process.waits() if isinstance(server.process, SteppedProcess) else [])
         lines += [
             f"server {server.id}: {'one thread' if count == 1 else f'each of {count} threads'} {text}"
             for text, count in counts.items()
@@ -30,19 +27,14 @@ def waits(servers: Iterable[Server]) -> str:
 
 def dump(grid: Grid, folder: Path) -> None:
     """Writes the servers' core files, and then has them print their stacks, which they may not survive."""
-    now_us, text, cores = round(clock.now() * SECOND_US), waits(grid.servers.values()), []
+    text, cores = waits(grid.servers.values()), []
     for server in grid.servers.values():
         process = server.process
         assert isinstance(process, SteppedProcess)
-        for reply in process.ask(f"cores {folder}/server-{server.id}"):
-            if reply.startswith("error: "):
-                text += f"\n    server {server.id}: no core file: {reply.removeprefix('error: ')}"
-            else:
-                cores.append(Path(reply).name)
-        process.ask("stacks")
-        process.due_us = now_us
-        for _ in range(STACKS_STEPS):
-            if not process.has_ended and process.due_us <= now_us + STACKS_US:
-                process.step(int(process.due_us))
-        process.follow_errors()
+        written = process.write_cores(folder.absolute() / f"server-{server.id}")
+        if isinstance(written, str):
+            text += f"\n    server {server.id}: no core file: {written}"
+        else:
+            cores += written
+        process.print_stacks()
     grid.out.stopped(f"stopped after the event at {clock.now():.6f} s{text}", cores)

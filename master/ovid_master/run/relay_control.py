@@ -1,4 +1,4 @@
-"""How the master reaches the relay: as another process, or in virtual time as an object."""
+"""How the master reaches the relay: as another process, or in virtual time as part of the engine."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import os
 import signal
 import socket
 import traceback
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from typing import Any
 
+from ovid_master.relay.links import Link, Links, matches
+from ovid_master.script import faults
 from ovid_master.system import linux
 from ovid_master.trace.capture import Capture
-from ovid_master.trace.report import Report
-
-if TYPE_CHECKING:
-    from ovid_master.virtual_time.virtual_time import VirtualTime
+from ovid_master.virtual_time.engine import Engine
 
 REPLY_SECONDS = 30.0
 Ports = tuple[tuple[int, int], ...]
@@ -67,21 +67,53 @@ class RelayProcess:
         os.waitpid(self.pid, 0)
 
 
-class SteppedRelay:
-    """A relay that virtual time runs between the steps of the servers."""
+class EngineRelay:
+    """In virtual time the engine carries the traffic, and this answers the requests for a relay."""
 
-    def __init__(self, ports: Ports, out: Report, virtual: VirtualTime) -> None:
-        from ovid_master.relay.relay import Relay  # It needs Linux.
-
+    def __init__(self, ports: Ports, engine: Engine) -> None:
         self.pid = os.getpid()
-        self._relay, self._virtual, self._out = Relay(ports, out.capture, virtual.wire), virtual, out
-        virtual.attach(self._relay, out)
+        self._ports, self._engine = ports, engine
+        self._links = Links()
+        self._servers: set[int] = set()
 
-    def ask(self, request: dict[str, object], descriptors: list[int]) -> object:
-        """The relay's answer to a request. What the servers have sent is delivered first."""
-        self._virtual.settle()
-        return self._relay.answer(request, descriptors)
+    def ask(self, request: dict[str, Any], descriptors: list[int]) -> object:
+        """The answer that a relay would give."""
+        what, server, links = request["what"], request.get("server", 0), self._links.all
+        if what == "scan":
+            return self._engine.ask("scan", server)
+        if what == "summary":
+            return {"links": self._engine.ask("traffic", 0) or [], "overload": 0}
+        if what == "delay":
+            return self._links.longest_delay_seconds()
+        if what == "start":
+            self._start(server, request["port"])
+        elif what == "links":
+            self._links.set_broken(server, request["others"], request["is_broken"])
+            self._send_links()
+        elif what != "fault":
+            self._engine.tell(what, server)
+        elif (fault := faults.parse(request["words"])).kind == faults.RESET:
+            self._engine.tell("reset", 0, [ends for ends, link in links.items() if matches(fault, link)])
+        else:
+            self._links.apply(fault)
+            self._send_links()
+        return None
 
     def close(self) -> None:
-        """Stops the relay."""
-        self._virtual.attach(None, self._out)
+        """The engine outlives the relay, since it still has the servers."""
+
+    def _start(self, server: int, port: int) -> None:
+        # The port for the master is private, unless the lab has its servers share it with their peers.
+        is_shared = any(low <= port <= high for low, high in self._ports)
+        self._engine.tell("host", server, None if is_shared else port)
+        if server not in self._servers:
+            pairs = [pair for other in self._servers for pair in ((server, other), (other, server))]
+            self._servers.add(server)
+            self._send_links(self._links.between(*pair) for pair in pairs)
+
+    def _send_links(self, links: Iterable[Link] | None = None) -> None:
+        rows = [
+            [it.sender, it.receiver, it.is_cut, round(it.delay_seconds * 1e6), it.is_split, it.is_merged]
+            for it in links or self._links.all.values()
+        ]
+        self._engine.tell("links", 0, rows)

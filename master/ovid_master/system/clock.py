@@ -27,6 +27,10 @@ class Clock:
         """Lets the servers run without listening to them."""
         time.sleep(seconds)
 
+    def selector(self) -> selectors.BaseSelector:
+        """A selector for `select`."""
+        return selectors.DefaultSelector()
+
     def select(self, selector: selectors.BaseSelector, limit_seconds: float) -> Events:
         """Lets the servers run until the selector has events."""
         return selector.select(limit_seconds)

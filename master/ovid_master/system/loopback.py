@@ -1,4 +1,4 @@
-"""The machine's loopback interface, which carries the servers' UDP datagrams in virtual time."""
+"""Deprecated: the master no longer uses this module. It stays because labs of release 0.2.0 could import it."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ class Files:
             (home / name).mkdir(parents=True)
         self.folder = home / "files" if is_copy else submission
         if is_copy:
-            self.copy(submission)
+            hosts.copy_submission(submission, self.folder, home, self._link)
         self.shown_folder = surroundings.folder if surroundings else str(submission)
         self.host_name = HOST_NAME if surroundings else None
         self.temporary = home / "stepper"
@@ -71,9 +71,11 @@ class Files:
         self._plan(surroundings)
         self._make_placeholder(self.environment.get("HOME", os.environ.get("HOME", "/")), True)
 
-    def copy(self, submission: Path) -> None:
-        """Fills the host's own folder."""
-        hosts.copy_submission(submission, self.folder, self._home, self._link)
+    def shown_command(self, words: list[str]) -> list[str]:
+        """A command whose program has the path by which the host sees it."""
+        with contextlib.suppress(ValueError):
+            return [str(self.shown_folder / Path(words[0]).relative_to(self.folder)), *words[1:]]
+        return words
 
     def ruleset(self) -> landlock.Ruleset | None:
         """Rules that keep a server inside the view even if it deceives its supervisor."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import itertools
 import os
 import select
 import shlex
@@ -26,7 +25,6 @@ POLL_SECONDS = 0.002
 HEAD_BYTES = 512
 TAIL_BYTES = 8192
 TAIL_LINES = 5
-PANICS = ("panic:", "fatal error:", "thread '")
 FOLLOWED_BYTES = 1 << 16
 OUT, ERR = "out", "err"
 # By these words a server says on standard error what it cannot answer: a broadcast has no answer.
@@ -45,7 +43,6 @@ class Launcher:
     variables: dict[str, str] = field(default_factory=dict)
     left_out: tuple[str, ...] = ()  # variables that servers do not get
     is_traced: bool = False  # whether standard output is followed even without `output_directory`
-    output_name: str = ""  # replaces `server-<id>` in the names of the output files
 
     def command(self, text: str) -> list[str]:
         """The words of a command; the first is looked up in the directory unless it is absolute."""
@@ -84,22 +81,12 @@ class ServerProcess:
     ago.
     """
 
-    # Whether it stands still while the master runs, so that its output has an end.
-    is_stepped = False
-
     def __init__(
         self, launcher: Launcher, host: Host, server_id: int, start_number: int, arguments: list[str]
     ) -> None:
         launcher = replace(launcher, directory=host.directory, variables=host.environment)
-        # Gets what the server prints, with the stream: OUT or ERR. A pipe has both, as ERR.
-        self.on_output: Callable[[str, bytes], None] = lambda stream, data: None
-        self._followed: dict[str, int] = {}  # the files with the output, by stream
+        self._prepare()
         words = [*launcher.command(launcher.process), *arguments]
-        self._error_path: Path | None = None
-        self._tail = b""
-        self._unended = b""
-        self._refusals: list[str] = []
-        self.error_pipe = -1
         out, err, opened = self._outputs(launcher, server_id, start_number)
         try:
             self._popen = host.call(lambda: self._start(launcher, words, out, err))
@@ -110,9 +97,19 @@ class ServerProcess:
             for descriptor in opened:
                 os.close(descriptor)
         self.pgid = self._popen.pid
+        self._record = groups.record(groups.SERVER, self.pgid, " ".join(words))
+
+    def _prepare(self) -> None:
+        # Gets what the server prints, with the stream: OUT or ERR. A pipe has both, as ERR.
+        self.on_output: Callable[[str, bytes], None] = lambda stream, data: None
+        self._followed: dict[str, int] = {}  # the files with the output, by stream
+        self._error_path: Path | None = None
+        self._tail = b""
+        self._unended = b""
+        self._refusals: list[str] = []
+        self.error_pipe = -1
         self.killed = False
         self.is_reaped = False
-        self._record = groups.record(groups.SERVER, self.pgid, " ".join(words))
 
     def _start(self, launcher: Launcher, words: list[str], out: int, err: int) -> subprocess.Popen[bytes]:
         return _launch(launcher, words, out, err)
@@ -120,9 +117,7 @@ class ServerProcess:
     def _outputs(self, launcher: Launcher, server_id: int, start_number: int) -> tuple[int, int, list[int]]:
         """Standard output and error for the server, and the descriptors to close once it has them."""
         if launcher.output_directory is not None:
-            base = (
-                launcher.output_directory / f"{launcher.output_name or f'server-{server_id}'}-{start_number}"
-            )
+            base = launcher.output_directory / f"server-{server_id}-{start_number}"
             paths = {stream: base.with_name(f"{base.name}.{stream}") for stream in (OUT, ERR)}
             self._error_path = paths[ERR]
             flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
@@ -157,7 +152,7 @@ class ServerProcess:
         if self.error_pipe >= 0:
             self.drain_errors()
         for stream, descriptor in self._followed.items():
-            for _ in itertools.count() if self.is_stepped else range(16):
+            for _ in range(16):
                 if not (data := os.read(descriptor, FOLLOWED_BYTES)):
                     break
                 self.on_output(stream, data)
@@ -184,17 +179,6 @@ class ServerProcess:
             except OSError:
                 pass
         lines = self._tail.decode("utf-8", "replace").strip().splitlines()[-TAIL_LINES:]
-        return "".join(f"\n    | {line}" for line in lines)
-
-    def last_output(self) -> str:
-        """The last lines of each followed stream, for a message."""
-        lines: list[str] = []
-        for descriptor in self._followed.values():
-            tail = os.pread(descriptor, TAIL_BYTES, max(0, os.fstat(descriptor).st_size - TAIL_BYTES))
-            own = tail.decode("utf-8", "replace").strip().splitlines()
-            # Go and Rust print the cause above a long stack trace.
-            causes = [place for place, line in enumerate(own) if line.startswith(PANICS)]
-            lines += own[causes[-1] if causes else -TAIL_LINES :][:TAIL_LINES]
         return "".join(f"\n    | {line}" for line in lines)
 
     def status(self) -> str | None:

@@ -25,20 +25,14 @@ KINDS = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 class SteeredNetwork:
     """The loopback network of one host."""
 
-    def __init__(self, port: int, folder: str, is_virtual: bool = False, address: str | None = None) -> None:
-        """A host with its own `address` can be reached only there, so its wildcards do not concern the relay."""
-        self.port, self.folder, self.is_virtual, self.address = port, folder, is_virtual, address
-        # In virtual time: whether a socket of the server may have become ready, and whether reading causes that.
-        self.is_touched = self.is_congested = False
-        self._slots = [V4, V6, address] if address else [V4, V6]
+    def __init__(self, port: int, folder: str) -> None:
+        self.port, self.folder = port, folder
+        self._slots = [V4, V6]
         self._ports = itertools.cycle(PORTS)
 
     def socket(self, kind: int) -> SteeredSocket:
         """A new socket, which takes IPv4 and IPv6 addresses."""
-        is_unix = self.is_virtual and kind == socket.SOCK_STREAM
-        return SteeredSocket(
-            self, socket.socket(socket.AF_UNIX if is_unix else socket.AF_INET, kind).detach()
-        )
+        return SteeredSocket(self, socket.socket(socket.AF_INET, kind).detach())
 
     def bind(self, sock: SteeredSocket, address: Address) -> None:
         """Binds a socket as a server's `bind` would. The address `::` includes IPv4."""
@@ -46,15 +40,13 @@ class SteeredNetwork:
         slot = self._slot(V4 if ip in (ANY_V4, ANY) else ip)
         for each in [port] if port else itertools.islice(self._ports, len(PORTS)):
             try:
-                socket.socket.bind(sock, self._encode(sock, slot, each))
+                socket.socket.bind(sock, self._encode(slot, each))
                 break
             except OSError as error:
                 if port or error.errno != errno.EADDRINUSE:
                     raise
         else:
             raise OSError(errno.EADDRINUSE, "all ports are in use")
-        if self.address:
-            return
         marker = self._marker(sock, each)
         if (port or ip != V4) and (ip != V6 or _read_link(marker) == ANY):
             Path(marker).unlink(missing_ok=True)
@@ -62,29 +54,21 @@ class SteeredNetwork:
             with contextlib.suppress(FileExistsError):
                 os.symlink(ip, marker)
 
-    def destination(self, sock: SteeredSocket, address: Address) -> Address | bytes:
+    def destination(self, sock: SteeredSocket, address: Address) -> Address:
         """The real address of the socket that receives what is sent to `address`."""
         ip, port = address
-        wildcard = None if ip == V4 or self.address else _read_link(self._marker(sock, port))
+        wildcard = None if ip == V4 else _read_link(self._marker(sock, port))
         is_covered = wildcard == ANY or (wildcard == ANY_V4 and ":" not in ip)
-        return self._encode(sock, self._slot(V4 if is_covered else ip), port)
+        return self._encode(self._slot(V4 if is_covered else ip), port)
 
-    def decode(self, real: Address | bytes | str) -> Address:
+    def decode(self, real: Address) -> Address:
         """The address that a real one stands for. That of an unbound socket or a stranger has port 0."""
-        if isinstance(real, tuple):
-            numbers = socket.inet_aton(real[0])[1:] if real[1] == self.port else b""
-        else:
-            numbers = real[-3:] if isinstance(real, bytes) and real[:-3] == self._prefix() else b""
+        numbers = socket.inet_aton(real[0])[1:] if real[1] == self.port else b""
         ip = self._address(numbers[0]) if numbers and numbers[0] else None
         return (ip, int.from_bytes(numbers[1:], "big")) if ip else (V4, 0)
 
-    def _encode(self, sock: SteeredSocket, slot: int, port: int) -> Address | bytes:
-        if sock.is_unix:
-            return self._prefix() + bytes([slot, *divmod(port, 256)])
+    def _encode(self, slot: int, port: int) -> Address:
         return f"127.{slot}.{port >> 8}.{port & 255}", self.port
-
-    def _prefix(self) -> bytes:
-        return b"\0ovidt" + self.port.to_bytes(2, "big")
 
     def _marker(self, sock: SteeredSocket, port: int) -> str:
         return f"{self.folder}/{'tcp' if sock.type == socket.SOCK_STREAM else 'udp'}-{port}"
@@ -112,9 +96,7 @@ class SteeredSocket(socket.socket):
 
     def __init__(self, network: SteeredNetwork, descriptor: int) -> None:
         super().__init__(fileno=descriptor)
-        self.network, self.is_unix = network, self.family == socket.AF_UNIX
-        # To a server in virtual time, closing the socket is a reset. With this list, it stays open there instead.
-        self.half_closed: list[socket.socket] | None = None
+        self.network = network
 
     def bind(self, address: Any) -> None:  # noqa: ANN401 - as in the base class
         self.network.bind(self, address)
@@ -123,9 +105,7 @@ class SteeredSocket(socket.socket):
         super().connect(self._dial(address))
 
     def connect_ex(self, address: Any) -> int:  # noqa: ANN401
-        error = super().connect_ex(self._dial(address))
-        # A Unix socket reports a full backlog at once.
-        return errno.EINPROGRESS if error == errno.EAGAIN else error
+        return super().connect_ex(self._dial(address))
 
     def accept(self) -> tuple[SteeredSocket, Address]:
         sock, source = super().accept()
@@ -137,43 +117,14 @@ class SteeredSocket(socket.socket):
     def getpeername(self) -> Address:
         return self.network.decode(super().getpeername())
 
-    def setsockopt(self, level: int, *arguments: Any) -> None:  # noqa: ANN401
-        if level == socket.SOL_SOCKET or not self.is_unix:
-            super().setsockopt(level, *arguments)
-
-    def send(self, data: Any, flags: int = 0) -> int:  # noqa: ANN401
-        count = super().send(data, flags)
-        self.network.is_touched = True
-        return count
-
     def sendto(self, data: bytes, address: Address) -> int:  # type: ignore[override]
-        self.network.is_touched = True
         return super().sendto(data, self.network.destination(self, address))
-
-    def recv(self, size: int, flags: int = 0) -> bytes:
-        data = super().recv(size, flags)
-        self.network.is_touched |= self.network.is_congested
-        return data
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Address]:
         data, source = super().recvfrom(size, flags)
         return data, self.network.decode(source)
 
-    def shutdown(self, how: int) -> None:
-        self.network.is_touched = True
-        super().shutdown(how)
-
-    def close(self) -> None:
-        self.network.is_touched = True
-        if self.half_closed is not None and self.is_unix and self.fileno() >= 0:
-            with contextlib.suppress(OSError):
-                if self.getpeername()[1]:
-                    self.shutdown(socket.SHUT_WR)
-                    self.half_closed.append(socket.socket(fileno=os.dup(self.fileno())))
-        super().close()
-
-    def _dial(self, address: Address) -> Address | bytes:
-        self.network.is_touched = True
+    def _dial(self, address: Address) -> Address:
         if not self.getsockname()[1]:
             self.bind((V6 if ":" in address[0] else V4, 0))
         return self.network.destination(self, address)
@@ -184,7 +135,6 @@ class PortLog:
 
     def __init__(self, network: SteeredNetwork) -> None:
         self._log = os.open(f"{network.folder}/log", os.O_RDONLY | os.O_CREAT, 0o600)
-        self._address = network.address
         self._unread = b""
         self._processes: set[str] = set()
         # By the link that /proc shows for a socket: the endpoint, and the last place of that link.
@@ -199,9 +149,8 @@ class PortLog:
                     self._processes.add(fields[0])
                     continue
                 address, port, process, number, inode = fields
-                if self._address in (None, address):
-                    endpoint = Endpoint(KINDS[kind], address, int(port))
-                    self._open[f"socket:[{inode}]"] = endpoint, f"/proc/{process}/fd/{number}"
+                endpoint = Endpoint(KINDS[kind], address, int(port))
+                self._open[f"socket:[{inode}]"] = endpoint, f"/proc/{process}/fd/{number}"
         moved = [link for link, (_, place) in self._open.items() if _read_link(place) != link]
         if moved:
             places = {_read_link(place): place for place in self._descriptors()}

@@ -30,15 +30,7 @@ class Unavailable(Exception):
 class TracedHost(Host):
     """A server with its own network, and with `files` its own view of the file system."""
 
-    def __init__(
-        self,
-        program: int,
-        directory: Path,
-        files: Files | None,
-        folder: Path | None,
-        is_virtual: bool = False,
-        address: str | None = None,
-    ) -> None:
+    def __init__(self, program: int, directory: Path, files: Files | None, folder: Path | None) -> None:
         """`program` is a descriptor of ovid. `folder` is for the network; without it the host has the machine's."""
         super().__init__(files.folder if files else directory)
         self.program, self._files = program, files
@@ -51,13 +43,11 @@ class TracedHost(Host):
         if folder:
             folder.mkdir(parents=True)
             self._sockets = steering.reserve_port()
-            self.network = SteeredNetwork(self._sockets[0].getsockname()[1], str(folder), is_virtual, address)
+            self.network = SteeredNetwork(self._sockets[0].getsockname()[1], str(folder))
 
     def socket(self) -> socket.socket:
         assert self.network is not None
-        sock = self.network.socket(socket.SOCK_STREAM)
-        sock.half_closed = self._sockets
-        return sock
+        return self.network.socket(socket.SOCK_STREAM)
 
     def command(
         self, words: list[str], options: list[str], outputs: list[int]
@@ -66,17 +56,12 @@ class TracedHost(Host):
         command, descriptors = ["ovid", "host", *options], [self.program]
         if self.network:
             command += ["--port", str(self.network.port), "--network", self.network.folder]
-            command += ["--address", self.network.address] if self.network.address else []
         if self._files:
             command += ["--temporary", str(self._files.temporary)]
             command += ["--name", self._files.host_name] if self._files.host_name else []
             for shown, real, is_writable in self._files.mounts.values():
                 command += ["--mount", shown, real, "rw" if is_writable else "ro"]
-            with contextlib.suppress(ValueError):
-                words = [
-                    str(self._files.shown_folder / Path(words[0]).relative_to(self.directory)),
-                    *words[1:],
-                ]
+            words = self._files.shown_command(words)
         if self._ruleset:
             for descriptor in outputs:
                 self._ruleset.allow_output(descriptor)
@@ -131,13 +116,10 @@ class TracedProcess(ServerProcess):
         super().__init__(launcher, host, server_id, number, words)
         host.running = self
 
-    def _options(self) -> list[str]:
-        return ["--controlled"]
-
     def _start(self, launcher: Launcher, words: list[str], out: int, err: int) -> subprocess.Popen[bytes]:
         self._control, theirs = socket.socketpair()
         with theirs:
-            popen = self.host.spawn(launcher, words, self._options(), (theirs.fileno(), out, err))
+            popen = self.host.spawn(launcher, words, ["--controlled"], (theirs.fileno(), out, err))
         try:
             if self._reply("started") is None:
                 raise Unavailable(own_program.TOO_OLD + self.last_errors())
@@ -163,16 +145,13 @@ class TracedProcess(ServerProcess):
                     return text
                 self._take(kind, text)
             try:
-                data = self._receive(flags)
+                data = self._control.recv(1 << 16, flags)
             except ConnectionError:
                 data = b""
             if not data:
                 self.has_ended = True
                 return None
             self._unread += data
-
-    def _receive(self, flags: int) -> bytes:
-        return self._control.recv(1 << 16, flags)
 
     def _take(self, kind: str, text: str) -> None:
         if kind == "status":

@@ -1,1 +1,1 @@
-"""Deterministic runs, in which the servers and the relay take steps on a virtual clock."""
+"""The master's side of virtual time. The engine (crates/engine) has the clock, the network and the servers."""

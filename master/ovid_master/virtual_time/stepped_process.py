@@ -1,130 +1,96 @@
-"""A server in virtual time. `ovid host` runs it step by step; crates/stepper/src/remote.rs has the protocol."""
+"""A server in virtual time. The engine runs it, and reports its output and its exit as events."""
 
 from __future__ import annotations
 
 import contextlib
-import math
 import os
-import select
-from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import replace
+from pathlib import Path
 
-from ovid_master.system.hosts import Host
-from ovid_master.system.process import Launcher
-from ovid_master.system.traced_host import TracedProcess
+from ovid_master.system import hosts
+from ovid_master.system.process import ERR, OUT, TAIL_BYTES, Launcher, ServerProcess
+from ovid_master.system.traced_host import Unavailable
+from ovid_master.virtual_time.engine import Unsupported, text_of
+from ovid_master.virtual_time.virtual_host import VirtualHost
 
-
-class Unsupported(Exception):
-    """A server did something that virtual time cannot continue from."""
-
-    def __init__(self, server: int, text: str) -> None:
-        super().__init__(text)
-        self.server = server
+# These differ from run to run, or make ovid's own servers do extra work when the run is traced.
+UNSTABLE_VARIABLES = ("OVID_NAMESPACE", "OVID_RUN", hosts.TRACE_VARIABLE)
 
 
-@dataclass(frozen=True)
-class Stepper:
-    """How to run one server."""
-
-    seed: int
-    has_power_loss: bool
-    is_interactive: bool = False  # whether it talks through standard input and output
-
-
-class SteppedProcess(TracedProcess):
-    """A traced server that runs only during `step`."""
-
-    is_stepped = True
+class SteppedProcess(ServerProcess):
+    """It has no process of its own that the master could signal or wait for."""
 
     def __init__(
-        self, stepper: Stepper, launcher: Launcher, host: Host, server_id: int, number: int, words: list[str]
+        self, launcher: Launcher, host: VirtualHost, number: int, arguments: list[str], has_power_loss: bool
     ) -> None:
-        # The virtual microsecond at which the server needs its next step.
-        self.due_us = 0.0
-        self.digest = ""
-        self.may_have_changed_ports = self.is_congested = self.is_using_disk = self.has_printed = False
-        self.has_sent_datagrams = False
-        # Whether the first process has exited, and what to call after that step.
-        self.has_exited = False
-        self.on_exit: Callable[[], None] = lambda: None
-        # What the server did that virtual time does not cover, each with `refused` or `leak`.
-        self.notices: list[tuple[str, str]] = []
-        self._stepper = stepper
-        self._texts: list[str] = []
-        super().__init__(launcher, host, server_id, number, words)
+        self._prepare()
+        self.server, self._engine, self._launcher = host.server, host.engine, launcher
+        self.has_ended = False
+        self.exit_code: int | None = None
+        launcher = replace(
+            launcher, directory=host.directory, variables=host.environment, left_out=UNSTABLE_VARIABLES
+        )
+        words, files = [*launcher.command(launcher.process), *arguments], host.files
+        mounts = files.mounts.values() if files else []
+        program = {
+            "words": list(map(text_of, files.shown_command(words) if files else words)),
+            "folder": text_of(host.directory),
+            "environment": [list(map(text_of, pair)) for pair in launcher.environment().items()],
+            "mounts": [[text_of(shown), text_of(real), is_writable] for shown, real, is_writable in mounts],
+            "name": files.host_name if files else None,
+            "temporary": text_of(files.temporary) if files else None,
+            "power_loss": has_power_loss,
+        }
+        if failure := self._engine.ask("start", self.server, program):
+            kind, text = failure
+            if kind == "failed":
+                raise Unsupported(self.server, text)
+            raise (Unavailable if kind == "unavailable" else ValueError)(text)
+        # The files that get the output, by stream.
+        self._files: dict[str, int] = {}
+        if launcher.output_directory is not None or launcher.debug:
+            out, err, _ = self._outputs(replace(launcher, is_traced=False), self.server, number)
+            self._files = {OUT: out, ERR: err}
 
-    def _options(self) -> list[str]:
-        return [
-            *super()._options(),
-            f"--seed={self._stepper.seed}",
-            *["--power-loss"] * self._stepper.has_power_loss,
-            *["--interactive"] * self._stepper.is_interactive,
-        ]
+    def take_output(self, stream: str, data: bytes) -> None:
+        """Handles output as if it had gone to the files or the pipe of a real process."""
+        if self._files:
+            with contextlib.suppress(OSError):  # The server would have lost it too.
+                os.write(self._files[stream], data)
+            if self._launcher.is_traced and self._launcher.output_directory is not None:
+                self.on_output(stream, data)
+        elif stream == ERR or self._launcher.is_traced:
+            self._tail = (self._tail + data)[-TAIL_BYTES:]
+            self._note_refusals(data)
+            self.on_output(ERR, data)
 
-    def step(self, now_us: int) -> int:
-        """Runs the server until it waits. Returns the time on its clock."""
-        self.is_congested = self.is_using_disk = self.has_printed = False
-        try:
-            self._control.sendall(b"%d\n" % (now_us * 1000))
-            reply = self._reply("step")
-        except OSError:
-            reply = None
-        if reply is None:
-            raise Unsupported(self.server, "its stepper was killed")
-        now_ns, deadline, self.digest = reply.split()
-        self.has_ended = deadline == "end"
-        self.due_us = -(-int(deadline) // 1000) if deadline.isdigit() else math.inf
-        if self._status is not None and not self.has_exited:
-            self.has_exited = True
-            self.on_exit()
-        return -(-int(now_ns) // 1000)
+    def waits(self) -> list[str]:
+        """What each thread waits for."""
+        return [] if self.has_ended else self._engine.ask("waits", self.server) or []
 
-    def ask(self, request: str) -> list[str]:
-        """The reply to any other request; empty if the server has ended."""
-        self._texts = []
-        if not self.has_ended:
-            with contextlib.suppress(OSError):
-                self._control.sendall(os.fsencode(f"{request}\n"))
-                self._reply("done")
-        return self._texts
+    def write_cores(self, prefix: Path) -> list[str] | str:
+        """The names of the new core files, or why there are none."""
+        return [] if self.has_ended else self._engine.ask("cores", self.server, text_of(prefix)) or []
 
-    def _receive(self, flags: int) -> bytes:
-        if self.error_pipe >= 0:  # The stepper cannot reply while that pipe is full.
-            poll = select.poll()
-            for descriptor in (self.error_pipe, self._control):
-                poll.register(descriptor, select.POLLIN)
-            while self._control.fileno() not in dict(poll.poll()):
-                self.drain_errors()
-        return super()._receive(flags)
+    def print_stacks(self) -> None:
+        """Makes the runtimes print their stacks, which they may not survive."""
+        self._engine.ask("stacks", self.server)
 
-    def _take(self, kind: str, text: str) -> None:
-        if kind == "ports":
-            self.may_have_changed_ports = True
-        elif kind == "congested":
-            self.is_congested = True
-        elif kind == "disk":
-            self.is_using_disk = True
-        elif kind == "datagrams":
-            self.has_sent_datagrams = True
-        elif kind == "printed":
-            self.has_printed = True
-        elif kind in ("refused", "leak"):
-            self.notices.append((kind, text))
-        elif kind == "text":
-            self._texts.append(text)
-        elif kind == "failed":
-            raise Unsupported(self.server, text)
-        else:
-            super()._take(kind, text)
+    def is_running(self) -> bool:
+        return not self.has_ended
 
-    def _catch_up(self) -> None:
-        """Nothing happens between steps."""
+    def _exit_code(self) -> int | None:
+        return -9 if self.has_ended and self.exit_code is None else self.exit_code
 
     def kill(self) -> None:
         """Returns when the server's sockets are closed and its unsynced writes are gone."""
-        if self.killed:
-            return
-        self.may_have_changed_ports = True
-        super().kill()
-        if self._popen.returncode and self._stepper.has_power_loss:
-            self.notices.append(("refused", "left unsynced writes that could not be discarded"))
+        is_running, self.killed, self.has_ended = not self.has_ended, True, True
+        if is_running:
+            with contextlib.suppress(Unsupported):  # The server has died with the engine.
+                self._engine.ask("kill", self.server)
+
+    def reap(self, limit_seconds: float = 0) -> None:
+        self.is_reaped = True
+        for descriptor in set(self._files.values()) - {2}:
+            os.close(descriptor)
+        self._files = {}

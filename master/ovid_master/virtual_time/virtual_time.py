@@ -1,70 +1,45 @@
-"""Runs the servers and the relay in virtual time, for `--virtual-time`.
+"""The clock of `--virtual-time`. Waiting on it lets the engine run the servers.
 
-Only one party runs at a time: the master, the relay, or one server for one step. Between turns no packet is in flight,
-so the seed and the script decide everything. The master and the relay take no virtual time, which
-keeps options such as `--trace` from changing a run. When all parties wait, the clock jumps to the next deadline.
+The master takes no virtual time, which keeps options such as `--trace` from changing a run.
 """
 
 from __future__ import annotations
 
-import contextlib
-import hashlib
 import math
-import os
-import random
 import selectors
 from collections.abc import Callable
-from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import Any
 
-from ovid_master.relay.wire import Wire
-from ovid_master.system import hosts
 from ovid_master.system.clock import Clock, Events
 from ovid_master.system.hosts import Host
-from ovid_master.system.loopback import Barrier
-from ovid_master.system.process import Launcher
-from ovid_master.system.steering import SteeredNetwork
-from ovid_master.system.traced_host import Unavailable
-from ovid_master.trace import report
+from ovid_master.system.process import ERR, OUT, Launcher
+from ovid_master.trace import capture, report
 from ovid_master.trace.report import Report
-from ovid_master.virtual_time.stepped_process import SteppedProcess, Stepper, Unsupported
-
-if TYPE_CHECKING:
-    from ovid_master.relay.relay import Relay
+from ovid_master.virtual_time.engine import Engine, Unsupported, text_of
+from ovid_master.virtual_time.stepped_process import SteppedProcess
+from ovid_master.virtual_time.virtual_host import FIRST_NUMBER, VirtualHost
 
 # The servers' calendar starts here too.
 EPOCH_NS = 1_704_067_200 * 10**9
-# A server notices a packet within this time, so that one step can handle several.
-WAKE_US = 500
-# After one step in so many, a server stalls for up to STALL_US, as on a busy machine.
-STALL_STEPS, STALL_US = 400, 8000
 # The steps that a run may take for each second of its time limit. Only servers that poll need more.
 STEPS_PER_SECOND = 2000
+# What a link may carry, unless the lab states a limit.
+MESSAGES_PER_SECOND = 250.0
 SECOND_US = 1_000_000
-# These differ from run to run, or make ovid's own servers do extra work when the run is traced.
-UNSTABLE_VARIABLES = ("OVID_NAMESPACE", "OVID_RUN", hosts.TRACE_VARIABLE)
+US_MAX = 1 << 52
 
 
 class Stopped(Exception):
     """The run has reached `stop_at`."""
 
 
-@dataclass
-class Running:
-    """A server that has been started and has not been seen to end."""
+class Flood(Exception):
+    """A server does not stop sending."""
 
-    process: SteppedProcess
-    network: SteeredNetwork
-    phase_us: int
-    is_paused: bool = False
-    stalled_until_us: int = 0
-    steps: int = 0
-
-    def due_us(self) -> float:
-        """When it gets its next step."""
-        due_us = math.inf if self.is_paused else self.process.due_us
-        return due_us if due_us > self.stalled_until_us else self.stalled_until_us
+    def __init__(self, server: int, text: str) -> None:
+        super().__init__(text)
+        self.server = server
 
 
 @dataclass(frozen=True)
@@ -77,7 +52,7 @@ class Activity:
 
 
 class VirtualTime(Clock):
-    """The clock of a run, and the scheduler of its servers."""
+    """The clock of a run."""
 
     is_virtual = True
     resolution_seconds = 0.5 / SECOND_US
@@ -90,193 +65,94 @@ class VirtualTime(Clock):
         limit_seconds: float = 120,
     ) -> None:
         self.seed, self._has_power_loss = seed, has_power_loss
-        self.wire = Wire(seed, messages_per_second)
+        steps = int(min(limit_seconds * STEPS_PER_SECOND, US_MAX))
+        self.engine = Engine([f"--seed={seed % 2**64}", f"--steps={steps}"], self._take)
+        self.engine.tell(
+            "rate", 0, MESSAGES_PER_SECOND if messages_per_second is None else messages_per_second
+        )
         # Sees each step that sends or uses the disk. By returning True it ends the current `select`.
         self.watcher: Callable[[Activity], bool] | None = None
         # After the last event up to this time, waiting raises Stopped.
         self.stop_at = math.inf
         self._is_interrupted = False
-        self._rng = random.Random(f"{seed} stalls")
-        self._steps_left = int(limit_seconds * STEPS_PER_SECOND)
-        self._now_us = 0
-        self._running: dict[int, Running] = {}
-        self._started: list[SteppedProcess] = []
-        self._relay: Relay | None = None
+        self._failure: Exception | None = None
+        self._processes: dict[int, SteppedProcess] = {}
         self._out: Report | None = None
-        _stay_on_this_cpu()
-        try:
-            self._barrier = Barrier()
-        except OSError as error:
-            raise Unavailable(f"there is no loopback interface: {error.strerror}") from error
 
-    def attach(self, relay: Relay | None, out: Report) -> None:
-        """Sets the relay that runs between steps, and where notices go."""
-        self._relay, self._out = relay, out
+    def attach(self, program: int, out: Report) -> None:
+        """Sets the descriptor of ovid, and where notices and the traffic go."""
+        self.engine.program, self._out = program, out
+        if out.capture:
+            self.engine.tell("record", 0, text_of(out.capture.folder.absolute() / capture.FILE))
 
     def start(
-        self,
-        launcher: Launcher,
-        host: Host,
-        server: int,
-        number: int,
-        words: list[str],
-        has_power_loss: bool = False,
-        is_interactive: bool = False,
+        self, launcher: Launcher, host: Host, server: int, number: int, words: list[str]
     ) -> SteppedProcess:
         """Starts a server for the `number`-th time."""
-        seed = int(hashlib.sha256(f"{self.seed} {server} {number}".encode()).hexdigest()[:16], 16)
-        launcher = replace(launcher, left_out=UNSTABLE_VARIABLES)
-        stepper = Stepper(seed, self._has_power_loss or has_power_loss, is_interactive)
-        process = SteppedProcess(stepper, launcher, host, server, number, words)
-        assert process.host.network is not None
-        self._started.append(process)
-        self._running[server] = Running(process, process.host.network, seed % WAKE_US)
-        return process
+        assert isinstance(host, VirtualHost)
+        self._processes[server] = SteppedProcess(launcher, host, number, words, self._has_power_loss)
+        return self._processes[server]
 
     def set_paused(self, server: int, is_paused: bool) -> None:
         """A paused server gets no steps."""
-        if server in self._running:
-            self._running[server].is_paused = is_paused
+        self.engine.tell("pause", server, is_paused)
 
     def now(self) -> float:
-        return self._now_us / SECOND_US
+        return self.engine.now_us / SECOND_US
 
     def unix_ns(self) -> int:
-        return EPOCH_NS + self._now_us * 1000
+        return EPOCH_NS + self.engine.now_us * 1000
 
     def fingerprint(self) -> str:
-        digests = " ".join(process.digest for process in self._started)
-        return hashlib.sha256(digests.encode()).hexdigest()[:12]
+        return self.engine.hash
 
     def sleep(self, seconds: float) -> None:
-        self.run_until(self._after(seconds), lambda: False)
+        self._run(seconds, is_listening=False)
 
-    def run_until(self, end_us: int, is_done: Callable[[], bool]) -> None:
-        """Lets the servers run until that time, or until an event makes `is_done` true."""
-        self.settle()
-        while not is_done() and self._advance(end_us):
-            pass
+    def selector(self) -> selectors.BaseSelector:
+        """This kind only keeps a table, so it accepts virtual sockets."""
+        return selectors.SelectSelector()
 
     def select(self, selector: selectors.BaseSelector, limit_seconds: float) -> Events:
-        end_us = self._after(limit_seconds)
-        self.settle()
+        keys = selector.get_map()
+        ready = (keys.get(FIRST_NUMBER + number) for number in self._run(limit_seconds, is_listening=True))
+        return [(key, key.events) for key in ready if key is not None]
+
+    def _run(self, seconds: float, is_listening: bool) -> list[int]:
+        """Returns the numbers of the connections that are ready."""
+        end_us = self.engine.now_us + max(round(min(seconds * SECOND_US, US_MAX)), int(seconds > 0))
+        stop_us = None if math.isinf(self.stop_at) else round(min(self.stop_at * SECOND_US, US_MAX))
         self._is_interrupted = False
         while True:
-            events = selector.select(0)
-            if events or self._is_interrupted or not self._advance(end_us):
-                return events
+            result = self.engine.ask("run", 0, end_us, stop_us, self.watcher is not None, is_listening)
+            failure, self._failure = self._failure, None
+            if failure is not None:
+                raise failure
+            if result is None:
+                raise Unsupported(None, "the engine has ended")
+            if result == "stopped":
+                self.stop_at = math.inf
+                raise Stopped
+            if result or self.engine.now_us >= end_us or (is_listening and self._is_interrupted):
+                return list(result)
 
-    def settle(self) -> None:
-        """Lets the relay catch up with what the master has done, and schedules the servers that got packets."""
-        for process in self._started:
-            self._report_notices(process)
-        self._barrier.wait()
-        self._run_relay()
-        self._wake_receivers()
-
-    def _after(self, seconds: float) -> int:
-        return self._now_us + max(round(seconds * SECOND_US), int(seconds > 0))
-
-    def _advance(self, end_us: int) -> bool:
-        """Carries out the next event before `end_us`. If there is none, moves the clock there and returns False."""
-        first = min(self._running.values(), key=Running.due_us, default=None)
-        server_due = first.due_us() if first else math.inf
-        relay_due = _first_microsecond(self._relay.next_due()) if self._relay else math.inf
-        due_us = min(server_due, relay_due, end_us)
-        if due_us > self.stop_at * SECOND_US + 0.5:
-            self.stop_at = math.inf
-            raise Stopped
-        self._now_us = int(max(self._now_us, due_us))
-        if self._now_us >= end_us:
-            return False
-        stepped = first if server_due < relay_due else None
-        if stepped is not None:
-            self._step(stepped)
-        if self._run_relay():
-            self._wake_receivers()
-        if stepped is not None:
-            self._watch(stepped.process)
-        return True
-
-    def _watch(self, process: SteppedProcess) -> None:
-        sent, self.wire.sent = self.wire.sent, []
-        if self.wire.flood is not None:
-            raise self.wire.flood
-        if self.watcher is not None:
-            messages = [(receiver, data) for sender, receiver, data in sent if sender == process.server]
-            if messages or process.is_using_disk:
-                self._is_interrupted |= self.watcher(
-                    Activity(process.server, messages, process.is_using_disk)
-                )
-
-    def _step(self, running: Running) -> None:
-        process = running.process
-        running.steps += 1
-        self._steps_left -= 1
-        if self._steps_left < 0:
-            busiest = max(self._running.values(), key=lambda each: each.steps)
-            text = (
-                f"it woke up {busiest.steps} times in {self.now():.0f} s, probably because it polls in a loop"
-            )
-            raise Unsupported(busiest.process.server, text)
-        try:
-            # The servers share one virtual CPU, so no clock is ever ahead of another.
-            self._now_us = max(self._now_us, process.step(self._now_us))
-        finally:
-            self._report_notices(process)
-        if process.has_printed and self._out is not None and self._out.capture:
-            process.follow_errors()
-        self._barrier.is_needed |= process.has_sent_datagrams
-        self._barrier.wait()
-        if self._rng.random() * STALL_STEPS < 1:
-            running.stalled_until_us = self._now_us + self._rng.randrange(STALL_US)
-        running.network.is_touched, running.network.is_congested = False, process.is_congested
-
-    def _report_notices(self, process: SteppedProcess) -> None:
+    def _take(self, server: int, name: str, value: Any) -> None:  # noqa: ANN401 - JSON
         assert self._out is not None
-        for kind, text in process.notices:
-            if kind == "refused":
-                self._out.problem(report.REFUSED_CALL, text, process.server)
-            else:
-                self._out.event("leak", server=process.server, text=text)
-                self._out.note(text, process.server)
-        process.notices.clear()
-
-    def _run_relay(self) -> bool:
-        """Runs the relay until it waits. Returns whether it may have sent a packet."""
-        if self._relay is None:
-            return False
-        was_active = False
-        for server, running in list(self._running.items()):
-            if running.process.may_have_changed_ports:
-                running.process.may_have_changed_ports = False
-                was_active |= self._relay.rescan(server)
-            if running.process.has_ended:
-                del self._running[server]
-        while self._relay.run_pending():
-            was_active = True
-            self._barrier.wait()
-        return was_active
-
-    def _wake_receivers(self) -> None:
-        for running in self._running.values():
-            if running.network.is_touched:
-                running.network.is_touched = False
-                wake_us = self._now_us + 1 + (running.phase_us - self._now_us) % WAKE_US
-                running.process.due_us = min(running.process.due_us, wake_us)
-
-
-def _first_microsecond(seconds: float) -> float:
-    """The first time at which `now() >= seconds`, despite rounding."""
-    if math.isinf(seconds):
-        return seconds
-    nearest = round(seconds * SECOND_US)
-    return nearest + (nearest / SECOND_US < seconds)
-
-
-def _stay_on_this_cpu() -> None:
-    """Taking turns is several times faster on one CPU, and `Barrier` relies on it. The servers inherit it."""
-    with contextlib.suppress(OSError):
-        # The CPU is field 39, and the fields after the name start with the third.
-        cpu = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[36]
-        os.sched_setaffinity(0, {int(cpu)})
+        process = self._processes[server]
+        if name in (OUT, ERR):
+            process.take_output(name, value.encode("latin-1"))
+        elif name == "activity" and self.watcher is not None:
+            messages = [(receiver, text.encode("latin-1")) for receiver, text in value[0]]
+            self._is_interrupted |= self.watcher(Activity(server, messages, value[1]))
+        elif name == "exited":
+            process.exit_code = value
+        elif name == "ended":
+            process.has_ended = True
+        elif name == "refused":
+            self._out.problem(report.REFUSED_CALL, value, server)
+        elif name == "leak":
+            self._out.event("leak", server=server, text=value)
+            self._out.note(value, server)
+        elif name in ("flood", "failed"):
+            process.has_ended |= name == "failed"
+            self._failure = self._failure or (Flood if name == "flood" else Unsupported)(server, value)

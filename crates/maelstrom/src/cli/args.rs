@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::hash::{BuildHasher, RandomState};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,13 +13,12 @@ use ovid_agent::rng::Probability;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 
-use super::virtual_time::VirtualTimeArgs;
 use crate::checkers::SEARCH_LIMIT;
 use crate::history::{Model, TransactionKind};
 use crate::message::Party;
 use crate::nemesis::Fault;
 use crate::network::{Conditions, Distribution, Latency};
-use crate::run::Settings;
+use crate::run::{Numbers, Settings};
 use crate::workload::{
     Counter, Echo, Kafka, Limits, LinKv, Load, Recorder, Sets, Topology, Transactions, UniqueIds,
 };
@@ -43,10 +43,10 @@ pub struct TestArgs {
     pub(super) nodes: Vec<String>,
     /// How long clients send requests, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    pub(super) time_limit: u64,
+    pub time_limit: u64,
     /// The average number of requests per second, across all clients
     #[arg(long, default_value_t = 5.0)]
-    pub(super) rate: f64,
+    pub rate: f64,
     /// The number of concurrent clients: a total, or a number per node such as 2n [default: 1n, or 2n for
     /// lin-kv]
     #[arg(long, value_name = "COUNT")]
@@ -114,10 +114,10 @@ pub struct TestArgs {
     pub(super) seed: Option<u64>,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
-    pub(super) store: PathBuf,
+    pub store: PathBuf,
     /// Do not record messages
     #[arg(long)]
-    pub(super) no_trace: bool,
+    pub no_trace: bool,
     /// For the grader: write the nodes' logs to this folder, and print the result as JSON instead of writing
     /// result files
     #[arg(long, value_name = "DIR", hide = true)]
@@ -127,9 +127,34 @@ pub struct TestArgs {
     pub(super) trace_file: Option<PathBuf>,
     /// Whether the nodes are only the clients of a system, whose messages the run does not see.
     #[arg(skip)]
-    pub(super) is_system: bool,
+    pub is_system: bool,
     #[command(flatten)]
-    pub(super) stepping: VirtualTimeArgs,
+    pub stepping: VirtualTimeArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Virtual time")]
+pub struct VirtualTimeArgs {
+    /// Run the nodes in virtual time: waiting costs nothing, and a seed repeats a run message for message.
+    /// Needs Linux on x86-64
+    #[arg(long)]
+    pub virtual_time: bool,
+    /// The number of runs at a time [default: the number of CPUs]
+    #[arg(long, value_name = "COUNT", requires = "virtual_time")]
+    pub jobs: Option<NonZeroUsize>,
+    /// The real time to spend on shrinking a failure, in seconds [default: 30, or 0 for one run with --seed]
+    #[arg(long, value_name = "SECONDS", requires = "virtual_time")]
+    pub shrink_limit: Option<u32>,
+    /// Send only the requests with these numbers, such as 3,7-9 or none. Shrinking prints this flag
+    #[arg(long, value_name = "NUMBERS", requires = "virtual_time")]
+    pub only_requests: Option<Numbers>,
+    /// Inject only the faults with these numbers. Shrinking prints this flag
+    #[arg(long, value_name = "NUMBERS", requires = "virtual_time")]
+    pub only_faults: Option<Numbers>,
+    /// Preempt a thread by the real clock when it has computed for this many seconds without a system call
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, requires = "virtual_time")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub spin_limit: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -173,7 +198,7 @@ impl TestArgs {
         (0..u64::from(self.test_count)).map(move |run| first.wrapping_add(run))
     }
 
-    pub(super) fn settings(&self, seed: u64) -> anyhow::Result<Settings> {
+    pub fn settings(&self, seed: u64) -> anyhow::Result<Settings> {
         ensure!(self.rate >= 0.0 && self.rate <= 1e6, "--rate {}: expected 0 to 1000000", self.rate);
         self.min_availability()?;
         let nodes = self.nodes()?;
@@ -257,7 +282,7 @@ impl TestArgs {
             .with_context(|| format!("--availability {text}: expected total, or a number from 0 to 1"))
     }
 
-    pub(super) fn load(&self, settings: &Settings) -> Box<dyn Load> {
+    pub fn load(&self, settings: &Settings) -> Box<dyn Load> {
         let (keys, is_thorough) = (usize::from(self.key_count), self.is_system);
         // The run and the faults have the streams of the seed and of its complement.
         let rng = is_thorough.then(|| Rng::new(settings.seed ^ (1 << 63)));
@@ -319,7 +344,7 @@ impl TestArgs {
         })
     }
 
-    pub(super) fn workload_name(&self) -> String {
+    pub fn workload_name(&self) -> String {
         self.workload.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 }

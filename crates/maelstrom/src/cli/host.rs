@@ -17,7 +17,7 @@ use super::process::{Launch, Lines, Process};
 use crate::run::{Input, Output, Phase, Run};
 
 /// Receives events and progress reports from the host.
-pub(super) trait Observer {
+pub trait Observer {
     fn event(&mut self, event: &Event);
     /// Called a few times per second.
     fn progress(&mut self, now: Time, run: &Run);

@@ -242,7 +242,7 @@ pub(super) fn find(program: &Path) -> anyhow::Result<PathBuf> {
     }
 }
 
-pub(super) fn show(line: &str) {
+pub fn show(line: &str) {
     ovid_agent::text::print_note(line);
 }
 

@@ -1,34 +1,34 @@
 //! The verdict of a run, formatted for the terminal and for `results.json`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use ovid_agent::text::{print_result, printable};
 use serde_json::{Map, Value, json};
 
 use super::args::TestArgs;
-use super::store::Store;
 use crate::checkers::quantiles;
 use crate::history::{Finding, Validity, Verdict};
 use crate::run::Run;
 use crate::workload::{Tally, Timed};
 
-pub(super) struct Report {
-    pub(super) title: String,
-    pub(super) validity: Validity,
+pub struct Report {
+    pub title: String,
+    pub validity: Validity,
     /// Whether the history itself shows a violation.
-    pub(super) has_violation: bool,
+    pub has_violation: bool,
     seed: u64,
-    pub(super) findings: Vec<Finding>,
+    pub findings: Vec<Finding>,
     /// Statistics from the checker.
     figures: Map<String, Value>,
     /// Statistics collected by this command.
     measured: Map<String, Value>,
-    pub(super) remarks: Vec<String>,
+    pub remarks: Vec<String>,
 }
 
 impl Report {
     /// Builds the report of a run. `work` is the CPU time that this process used for the run.
-    pub(super) fn of(run: &Run, args: &TestArgs, work: Duration) -> Self {
+    pub fn of(run: &Run, args: &TestArgs, work: Duration) -> Self {
         let present = run.present();
         let verdict = run.load().check(&present);
         let is_final = !verdict.allows_waiting(&["lost", "unseen", "wrong", "no commit"]);
@@ -82,7 +82,7 @@ impl Report {
     }
 
     /// Adds a reason why the run is not known to be valid. It does not matter if the run is invalid.
-    pub(super) fn doubt(&mut self, what: String) {
+    pub fn doubt(&mut self, what: String) {
         if self.validity != Validity::Invalid {
             self.validity = Validity::Unknown;
             self.findings.push(Finding { what, operations: Vec::new() });
@@ -160,9 +160,9 @@ impl Report {
         })
     }
 
-    pub(super) fn print(&self, run: &Run, store: &Store) -> std::io::Result<()> {
+    pub(super) fn print(&self, run: &Run, folder: &Path) -> std::io::Result<()> {
         let text = [self.verdict(run), self.details(run).join("\n")].join("\n");
-        print_result(&format!("{}\nResults: {}", printable(&text, "\n"), store.folder().display()))
+        print_result(&format!("{}\nResults: {}", printable(&text, "\n"), folder.display()))
     }
 
     /// Prints one line of JSON, which the grader's `maelstrom_run.py` reads.
@@ -180,7 +180,7 @@ impl Report {
     }
 
     /// Formats the verdict, followed by the findings.
-    pub(super) fn verdict(&self, run: &Run) -> String {
+    pub fn verdict(&self, run: &Run) -> String {
         let mut lines = vec![self.headline()];
         let shown = &self.findings[..self.findings.len().min(FINDINGS_SHOWN)];
         lines.extend(describe_findings(shown, |operation| run.load().describe(operation)));
@@ -226,7 +226,7 @@ impl Report {
     }
 }
 
-pub(super) fn verdict_word(validity: Validity) -> &'static str {
+pub fn verdict_word(validity: Validity) -> &'static str {
     match validity {
         Validity::Valid => "valid",
         Validity::Invalid => "INVALID",
@@ -253,12 +253,12 @@ pub(super) fn figure_rows(figures: &Map<String, Value>) -> Vec<(String, String)>
 }
 
 /// Aligns names and values in two columns.
-pub(super) fn table(rows: &[(String, String)]) -> Vec<String> {
+pub fn table(rows: &[(String, String)]) -> Vec<String> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     rows.iter().map(|(name, value)| format!("{name:width$}  {value}")).collect()
 }
 
-pub(super) fn total(run: &Run) -> Tally {
+pub fn total(run: &Run) -> Tally {
     run.load().tallies().values().fold(Tally::default(), |sum, tally| Tally {
         asked: sum.asked + tally.asked,
         ok: sum.ok + tally.ok,
@@ -266,7 +266,7 @@ pub(super) fn total(run: &Run) -> Tally {
     })
 }
 
-pub(super) fn plural(count: usize, noun: &str) -> String {
+pub fn plural(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

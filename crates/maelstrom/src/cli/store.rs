@@ -20,7 +20,7 @@ use super::{plot, results_edn, timeline};
 use crate::jepsen;
 use crate::run::{Phase, Run};
 
-pub(super) struct Store {
+pub struct Store {
     folder: PathBuf,
     logs: PathBuf,
     trace: Option<Writer<File>>,
@@ -43,7 +43,7 @@ struct Faults {
 }
 
 impl Store {
-    pub(super) fn create(args: &TestArgs) -> anyhow::Result<Self> {
+    pub fn create(args: &TestArgs) -> anyhow::Result<Self> {
         let runs = args.store.join(args.workload_name());
         let folder = new_folder(&runs)?;
         fs::create_dir(folder.join("node-logs"))?;
@@ -78,7 +78,7 @@ impl Store {
         })
     }
 
-    pub(super) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         &self.folder
     }
 
@@ -99,7 +99,7 @@ impl Store {
     }
 
     /// Writes the result files at the end of the run.
-    pub(super) fn write(&mut self, run: &Run, report: &Report) -> anyhow::Result<()> {
+    pub fn write(&mut self, run: &Run, report: &Report) -> anyhow::Result<()> {
         if self.end_trace()? {
             self.write_message_diagram(report).context("cannot write messages.html")?;
         }

@@ -17,20 +17,20 @@ use crate::nemesis::Step;
 
 /// The requests and faults to keep. `None` keeps all.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Selection {
-    pub(crate) requests: Option<Numbers>,
-    pub(crate) faults: Option<Numbers>,
+pub struct Selection {
+    pub requests: Option<Numbers>,
+    pub faults: Option<Numbers>,
 }
 
 /// A set of numbers, written as `3,7-9` or `none`. The ranges are sorted and disjoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Numbers(Vec<RangeInclusive<u64>>);
+pub struct Numbers(Vec<RangeInclusive<u64>>);
 
 /// The numbers and times of the requests that were sent and of the faults that began.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Happened {
-    pub(crate) requests: Vec<(u64, Time)>,
-    pub(crate) faults: Vec<(u64, Time)>,
+pub struct Happened {
+    pub requests: Vec<(u64, Time)>,
+    pub faults: Vec<(u64, Time)>,
 }
 
 pub(super) struct Numbering {
@@ -109,11 +109,11 @@ impl Run {
 }
 
 impl Selection {
-    pub(crate) fn omits_all_faults(&self) -> bool {
+    pub fn omits_all_faults(&self) -> bool {
         self.faults.as_ref().is_some_and(|Numbers(ranges)| ranges.is_empty())
     }
 
-    pub(crate) fn keeps_fault(&self, number: u64) -> bool {
+    pub fn keeps_fault(&self, number: u64) -> bool {
         keeps(self.faults.as_ref(), number)
     }
 }

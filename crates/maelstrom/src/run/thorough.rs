@@ -26,12 +26,12 @@ struct Burst {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct FinalReads {
+pub struct FinalReads {
     began: Time,
-    pub(crate) rounds: u32,
+    pub rounds: u32,
     /// Until the end of the last complete round.
-    pub(crate) took: Duration,
-    pub(crate) is_at_limit: bool,
+    pub took: Duration,
+    pub is_at_limit: bool,
 }
 
 impl Run {
@@ -52,7 +52,8 @@ impl Run {
         self.load.note_fault(has_ended);
     }
 
-    pub(crate) fn final_reads(&self) -> Option<FinalReads> {
+    #[doc(hidden)]
+    pub fn final_reads(&self) -> Option<FinalReads> {
         self.thorough.as_ref()?.final_reads
     }
 

@@ -7,20 +7,23 @@ use super::call::AUDIT_ARCH;
 
 /// What a filter does with a call.
 #[derive(Clone, Copy)]
-pub(crate) enum Rule {
+pub(crate) enum Rule<'a> {
     Allow,
     Stop,
     Refuse(c_int),
     /// Stop unless the argument at this index is a null pointer.
     StopIfGiven(u32),
-    /// Stop if the argument at this index has the flag.
-    StopWith(u32, c_int),
+    /// Stop if an argument, given by its index, has one of the flags beside it.
+    StopWith([(u32, c_int); 2]),
     /// Stop if the argument at this index has one of the values.
-    StopIfAny(u32, &'static [c_int]),
+    StopIfAny(u32, &'a [c_int]),
 }
 
 /// The first rule for a call applies.
-pub(crate) fn assemble(rules: impl Iterator<Item = (c_long, Rule)>, default: Rule) -> Vec<sock_filter> {
+pub(crate) fn assemble<'a>(
+    rules: impl Iterator<Item = (c_long, Rule<'a>)>,
+    default: Rule<'_>,
+) -> Vec<sock_filter> {
     // Other interfaces number their calls differently: the 32-bit one, and x32 from 0x4000_0000 on.
     // `seccomp_data` has the number at offset 0, the architecture at 4, and the arguments from 16 on.
     let mut program =
@@ -36,7 +39,7 @@ pub(crate) fn assemble(rules: impl Iterator<Item = (c_long, Rule)>, default: Rul
     program
 }
 
-fn instructions(rule: Rule) -> Vec<sock_filter> {
+fn instructions(rule: Rule<'_>) -> Vec<sock_filter> {
     let (allow, stop) = (decide(SECCOMP_RET_ALLOW), decide(SECCOMP_RET_TRACE));
     match rule {
         Rule::Allow => vec![allow],
@@ -46,8 +49,11 @@ fn instructions(rule: Rule) -> Vec<sock_filter> {
             let (low, high) = (load(16 + 8 * index), load(20 + 8 * index));
             vec![low, jump(BPF_JEQ, 0, 0, 3), high, jump(BPF_JEQ, 0, 0, 1), allow, stop]
         }
-        Rule::StopWith(index, flag) => {
-            vec![load(16 + 8 * index), jump(BPF_JSET, flag as u32, 1, 0), allow, stop]
+        Rule::StopWith(flags) => {
+            let test = |(index, flag): (u32, c_int), distance| {
+                [load(16 + 8 * index), jump(BPF_JSET, flag as u32, distance, 0)]
+            };
+            [test(flags[0], 3), test(flags[1], 1), [allow, stop]].concat()
         }
         Rule::StopIfAny(index, values) => {
             let tests = values.iter().zip((1..=values.len()).rev());
@@ -71,7 +77,7 @@ fn decide(action: u32) -> sock_filter {
 
 /// The calls with which a program could get around its host. Libraries fall back to other calls if the first
 /// two are missing. System V IPC and message queues would be shared with other hosts and outlive the run.
-pub(crate) fn escapes() -> impl Iterator<Item = (c_long, Rule)> {
+pub(crate) fn escapes() -> impl Iterator<Item = (c_long, Rule<'static>)> {
     let missing = [SYS_io_uring_setup, SYS_openat2, SYS_shmget, SYS_semget, SYS_msgget, SYS_mq_open];
     let forbidden = [SYS_ptrace, SYS_process_vm_readv, SYS_process_vm_writev, SYS_pidfd_getfd];
     // These take paths that the interceptor does not resolve, or change how the kernel resolves paths.

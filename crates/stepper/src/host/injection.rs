@@ -50,9 +50,9 @@ impl Interceptor {
         result
     }
 
-    /// Gives a thread that is at a seccomp stop a new eventfd.
-    pub(crate) fn open_eventfd(&mut self, call: &Call, flags: u64) -> Result<RawFd, Errno> {
-        Ok(self.inject(call, |injector| injector.call(libc::SYS_eventfd2, [0, flags, 0, 0, 0, 0]))? as RawFd)
+    /// Runs a call with other arguments. The thread ends up at the call's seccomp stop again.
+    pub(crate) fn attempt(&mut self, call: &Call, arguments: [u64; 6]) -> Result<u64, Errno> {
+        self.inject(call, |injector| injector.call(call.number(), arguments))
     }
 
     /// Duplicates a descriptor of a thread that is at a seccomp stop.

@@ -20,6 +20,8 @@ pub(crate) struct Launch {
     pub(crate) streams: Vec<OwnedFd>,
     pub(crate) environment: Vec<(OsString, OsString)>,
     pub(crate) filter: Vec<libc::sock_filter>,
+    /// Replaces the ruleset of the program's host.
+    pub(crate) landlock: Option<OwnedFd>,
     /// Runs in the new process, so it must be async-signal-safe.
     pub(crate) prepare: fn(),
 }
@@ -132,7 +134,11 @@ impl Plan {
             arguments: Strings::new(std::iter::once(name).chain(arguments))?,
             environment: Strings::new(variables)?,
             folder: CString::new(bytes(program.folder.as_os_str()))?,
-            landlock: program.host.as_ref().and_then(|host| host.landlock),
+            landlock: launch
+                .landlock
+                .as_ref()
+                .map(AsRawFd::as_raw_fd)
+                .or(program.host.as_ref().and_then(|it| it.landlock)),
             launch,
             pipes,
         })
@@ -187,8 +193,15 @@ impl Plan {
             if let Some(ruleset) = self.landlock {
                 self.require(libc::syscall(libc::SYS_landlock_restrict_self, ruleset, 0), "use Landlock");
             }
-            let mode = libc::SECCOMP_MODE_FILTER.into();
-            self.require(sys::control(libc::PR_SET_SECCOMP, mode, &raw const filter as usize), "use seccomp");
+            // Without the flag, Linux before 5.16 slows down every filtered process. gVisor lacks it.
+            let (mode, flag) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW);
+            if libc::syscall(libc::SYS_seccomp, mode, flag, &raw const filter) != 0 {
+                let mode = libc::SECCOMP_MODE_FILTER.into();
+                self.require(
+                    sys::control(libc::PR_SET_SECCOMP, mode, &raw const filter as usize),
+                    "use seccomp",
+                );
+            }
             libc::chdir(c".".as_ptr());
             let (arguments, environment) = (&self.arguments.pointers, &self.environment.pointers);
             libc::execvpe(self.path.as_ptr(), arguments.as_ptr(), environment.as_ptr());

@@ -1,18 +1,15 @@
-//! A loopback network for one host, inside the machine's own.
+//! A loopback network for one host in real time, inside the machine's own.
 //!
 //! The caller has reserved one real port for the host. The host's address `A` with port `P` is the real
 //! address `127.slot(A).high(P).low(P)` with the reserved port. Hosts therefore reach neither each other nor
-//! the machine's services, and each can use all ports. In virtual time, a TCP socket is a Unix socket whose
-//! abstract name consists of the same numbers.
+//! the machine's services, and each can use all ports.
 //!
 //! The relay joins the network through the plan's folder. `master/ovid_master/system/steering.py` implements
 //! the same plan, and both change these files:
 //!
-//! - `slot-N` links to the address that has slot N. Slot 1 is 127.0.0.1, and slot 2 is `::1`. If the
-//!   host has an address of its own, that is slot 3.
+//! - `slot-N` links to the address that has slot N. Slot 1 is 127.0.0.1, and slot 2 is `::1`.
 //! - `tcp-P` and `udp-P` link to `0.0.0.0` or `::`, if that was the last address bound to port P. Such a
-//!   wildcard uses slot 1, or slot 2 if it accepts only IPv6. On a host with its own address it uses slot 3,
-//!   and covers only that address and the first two.
+//!   wildcard uses slot 1, or slot 2 if it accepts only IPv6.
 //! - `log` has a line `process PID` for each process, and a line `tcp|udp ADDRESS PORT PID DESCRIPTOR INODE`
 //!   for each port that was opened.
 
@@ -28,7 +25,7 @@ use libc::c_int;
 
 use super::call::Call;
 use super::socket::Address;
-use super::sys::Descriptor;
+use super::sys::{self, Descriptor};
 use super::tracee::{Errno, Tracee};
 use crate::NetworkPlan;
 
@@ -58,11 +55,10 @@ impl Place {
 }
 
 impl Network {
-    pub(super) fn open(plan: &NetworkPlan, seed: u64) -> io::Result<Self> {
+    pub(super) fn open(plan: &NetworkPlan) -> io::Result<Self> {
         let log = File::options().append(true).create(true).open(plan.folder.join("log"))?;
-        let slots = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        let slots = slots.into_iter().chain(plan.address.map(IpAddr::from)).collect();
-        Ok(Self { plan: plan.clone(), log, slots, ports_used: seed >> 1, bound: BTreeMap::new() })
+        let slots = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        Ok(Self { plan: plan.clone(), log, slots, ports_used: sys::random() >> 1, bound: BTreeMap::new() })
     }
 
     /// Binds a socket as the program asks.
@@ -75,7 +71,7 @@ impl Network {
         let ip = address.ip().to_canonical();
         let slot = match ip {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) if is_v6_only => V6_SLOT,
-            _ if ip.is_unspecified() => self.wildcard_slot(),
+            _ if ip.is_unspecified() => V4_SLOT,
             _ => self.slot(ip).ok_or(Errno(libc::EADDRNOTAVAIL))?,
         };
         // SAFETY: the call takes no arguments and cannot fail.
@@ -104,10 +100,8 @@ impl Network {
         }
         let slot = match destination.ip().to_canonical() {
             // A UDP socket may send to any address later, so it takes the wildcard's slot.
-            _ if !socket.is_stream_socket() => self.wildcard_slot(),
-            IpAddr::V6(_) => V6_SLOT,
-            IpAddr::V4(Ipv4Addr::LOCALHOST) => V4_SLOT,
-            IpAddr::V4(_) => self.wildcard_slot(),
+            IpAddr::V6(_) if socket.is_stream_socket() => V6_SLOT,
+            _ => V4_SLOT,
         };
         self.bind_place(socket, Place { slot, port: 0 }, Some(destination.port()))
     }
@@ -121,9 +115,8 @@ impl Network {
             _ => self.slot(ip).ok_or(Errno(libc::ENETUNREACH))?,
         };
         let covers = |wildcard: IpAddr| wildcard.is_ipv6() || ip.is_ipv4();
-        let may_be_covered = if self.plan.address.is_some() { slot < OWN_SLOT } else { slot != V4_SLOT };
-        let is_covered = may_be_covered && read_address(&self.marker(is_stream, port)).is_some_and(covers);
-        Ok(Place { slot: if is_covered { self.wildcard_slot() } else { slot }, port })
+        let is_covered = slot != V4_SLOT && read_address(&self.marker(is_stream, port)).is_some_and(covers);
+        Ok(Place { slot: if is_covered { V4_SLOT } else { slot }, port })
     }
 
     /// Tells the relay that the socket in the call's first argument has opened a port.
@@ -145,21 +138,14 @@ impl Network {
     /// The real address of a place, for a socket of the given family.
     pub(crate) fn encode(&self, place: Place, family: c_int) -> Address {
         let [high, low] = place.port.to_be_bytes();
-        if family == libc::AF_UNIX {
-            return Address::unix(&[&self.prefix(b't')[..], &[place.slot, high, low]].concat());
-        }
         Address::inet((Ipv4Addr::new(127, place.slot, high, low), self.plan.port).into(), family)
     }
 
     /// The place that a real address stands for, if it belongs to this host.
     pub(crate) fn decode(&self, address: &Address) -> Option<Place> {
-        let [slot, high, low] = match address.to_inet() {
-            Some(real) => match real.ip().to_canonical() {
-                IpAddr::V4(ip) if real.port() == self.plan.port => *ip.octets().last_chunk()?,
-                _ => return None,
-            },
-            None => address.path()?.strip_prefix(&self.prefix(b't'))?.try_into().ok()?,
-        };
+        let real = address.to_inet().filter(|real| real.port() == self.plan.port)?;
+        let IpAddr::V4(ip) = real.ip().to_canonical() else { return None };
+        let [_, slot, high, low] = ip.octets();
         (slot != 0).then_some(Place { slot, port: u16::from_be_bytes([high, low]) })
     }
 
@@ -167,12 +153,6 @@ impl Network {
     pub(crate) fn shown(&mut self, place: Place, family: c_int) -> Address {
         let ip = self.address(place.slot).filter(|ip| ip.is_ipv4() || family == libc::AF_INET6);
         Address::inet((ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), place.port).into(), family)
-    }
-
-    /// The start of this host's abstract socket names: `t` for TCP, and `u` for the program's Unix sockets.
-    pub(super) fn prefix(&self, kind: u8) -> [u8; 8] {
-        let [high, low] = self.plan.port.to_be_bytes();
-        [0, b'o', b'v', b'i', b'd', kind, high, low]
     }
 
     /// Port 0 stands for any port but `avoided`, with which the socket would connect to itself.
@@ -215,10 +195,6 @@ impl Network {
         })
     }
 
-    fn wildcard_slot(&self) -> u8 {
-        if self.plan.address.is_some() { OWN_SLOT } else { V4_SLOT }
-    }
-
     fn address(&mut self, slot: u8) -> Option<IpAddr> {
         while self.slots.len() < usize::from(slot) {
             self.slots.push(read_address(&self.plan.folder.join(format!("slot-{}", self.slots.len() + 1)))?);
@@ -241,7 +217,6 @@ fn read_address(link: &std::path::Path) -> Option<IpAddr> {
 
 const V4_SLOT: u8 = 1;
 const V6_SLOT: u8 = 2;
-const OWN_SLOT: u8 = 3;
 const SLOTS_MAX: u8 = 254;
 /// Linux's default range.
 const EPHEMERAL_PORTS: Range<u16> = 32768..61000;

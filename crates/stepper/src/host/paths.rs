@@ -14,7 +14,7 @@ use self::Access::{Create, Open, Read, Write};
 use self::Follow::{Always, If, Never, Unless};
 use super::call::Call;
 use super::filter::Rule;
-use super::procfs::Procfs;
+use super::procfs::{self, Procfs};
 use super::tracee::Errno;
 use super::view::{Resolved, bytes};
 use super::{Interceptor, ProcessIds, Rewrite, sys};
@@ -117,7 +117,7 @@ pub(crate) fn changes_files(number: c_long) -> bool {
     arguments(number).iter().any(|Argument(_, _, access, _)| matches!(access, Write | Create))
 }
 
-pub(crate) fn rules() -> impl Iterator<Item = (c_long, Rule)> {
+pub(crate) fn rules() -> impl Iterator<Item = (c_long, Rule<'static>)> {
     // This includes glibc's `fstat`: a filter sees `AT_EMPTY_PATH`, but not whether the path is empty.
     (0..=FCHMODAT2).filter(|&number| is_handled(number)).map(|number| (number, Rule::Stop))
 }
@@ -199,7 +199,11 @@ impl Interceptor {
         follows: bool,
         ids: &dyn ProcessIds,
     ) -> Result<Resolved, Errno> {
-        let base = if name.starts_with(b"/") { PathBuf::new() } else { real_folder(call, folder)? };
+        let base = if name.starts_with(b"/") {
+            PathBuf::new()
+        } else {
+            procfs::with_shown_ids(real_folder(call, folder)?, ids)
+        };
         self.view.resolve(&base, name, follows, &Procfs { call, ids })
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::ProcessIds;
 use super::call::Call;
-use super::tracee::Errno;
+use super::tracee::{Errno, Tracee};
 
 /// /proc as the thread of one call sees it.
 pub(super) struct Procfs<'a> {
@@ -42,6 +42,20 @@ impl Procfs<'_> {
     }
 }
 
+/// The reverse of [`Procfs::with_real_ids`], for the path of an open folder.
+pub(crate) fn with_shown_ids(real: PathBuf, ids: &dyn ProcessIds) -> PathBuf {
+    if !real.starts_with("/proc") {
+        return real;
+    }
+    real.iter().fold(PathBuf::new(), |shown, part| {
+        let is_id = shown == Path::new("/proc") || shown.ends_with("task");
+        match part.to_str().and_then(|text| text.parse().ok()).filter(|_| is_id) {
+            Some(id) => shown.join(ids.shown(Tracee(id)).to_string()),
+            None => shown.join(part),
+        }
+    })
+}
+
 /// Whether a link such as /proc/7/fd/3 leads to a file that is no longer at the link's `target`.
 pub(super) fn is_deleted(link: &Path, target: &Path) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
@@ -57,10 +71,12 @@ pub(super) fn is_magic_link(link: &Path) -> bool {
 
 /// Whether a link stands for a descriptor that is open for writing.
 pub(super) fn is_open_for_writing(link: &Path) -> bool {
-    let flags = || {
-        let info =
-            fs::read_to_string(link.parent()?.with_file_name("fdinfo").join(link.file_name()?)).ok()?;
-        i32::from_str_radix(info.lines().find_map(|line| line.strip_prefix("flags:"))?.trim(), 8).ok()
-    };
-    flags().is_some_and(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY)
+    access_mode(link).is_some_and(|mode| mode != libc::O_RDONLY)
+}
+
+/// `O_RDONLY`, `O_WRONLY` or `O_RDWR`, for the descriptor that a link stands for.
+pub(crate) fn access_mode(link: &Path) -> Option<i32> {
+    let info = fs::read_to_string(link.parent()?.with_file_name("fdinfo").join(link.file_name()?)).ok()?;
+    let flags = i32::from_str_radix(info.lines().find_map(|line| line.strip_prefix("flags:"))?.trim(), 8);
+    Some(flags.ok()? & libc::O_ACCMODE)
 }

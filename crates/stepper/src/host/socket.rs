@@ -56,19 +56,21 @@ impl Address {
 }
 
 impl Descriptor {
-    /// A new TCP socket of the stepper itself.
-    pub(crate) fn tcp_socket(family: c_int) -> Result<Self, Errno> {
+    /// A new socket of the stepper itself.
+    pub(crate) fn socket(family: c_int, kind: c_int) -> Result<Self, Errno> {
         // SAFETY: the call takes no pointers.
-        let result = unsafe { libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
+        let result = unsafe { libc::socket(family, kind | libc::SOCK_CLOEXEC, 0) };
         Ok(Self::new(sys::new_descriptor(result.into())?))
     }
 
     pub(crate) fn local_address(&self) -> Result<Address, Errno> {
-        self.address(libc::getsockname)
-    }
-
-    pub(crate) fn peer_address(&self) -> Result<Address, Errno> {
-        self.address(libc::getpeername)
+        let (mut bytes, mut length) = (vec![0_u8; Address::BYTES_MAX], Address::BYTES_MAX as socklen_t);
+        // SAFETY: the call writes at most `length` bytes, the size of the buffer.
+        errno(unsafe {
+            libc::getsockname(self.file.as_raw_fd(), bytes.as_mut_ptr().cast(), &raw mut length)
+        })?;
+        bytes.truncate(length as usize);
+        Ok(Address(bytes))
     }
 
     pub(crate) fn bind(&self, Address(bytes): &Address) -> Result<(), Errno> {
@@ -76,32 +78,9 @@ impl Descriptor {
         errno(unsafe { libc::bind(self.file.as_raw_fd(), bytes.as_ptr().cast(), bytes.len() as socklen_t) })
     }
 
-    pub(crate) fn connect(&self, Address(bytes): &Address) -> Result<(), Errno> {
-        // SAFETY: the pointer and the length describe one live slice.
-        errno(unsafe {
-            libc::connect(self.file.as_raw_fd(), bytes.as_ptr().cast(), bytes.len() as socklen_t)
-        })
-    }
-
     pub(crate) fn listen(&self, backlog: c_int) -> Result<(), Errno> {
         // SAFETY: the call takes no pointers.
         errno(unsafe { libc::listen(self.file.as_raw_fd(), backlog) })
-    }
-
-    pub(crate) fn shut_down(&self, how: c_int) -> Result<(), Errno> {
-        // SAFETY: the call takes no pointers.
-        errno(unsafe { libc::shutdown(self.file.as_raw_fd(), how) })
-    }
-
-    /// Sends as much as fits, which may be nothing.
-    pub(crate) fn send_now(&self, bytes: &[u8]) -> Result<usize, Errno> {
-        let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-        // SAFETY: the pointer and the length describe one live slice.
-        let count = unsafe { libc::send(self.file.as_raw_fd(), bytes.as_ptr().cast(), bytes.len(), flags) };
-        match check(count as i64).map_err(Errno::from) {
-            Err(Errno(libc::EAGAIN)) => Ok(0),
-            result => result.map(|count| count as usize),
-        }
     }
 
     pub(crate) fn is_stream_socket(&self) -> bool {
@@ -141,17 +120,6 @@ impl Descriptor {
     pub(crate) fn number_option(&self, name: c_int) -> c_int {
         let value = self.option(libc::SOL_SOCKET, name, 4).unwrap_or_default();
         value.first_chunk().map_or(0, |&bytes| c_int::from_ne_bytes(bytes))
-    }
-
-    fn address(
-        &self,
-        call: unsafe extern "C" fn(c_int, *mut libc::sockaddr, *mut socklen_t) -> c_int,
-    ) -> Result<Address, Errno> {
-        let (mut bytes, mut length) = (vec![0_u8; Address::BYTES_MAX], Address::BYTES_MAX as socklen_t);
-        // SAFETY: both calls write at most `length` bytes, the size of the buffer.
-        errno(unsafe { call(self.file.as_raw_fd(), bytes.as_mut_ptr().cast(), &raw mut length) })?;
-        bytes.truncate(length as usize);
-        Ok(Address(bytes))
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn is_handled(number: c_long) -> bool {
     rules().any(|(handled, _)| handled == number)
 }
 
-pub(crate) fn rules() -> impl Iterator<Item = (c_long, Rule)> {
+pub(crate) fn rules() -> impl Iterator<Item = (c_long, Rule<'static>)> {
     let always = [SYS_bind, SYS_listen, SYS_connect, SYS_getsockname, SYS_getpeername];
     let messages = [SYS_sendmsg, SYS_sendmmsg, SYS_recvmsg, SYS_recvmmsg];
     let optional = [(SYS_accept, 1), (SYS_accept4, 1), (SYS_sendto, 4), (SYS_recvfrom, 4)];
@@ -63,7 +63,7 @@ impl Interceptor {
                 }
             }
             SYS_sendmsg | SYS_sendmmsg => self.rewrite_message(rewrite, ids)?,
-            _ if self.network.is_some() => {
+            _ if self.socket_prefix.is_some() => {
                 let buffers = AddressBuffer::of(&call)?;
                 if !buffers.is_empty() {
                     rewrite.after = After::Addresses(buffers);
@@ -76,27 +76,30 @@ impl Interceptor {
 
     /// Replaces the real addresses that a call has stored.
     pub(super) fn translate(&mut self, call: &Call, buffers: &[AddressBuffer], result: i64) {
-        let Some(network) = &mut self.network else { return };
         let count = if call.number() == SYS_recvmmsg { result as usize } else { 1 };
         // To sort its results, `getaddrinfo` connects one UDP socket to each, and asks for the source.
         let asked =
             (call.number() == SYS_getsockname).then(|| call.tracee.inode(call.arguments()[0] as c_int));
-        let is_v6 = asked.flatten().is_some_and(|inode| network.bound.get(&inode) == Some(&true));
+        let is_v6 = asked
+            .flatten()
+            .is_some_and(|inode| self.network.as_ref().is_some_and(|it| it.bound.get(&inode) == Some(&true)));
         for buffer in buffers.iter().take(count) {
             let Some(real) = buffer.load(call.tracee) else { continue };
-            let place = network.decode(&real).map(|place| if is_v6 { place.towards_v6() } else { place });
-            match (place, real.family()) {
-                // This is TCP in virtual time. A stream has no sender's address.
-                (Some(_), Some(AF_UNIX)) => drop(buffer.store(call.tracee, &Address(Vec::new()))),
-                (Some(place), Some(family)) => drop(buffer.store(call.tracee, &network.shown(place, family))),
-                _ => {
-                    if let Some(name @ [b'/', ..]) = real.path() {
-                        let name = name.split(|&byte| byte == 0).next().unwrap_or_default();
-                        let shown = self.view.shown(Path::new(OsStr::from_bytes(name)));
-                        let _ = buffer.store(call.tracee, &Address::unix(&[bytes(&shown), b"\0"].concat()));
-                    }
+            let shown = match (real.path(), &mut self.network, self.socket_prefix) {
+                (Some(name @ [b'/', ..]), ..) => {
+                    let name = name.split(|&byte| byte == 0).next().unwrap_or_default();
+                    let shown = self.view.shown(Path::new(OsStr::from_bytes(name)));
+                    Some(Address::unix(&[bytes(&shown), b"\0"].concat()))
                 }
-            }
+                (Some(name), _, Some(prefix)) => name.strip_prefix(&prefix).map(Address::unix),
+                (None, Some(network), _) => {
+                    network.decode(&real).zip(real.family()).map(|(place, family)| {
+                        network.shown(if is_v6 { place.towards_v6() } else { place }, family)
+                    })
+                }
+                _ => None,
+            };
+            let _ = shown.map(|shown| buffer.store(call.tracee, &shown));
         }
     }
 
@@ -161,9 +164,9 @@ impl Interceptor {
         ids: &dyn ProcessIds,
     ) -> Result<Option<Address>, Errno> {
         match (given.path(), given.to_inet(), &self.network) {
-            (Some(name @ [0, ..]), _, Some(network)) => {
-                let prefix = network.prefix(b'u');
-                Ok((!name.starts_with(&prefix)).then(|| Address::unix(&[&prefix, name].concat())))
+            (Some(name @ [0, ..]), ..) => {
+                let prefix = self.socket_prefix.filter(|prefix| !name.starts_with(prefix));
+                Ok(prefix.map(|prefix| Address::unix(&[&prefix, name].concat())))
             }
             (Some(name @ [1..=u8::MAX, ..]), ..) => {
                 let name = name.split(|&byte| byte == 0).next().unwrap_or_default();
@@ -230,9 +233,12 @@ impl AddressBuffer {
         if places.iter().all(|&(address, _)| address == 0) {
             return Ok(Vec::new());
         }
-        let buffer =
-            |(address, length)| Ok(Self { address, length, capacity: call.tracee.read_u32(length)? });
-        places.into_iter().map(buffer).collect()
+        places.into_iter().map(|place| Self::at(call.tracee, place)).collect()
+    }
+
+    /// The buffer at the first address, whose capacity is at the second.
+    pub(crate) fn at(tracee: Tracee, (address, length): (u64, u64)) -> Result<Self, Errno> {
+        Ok(Self { address, length, capacity: tracee.read_u32(length)? })
     }
 
     pub(crate) fn store(&self, tracee: Tracee, Address(bytes): &Address) -> Result<(), Errno> {

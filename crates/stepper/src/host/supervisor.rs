@@ -1,8 +1,9 @@
 //! Runs a program on its host in real time.
 //!
-//! With a control socket, the supervisor lives as long as any process of the program. It answers the start as
-//! `remote` describes, and writes `status N` when the first process exits. It takes the requests `pause` and
-//! `resume`, answers each with `done`, and kills the program when the requests end.
+//! With a control socket, the supervisor lives as long as any process of the program. It answers the start with the
+//! line `started`, or with `unavailable TEXT`, `unstartable TEXT` or `failed TEXT`. It writes `status N` when the
+//! first process exits with status N, or by signal -N. It takes the requests `pause` and `resume`,
+//! answers each with `done`, and kills the program when the requests end.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,7 +20,7 @@ use super::injection::BOUNDARY;
 use super::launch::Launch;
 use super::tracee::Tracee;
 use super::{Interceptor, ProcessIds, paths, sockets, sys};
-use crate::{Error, Program, remote};
+use crate::{Error, Program};
 
 #[derive(Default)]
 struct Shared {
@@ -40,7 +41,7 @@ struct State {
 pub fn supervise(program: &Program, control: Option<&File>) -> Result<ExitStatus, Error> {
     let report = |line: &str| drop(control.map(|mut control| control.write_all(line.as_bytes())));
     let (mut interceptor, first) =
-        start(program, control.is_some()).inspect_err(|error| report(&remote::failure(error)))?;
+        start(program, control.is_some()).inspect_err(|error| report(&failure(error)))?;
     let shared = Arc::new(Shared::default());
     shared.lock().adopt(first, &mut interceptor);
     report("started\n");
@@ -66,7 +67,7 @@ pub fn supervise(program: &Program, control: Option<&File>) -> Result<ExitStatus
         state.threads.remove(&tracee);
         interceptor.forget(tracee);
         if tracee == first && first_status.is_none() {
-            report(&remote::status(*first_status.insert(ExitStatus::from_raw(status))));
+            report(&status_line(*first_status.insert(ExitStatus::from_raw(status))));
             if control.is_none() {
                 state.end();
             }
@@ -79,7 +80,7 @@ fn start(program: &Program, is_controlled: bool) -> Result<(Interceptor, Tracee)
     let cannot_start = |error| Error::Unavailable(format!("cannot set up the host: {error}"));
     sys::hide_this_process();
     let host = program.host.clone().unwrap_or_default();
-    let mut interceptor = Interceptor::new(&host, sys::random()).map_err(cannot_start)?;
+    let mut interceptor = Interceptor::new(&host, host.network.is_some()).map_err(cannot_start)?;
     let signals = SIGNALS.into_iter().map(|number| (number, Rule::Stop));
     let rules = paths::rules().chain(sockets::rules()).chain(signals).chain(filter::escapes());
     let launch = Launch {
@@ -90,6 +91,7 @@ fn start(program: &Program, is_controlled: bool) -> Result<(Interceptor, Tracee)
         },
         environment: std::env::vars_os().collect(),
         filter: filter::assemble(rules, Rule::Allow),
+        landlock: None,
         prepare: || {},
     };
     let first = interceptor.launch(program, launch)?;
@@ -207,6 +209,24 @@ impl ProcessIds for State {
     fn shown(&self, tracee: Tracee) -> i32 {
         tracee.0
     }
+}
+
+fn status_line(status: ExitStatus) -> String {
+    line("status", crate::exit_code(status))
+}
+
+fn failure(error: &Error) -> String {
+    match error {
+        Error::Unavailable(why) => line("unavailable", why),
+        Error::Start(_) => line("unstartable", error),
+        _ => line("failed", error),
+    }
+}
+
+/// Formats one line of a reply. The text may contain a path that the program chose, and a newline in that
+/// path must not start another line.
+fn line(kind: &str, text: impl std::fmt::Display) -> String {
+    format!("{kind} {}\n", text.to_string().replace(char::is_control, "?"))
 }
 
 /// The calls whose first argument is the target of a signal.

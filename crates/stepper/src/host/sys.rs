@@ -71,7 +71,7 @@ impl Descriptor {
         status_flags(&self.file)
     }
 
-    /// Whether this timerfd or eventfd is the same open file as a process's descriptor `number`. They all
+    /// Whether this timerfd is the same open file as a process's descriptor `number`. They all
     /// have one inode, and Docker forbids `kcmp`. So this sets a flag that has no effect, and looks for it.
     pub(crate) fn is_same_file(&self, process: Tracee, number: RawFd) -> bool {
         let is_marked = || {
@@ -98,7 +98,18 @@ impl Descriptor {
         entries[0].revents
     }
 
-    /// Resets the counter of a timerfd or eventfd, and returns it.
+    /// Takes the events of an epoll set without waiting.
+    pub(crate) fn epoll_events(&self, count_max: usize) -> io::Result<Vec<EpollEvent>> {
+        let mut events = [libc::epoll_event { events: 0, u64: 0 }; 128];
+        let capacity = count_max.min(events.len()) as c_int;
+        // SAFETY: the buffer has room for `capacity` events.
+        let count = retry(|| {
+            unsafe { libc::epoll_wait(self.file.as_raw_fd(), events.as_mut_ptr(), capacity, 0) }.into()
+        })?;
+        Ok(events[..count as usize].iter().map(|it| EpollEvent { events: it.events, data: it.u64 }).collect())
+    }
+
+    /// Resets the counter of a timerfd, and returns it.
     pub(crate) fn take_count(&self) -> u64 {
         let mut count = [0; 8];
         if self.ready(libc::POLLIN) != 0 {
@@ -113,6 +124,28 @@ impl Descriptor {
         // SAFETY: the request reads one `u64`, which outlives the call.
         check(unsafe { libc::ioctl(self.file.as_raw_fd(), TFD_IOC_SET_TICKS, &raw const count) }.into())
             .map(drop)
+    }
+}
+
+/// A `struct epoll_event` of x86-64.
+#[derive(Clone, Copy)]
+pub(crate) struct EpollEvent {
+    pub(crate) events: u32,
+    pub(crate) data: u64,
+}
+
+impl EpollEvent {
+    pub(crate) const BYTES: usize = 12;
+
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
+        Self {
+            events: u32::from_ne_bytes(bytes.as_chunks().0[0]),
+            data: u64::from_ne_bytes(bytes[4..].as_chunks().0[0]),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        [&self.events.to_ne_bytes()[..], &self.data.to_ne_bytes()].concat()
     }
 }
 
@@ -133,6 +166,9 @@ fn status_flags(file: &File) -> c_int {
 
 /// Fills in `revents` without waiting.
 pub(crate) fn poll_now(entries: &mut [pollfd]) {
+    if entries.iter().all(|entry| entry.fd < 0) {
+        return;
+    }
     // SAFETY: the pointer and the length describe one live slice.
     let _ = retry(|| unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as u64, 0) }.into());
 }
@@ -209,6 +245,23 @@ pub(crate) fn wait(pid: i32) -> io::Result<(i32, c_int)> {
     // SAFETY: `status` outlives the call.
     let pid = retry(|| unsafe { libc::waitpid(pid, &raw mut status, WAIT_FLAGS) }.into())?;
     Ok((pid as i32, status))
+}
+
+/// Makes this process the parent of its descendants' orphans, so that it can reap them at once.
+pub(crate) fn adopt_orphans() {
+    // SAFETY: the option takes no pointer.
+    unsafe { control(libc::PR_SET_CHILD_SUBREAPER, 1, 0) };
+}
+
+/// Reaps a zombie if it is a child of this process. Returns whether it is gone.
+pub(crate) fn reap(process: Tracee) -> bool {
+    let status = process.status();
+    if !status.is_zombie() {
+        return true;
+    }
+    // SAFETY: the status may be a null pointer.
+    status.id("PPid:") == Some(std::process::id() as i32)
+        && unsafe { libc::waitpid(process.0, std::ptr::null_mut(), libc::WNOHANG | libc::__WALL) } != 0
 }
 
 /// Raises the limit of open files as far as allowed. The stepper duplicates the descriptors of its programs.

@@ -10,14 +10,11 @@ use std::{fs, io};
 use libc::{c_int, c_uint, iovec, user_regs_struct};
 
 use super::sys::check;
+pub(crate) use crate::net::Errno;
 
 /// A traced thread, by its real id. A process has the id of its first thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tracee(pub(crate) i32);
-
-/// The error number with which an emulated call fails.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Errno(pub(crate) c_int);
 
 /// The text of `/proc/<id>/status`.
 pub(crate) struct Status(String);
@@ -140,6 +137,14 @@ impl Tracee {
     pub(crate) fn patch(self, address: u64, word: u64) {
         // SAFETY: the address is in the tracee, and the data is passed by value.
         let _ = unsafe { self.request(libc::PTRACE_POKETEXT, address as usize, word as usize) };
+    }
+
+    /// Writes a byte even if its page is read-only, and returns the previous one.
+    pub(crate) fn patch_byte(self, address: u64, byte: u8) -> Option<u8> {
+        let mut word: [u8; 8] = self.peek_words(address, 1).ok()?.try_into().ok()?;
+        let previous = std::mem::replace(&mut word[(address % 8) as usize], byte);
+        self.patch(address & !7, u64::from_ne_bytes(word));
+        Some(previous)
     }
 
     /// # Safety

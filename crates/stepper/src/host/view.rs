@@ -69,7 +69,8 @@ impl View {
         shown.truncate(if shown == b"/" { 0 } else { shown.len() });
         let mut rest: Vec<Vec<u8>> = components(name).collect();
         let (mut mount, mut links) = (self.mount_of(&shown), 0);
-        let mut is_native = is_absolute || self.real(mount, &shown) == base;
+        // A base in /proc has the ids that the program sees, which the kernel does not know.
+        let mut is_native = is_absolute || self.real(mount, &shown) == base && !base.starts_with("/proc");
         // Why it is unknown whether the latest component is a link. A mount further down can still be found.
         let mut failure = None;
         let mut may_reopen = None;

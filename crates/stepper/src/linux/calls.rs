@@ -1,24 +1,32 @@
 //! Decides what happens to each system call at which the filter stops a thread.
 
+pub(super) mod aio;
 pub(super) mod attributes;
 mod copying;
 mod disk;
+pub(super) mod epoll;
 pub(super) mod files;
 mod futex;
 pub(super) mod ids;
+pub(super) mod locks;
 pub(super) mod machine;
+mod messages;
+pub(super) mod options;
 mod polling;
+mod proc;
 mod processes;
 pub(super) mod segments;
+pub(super) mod semaphores;
 pub(super) mod signalfd;
-mod sockets;
-pub(super) mod streams;
+pub(super) mod sockets;
 mod time;
 mod transfers;
 
 use super::clock::{FOREVER_NS, TICK_NS};
-use super::scheduler::{State, Until, Wait, Wake};
-use super::{Stepper, filter, layout};
+use super::descriptors::File;
+use super::scheduler::{Interest, State, Until, Wait, Wake};
+use super::table::{self, Policy};
+use super::{Stepper, layout};
 use crate::Notice;
 use crate::host;
 use crate::host::call::Call;
@@ -47,7 +55,9 @@ fn is_bookkeeping(call: &Call) -> bool {
     host::paths::is_handled(number) && !files::OPEN.contains(&number)
         || ids::CALLS.iter().any(|&(other, ..)| other == number)
         || matches!(number, libc::SYS_mmap | libc::SYS_mremap | libc::SYS_brk | libc::SYS_rt_sigaction)
-        || number == libc::SYS_fallocate
+        || matches!(number, libc::SYS_fallocate | libc::SYS_getdents64 | libc::SYS_ioctl | libc::SYS_dup)
+        || matches!(number, libc::SYS_epoll_create | libc::SYS_epoll_create1 | libc::SYS_epoll_ctl)
+        || number == libc::SYS_fcntl && files::COMMANDS.contains(&(call.arguments()[1] as i32))
         || attributes::CALLS.contains(&number)
 }
 
@@ -96,23 +106,49 @@ impl Stepper {
             number if host::paths::changes_files(number) && number != SYS_creat => Ok(self.change_name(call)),
             number if attributes::CALLS.contains(&number) => Ok(self.stat(call)),
             SYS_fallocate | SYS_ftruncate => self.resize(call),
-            SYS_fcntl => self.control_owner(call),
+            SYS_fcntl => self.control_file(call),
+            SYS_flock => self.lock(call),
+            SYS_ioctl => self.control_device(call),
+            SYS_getdents64 => self.list_folder(call),
+            SYS_readlink | SYS_readlinkat => self.read_link(call),
+            SYS_io_setup | SYS_io_destroy | SYS_io_submit | SYS_io_cancel | SYS_io_getevents => {
+                self.aio_call(call)
+            }
             SYS_rt_sigaction => Ok(self.set_fault_handler(call)),
             SYS_signalfd | SYS_signalfd4 => self.open_signal_file(call),
-            SYS_close | SYS_close_range | SYS_dup2 | SYS_dup3 => Ok(self.close(call)),
+            SYS_close | SYS_close_range => Ok(self.close(call)),
+            SYS_dup | SYS_dup2 | SYS_dup3 => Ok(self.duplicate(call)),
             SYS_open | SYS_openat | SYS_creat => self.open(call),
             SYS_socket => self.socket(call),
             SYS_bind | SYS_listen | SYS_connect | SYS_shutdown | SYS_getsockname | SYS_getpeername
             | SYS_getsockopt | SYS_setsockopt => self.control_socket(call),
             SYS_mmap | SYS_mremap | SYS_brk => {
                 self.note_mapping(call);
-                if *layout::IS_RANDOM { self.place_memory(call) } else { Ok(Action::Pass) }
+                match self.map_code(call) {
+                    None if *layout::IS_RANDOM => self.place_memory(call),
+                    action => Ok(action.unwrap_or(Action::Pass)),
+                }
             }
-            SYS_shmget | SYS_shmat | SYS_shmdt | SYS_shmctl => self.segment_call(call),
             SYS_accept | SYS_accept4 => self.accept(call),
-            SYS_futex => self.futex(call),
+            SYS_epoll_create | SYS_epoll_create1 => Ok(self.create_epoll(call)),
+            SYS_epoll_ctl => self.control_epoll(call),
             SYS_poll | SYS_ppoll | SYS_select | SYS_pselect6 | SYS_epoll_wait | SYS_epoll_pwait
             | SYS_epoll_pwait2 => self.poll(call),
+            _ => self.dispatch_without_files(call),
+        }
+    }
+
+    fn dispatch_without_files(&mut self, call: &Call) -> Result<Action, Errno> {
+        #[cfg_attr(
+            not(test),
+            expect(clippy::wildcard_imports, reason = "the match names fifty system calls")
+        )]
+        use libc::*;
+        #[expect(non_upper_case_globals, reason = "the constants have their C names")]
+        match call.number() {
+            SYS_shmget | SYS_shmat | SYS_shmdt | SYS_shmctl => self.segment_call(call),
+            SYS_semget | SYS_semop | SYS_semtimedop | SYS_semctl => self.semaphore_call(call),
+            SYS_futex => self.futex(call),
             SYS_clock_gettime | SYS_gettimeofday | SYS_time => self.read_clock(call),
             SYS_nanosleep | SYS_clock_nanosleep => self.sleep(call),
             SYS_sched_yield => Ok(self.yield_turn(call)),
@@ -132,14 +168,15 @@ impl Stepper {
             SYS_wait4 | SYS_waitid => Ok(self.wait_for_child(call)),
             SYS_exit => Ok(self.exit_thread(call)),
             number if machine::CALLS.contains(&number) => self.describe_machine(call),
-            SYS_sched_setaffinity | SYS_sched_setscheduler | SYS_sched_setparam | SYS_setpriority => {
+            SYS_sched_setaffinity
+            | SYS_sched_setscheduler
+            | SYS_sched_setparam
+            | SYS_sched_setattr
+            | SYS_setpriority
+            | SYS_ioprio_set
+            | SYS_ioprio_get => {
                 self.clock.spend(TICK_NS);
                 Ok(Action::Return(0))
-            }
-            // Many kernels and containers lack these calls too, so libraries fall back to other ones.
-            SYS_rseq | SYS_io_uring_setup | SYS_openat2 => {
-                self.charge_file_call(call);
-                Err(Errno(ENOSYS))
             }
             _ => self.dispatch_other(call),
         }
@@ -154,54 +191,41 @@ impl Stepper {
                 None => Ok(Action::Pass),
             };
         }
-        let what = format!("uses the system call {}", filter::name(number));
-        if UNSUPPORTED.contains(&number) || host::filter::escapes().any(|(other, _)| other == number) {
-            return self.refuse(&what, libc::ENOSYS);
+        self.charge_file_call(call);
+        let what = || format!("uses the system call {}", table::name(number));
+        // The C library makes this call for every thread, so it skips the search in the table.
+        match if number == libc::SYS_rseq { Policy::Absent } else { table::policy(number) } {
+            Policy::Absent => Err(Errno(libc::ENOSYS)),
+            Policy::Forbidden => Err(Errno(libc::EPERM)),
+            Policy::Leaks => {
+                self.notice(Notice::Leak(what()));
+                Ok(Action::Pass)
+            }
+            Policy::Refused | Policy::Handled | Policy::Passed => self.refuse(&what(), libc::ENOSYS),
         }
-        self.clock.spend(TICK_NS);
-        self.notice(Notice::Leak(what));
-        Ok(Action::Pass)
     }
 
-    /// Makes the last changes to a call that the kernel is about to run, or fails it.
-    pub(super) fn pass(&mut self, call: &Call) -> Result<(), Errno> {
-        let (number, [first, second, ..]) = (call.number(), call.arguments());
-        match number {
-            libc::SYS_read
-            | libc::SYS_readv
-            | libc::SYS_recvfrom
-            | libc::SYS_recvmsg
-            | libc::SYS_recvmmsg => {
-                if self.files.contains_key(&(call.process, first as i32))
-                    && let Some((socket, inode)) = self.stream_of(call)
-                    && socket.unread_bytes() == 0
-                {
-                    self.report_stream_error(&socket, inode)?;
-                }
-            }
-            libc::SYS_accept | libc::SYS_accept4 => {
-                if let Some((_, inode)) = self.stream_of(call) {
-                    return self.accept_stream(call, inode);
-                }
-            }
-            libc::SYS_poll
-            | libc::SYS_ppoll
-            | libc::SYS_epoll_wait
-            | libc::SYS_epoll_pwait
-            | libc::SYS_epoll_pwait2 => {
-                return self.poll_refused_streams(call);
-            }
-            libc::SYS_rt_sigtimedwait
-                if second != 0 && self.complete(call).is_some_and(|signal| signal > 0) =>
-            {
-                self.ids.translate_stored_signal(call.tracee, second);
-            }
-            _ => {}
-        }
-        if host::paths::is_handled(number) || host::sockets::is_handled(number) {
+    /// Makes the last changes to a call that the kernel is about to run.
+    pub(super) fn pass(&mut self, call: &Call) {
+        let (number, [_, second, ..]) = (call.number(), call.arguments());
+        if number == libc::SYS_rt_sigtimedwait
+            && second != 0
+            && self.complete(call).is_some_and(|signal| signal > 0)
+        {
+            self.ids.translate_stored_signal(call.tracee, second);
+        } else if matches!(number, libc::SYS_sendmsg | libc::SYS_recvmsg) {
+            self.pass_descriptors(call);
+        } else if host::paths::is_handled(number) || host::sockets::is_handled(number) {
             self.host.enter(call, &self.ids);
         }
-        Ok(())
+    }
+
+    /// Ends an emulated call for a pending signal. The kernel restarts it if the handler asks for that.
+    fn restart_after_signal(&mut self, call: &Call) -> Action {
+        const ERESTARTSYS: i64 = 512;
+        self.run_instead(call, libc::SYS_pause, [0; 6]);
+        call.finish(-ERESTARTSYS);
+        Action::Resume
     }
 
     fn yield_turn(&mut self, call: &Call) -> Action {
@@ -210,32 +234,48 @@ impl Stepper {
         Action::Suspend(State::Ready)
     }
 
-    /// Completes a call whose wait is over. After a signal, most calls are passed to the kernel, which
-    /// interrupts them at once and applies its own rules for restarting them.
+    /// Completes a call whose wait is over. If it has to wait again, it keeps its deadline.
     pub(super) fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
+        let (deadline_ns, is_lock) = (wait.deadline_ns, matches!(wait.until, Until::Lock(_)));
+        let mut action = self.continue_call(wait, wake)?;
+        if let (Action::Wait(next), false) = (&mut action, is_lock) {
+            next.deadline_ns = deadline_ns;
+        }
+        Ok(action)
+    }
+
+    /// After a signal, a call on one of the kernel's files is passed to the kernel, which interrupts it at once
+    /// and applies its own rules for restarting it.
+    fn continue_call(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
         let Wait { call, until, deadline_ns, closes, .. } = wait;
         // Another thread may have closed a descriptor of the call, and its number may be in use again.
         let may_be_stale = closes != self.closes;
-        // The wait may have held the last reference to a listening socket, in which case its port closes now.
-        self.may_have_changed_ports |= may_be_stale;
         let remaining_ns = deadline_ns.map(|deadline| deadline.saturating_sub(self.clock.now()));
+        let is_aio = call.number() == libc::SYS_io_getevents;
         match (until, wake) {
             (Until::Deadline, _) => time::end_sleep(&call, wake, remaining_ns.unwrap_or(FOREVER_NS)),
             (Until::Futex(futex), _) => futex::end_wait(&futex, wake, deadline_ns.is_some()),
-            (Until::Files(_), Wake::Ready) if may_be_stale => self.poll_until(&call, deadline_ns),
-            (Until::Files(_), _) => self.end_poll(&call, wake, remaining_ns),
-            (Until::Retry(_), Wake::Ready) => self.dispatch(&call),
-            (Until::Transfer { .. } | Until::Retry(_), Wake::Timeout) => Err(Errno(libc::EAGAIN)),
-            (Until::Transfer { file: [interest], .. }, Wake::Ready) if may_be_stale => {
-                self.finish_transfer(&call, &interest.file)
+            (Until::Files(_), _) => self.end_poll(&call, wake, deadline_ns),
+            (Until::Socket { interest: Interest { file: File::Socket(socket), .. }, done, .. }, _) => {
+                self.end_socket_wait(&call, (socket, done), wake, deadline_ns.is_some())
             }
+            (Until::Pipe(opening), Wake::Ready) => Ok(self.finish_opening(&call, opening)),
+            (Until::Retry(_) | Until::Change(_), Wake::Ready)
+            | (Until::Lock(_), Wake::Ready | Wake::Timeout) => self.dispatch(&call),
+            (Until::Change(_), Wake::Timeout) if is_aio => self.take_completions(&call),
+            (Until::Change(_), Wake::Signal) => Err(Errno(libc::EINTR)),
+            (Until::Transfer { .. } | Until::Retry(_) | Until::Change(_), Wake::Timeout) => Err(Errno::AGAIN),
+            (Until::Retry(_) | Until::Lock(_) | Until::Pipe(_) | Until::Socket { .. }, _) => {
+                Ok(self.restart_after_signal(&call))
+            }
+            (Until::Transfer { file, .. }, Wake::Ready) if may_be_stale => self.finish_transfer(&call, &file),
             (Until::Written { file, bytes, done }, _) => {
                 transfers::continue_write(&call, wake, file, bytes, done, deadline_ns)
             }
             (Until::Exit(_), Wake::Ready) => Ok(self.wait_for_child(&call)),
             (Until::Exit(_), _) => Ok(self.reap_child(&call, true)),
             (Until::Signal(_), Wake::Timeout) => processes::end_timed_signal_wait(&call),
-            (Until::Signal(_) | Until::Transfer { .. } | Until::Retry(_), _) => Ok(Action::Pass),
+            (Until::Signal(_) | Until::Transfer { .. }, _) => Ok(Action::Pass),
         }
     }
 
@@ -289,7 +329,6 @@ impl Stepper {
     }
 }
 
-const UNSUPPORTED: [i64; 4] = [libc::SYS_tee, libc::SYS_vmsplice, libc::SYS_futex_waitv, libc::SYS_io_setup];
 const SLACK_NS_MAX: u64 = 50_000;
 const LATENESS_NS_MAX: u64 = 3_000_000;
 const POLLS_AT_FULL_SPEED: u64 = 32;

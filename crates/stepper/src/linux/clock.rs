@@ -7,10 +7,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::vdso;
+pub(super) use crate::EPOCH_NS;
 use crate::host::tracee::Errno;
 
-/// The calendar time at virtual time 0: the start of 2024 in UTC.
-pub(super) const EPOCH_NS: u64 = 1_704_067_200 * SECOND_NS;
 /// The value of the monotonic clocks at virtual time 0.
 pub(super) const BOOT_NS: u64 = 1000 * SECOND_NS;
 /// The virtual time that a call takes. It is not round, so that the last digits of timestamps vary.

@@ -7,16 +7,16 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
-use crate::WORKING_DIRECTORY;
+use crate::{Program, WORKING_DIRECTORY};
 
-pub(super) fn variables(is_server: bool) -> BTreeMap<OsString, OsString> {
+pub(super) fn variables(program: &Program) -> BTreeMap<OsString, OsString> {
     let is_of_session = |name: &OsString| {
         let name = name.to_string_lossy();
         SESSION.split(' ').any(|rule| rule.strip_suffix('*').map_or(name == rule, |it| name.starts_with(it)))
     };
-    let mut variables: BTreeMap<_, _> =
-        std::env::vars_os().filter(|(name, _)| !is_of_session(name)).collect();
-    if is_server {
+    let given = program.environment.clone().unwrap_or_else(|| std::env::vars_os().collect());
+    let mut variables: BTreeMap<_, _> = given.into_iter().filter(|(name, _)| !is_of_session(name)).collect();
+    if program.host.is_some() {
         variables.remove(OsStr::new("PWD"));
         // For `request_stacks`.
         variables.insert("PYTHONFAULTHANDLER".into(), "1".into());
@@ -26,9 +26,11 @@ pub(super) fn variables(is_server: bool) -> BTreeMap<OsString, OsString> {
     }
     // Otherwise the first run would write bytecode caches, and later runs would read them.
     variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());
-    // The JVM shares its performance counters with other JVMs through files in /tmp.
+    // The JVM shares its performance counters with other JVMs through files in /tmp. And a hot loop must wait
+    // for its compiler, which it could otherwise keep from running until the real clock preempts it.
     let java = variables.entry("JAVA_TOOL_OPTIONS".into()).or_default();
-    java.push(if java.is_empty() { "-XX:-UsePerfData" } else { " -XX:-UsePerfData" });
+    java.push(if java.is_empty() { "" } else { " " });
+    java.push("-XX:-UsePerfData -XX:-BackgroundCompilation");
     variables
 }
 

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use super::clock::{self, BOOT_NS, TICK_NS};
-use super::{Stepper, layout};
+use super::{Stepper, hardware_random, layout};
 use crate::host::tracee::{Errno, Tracee};
 
 impl Stepper {
@@ -18,9 +18,11 @@ impl Stepper {
                 "cannot replace its clock: the program must have 64 bits, and TMPDIR must not be noexec",
             );
         }
-        // Not every CPU can trap `cpuid`. Without the trap, a program can detect and use `rdrand`, and then
-        // its runs differ.
-        self.inject(tracee, libc::SYS_arch_prctl, [ARCH_SET_CPUID, 0, 0, 0, 0, 0]);
+        if *hardware_random::IS_VISIBLE {
+            hardware_random::prepare_executable(tracee);
+        } else {
+            self.inject(tracee, libc::SYS_arch_prctl, [ARCH_SET_CPUID, 0, 0, 0, 0, 0]);
+        }
         tracee.swap_signal_mask(mask);
     }
 
@@ -87,8 +89,11 @@ impl Stepper {
     pub(super) fn emulate_instruction(&mut self, tracee: Tracee) -> bool {
         let Some(mut registers) = tracee.registers() else { return false };
         let is_at = |code: &[u8]| tracee.read(registers.rip, code.len()).is_ok_and(|found| found == code);
-        let Some(code) = [CPUID, RDTSC, RDTSCP].into_iter().find(|code| is_at(code)) else { return false };
-        if code == CPUID {
+        let code = [CPUID, RDTSC, RDTSCP].into_iter().find(|code| is_at(code)).unwrap_or_default();
+        if code.is_empty() {
+            let Some(length) = self.emulate_random(tracee, &mut registers) else { return false };
+            registers.rip += length;
+        } else if code == CPUID {
             let result = cpuid(registers.rax as u32, registers.rcx as u32);
             [registers.rax, registers.rbx, registers.rcx, registers.rdx] = result.map(u64::from);
         } else {
@@ -176,7 +181,7 @@ static VDSO_BYTES: LazyLock<u64> = LazyLock::new(|| {
 
 /// Executables below this address are not position-independent.
 const PIE_ADDRESS_MIN: u64 = 1 << 32;
-const ARCH_SET_CPUID: u64 = 0x1012;
+pub(super) const ARCH_SET_CPUID: u64 = 0x1012;
 const CODE_SEGMENT_64: u64 = 0x33;
 const SYSCALL_INSTRUCTION: u64 = 0x050f;
 const CPUID: &[u8] = &[0x0f, 0xa2];

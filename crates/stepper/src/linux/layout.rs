@@ -46,6 +46,13 @@ impl Stepper {
         Ok(Action::Pass)
     }
 
+    /// Maps new memory in place of a call, which gets the result.
+    pub(super) fn map_instead(&mut self, call: &Call, length: u64, sharing: i32) -> Option<i64> {
+        let hint = if *IS_RANDOM { self.free_address(length) } else { 0 };
+        let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, sharing | libc::MAP_ANONYMOUS);
+        self.run_instead(call, libc::SYS_mmap, [hint, length, access as u64, flags as u64, u64::MAX, 0])
+    }
+
     /// Moves a position-independent executable that has not started yet. Returns the distance.
     pub(super) fn place_executable(&mut self, tracee: Tracee, headers: u64) -> Option<u64> {
         let maps = tracee.proc_file("maps");

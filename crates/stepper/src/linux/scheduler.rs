@@ -5,6 +5,9 @@ use std::ops::Range;
 use libc::pollfd;
 
 use super::Stepper;
+use super::calls::locks::Opening;
+use super::descriptors::File;
+use super::spinning::Spin;
 use super::unsynced::Barrier;
 use crate::host::call::Call;
 use crate::host::sys::{self, Descriptor};
@@ -23,8 +26,7 @@ pub(super) struct Task {
     pub(super) found_no_child: Option<(u64, [u64; 2])>,
     /// Whether the thread has already stalled before its current call.
     pub(super) has_stalled: bool,
-    /// How often it has been stalled in a loop since its last call.
-    pub(super) spins: u32,
+    pub(super) spin: Option<Spin>,
 }
 
 pub(super) enum State {
@@ -34,6 +36,7 @@ pub(super) enum State {
     Preempted(Box<Call>),
     Waiting(Box<Wait>),
     Stalled(Box<Stall>),
+    Parked(Parked),
     /// The thread shares its memory with this child until the child executes a program or exits.
     Vforked(Tracee),
     /// The first thread of a process has called `exit` while others still run. It is held there, because the
@@ -52,8 +55,14 @@ pub(super) enum Cause {
     Before(Call),
     /// The thread's call has its result, and returns when the disk has synced.
     Sync(Barrier),
-    /// The thread waits in a loop, presumably for another one.
-    Spin,
+}
+
+/// A thread that was preempted in a loop, and presumably waits for another one.
+pub(super) struct Parked {
+    /// It continues when `Stepper::turns` differs from this value, but not before `earliest_ns`.
+    pub(super) turns: u64,
+    pub(super) earliest_ns: u64,
+    pub(super) deadline_ns: Option<u64>,
 }
 
 /// A blocking call that is held at its entry.
@@ -75,17 +84,30 @@ pub(super) enum Until {
     Files(Vec<Interest>),
     /// A read, a write or an `accept` can proceed. With `MSG_WAITALL`, `bytes_min` bytes must be available.
     Transfer {
-        file: [Interest; 1],
+        file: Descriptor,
+        events: i16,
         bytes_min: usize,
     },
     /// There is room for the rest of a large write.
     Written {
-        file: [Interest; 1],
+        file: Descriptor,
         bytes: Vec<u8>,
         done: usize,
     },
     /// A file is ready, so that the stepper can try again to emulate the call.
-    Retry([Interest; 1]),
+    Retry(Interest),
+    /// A call on an emulated socket can continue. It has transferred `done` bytes so far. It also continues
+    /// when `unread_min` bytes have arrived, unless that is 0.
+    Socket {
+        interest: Interest,
+        done: usize,
+        unread_min: usize,
+    },
+    /// `Stepper::changes` differs from this value, so that the call can be tried again.
+    Change(u64),
+    /// The same, or the deadline has passed.
+    Lock(u64),
+    Pipe(Opening),
     /// `Stepper::exits` differs from this value.
     Exit(u64),
     /// One of these signals is pending.
@@ -101,7 +123,7 @@ pub(super) struct Futex {
 }
 
 pub(super) struct Interest {
-    pub(super) file: Descriptor,
+    pub(super) file: File,
     /// The `poll` events that end the wait. Errors and hang-ups end it only if they are included here.
     pub(super) events: i16,
 }
@@ -122,14 +144,40 @@ impl Wait {
     fn interests(&self) -> &[Interest] {
         match &self.until {
             Until::Files(interests) => interests,
-            Until::Transfer { file, .. } | Until::Written { file, .. } | Until::Retry(file) => file,
+            Until::Retry(interest) | Until::Socket { interest, .. } => std::slice::from_ref(interest),
             _ => &[],
         }
     }
 
     fn poll_entries(&self) -> impl Iterator<Item = pollfd> {
-        self.interests().iter().map(|interest| interest.file.poll_entry(interest.events))
+        let own = match &self.until {
+            Until::Transfer { file, events, .. } => Some(file.poll_entry(*events)),
+            Until::Written { file, .. } => {
+                Some(file.poll_entry(libc::POLLOUT | libc::POLLERR | libc::POLLHUP))
+            }
+            _ => None,
+        };
+        self.interests().iter().map(|interest| interest.file.poll_entry(interest.events)).chain(own)
     }
+}
+
+impl Parked {
+    pub(super) fn due_ns(&self, turns: u64) -> Option<u64> {
+        (turns != self.turns).then_some(self.earliest_ns).into_iter().chain(self.deadline_ns).min()
+    }
+
+    fn wake(&self, turns: u64, now_ns: u64) -> Option<Wake> {
+        let is_late = self.deadline_ns.is_some_and(|deadline_ns| deadline_ns <= now_ns);
+        (self.due_ns(turns)? <= now_ns).then_some(if is_late { Wake::Timeout } else { Wake::Ready })
+    }
+}
+
+/// Those of the wanted events that hold now for a thread of `process`.
+pub(super) fn events_of(interests: &[Interest], process: Tracee) -> Vec<i16> {
+    let mut entries: Vec<pollfd> = interests.iter().map(|it| it.file.poll_entry(it.events)).collect();
+    sys::poll_now(&mut entries);
+    let both = interests.iter().zip(entries);
+    both.map(|(it, entry)| (entry.revents | it.file.emulated_events(process)) & it.events).collect()
 }
 
 impl Stepper {
@@ -150,9 +198,7 @@ impl Stepper {
                 entries.extend(wait.poll_entries());
             }
         }
-        if !entries.is_empty() {
-            sys::poll_now(&mut entries);
-        }
+        sys::poll_now(&mut entries);
         let mut rest = &entries[..];
         let mut ready = Vec::new();
         for task in &self.tasks {
@@ -160,10 +206,11 @@ impl Stepper {
                 State::Ready | State::Preempted(_) => Some(Wake::Ready),
                 State::Waiting(wait) => {
                     let own;
-                    (own, rest) = rest.split_at(wait.interests().len());
+                    (own, rest) = rest.split_at(wait.poll_entries().count());
                     self.wake_reason_from_poll(wait, own)
                 }
                 State::Stalled(stall) => (stall.until_ns <= self.clock.now()).then_some(Wake::Ready),
+                State::Parked(parked) => parked.wake(self.turns, self.clock.now()),
                 State::Vforked(_) => None,
                 State::Exiting => (self.threads_of(task.process) == 1).then_some(Wake::Ready),
             };
@@ -178,9 +225,7 @@ impl Stepper {
     /// Why a wait is over, if it is.
     pub(super) fn wake_now(&self, wait: &Wait) -> Option<Wake> {
         let mut entries: Vec<pollfd> = wait.poll_entries().collect();
-        if !entries.is_empty() {
-            sys::poll_now(&mut entries);
-        }
+        sys::poll_now(&mut entries);
         match self.wake_reason_from_poll(wait, &entries) {
             Some(Wake::Timeout) if wait.mask.is_some() => {
                 signal_wake(wait.call.tracee, Some(wait)).or(Some(Wake::Timeout))
@@ -193,10 +238,23 @@ impl Stepper {
         let is_ready = match &wait.until {
             Until::Futex(futex) => futex.is_woken,
             Until::Exit(exits) => *exits != self.exits,
-            Until::Transfer { file: [Interest { file, .. }], bytes_min: bytes_min @ 1.. } => {
+            Until::Change(changes) | Until::Lock(changes) => *changes != self.changes,
+            Until::Pipe(opening) => opening.both_ends.is_some(),
+            Until::Transfer { file, bytes_min: bytes_min @ 1.., .. } => {
                 polled[0].revents & !libc::POLLIN != 0 || file.unread_bytes() >= *bytes_min
             }
-            _ => polled.iter().any(|entry| entry.revents & entry.events != 0),
+            Until::Socket {
+                interest: Interest { file: File::Socket(socket), events },
+                unread_min: least @ 1..,
+                ..
+            } => socket.events() & events != 0 || socket.status().unread_bytes >= *least,
+            _ => {
+                polled.iter().any(|entry| entry.revents & entry.events != 0)
+                    || wait
+                        .interests()
+                        .iter()
+                        .any(|it| it.file.emulated_events(wait.call.process) & it.events != 0)
+            }
         };
         if is_ready {
             return Some(Wake::Ready);
@@ -244,7 +302,7 @@ impl Task {
     /// How the thread continues if it has a deliverable signal.
     fn signal_wake(&self) -> Option<Wake> {
         match &self.state {
-            State::Ready | State::Preempted(_) => signal_wake(self.tracee, None),
+            State::Ready | State::Preempted(_) | State::Parked(_) => signal_wake(self.tracee, None),
             State::Waiting(wait) => signal_wake(self.tracee, Some(wait)),
             State::Stalled(_) | State::Vforked(_) | State::Exiting => None,
         }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use super::calls::machine::CPUS;
 use super::{environment, filter, layout};
 use crate::host::launch::Launch;
-use crate::host::sys;
+use crate::host::{landlock, sys};
 use crate::{Host, Mount, Program, WORKING_DIRECTORY};
 
 pub(super) struct Pipes {
@@ -36,8 +36,13 @@ pub(super) fn launch(program: &Program) -> io::Result<(Pipes, Launch)> {
     sys::set_blocking(&pipes.input, false);
     let launch = Launch {
         streams: vec![standard_input.into(), output.1.into(), errors.1.into()],
-        environment: environment::variables(is_server).into_iter().collect(),
+        environment: environment::variables(program).into_iter().collect(),
         filter: filter::program(is_server),
+        landlock: program
+            .host
+            .as_ref()
+            .filter(|host| !host.mounts.is_empty())
+            .map_or(Ok(None), landlock::ruleset)?,
         prepare,
     };
     Ok((pipes, launch))
@@ -77,6 +82,12 @@ impl Private {
             fs::write(&copy, text)?;
             host.mounts.push(Mount::new(path, copy, false));
         }
+        let init = self.0.join("init");
+        fs::create_dir(&init)?;
+        for (name, text) in INIT {
+            fs::write(init.join(name), text)?;
+        }
+        host.mounts.push(Mount::new("/proc/1", init, false));
         Ok(host)
     }
 }
@@ -95,7 +106,7 @@ fn fixed_files() -> [(&'static str, String); 8] {
     let memory = ["MemTotal", "MemFree", "MemAvailable"].map(|name| format!("{name}: 4194304 kB\n")).concat();
     [
         ("/proc/cpuinfo", for_each_cpu("processor\t: #\nmodel name\t: virtual\ncpu MHz\t\t: 1000.000\n\n")),
-        ("/proc/uptime", "1000.00 1000.00\n".to_owned()),
+        ("/etc/mtab", MOUNTS.to_owned()),
         ("/proc/loadavg", "0.00 0.00 0.00 1/1 1\n".to_owned()),
         ("/proc/stat", format!("cpu  {idle}{}btime 1704066200\n", for_each_cpu(&format!("cpu# {idle}")))),
         ("/proc/meminfo", memory + "SwapTotal: 0 kB\nSwapFree: 0 kB\n"),
@@ -104,3 +115,27 @@ fn fixed_files() -> [(&'static str, String); 8] {
         ("/sys/devices/system/cpu/present", all),
     ]
 }
+
+/// The files in /proc/1.
+const INIT: [(&str, &str); 4] = [
+    ("comm", "init\n"),
+    ("cmdline", "init\0"),
+    (
+        "status",
+        "Name:\tinit\nState:\tS (sleeping)\nTgid:\t1\nPid:\t1\nPPid:\t0\nUid:\t0\t0\t0\t0\nGid:\t0\t0\t0\t0\n",
+    ),
+    (
+        "stat",
+        "1 (init) S 0 1 1 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 1 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 0 \
+         0 0\n",
+    ),
+];
+/// The real mounts differ between machines and between terminals.
+pub(super) const MOUNTS: &str = "\
+    /dev/vda / ext4 rw,relatime 0 0\n\
+    proc /proc proc rw,relatime 0 0\n\
+    tmpfs /dev/shm tmpfs rw,relatime 0 0\n";
+pub(super) const MOUNT_INFO: &str = "\
+    20 1 254:0 / / rw,relatime - ext4 /dev/vda rw\n\
+    21 20 0:20 / /proc rw,relatime - proc proc rw\n\
+    22 20 0:21 / /dev/shm rw,relatime - tmpfs tmpfs rw\n";

@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd as _, RawFd};
 use super::Stepper;
 use super::calls::Action;
 use super::calls::files::Driven;
-use super::clock::{self, Layout, SECOND_NS};
+use super::clock::{self, Clock, Layout, SECOND_NS};
 use crate::host::ProcessIds as _;
 use crate::host::call::Call;
 use crate::host::sys;
@@ -17,14 +17,15 @@ use crate::host::tracee::{Errno, Tracee};
 pub(super) struct Timer {
     process: Tracee,
     kind: Kind,
-    /// The value of the timer's clock at virtual time 0.
-    origin_ns: u64,
+    /// The value of the timer's clock at virtual time 0, or `None` if it measures CPU time.
+    origin_ns: Option<u64>,
     due_ns: Option<u64>,
     interval_ns: u64,
 }
 
 enum Kind {
-    Alarm,
+    /// The timer of `setitimer` that sends this signal.
+    Alarm(i32),
     Posix {
         id: i32,
         signal: Option<i32>,
@@ -39,18 +40,22 @@ enum Kind {
 impl Stepper {
     pub(super) fn next_timer(&self) -> Option<u64> {
         // The lower bound keeps a timer with a tiny interval from stalling virtual time.
-        let due_ns =
-            self.timers.iter().filter(|timer| !timer.is_unread()).filter_map(|timer| timer.due_ns).min()?;
+        let due_ns = self
+            .timers
+            .iter()
+            .filter(|timer| timer.origin_ns.is_some() && !timer.is_unread())
+            .filter_map(|timer| timer.due_ns)
+            .min()?;
         Some(due_ns.max(self.clock.now() + TIMER_SLACK_NS))
     }
 
     pub(super) fn fire_timers(&mut self) {
         self.drop_closed_files();
-        let (now, mut signalled) = (self.clock.now(), false);
+        let mut signalled = false;
         for timer in self.timers.iter_mut().filter(|timer| !timer.is_unread()) {
-            let count @ 1.. = timer.expire(now) else { continue };
+            let count @ 1.. = timer.expire(timer.now(&self.clock)) else { continue };
             match &mut timer.kind {
-                Kind::Alarm => sys::send_timer_signal(timer.process.0, None, libc::SIGALRM, 0, 0),
+                Kind::Alarm(signal) => sys::send_timer_signal(timer.process.0, None, *signal, 0, 0),
                 Kind::Posix { id, signal: Some(signal), thread, value, overrun } => {
                     // A timer has at most one signal pending.
                     if thread.unwrap_or(timer.process).status().pending_signals() >> (*signal - 1) & 1 == 1 {
@@ -89,7 +94,7 @@ impl Stepper {
     /// Removes a process's timers when it exits or calls `execve`. An alarm survives `execve`.
     pub(super) fn remove_timers(&mut self, process: Tracee, has_exited: bool) {
         self.timers.retain(|timer| match timer.kind {
-            Kind::Alarm => timer.process != process || !has_exited,
+            Kind::Alarm(_) => timer.process != process || !has_exited,
             Kind::Posix { .. } => timer.process != process,
             Kind::File(_) => true,
         });
@@ -112,24 +117,22 @@ impl Stepper {
                 self.timers.remove(self.posix_timer(call)?);
                 return Ok(Action::Return(0));
             }
-            libc::SYS_setitimer | libc::SYS_getitimer if first as i32 != libc::ITIMER_REAL => {
-                return self.refuse("uses a timer that measures CPU time", libc::EINVAL);
-            }
-            libc::SYS_setitimer => (self.alarm_timer(call), Layout::Timeval, 0, second, third),
-            libc::SYS_getitimer => (self.alarm_timer(call), Layout::Timeval, 0, 0, second),
+            libc::SYS_setitimer | libc::SYS_getitimer if first as u32 > 2 => return Err(Errno::INVAL),
+            libc::SYS_setitimer => (self.alarm_timer(call, first), Layout::Timeval, 0, second, third),
+            libc::SYS_getitimer => (self.alarm_timer(call, first), Layout::Timeval, 0, 0, second),
             libc::SYS_timer_settime => (self.posix_timer(call)?, Layout::Timespec, second, third, fourth),
             libc::SYS_timer_gettime => (self.posix_timer(call)?, Layout::Timespec, 0, 0, second),
             libc::SYS_timerfd_settime => (self.file_timer(call)?, Layout::Timespec, second, third, fourth),
             _ => (self.file_timer(call)?, Layout::Timespec, 0, 0, second),
         };
-        let (now, timer) = (self.clock.now(), &mut self.timers[timer]);
+        let (now, timer) = (self.timers[timer].now(&self.clock), &mut self.timers[timer]);
         let previous = [layout.encode(timer.interval_ns), layout.encode(timer.remaining(now))];
         if new != 0 {
             let interval_ns = layout.decode(call.tracee.read_words(new)?)?;
             let value_ns = layout.decode(call.tracee.read_words(new + 16)?)?;
             let is_absolute = flags & libc::TIMER_ABSTIME as u64 != 0;
             let due_ns = if is_absolute {
-                value_ns.saturating_sub(self.clock.shifted(timer.origin_ns))
+                value_ns.saturating_sub(self.clock.shifted(timer.origin_ns.unwrap_or(0)))
             } else {
                 now + value_ns
             };
@@ -143,7 +146,7 @@ impl Stepper {
     }
 
     fn alarm(&mut self, call: &Call) -> Action {
-        let (now, place) = (self.clock.now(), self.alarm_timer(call));
+        let (now, place) = (self.clock.now(), self.alarm_timer(call, 0));
         let (timer, seconds) = (&mut self.timers[place], u64::from(call.arguments()[0] as u32));
         let remaining = timer.remaining(now).div_ceil(SECOND_NS);
         (timer.due_ns, timer.interval_ns) = ((seconds > 0).then(|| now + seconds * SECOND_NS), 0);
@@ -152,9 +155,8 @@ impl Stepper {
 
     fn create_timer(&mut self, call: &Call) -> Result<Action, Errno> {
         let [clock, event, id_address, ..] = call.arguments();
-        let Ok(origin_ns) = clock::origin(clock as i32) else {
-            return self.refuse("uses a timer that measures CPU time", libc::EINVAL);
-        };
+        self.clock.read(clock as i32)?;
+        let origin_ns = clock::origin(clock as i32).ok();
         let id = (0..TIMERS_MAX).find(|&id| self.find_posix_timer(call.process, id).is_none());
         let id = id.ok_or(Errno(libc::EAGAIN))?;
         let mut kind =
@@ -178,14 +180,22 @@ impl Stepper {
         Ok(Action::Return(0))
     }
 
-    fn add_timer(&mut self, call: &Call, kind: Kind, origin_ns: u64) -> usize {
+    fn add_timer(&mut self, call: &Call, kind: Kind, origin_ns: Option<u64>) -> usize {
         self.timers.push(Timer { process: call.process, kind, origin_ns, due_ns: None, interval_ns: 0 });
         self.timers.len() - 1
     }
 
-    fn alarm_timer(&mut self, call: &Call) -> usize {
-        let is_alarm = |timer: &Timer| timer.process == call.process && matches!(timer.kind, Kind::Alarm);
-        self.timers.iter().position(is_alarm).unwrap_or_else(|| self.add_timer(call, Kind::Alarm, 0))
+    /// `which` is `ITIMER_REAL`, `ITIMER_VIRTUAL` or `ITIMER_PROF`.
+    fn alarm_timer(&mut self, call: &Call, which: u64) -> usize {
+        let signal = [libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF][which as u32 as usize];
+        let is_it = |timer: &Timer| {
+            timer.process == call.process && matches!(timer.kind, Kind::Alarm(it) if it == signal)
+        };
+        let origin_ns = (signal == libc::SIGALRM).then_some(0);
+        self.timers
+            .iter()
+            .position(is_it)
+            .unwrap_or_else(|| self.add_timer(call, Kind::Alarm(signal), origin_ns))
     }
 
     fn posix_timer(&self, call: &Call) -> Result<usize, Errno> {
@@ -207,11 +217,15 @@ impl Stepper {
         let info = Tracee(std::process::id() as i32).proc_file(&format!("fdinfo/{}", file.file.as_raw_fd()));
         let clock = info.lines().find_map(|line| line.strip_prefix("clockid:")?.trim().parse().ok());
         let origin_ns = clock::origin(clock.ok_or(Errno(libc::EINVAL))?)?;
-        Ok(self.add_timer(call, Kind::File(Driven { file, holder: (call.process, number) }), origin_ns))
+        Ok(self.add_timer(call, Kind::File(Driven { file, holder: (call.process, number) }), Some(origin_ns)))
     }
 }
 
 impl Timer {
+    fn now(&self, clock: &Clock) -> u64 {
+        if self.origin_ns.is_some() { clock.now() } else { clock.cpu_time() }
+    }
+
     fn remaining(&self, now_ns: u64) -> u64 {
         let until = |due_ns: u64| match (now_ns.checked_sub(due_ns), self.interval_ns) {
             (Some(late_ns), interval_ns @ 1..) => interval_ns - late_ns % interval_ns,

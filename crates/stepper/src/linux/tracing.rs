@@ -2,11 +2,13 @@
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
+use std::time::Duration;
 
 use libc::{c_int, user_regs_struct};
 
 use super::calls::Action;
 use super::scheduler::{Cause, State, Task, Wake};
+use super::spinning::Pursuit;
 use super::{STEP_BYTES_MAX, Stepper};
 use crate::Notice;
 use crate::host::call::Call;
@@ -16,11 +18,13 @@ use crate::host::tracee::{Errno, Tracee};
 
 impl Stepper {
     /// Runs a thread until it waits, dies or is preempted.
-    pub(super) fn run(&mut self, mut tracee: Tracee, wake: Wake) {
+    pub(super) fn run(&mut self, tracee: Tracee, wake: Wake) {
+        self.turns += 1;
         let Some(task) = self.task(tracee) else { return };
         let process = task.process;
+        let is_parked = matches!(task.state, State::Parked(_));
         task.has_stalled |= matches!(task.state, State::Stalled(_));
-        let mut continues = match std::mem::replace(&mut task.state, State::Ready) {
+        let continues = match std::mem::replace(&mut task.state, State::Ready) {
             State::Preempted(call) => self.handle(&call),
             State::Stalled(stall) => match stall.cause {
                 Cause::Before(call) => self.handle(&call),
@@ -28,7 +32,6 @@ impl Stepper {
                     self.unsynced.iter_mut().for_each(|unsynced| unsynced.end_sync(barrier));
                     true
                 }
-                Cause::Spin => true,
             },
             State::Waiting(wait) => {
                 let call = wait.call;
@@ -37,34 +40,50 @@ impl Stepper {
             }
             _ => true,
         };
-        let (mut signal, mut probe, mut was_interrupted) = (0, None, false);
+        if continues {
+            let pursuit = self.begin_pursuit(tracee, is_parked, is_parked && wake == Wake::Timeout);
+            self.follow(tracee, process, pursuit);
+        }
+    }
+
+    fn follow(&mut self, mut tracee: Tracee, process: Tracee, mut pursuit: Pursuit) {
+        let (mut signal, mut continues, mut is_same_stretch) = (0, true, false);
         while continues && self.failure.is_none() {
-            if !was_interrupted {
-                self.watchdog.watch(tracee);
+            if !is_same_stretch {
+                let spin = self.task(tracee).and_then(|task| task.spin);
+                self.watchdog.watch(tracee, self.slice_of(spin));
             }
-            match probe {
-                Some(_) => tracee.single_step(),
-                None => self.host.resume(tracee, std::mem::take(&mut signal)),
+            if signal != 0 || self.host.is_in_call(tracee) || !pursuit.single_steps(tracee) {
+                pursuit.set_breakpoint(tracee);
+                self.host.resume(tracee, std::mem::take(&mut signal));
             }
-            let Some(status) = self.next_stop(tracee, process) else { return };
-            was_interrupted = true;
-            match status >> 8 {
-                libc::SIGTRAP if probe.is_some() => continues = self.continue_probe(tracee, &mut probe),
-                libc::SIGSTOP if self.watchdog.has_interrupted(tracee) => {
-                    // A second probe of the same loop would draw a second random number.
-                    probe = probe.or_else(|| self.begin_probe(tracee));
-                }
-                _ => (probe, was_interrupted) = (None, false),
+            let status = self.next_stop(tracee, process);
+            if status.is_none_or(|status| status >> 16 != libc::PTRACE_EVENT_EXEC) {
+                // The breakpoint is in memory that the other threads share, also after this one has died.
+                pursuit.restore(if status.is_some() { tracee } else { process });
+            }
+            let Some(status) = status else { return };
+            let handled = match status >> 8 {
+                libc::SIGTRAP => self.trapped(tracee, &mut pursuit),
+                libc::SIGSTOP => self
+                    .watchdog
+                    .take_interruption(tracee)
+                    .map(|it| self.interrupted(tracee, &mut pursuit, it)),
+                _ => None,
+            };
+            is_same_stretch = handled.is_some();
+            if let Some(goes_on) = handled {
+                continues = goes_on;
+                continue;
             }
             match status >> 16 {
-                _ if was_interrupted => {}
                 libc::PTRACE_EVENT_SECCOMP => continues = self.enter_call(tracee, process),
                 libc::PTRACE_EVENT_EXEC => {
                     self.executed(tracee, process);
                     tracee = process;
                 }
                 event @ (libc::PTRACE_EVENT_CLONE | libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK) => {
-                    self.created(tracee, process, event == libc::PTRACE_EVENT_VFORK);
+                    self.created(tracee, process, event == libc::PTRACE_EVENT_VFORK, &pursuit);
                     continues = false;
                 }
                 0 if status >> 8 == BOUNDARY => self.host.leave(tracee),
@@ -74,6 +93,7 @@ impl Stepper {
                 }
                 _ => {}
             }
+            pursuit = self.begin_pursuit(tracee, false, false);
         }
     }
 
@@ -81,8 +101,9 @@ impl Stepper {
         let Some(registers) = tracee.registers() else { return true };
         let call = Call { tracee, process, registers };
         if let Some(task) = self.task(tracee) {
-            (task.has_stalled, task.spins) = (false, 0);
+            task.has_stalled = false;
         }
+        self.parks_without_call = 0;
         if self.is_unobservable(&call) && self.output_bytes <= STEP_BYTES_MAX {
             return self.handle(&call);
         }
@@ -106,7 +127,7 @@ impl Stepper {
     /// Carries out the decision about a call. Returns whether the thread keeps running.
     fn apply(&mut self, call: &Call, action: Result<Action, Errno>) -> bool {
         match action {
-            Ok(Action::Pass) => self.pass(call).unwrap_or_else(|Errno(errno)| call.skip(-i64::from(errno))),
+            Ok(Action::Pass) => self.pass(call),
             Ok(Action::Resume) => {}
             Ok(Action::Return(value)) => call.skip(value),
             Err(Errno(errno)) => call.skip(-i64::from(errno)),
@@ -155,10 +176,16 @@ impl Stepper {
         Some(self.finish_call(call.tracee)?.rax as i64)
     }
 
+    /// Runs another call in place of `call`, and gives `call` its result. Returns that, unless the thread died.
+    pub(super) fn run_instead(&mut self, call: &Call, number: i64, arguments: [u64; 6]) -> Option<i64> {
+        call.replace(number, arguments);
+        self.complete(call).inspect(|&result| call.finish(result))
+    }
+
     /// Resumes a thread until the next entry or exit of a call. Returns its registers, or `None` if it died.
     pub(super) fn finish_call(&mut self, tracee: Tracee) -> Option<user_regs_struct> {
         loop {
-            self.watchdog.watch(tracee);
+            self.watchdog.watch(tracee, Duration::MAX);
             tracee.resume_to_call_boundary();
             if self.next_stop(tracee, tracee)? >> 8 == BOUNDARY {
                 return tracee.registers();
@@ -212,6 +239,12 @@ impl Stepper {
         let process = self.tasks.remove(place).process;
         if tracee == process {
             self.forget_files(process, ..);
+            self.emulated.close(process, ..);
+            self.aio.forget(process);
+            self.semaphores.undo(process);
+            // The host's init reaps the process if it is an orphan, and the zombies that it leaves.
+            self.zombies.push(process);
+            self.zombies.retain(|&zombie| !sys::reap(zombie));
             self.remove_timers(process, true);
             self.release_vfork_parent(process);
             self.fault_handlers.remove(&process);
@@ -227,7 +260,7 @@ impl Stepper {
         self.wake_changed_futexes(process);
     }
 
-    fn created(&mut self, parent: Tracee, process: Tracee, is_vfork: bool) {
+    fn created(&mut self, parent: Tracee, process: Tracee, is_vfork: bool, pursuit: &Pursuit) {
         let Some(child) = parent.event_subject() else { return };
         if let Some(place) = self.newborns.iter().position(|&newborn| newborn == child) {
             self.newborns.remove(place);
@@ -235,10 +268,11 @@ impl Stepper {
             return self.fail(KILLED);
         }
         self.adopt(child);
-        if let Some(&handler) = self.fault_handlers.get(&process)
-            && self.task(child).is_some_and(|task| task.process == child)
-        {
-            self.fault_handlers.insert(child, handler);
+        if self.task(child).is_some_and(|task| task.process == child) {
+            pursuit.restore(child);
+            self.emulated.inherit(process, child);
+            self.fault_handlers
+                .extend(self.fault_handlers.get(&process).copied().map(|handler| (child, handler)));
         }
         if let Some(registers) = parent.registers() {
             self.translate_clone(&Call { tracee: parent, process, registers }, child);
@@ -257,9 +291,6 @@ impl Stepper {
             self.fail(format!("it has more than {TASKS_MAX} threads"));
         }
         let process = process.unwrap_or(tracee);
-        if let Some(network) = self.host.network.as_mut().filter(|_| process == tracee) {
-            network.announce_process(process);
-        }
         self.ids.add(tracee);
         self.tasks.push(Task {
             tracee,
@@ -269,7 +300,7 @@ impl Stepper {
             file_calls: 0,
             found_no_child: None,
             has_stalled: false,
-            spins: 0,
+            spin: None,
         });
     }
 
@@ -282,6 +313,9 @@ impl Stepper {
         self.host.forget(caller);
         self.host.forget(process);
         self.forget_files(process, ..);
+        self.emulated.retain(process, |number| process.inode(number).is_some());
+        self.aio.forget(process);
+        self.task(process).into_iter().for_each(|task| task.spin = None);
         self.release_vfork_parent(process);
         self.prepare_image(process);
     }

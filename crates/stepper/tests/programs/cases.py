@@ -192,7 +192,7 @@ def uncovered():
         socket.socket()
     with contextlib.suppress(OSError):
         open("/no-such-folder/log", "w").close()
-    with open("/proc/self/status") as file:
+    with open("/proc/vmstat") as file:
         print(file.read())
 
 
@@ -222,18 +222,41 @@ def segments():
     assert libc.shmget(7, 56, exclusive) not in (-1, segment)
 
 
+def wait_in_a_loop(loop):
+    """The main thread needs the interpreter's lock, which the other one keeps."""
+    done = []
+    thread = threading.Thread(target=loop, args=[done])
+    thread.start()
+    for _ in range(20):
+        time.sleep(1)
+        print(time.monotonic())
+    done.append(True)
+    thread.join()
+
+
 def spins():
-    while True:
-        pass
+    def loop(done):
+        while not done:
+            pass
+
+    wait_in_a_loop(loop)
 
 
-def thread_spins():
-    threading.Thread(target=spins).start()
+def spins_on_a_lock():
+    def loop(done, lock=threading.Lock()):  # noqa: B008
+        while not done:
+            with lock:
+                pass
+
+    wait_in_a_loop(loop)
 
 
-def blocks():
-    os.mkfifo("fifo")
-    os.open("fifo", os.O_RDONLY)
+def counts():
+    def loop(done, count=0):
+        while not done:
+            count += 1
+
+    wait_in_a_loop(loop)
 
 
 globals()[sys.argv[1]]()

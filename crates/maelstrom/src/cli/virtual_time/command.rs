@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use super::Case;
+use super::recording::Case;
 use crate::cli::args::TestArgs;
 
 /// Rewrites the user's command line, `words`, so that it runs only `case`.
@@ -41,7 +41,7 @@ fn with_flags(mut words: impl Iterator<Item = String>, flags: Vec<String>) -> St
 }
 
 /// A text as one word for a shell.
-pub(super) fn quoted(word: &str) -> String {
+pub fn quoted(word: &str) -> String {
     shlex::try_quote(word).map_or_else(|_| word.to_owned(), Into::into)
 }
 

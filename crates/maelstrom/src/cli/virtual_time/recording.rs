@@ -8,47 +8,60 @@ use std::time::Duration;
 
 use anyhow::Context;
 use ovid_agent::time::Time;
+use ovid_engine::Notice;
 use ovid_sim::Digest;
-use ovid_stepper::Notice;
 use ovid_trace::{Event, Trace, What};
 use serde_json::{Value, json};
 
-use super::Case;
-use super::system::Evidence;
 use crate::cli::args::TestArgs;
 use crate::cli::host::Observer as _;
 use crate::cli::process::{last_lines, show};
 use crate::cli::report::{Report, plural};
 use crate::cli::store::Store;
 use crate::history::Validity;
-use crate::run::{Happened, Input, Output, Run};
+use crate::run::{Happened, Input, Output, Run, Selection};
 
-pub(super) struct Recording {
-    pub(super) case: Case,
+/// The parameters that differ between the runs of one command.
+#[derive(Clone, Debug)]
+pub struct Case {
+    pub seed: u64,
+    pub time_limit_s: u64,
+    pub selection: Selection,
+}
+
+/// What a subject knows about a run beyond its history.
+pub trait Evidence: Send {
+    /// Corrects the report of a failure that may not be the program's fault.
+    fn assign_blame(&self, _report: &mut Report) {}
+}
+
+impl Evidence for () {}
+
+pub struct Recording<E> {
+    pub case: Case,
     tape: Tape,
     /// The nodes' actions that the stepper could not make deterministic, each with a sentence about it.
     notes: Vec<(Notice, String)>,
     /// The parent of the nodes' working directories.
-    pub(super) folder: PathBuf,
+    pub folder: PathBuf,
     /// The time from which the time limit counts.
-    pub(super) began: Time,
+    pub began: Time,
     /// The hash of the transcript.
-    pub(super) hash: u64,
+    pub hash: u64,
     /// Whether the run finished, rather than being interrupted or abandoned.
-    pub(super) is_complete: bool,
-    pub(super) validity: Validity,
-    pub(super) symptom: Option<Symptom>,
-    pub(super) happened: Happened,
+    pub is_complete: bool,
+    pub validity: Validity,
+    pub symptom: Option<Symptom>,
+    pub happened: Happened,
     /// The start times of the operations that the first finding names.
-    pub(super) witnesses: Vec<Time>,
-    /// `None` unless the run tests a system.
-    pub(super) evidence: Option<Evidence>,
+    pub witnesses: Vec<Time>,
+    pub evidence: E,
 }
 
 /// The kind of failure that shrinking must preserve. Other failures, such as too few successful requests, are
 /// not shrunk, because omitting requests would cause them in a correct program too.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Symptom {
+pub enum Symptom {
     /// The checker found operations that contradict each other.
     Violation,
     /// The run was aborted. The string is the beginning of the error message, with numbers removed.
@@ -57,12 +70,12 @@ pub(super) enum Symptom {
 
 /// The inputs of a run, in order.
 #[derive(Default)]
-pub(super) struct Tape {
+pub struct Tape {
     entries: Vec<(Time, Entry)>,
     bytes: usize,
 }
 
-pub(super) enum Entry {
+pub enum Entry {
     Timeout,
     /// A line of standard output.
     Line {
@@ -95,7 +108,7 @@ pub(super) enum Entry {
 }
 
 impl Entry {
-    pub(super) fn apply(&self, now: Time, run: &mut Run) -> Vec<Output> {
+    pub fn apply(&self, now: Time, run: &mut Run) -> Vec<Output> {
         match *self {
             Self::Timeout => return run.handle(now, Input::Timeout),
             Self::Line { node, ref line } if !line.trim_ascii().is_empty() => {
@@ -117,10 +130,6 @@ impl Entry {
         Vec::new()
     }
 
-    pub(super) fn node(&self) -> Option<u32> {
-        self.transcribed().map(|(node, _, _)| node)
-    }
-
     fn transcribed(&self) -> Option<(u32, &'static str, &[u8])> {
         match self {
             Self::Line { node, line } => Some((*node, "out", line)),
@@ -138,12 +147,12 @@ impl Entry {
 }
 
 impl Tape {
-    pub(super) fn push(&mut self, at: Time, entry: Entry) {
+    pub fn push(&mut self, at: Time, entry: Entry) {
         self.bytes += size_of::<(Time, Entry)>() + entry.transcribed().map_or(0, |(_, _, text)| text.len());
         self.entries.push((at, entry));
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.bytes > 512 << 20
     }
 
@@ -152,13 +161,13 @@ impl Tape {
     }
 }
 
-impl Recording {
+impl<E: Evidence> Recording<E> {
     /// Checks a run that has ended.
-    pub(super) fn new(
+    pub fn new(
         case: Case,
         tape: Tape,
         notes: Vec<(Notice, String)>,
-        evidence: Option<Evidence>,
+        evidence: E,
         folder: PathBuf,
         run: &Run,
         args: &TestArgs,
@@ -171,9 +180,7 @@ impl Recording {
             digest.bytes(text);
         }
         let mut report = Report::of(run, args, Duration::ZERO);
-        if let Some(evidence) = &evidence {
-            evidence.assign_blame(&mut report);
-        }
+        evidence.assign_blame(&mut report);
         let Report { validity, findings, .. } = report;
         let finding = findings.iter().find(|finding| !finding.operations.is_empty());
         let times = run.load().times();
@@ -199,7 +206,7 @@ impl Recording {
     }
 
     /// Tells the grader how to recognise a replay of this run, and what may prevent one.
-    pub(super) fn for_grader(&self) -> Value {
+    pub fn for_grader(&self) -> Value {
         let entries = &self.tape.entries;
         let abandoned = entries.iter().find_map(|(_, entry)| match entry {
             Entry::Abandoned(why) => why.as_ref(),
@@ -219,12 +226,12 @@ impl Recording {
     }
 
     /// The virtual time that the run took.
-    pub(super) fn seconds(&self) -> f64 {
+    pub fn seconds(&self) -> f64 {
         self.tape.entries.last().map_or(0.0, |(at, _)| at.since(Time::ZERO).as_secs_f64())
     }
 
     /// Replays the inputs into a new run, and returns the host's observations.
-    pub(super) fn replay(&self, run: &mut Run) -> Vec<(Time, &str)> {
+    pub fn replay(&self, run: &mut Run) -> Vec<(Time, &str)> {
         let mut observations = Vec::new();
         for (at, entry) in &self.tape.entries {
             entry.apply(*at, run);
@@ -237,7 +244,7 @@ impl Recording {
     }
 
     /// Describes the size of the run.
-    pub(super) fn size(&self) -> String {
+    pub fn size(&self) -> String {
         let Happened { requests, faults } = &self.happened;
         let (requests, faults) = (plural(requests.len(), "request"), plural(faults.len(), "fault"));
         format!("{requests} and {faults} in {} s", self.case.time_limit_s)
@@ -245,7 +252,7 @@ impl Recording {
 
     /// Replays the inputs into a new run, and writes its events, the nodes' logs and their files to the
     /// store. Returns the end of the trace, which is where a shrunk run fails.
-    pub(super) fn play(&self, run: &mut Run, store: &mut Store, args: &TestArgs) -> anyhow::Result<Trace> {
+    pub fn play(&self, run: &mut Run, store: &mut Store, args: &TestArgs) -> anyhow::Result<Trace> {
         let logs = store.logs().to_owned();
         let path = |node: u32| logs.join(format!("n{node}.log"));
         let mut files: BTreeMap<u32, BufWriter<File>> = BTreeMap::new();
@@ -304,7 +311,7 @@ impl Recording {
         Ok(trace)
     }
 
-    pub(super) fn transcript(&self) -> Vec<u8> {
+    pub fn transcript(&self) -> Vec<u8> {
         let mut transcript = Vec::new();
         for (at_ns, (node, stream, text)) in self.tape.transcribed() {
             let (seconds, nanoseconds) = (at_ns / 1_000_000_000, at_ns % 1_000_000_000);
@@ -317,14 +324,14 @@ impl Recording {
     }
 
     /// Writes a header line followed by the transcript. If the run is complete, the header holds the command.
-    pub(super) fn write_transcript(&self, folder: &Path, command: &str) -> anyhow::Result<()> {
+    pub fn write_transcript(&self, folder: &Path, command: &str) -> anyhow::Result<()> {
         let header = header(if self.is_complete { command } else { "This run is incomplete." });
         let text = [header.as_bytes(), &self.transcript()].concat();
         fs::write(folder.join(TRANSCRIPT), text).with_context(|| format!("cannot write {TRANSCRIPT}"))
     }
 
     /// Describes the first line that differs from another run's transcript.
-    pub(super) fn difference_from(&self, other: &[u8]) -> Option<String> {
+    pub fn difference_from(&self, other: &[u8]) -> Option<String> {
         let own = self.transcript();
         let common = own.iter().zip(other).take_while(|(own, other)| own == other).count();
         if common == own.len() && common == other.len() {
@@ -348,15 +355,42 @@ impl Recording {
     }
 }
 
-impl Drop for Recording {
+impl<E> Drop for Recording<E> {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
+/// Says whether a second run has repeated the first, and gives the command that does so.
+pub fn repeatability<E: Evidence>(
+    recording: &Recording<E>,
+    repeated: Option<&Recording<E>>,
+    command: &str,
+) -> Vec<String> {
+    let Some(repeated) = repeated.filter(|repeated| repeated.is_complete) else {
+        let doubt = "The second run did not finish, so it is not known whether this command repeats the run:";
+        return vec![doubt.to_owned(), format!("  {command}")];
+    };
+    match recording.difference_from(&repeated.transcript()) {
+        None => vec![
+            format!(
+                "A second run gave the same transcript, with hash {:016x}. To repeat it:",
+                recording.hash
+            ),
+            format!("  {command}"),
+        ],
+        Some(difference) => vec![
+            format!("NOT REPEATABLE: a second run with the same seed differs. {difference}"),
+            "The program depends on something that virtual time does not control, such as a file outside its \
+             working directory."
+                .to_owned(),
+        ],
+    }
+}
+
 /// Searches the siblings of `folder` for the latest run of the same command, and returns its folder and
 /// transcript.
-pub(super) fn earlier_transcript(folder: &Path, command: &str) -> Option<(PathBuf, Vec<u8>)> {
+pub fn earlier_transcript(folder: &Path, command: &str) -> Option<(PathBuf, Vec<u8>)> {
     let mut folders: Vec<PathBuf> =
         fs::read_dir(folder.parent()?).ok()?.flatten().map(|it| it.path()).collect();
     folders.sort();

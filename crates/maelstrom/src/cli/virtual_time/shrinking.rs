@@ -9,26 +9,52 @@ use indicatif::ProgressBar;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 
-use super::parallel::{is_past, progress_bar, real_now};
-use super::recording::Recording;
-use super::{Case, Session};
+use super::recording::{Case, Recording};
+use super::session::{Session, is_past, progress_bar, real_now};
+use super::subject::Subject;
+use crate::history::Validity;
 use crate::run::Numbers;
 
-struct Search<'a> {
-    session: &'a Session<'a>,
-    original: &'a Recording,
-    shrunk: Option<Recording>,
+struct Search<'a, S: Subject> {
+    session: &'a Session<'a, S>,
+    original: &'a Recording<S::Evidence>,
+    shrunk: Option<Recording<S::Evidence>>,
     deadline: Option<Instant>,
     bar: ProgressBar,
     error: Option<anyhow::Error>,
 }
 
+impl<S: Subject> Session<'_, S> {
+    /// Replaces a repeatable failure and its rerun by smaller ones, if there are any, and says so.
+    pub fn shrink(
+        &self,
+        recording: &mut Recording<S::Evidence>,
+        repeated: &mut Option<Recording<S::Evidence>>,
+    ) -> anyhow::Result<Option<String>> {
+        let limit = self.shrink_limit();
+        if recording.validity == Validity::Invalid
+            && !limit.is_zero()
+            && repeated.as_ref().is_some_and(|repeated| repeated.hash == recording.hash)
+            && recording.symptom.is_some()
+        {
+            let Some(shrunk) = shrink(self, recording, limit)? else {
+                return Ok(Some(format!("No smaller failure was found in at most {} s.", limit.as_secs())));
+            };
+            let summary = format!("Shrunk from {} to {}.", recording.size(), shrunk.size());
+            *repeated = self.repeat(&shrunk.case)?;
+            *recording = shrunk;
+            return Ok(Some(summary));
+        }
+        Ok(None)
+    }
+}
+
 /// Returns the smallest run with the same symptom that was found within `limit`, if any is smaller.
-pub(super) fn shrink(
-    session: &Session<'_>,
-    original: &Recording,
+fn shrink<S: Subject>(
+    session: &Session<'_, S>,
+    original: &Recording<S::Evidence>,
     limit: Duration,
-) -> anyhow::Result<Option<Recording>> {
+) -> anyhow::Result<Option<Recording<S::Evidence>>> {
     let deadline = real_now().checked_add(limit);
     let bar = progress_bar("shrinking", 0, 0);
     let mut search = Search { session, original, shrunk: None, deadline, bar, error: None };
@@ -45,8 +71,8 @@ pub(super) fn shrink(
     }
 }
 
-impl Search<'_> {
-    fn best(&self) -> &Recording {
+impl<S: Subject> Search<'_, S> {
+    fn best(&self) -> &Recording<S::Evidence> {
         self.shrunk.as_ref().unwrap_or(self.original)
     }
 
@@ -57,7 +83,7 @@ impl Search<'_> {
         }
         self.bar.set_message(format!("shrinking: {}", self.best().size()));
         let symptom = &self.original.symptom;
-        let fails = |_, run: &Recording| run.symptom == *symptom;
+        let fails = |_, run: &Recording<S::Evidence>| run.symptom == *symptom;
         match self.session.first_of(
             cases.len(),
             |place| cases[place].clone(),
@@ -121,7 +147,7 @@ impl Search<'_> {
     /// Removes as many items as possible from one list: either the requests or the faults.
     fn reduce(
         &mut self,
-        items: fn(&Recording) -> &Vec<(u64, Time)>,
+        items: fn(&Recording<S::Evidence>) -> &Vec<(u64, Time)>,
         flag: fn(&mut Case) -> &mut Option<Numbers>,
     ) {
         let numbers = items(self.best()).iter().map(|&(number, _)| number).collect();

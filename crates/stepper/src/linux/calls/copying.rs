@@ -3,20 +3,25 @@
 
 use std::fs::Metadata;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
+use std::rc::Rc;
 
 use libc::{POLLIN, POLLOUT};
 
 use super::disk::Change;
+use super::sockets::Socket;
 use super::{Action, Call};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
+use crate::linux::descriptors::File;
 
 /// The source or the sink of a copy.
 struct End {
     file: Descriptor,
     metadata: Metadata,
+    /// If there is one, `file` is its placeholder.
+    socket: Option<Rc<Socket>>,
     /// The address of the offset that replaces the file's position, or 0.
     address: u64,
     /// `None` unless it is a regular file.
@@ -43,15 +48,17 @@ impl Stepper {
         }
         let may_wait =
             |end: &End| end.file.is_blocking() && !(end.is_pipe() && flags & libc::SPLICE_F_NONBLOCK != 0);
-        if source.file.ready(POLLIN) == 0 {
-            let may_wait = may_wait(&source);
-            return self.retry_when(call, source.file, POLLIN, may_wait);
+        for (end, events) in [(&source, POLLIN), (&sink, POLLOUT)] {
+            if !end.is_ready(events) {
+                let file = end.socket.clone().map_or_else(|| File::Kernel(end.file.clone()), File::Socket);
+                return self.retry_when(call, file, events, may_wait(end));
+            }
         }
         let take = |room: usize| source.read(room.min(count as usize));
         let action = if let Some(stream) = self.output_stream(&sink.metadata) {
             self.print(call, stream, take(usize::MAX)?)
-        } else if sink.metadata.file_type().is_socket() && self.streams.contains(sink.metadata.ino()) {
-            self.send_to_stream(call, sink.file.clone(), sink.metadata.ino(), take)?
+        } else if let Some(socket) = &sink.socket {
+            Action::Return(self.send_bytes(call, socket, &take(socket.status().room_bytes.max(1))?)? as i64)
         } else if let Some(offset) = sink.offset {
             // Files in /proc claim to be empty.
             let is_sized = source.offset.is_none() || source.metadata.len() > 0;
@@ -66,9 +73,6 @@ impl Stepper {
                 self.note_progress(call);
             }
             return self.change_file(call, (&sink.file, &sink.metadata), &change, copy);
-        } else if sink.file.ready(POLLOUT) == 0 {
-            let may_wait = may_wait(&sink);
-            return self.retry_when(call, sink.file, POLLOUT, may_wait);
         } else {
             // A writable pipe or socket takes this much without blocking.
             let room = if sink.metadata.file_type().is_char_device() { usize::MAX } else { libc::PIPE_BUF };
@@ -91,13 +95,20 @@ impl Stepper {
             (false, 0) => None,
             (false, _) => return Err(Errno(libc::ESPIPE)),
         };
-        Ok(End { file, metadata, address, offset })
+        Ok(End { file, metadata, socket: self.emulated.socket(call.process, number as i32), address, offset })
     }
 }
 
 impl End {
     fn is_pipe(&self) -> bool {
         self.metadata.file_type().is_fifo()
+    }
+
+    fn is_ready(&self, events: i16) -> bool {
+        match &self.socket {
+            Some(socket) => socket.events() & (events | libc::POLLERR | libc::POLLHUP) != 0,
+            None => self.file.ready(events) != 0,
+        }
     }
 
     fn available(&self) -> usize {
@@ -108,6 +119,9 @@ impl End {
     }
 
     fn read(&self, length_max: usize) -> Result<Vec<u8>, Errno> {
+        if let Some(socket) = &self.socket {
+            return Ok(socket.network().receive(socket.id, length_max, false)?.0);
+        }
         let mut bytes = vec![0; self.available().max(libc::PIPE_BUF).min(length_max).min(COPY_BYTES_MAX)];
         let count = match self.offset {
             Some(offset) => self.file.file.read_at(&mut bytes, offset),

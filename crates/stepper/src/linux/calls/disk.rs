@@ -1,7 +1,7 @@
 //! The calls that change or sync files.
 //!
-//! Every call that changes a file goes through [`Stepper::change_file`], and every sync through
-//! [`Stepper::wait_for_sync`].
+//! Every call that changes a file goes through [`Stepper::record_change`], and every sync through
+//! [`Stepper::begin_sync`].
 //!
 //! A server's thread stalls briefly before each change. That ends the step, so a crash can fall between a
 //! message and a write, or between two writes. A sync takes a seeded time, and takes effect at its end. It
@@ -21,7 +21,7 @@ use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::scheduler::Cause;
-use crate::linux::unsynced::{PAGE, Unsynced, WHOLE};
+use crate::linux::unsynced::{Barrier, PAGE, Unsynced, WHOLE};
 
 /// What a call does to a regular file.
 pub(super) enum Change {
@@ -49,6 +49,25 @@ impl Stepper {
         } else if let Some(stall) = self.stall_before_change(call) {
             return Ok(stall);
         }
+        self.record_change((file, metadata), change)?;
+        // `O_SYNC` includes the bit of `O_DSYNC`.
+        let is_synchronous =
+            file.flags() & libc::O_DSYNC != 0 || has_file_flag(call, libc::RWF_DSYNC | libc::RWF_SYNC);
+        match (perform()?, is_synchronous) {
+            (None, false) => return Ok(Action::Pass),
+            (Some(result), false) => return Ok(Action::Return(result)),
+            (None, true) if self.complete(call).is_none() => return Ok(Action::GONE),
+            (result, true) => result.into_iter().for_each(|result| call.skip(result)),
+        }
+        Ok(self.wait_for_sync(Some(metadata.ino()), &(0..0)))
+    }
+
+    /// Checks the free space, and adds a change that is about to happen to the undo log.
+    pub(super) fn record_change(
+        &mut self,
+        (file, metadata): (&Descriptor, &Metadata),
+        change: &Change,
+    ) -> Result<(), Errno> {
         let needed = match change {
             Change::Write(range) if !range.is_empty() => range.end,
             Change::Allocate(end) => *end,
@@ -68,16 +87,7 @@ impl Stepper {
                 Ok(())
             }
         });
-        // `O_SYNC` includes the bit of `O_DSYNC`.
-        let is_synchronous =
-            file.flags() & libc::O_DSYNC != 0 || has_file_flag(call, libc::RWF_DSYNC | libc::RWF_SYNC);
-        match (perform()?, is_synchronous) {
-            (None, false) => return Ok(Action::Pass),
-            (Some(result), false) => return Ok(Action::Return(result)),
-            (None, true) if self.complete(call).is_none() => return Ok(Action::GONE),
-            (result, true) => result.into_iter().for_each(|result| call.skip(result)),
-        }
-        Ok(self.wait_for_sync(Some(metadata.ino()), &(0..0)))
+        Ok(())
     }
 
     pub(super) fn write_file(
@@ -188,14 +198,19 @@ impl Stepper {
     }
 
     fn wait_for_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> Action {
+        let (barrier, duration_ns) = self.begin_sync(inode, range);
+        Action::Suspend(self.stall(duration_ns, Cause::Sync(barrier)))
+    }
+
+    /// Returns what the sync makes durable when it ends, and how long it may take.
+    pub(super) fn begin_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> (Barrier, Range<u64>) {
         self.is_using_disk = true;
         let barrier = self.unsynced.as_mut().map(|unsynced| unsynced.begin_sync(inode, range));
         let factor = if self.schedule.one_in(32) { SLOW_SYNC_FACTOR } else { 2 };
-        let cause = Cause::Sync(barrier.unwrap_or_default());
-        Action::Suspend(self.stall(self.sync_ns / 2..self.sync_ns * factor, cause))
+        (barrier.unwrap_or_default(), self.sync_ns / 2..self.sync_ns * factor)
     }
 
-    fn stall_before_change(&mut self, call: &Call) -> Option<Action> {
+    pub(super) fn stall_before_change(&mut self, call: &Call) -> Option<Action> {
         if !self.is_server || self.task(call.tracee)?.has_stalled {
             return None;
         }

@@ -1,20 +1,25 @@
-//! Opening and closing files.
+//! Opening, duplicating and closing files.
 
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
-use std::mem::take;
 use std::ops::RangeBounds;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::rc::Rc;
 
-use super::{Action, Call};
+use super::{Action, Call, locks};
 use crate::Notice;
+use crate::host::procfs;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
+use crate::linux::clock::SECOND_NS;
+use crate::linux::descriptors::File;
+use crate::linux::scheduler::{Interest, Until};
 use crate::linux::unsynced::Unsynced;
+use crate::net::DRAINED;
 
-/// A timerfd or eventfd of the program, which the stepper makes readable.
+/// A timerfd of the program, which the stepper makes readable.
 pub(in crate::linux) struct Driven {
     pub(in crate::linux) file: Descriptor,
     /// A process and one of its descriptors, which last referred to the file.
@@ -36,15 +41,19 @@ impl Driven {
 }
 
 impl Stepper {
-    /// Drops the timerfds and signalfds that the program has closed. The stepper's duplicates would keep them
-    /// in epoll sets.
+    /// Drops the timerfds that the program has closed. The stepper's duplicates would keep them in epoll sets.
     pub(in crate::linux) fn drop_closed_files(&mut self) {
         if std::mem::replace(&mut self.closes_at_timer_check, self.closes) != self.closes {
-            let (mut timers, mut signal_files) = (take(&mut self.timers), take(&mut self.signal_files));
+            let mut timers = std::mem::take(&mut self.timers);
             timers.retain_mut(|timer| timer.file().is_none_or(|file| file.is_open(self.open_files())));
-            signal_files.retain_mut(|signals| signals.driven.is_open(self.open_files()));
-            (self.timers, self.signal_files) = (timers, signal_files);
+            self.timers = timers;
         }
+    }
+
+    /// The open file behind one of the caller's descriptors.
+    pub(super) fn file(&mut self, call: &Call, number: i32) -> Result<File, Errno> {
+        let emulated = self.emulated.get(call.process, number).cloned();
+        emulated.map_or_else(|| self.descriptor(call, number).map(File::Kernel), Ok)
     }
 
     /// Duplicates one of the caller's descriptors.
@@ -65,14 +74,14 @@ impl Stepper {
     pub(in crate::linux) fn forget_files(&mut self, process: Tracee, numbers: impl RangeBounds<u32>) {
         self.files.retain(|&(owner, number), _| owner != process || !numbers.contains(&(number as u32)));
         self.closes += 1;
-        self.may_have_changed_ports = true;
+        self.changes += 1;
     }
 
     /// The descriptors of all processes.
     pub(in crate::linux) fn open_files(&self) -> impl Iterator<Item = (Tracee, i32)> {
-        self.tasks.iter().filter(|task| task.tracee == task.process).flat_map(|task| {
-            let entries = fs::read_dir(task.process.proc_path("fd")).into_iter().flatten();
-            entries.filter_map(|entry| Some((task.process, entry.ok()?.file_name().to_str()?.parse().ok()?)))
+        self.processes().flat_map(|process| {
+            let entries = fs::read_dir(process.proc_path("fd")).into_iter().flatten();
+            entries.filter_map(move |entry| Some((process, entry.ok()?.file_name().to_str()?.parse().ok()?)))
         })
     }
 
@@ -83,15 +92,100 @@ impl Stepper {
         Ok((file, metadata))
     }
 
+    /// With `SO_LINGER`, the last `close` of a socket waits until its data has been acknowledged.
     pub(super) fn close(&mut self, call: &Call) -> Action {
         self.charge_file_call(call);
-        let [first, second, ..] = call.arguments().map(|argument| argument as u32);
-        match call.number() {
-            libc::SYS_close => self.forget_files(call.process, first..=first),
-            libc::SYS_close_range => self.forget_files(call.process, first..=second),
-            _ => self.forget_files(call.process, second..=second),
+        if call.number() == libc::SYS_close
+            && let Some(socket) = self.socket_of(call).filter(|socket| Rc::strong_count(socket) == 2)
+            && let Some(seconds @ 1..) = socket.linger_seconds()
+        {
+            let deadline_ns = self.deadline(self.clock.now() + u64::from(seconds) * SECOND_NS);
+            let interest = Interest { file: File::Socket(socket), events: DRAINED };
+            return call.wait(Until::Socket { interest, done: 0, unread_min: 0 }, deadline_ns);
         }
-        Action::Pass
+        self.close_now(call)
+    }
+
+    pub(super) fn close_now(&mut self, call: &Call) -> Action {
+        let [first, second, flags, ..] = call.arguments().map(|argument| argument as u32);
+        let is_range = call.number() == libc::SYS_close_range;
+        if is_range && flags & libc::CLOSE_RANGE_CLOEXEC != 0 {
+            return Action::Pass;
+        } else if is_range {
+            // An older kernel lacks the call.
+            if self.complete(call) != Some(0) {
+                return Action::Resume;
+            }
+            self.emulated.close(call.process, first..=second);
+        } else {
+            self.emulated.set(call.process, first as i32, None);
+        }
+        self.forget_files(call.process, first..=if is_range { second } else { first });
+        Action::Resume
+    }
+
+    /// Handles `dup` and its variants.
+    pub(super) fn duplicate(&mut self, call: &Call) -> Action {
+        self.charge_file_call(call);
+        let [old, new, ..] = call.arguments().map(|argument| argument as i32);
+        let replaces = matches!(call.number(), libc::SYS_dup2 | libc::SYS_dup3);
+        if replaces {
+            self.forget_files(call.process, new as u32..=new as u32);
+        }
+        let file = self.emulated.get(call.process, old).cloned();
+        if (file.is_some() || replaces && self.emulated.get(call.process, new).is_some())
+            && let Some(number @ 0..) = self.complete(call)
+        {
+            self.emulated.set(call.process, number as i32, file);
+        }
+        Action::Resume
+    }
+
+    /// Handles the commands of `fcntl` at which a thread stops.
+    pub(super) fn control_file(&mut self, call: &Call) -> Result<Action, Errno> {
+        let [_, command, flags, ..] = call.arguments().map(|argument| argument as i32);
+        match command {
+            libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => Ok(self.duplicate(call)),
+            libc::F_SETFL => {
+                self.charge_file_call(call);
+                let Some(socket) = self.socket_of(call) else { return Ok(Action::Pass) };
+                if flags & libc::O_ASYNC != 0 {
+                    return self.refuse("asks for SIGIO on a network socket", libc::EINVAL);
+                }
+                socket.is_blocking.set(flags & libc::O_NONBLOCK == 0);
+                Ok(Action::Pass)
+            }
+            _ if locks::COMMANDS.contains(&command) => self.lock(call),
+            _ => self.control_owner(call),
+        }
+    }
+
+    /// Lets the kernel run a `sendmsg` or `recvmsg` on a Unix socket, and follows the emulated files that it
+    /// passes to another process.
+    pub(super) fn pass_descriptors(&mut self, call: &Call) {
+        let is_sending = call.number() == libc::SYS_sendmsg;
+        let is_emulated = |&number: &i32| self.emulated.get(call.process, number).is_some();
+        let has_sockets = if is_sending {
+            rights(call).iter().any(is_emulated)
+        } else {
+            !self.emulated.in_flight.is_empty()
+        };
+        self.host.enter(call, &self.ids);
+        if !has_sockets {
+            return;
+        }
+        let result = self.complete(call);
+        self.host.finish(call.tracee);
+        for number in rights(call).into_iter().filter(|_| result >= Some(0)) {
+            let Some(inode) = call.tracee.inode(number) else { continue };
+            if is_sending {
+                let file = self.emulated.socket(call.process, number);
+                self.emulated.in_flight.extend(file.map(|socket| (inode, File::Socket(socket))));
+            } else if let Some(place) = self.emulated.in_flight.iter().position(|sent| sent.0 == inode) {
+                let (_, file) = self.emulated.in_flight.remove(place);
+                self.emulated.set(call.process, number, Some(file));
+            }
+        }
     }
 
     /// Replaces or reports the files whose contents differ between runs.
@@ -105,7 +199,7 @@ impl Stepper {
         let name = call.tracee.read_string(address)?;
         let base =
             if name.starts_with(b"/") { PathBuf::new() } else { self.host.shown_folder(call, directory) };
-        let path = absolute(base, Path::new(OsStr::from_bytes(&name)));
+        let path = absolute(procfs::with_shown_ids(base, &self.ids), Path::new(OsStr::from_bytes(&name)));
         if path == Path::new("/dev/tty") {
             return Err(Errno(libc::ENXIO));
         }
@@ -127,8 +221,31 @@ impl Stepper {
         } else if is_under(&["/proc", "/sys"]) && is_volatile(&path) {
             self.notice(Notice::Leak(format!("reads {}", path.display())));
         }
-        Ok(Action::Pass)
+        // Resolving a path is expensive, and most files are opened in these folders.
+        if flags & (libc::O_DIRECTORY | libc::O_PATH) != 0
+            || is_under(&["/usr", "/lib", "/etc", "/proc", "/sys"])
+        {
+            return Ok(Action::Pass);
+        }
+        self.open_if_pipe(call, flags)
     }
+}
+
+/// The descriptors in the control data of a call's `msghdr`.
+fn rights(call: &Call) -> Vec<i32> {
+    let field = call.arguments()[1].wrapping_add(std::mem::offset_of!(libc::msghdr, msg_control) as u64);
+    let [address, length] = call.tracee.read_words(field).unwrap_or_default();
+    let control = call.tracee.read(address, length.min(CONTROL_BYTES_MAX) as usize).unwrap_or_default();
+    let words: Vec<i32> = control.as_chunks().0.iter().map(|&word| i32::from_ne_bytes(word)).collect();
+    let (mut rest, mut numbers) = (&words[..], Vec::new());
+    while let &[length @ 16..=i32::MAX, _, level, kind, ..] = rest {
+        let end = (length as usize / 4).min(rest.len());
+        if (level, kind) == (libc::SOL_SOCKET, libc::SCM_RIGHTS) {
+            numbers.extend(&rest[4..end]);
+        }
+        rest = rest.get(2 * (length as usize).div_ceil(8)..).unwrap_or_default();
+    }
+    numbers
 }
 
 /// Resolves a path as the program sees it, without following symbolic links.
@@ -143,10 +260,10 @@ fn absolute(mut resolved: PathBuf, path: &Path) -> PathBuf {
     resolved
 }
 
-/// Whether a file describes mounts or cgroups, which differ between runs and between terminals. Runtimes read
-/// these files to find the limits of a container, but also work without them.
+/// Whether a file describes cgroups, which differ between runs and between terminals. Runtimes read these
+/// files to find the limits of a container, but also work without them.
 fn describes_session(path: &Path) -> bool {
-    let names = ["mountinfo", "mounts", "cgroup", "cgroups"];
+    let names = ["cgroup", "cgroups"];
     path.starts_with("/proc") && names.iter().any(|name| path.ends_with(name))
         || path.starts_with("/sys/fs/cgroup")
 }
@@ -156,11 +273,13 @@ fn describes_session(path: &Path) -> bool {
 fn is_volatile(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_of_process = path.starts_with("/proc") && path.components().count() > 3;
-    let is_counter = ["stat", "statm", "status", "sched", "schedstat", "io", "smaps"].contains(&&*name);
+    let is_counter = ["sched", "schedstat", "io", "numa_maps"].contains(&&*name);
     is_of_process && is_counter
         || ["vmstat", "diskstats", "interrupts", "timer_list"].contains(&&*name)
         || ["/proc/net", "/proc/pressure", "/sys/class/net"].iter().any(|folder| path.starts_with(folder))
-            && name != "if_inet6"
 }
 
+/// The commands of `fcntl` that create a descriptor or change its mode.
+pub(in crate::linux) const COMMANDS: [i32; 3] = [libc::F_DUPFD, libc::F_DUPFD_CLOEXEC, libc::F_SETFL];
+const CONTROL_BYTES_MAX: u64 = 4096;
 pub(super) const OPEN: [i64; 3] = [libc::SYS_open, libc::SYS_openat, libc::SYS_creat];

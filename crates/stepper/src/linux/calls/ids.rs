@@ -66,9 +66,8 @@ impl Ids {
 }
 
 impl ProcessIds for Ids {
-    /// Listings of /proc show real ids, so those work too.
     fn real(&self, id: i32) -> Option<Tracee> {
-        self.real.get(&id).copied().or(self.shown.contains_key(&Tracee(id)).then_some(Tracee(id)))
+        self.real.get(&id).copied()
     }
 
     /// All other processes appear as init.

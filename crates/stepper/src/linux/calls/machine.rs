@@ -3,15 +3,13 @@
 //! Only one thread runs at a time all the same. But a runtime that saw one CPU would not even switch to
 //! another of its tasks during a short call, which hides races.
 
-use std::path::Path;
-
+use super::proc::JIFFY_NS;
 use super::{Action, Call};
-use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::clock::{BOOT_NS, Layout, SECOND_NS};
 
-pub(super) const CALLS: [i64; 8] = [
+pub(super) const CALLS: [i64; 10] = [
     libc::SYS_getrandom,
     libc::SYS_sched_getaffinity,
     libc::SYS_getcpu,
@@ -20,6 +18,8 @@ pub(super) const CALLS: [i64; 8] = [
     libc::SYS_times,
     libc::SYS_clock_getres,
     libc::SYS_getpriority,
+    libc::SYS_adjtimex,
+    libc::SYS_clock_adjtime,
 ];
 
 impl Stepper {
@@ -57,46 +57,21 @@ impl Stepper {
                 self.clock.read(first as i32)?;
                 tracee.write_words(second, &Layout::Timespec.encode(1)).map(|()| 0)
             }
+            libc::SYS_adjtimex | libc::SYS_clock_adjtime => {
+                let address = if call.number() == libc::SYS_adjtimex { first } else { second };
+                if tracee.read_u32(address)? != 0 {
+                    return Err(Errno(libc::EPERM));
+                }
+                // A synchronised clock: `struct timex` has only the time and the length of a tick.
+                let mut state = [0; 26];
+                state[9..11].copy_from_slice(&Layout::Timeval.encode(self.clock.read(libc::CLOCK_REALTIME)?));
+                state[11] = 10_000;
+                tracee.write_words(address, &state).map(|()| 0)
+            }
             // The kernel returns 20 minus the niceness.
             _ => Ok(20),
         };
         result.map(|value| Action::Return(value as i64))
-    }
-
-    /// The contents of a file in /proc that would differ between runs, if the stepper has a substitute.
-    pub(super) fn generated_file(&mut self, call: &Call, path: &Path) -> Option<String> {
-        let name = path.strip_prefix("/proc").ok()?.to_str()?;
-        if let "sys/kernel/random/uuid" | "sys/kernel/random/boot_id" = name {
-            let [high, low] =
-                if name.ends_with("uuid") { [(); 2].map(|()| self.entropy.number()) } else { [1, 1] };
-            let text = format!("{high:016x}{low:016x}");
-            let parts = [&text[..8], &text[8..12], &text[13..16], &text[17..20], &text[20..]];
-            return Some(format!("{}-{}-4{}-8{}-{}\n", parts[0], parts[1], parts[2], parts[3], parts[4]));
-        }
-        let (owner, name) = name.split_once('/')?;
-        let id = self.ids.shown(call.process);
-        if owner != "self" && owner != id.to_string() {
-            return None;
-        }
-        let (pages, jiffies) = (RESIDENT_BYTES / 4096, self.clock.cpu_time() / JIFFY_NS);
-        match name {
-            "statm" => Some(format!("{pages} {pages} 0 0 0 {pages} 0\n")),
-            "smaps" | "smaps_rollup" => Some(String::new()),
-            "stat" => {
-                let (command, threads) = (call.process.proc_file("comm"), self.threads_of(call.process));
-                // Field 28 is the start of the stack, which the JVM and garbage collectors need.
-                let real = call.process.proc_file("stat");
-                let stack = real.rsplit_once(") ")?.1.split(' ').nth(25)?;
-                let times = format!("{jiffies} 0 0 0 20 0 {threads} 0 {}", BOOT_NS / JIFFY_NS);
-                let memory = format!("{RESIDENT_BYTES} {pages} {} 0 0 {stack}", u64::MAX);
-                let rest = " 0".repeat(24);
-                Some(format!(
-                    "{id} ({}) R 1 {id} {id} 0 -1 0 0 0 0 0 {times} {memory}{rest}\n",
-                    command.trim_end()
-                ))
-            }
-            _ => None,
-        }
     }
 
     /// Fills buffers, given as address and length, with bytes derived from the seed.
@@ -114,6 +89,4 @@ impl Stepper {
 pub(in crate::linux) const CPUS: u64 = 4;
 pub(super) const RUSAGE_WORDS: usize = 18;
 const MEMORY_BYTES: u64 = 4 << 30;
-const RESIDENT_BYTES: u64 = 16 << 20;
-const JIFFY_NS: u64 = SECOND_NS / 100;
 const RANDOM_BYTES_MAX: u64 = 32 << 20;

@@ -1,14 +1,14 @@
-//! `poll`, `select` and `epoll_wait` with their variants. The stepper waits until a file is ready and then
-//! lets the kernel fill in the result. It emulates only the timeout.
+//! `poll`, `select` and `epoll_wait` with their variants. The kernel never runs them for the program.
 
-use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLPRI};
+use libc::{POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT, POLLPRI};
 
 use super::{Action, Call};
-use crate::host::After;
+use crate::host::sys::EpollEvent;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::clock::{Layout, TICK_NS};
-use crate::linux::scheduler::{Interest, Until, Wait, Wake};
+use crate::linux::descriptors::File;
+use crate::linux::scheduler::{Interest, Until, Wait, Wake, events_of};
 
 impl Stepper {
     pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {
@@ -18,54 +18,117 @@ impl Stepper {
         self.poll_until(call, deadline_ns)
     }
 
-    pub(super) fn poll_until(&mut self, call: &Call, deadline_ns: Option<u64>) -> Result<Action, Errno> {
-        let mut interests = Vec::new();
-        for (number, events) in watched(call)? {
-            // The kernel reports a closed descriptor at once.
-            let Ok(file) = self.descriptor(call, number) else { return Ok(Action::Pass) };
-            interests.push(Interest { file, events });
+    /// Returns what is ready, or waits.
+    fn poll_until(&mut self, call: &Call, deadline_ns: Option<u64>) -> Result<Action, Errno> {
+        let (watched, mut interests, mut closed) = (watched(call)?, Vec::new(), Vec::new());
+        for (place, &(number, events)) in watched.iter().enumerate() {
+            match self.file(call, number) {
+                Ok(file) => interests.push(Interest { file, events }),
+                Err(_) if matches!(call.number(), libc::SYS_poll | libc::SYS_ppoll) => closed.push(place),
+                Err(errno) => {
+                    self.charge_poll(call);
+                    return Err(errno);
+                }
+            }
         }
-        let mask = signal_mask(call)?;
+        let count = if EPOLL.contains(&call.number()) {
+            store_epoll_events(call, &interests[0].file)?
+        } else {
+            let mut found = events_of(&interests, call.process);
+            for place in closed {
+                found.insert(place, POLLNVAL);
+            }
+            if found.iter().any(|&events| events != 0) { store_events(call, &found)? } else { 0 }
+        };
+        if count > 0 {
+            self.store_remaining_time(call, deadline_ns);
+            return Ok(Action::Return(count as i64));
+        }
+        let mask = signal_mask(call)?.map(|address| call.tracee.read_words(address)).transpose()?;
         self.may_have_signals |= mask.is_some();
-        Ok(Action::Wait(Box::new(Wait { mask, ..Wait::new(call, Until::Files(interests), deadline_ns) })))
+        let wait = Wait::new(call, Until::Files(interests), deadline_ns);
+        Ok(Action::Wait(Box::new(Wait { mask: mask.map(|[mask]| mask), ..wait })))
     }
 
     pub(super) fn end_poll(
         &mut self,
         call: &Call,
         wake: Wake,
-        remaining_ns: Option<u64>,
+        deadline_ns: Option<u64>,
     ) -> Result<Action, Errno> {
-        if let (Some((address, layout)), Some(remaining_ns)) = (timeout_struct(call), remaining_ns)
-            && call.number() != libc::SYS_epoll_pwait2
-        {
-            // Linux reports the remaining time here, and ignores a struct that is read-only. If it runs the
-            // call, it subtracts real time.
-            let _ = call.tracee.write_words(address, &layout.encode(remaining_ns));
-            if wake != Wake::Timeout {
-                self.host.change(call, call.arguments(), After::Store(address, layout.encode(remaining_ns)));
-            }
+        // The descriptors are looked up again, because another thread may have closed one.
+        if wake == Wake::Ready {
+            return self.poll_until(call, deadline_ns);
         }
-        if wake == Wake::Timeout { time_out(call) } else { Ok(Action::Pass) }
+        self.store_remaining_time(call, deadline_ns);
+        if wake == Wake::Timeout {
+            return store_events(call, &[]).map(|_| Action::Return(0));
+        }
+        let Some(mask) = signal_mask(call)? else { return Err(Errno(libc::EINTR)) };
+        // Only the kernel can deliver a signal under a temporary mask.
+        self.run_instead(call, libc::SYS_rt_sigsuspend, [mask, 8, 0, 0, 0, 0]);
+        call.finish(-i64::from(libc::EINTR));
+        Ok(Action::Resume)
+    }
+
+    /// Linux reports the remaining time in the timeout's struct, and ignores a struct that is read-only.
+    fn store_remaining_time(&self, call: &Call, deadline_ns: Option<u64>) {
+        if let (Some((address, layout)), Some(deadline_ns)) = (timeout_struct(call), deadline_ns)
+            && call.number() != libc::SYS_epoll_pwait2
+            && let Ok(Some(timeout_ns)) = timeout(call)
+        {
+            let remaining_ns = deadline_ns.saturating_sub(self.clock.now()).min(timeout_ns);
+            let _ = call.tracee.write_words(address, &layout.encode(remaining_ns));
+        }
     }
 }
 
-fn time_out(call: &Call) -> Result<Action, Errno> {
+fn store_epoll_events(call: &Call, set: &File) -> Result<usize, Errno> {
+    let [_, address, count_max, ..] = call.arguments();
+    let count_max = usize::try_from(count_max as i32).ok().filter(|&count| count > 0).ok_or(Errno::INVAL)?;
+    let events = match set {
+        File::Epoll(epoll) => epoll.take_events(call.process, count_max)?,
+        File::Kernel(set) => set.epoll_events(count_max)?,
+        _ => return Err(Errno::INVAL),
+    };
+    if !events.is_empty() {
+        call.tracee.write(address, &events.iter().flat_map(EpollEvent::encode).collect::<Vec<_>>())?;
+    }
+    Ok(events.len())
+}
+
+/// Stores the result of `poll` or `select`, and returns the number of ready entries. `found` has the events of
+/// the descriptors that the call watches; the missing ones have none.
+fn store_events(call: &Call, found: &[i16]) -> Result<usize, Errno> {
     let [first, second, third, fourth, ..] = call.arguments();
+    let ready = found.iter().filter(|&&events| events != 0).count();
+    let mut found = found.iter().copied();
     match call.number() {
-        libc::SYS_poll | libc::SYS_ppoll => {
+        libc::SYS_poll | libc::SYS_ppoll if second as u32 > 0 => {
             let mut entries = call.tracee.read(first, 8 * count(second)?)?;
-            entries.chunks_mut(8).for_each(|entry| entry[6..].fill(0));
+            for entry in entries.as_chunks_mut::<8>().0 {
+                let is_watched = u64::from_le_bytes(*entry) as i32 >= 0;
+                let events = if is_watched { found.next().unwrap_or(0) } else { 0 };
+                entry[6..].copy_from_slice(&events.to_le_bytes());
+            }
             call.tracee.write(first, &entries)?;
         }
         libc::SYS_select | libc::SYS_pselect6 => {
-            for set in [second, third, fourth] {
-                call.tracee.write_words(set, &vec![0; count(first)?.div_ceil(64)])?;
+            let count = count(first)?;
+            for set in [second, third, fourth].into_iter().filter(|&set| set != 0 && count > 0) {
+                let mut bits = call.tracee.read(set, 8 * count.div_ceil(64))?;
+                for number in 0..8 * bits.len() {
+                    let (byte, bit) = (&mut bits[number / 8], 1 << (number % 8));
+                    if *byte & bit != 0 && (number >= count || found.next().unwrap_or(0) == 0) {
+                        *byte &= !bit;
+                    }
+                }
+                call.tracee.write(set, &bits)?;
             }
         }
         _ => {}
     }
-    Ok(Action::Return(0))
+    Ok(ready)
 }
 
 /// The descriptors that a call watches, each with the events that make it return.
@@ -118,15 +181,15 @@ fn timeout_struct(call: &Call) -> Option<(u64, Layout)> {
     Some((call.arguments()[place], layout)).filter(|&(address, _)| address != 0)
 }
 
+/// The address of the set of signals that the call blocks while it waits.
 fn signal_mask(call: &Call) -> Result<Option<u64>, Errno> {
-    let follow = |address| match address {
-        0 => Ok(None),
-        _ => call.tracee.read_words(address).map(|[word]| Some(word)),
+    let address = match (call.number(), call.arguments()) {
+        (libc::SYS_ppoll, [_, _, _, address, ..])
+        | (libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2, [.., address, _]) => address,
+        (libc::SYS_pselect6, [.., pair]) if pair != 0 => call.tracee.read_words::<1>(pair)?[0],
+        _ => 0,
     };
-    match call.number() {
-        libc::SYS_ppoll => follow(call.arguments()[3]),
-        libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 => follow(call.arguments()[4]),
-        libc::SYS_pselect6 => follow(follow(call.arguments()[5])?.unwrap_or(0)),
-        _ => Ok(None),
-    }
+    Ok((address != 0).then_some(address))
 }
+
+const EPOLL: [i64; 3] = [libc::SYS_epoll_wait, libc::SYS_epoll_pwait, libc::SYS_epoll_pwait2];

@@ -24,6 +24,8 @@ impl Stepper {
                 others.for_each(|task| task.process.signal(signal));
                 call.skip(0);
             }
+            // The host's init ignores signals.
+            libc::SYS_kill if target == 1 => return Ok(Action::Return(0)),
             // The id of a process that has been reaped may belong to a stranger by now.
             _ if target != 0 && !self.tasks.iter().any(|task| is_target(task.tracee)) => {
                 let is_zombie = real.is_some_and(|id| Tracee(id).status().is_zombie());

@@ -7,8 +7,8 @@ use libc::{EEXIST, EINVAL, ENOENT, IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 
 use super::{Action, Call};
 use crate::host::tracee::Errno;
+use crate::linux::Stepper;
 use crate::linux::clock::TICK_NS;
-use crate::linux::{Stepper, layout};
 
 /// Its id is its index in `Stepper::segments`.
 pub(in crate::linux) struct Segment {
@@ -41,11 +41,7 @@ impl Stepper {
             }
             libc::SYS_shmat if segment.as_ref().is_ok_and(|it| it.inode.is_none()) && second | third == 0 => {
                 let bytes = segment?.bytes;
-                let hint = if *layout::IS_RANDOM { self.free_address(bytes) } else { 0 };
-                let access = (libc::PROT_READ | libc::PROT_WRITE) as u64;
-                let flags = (libc::MAP_SHARED | libc::MAP_ANONYMOUS) as u64;
-                let result =
-                    self.run_instead(call, libc::SYS_mmap, [hint, bytes, access, flags, u64::MAX, 0]);
+                let result = self.map_instead(call, bytes, libc::MAP_SHARED);
                 let mapping = result.and_then(|address| call.tracee.shared_memory_at(address as u64));
                 self.segments[id].inode = mapping.map(|(inode, _)| inode);
                 Ok(result.map_or(Action::GONE, |_| Action::Resume))
@@ -69,12 +65,6 @@ impl Stepper {
             }
             _ => Err(Errno(EINVAL)),
         }
-    }
-
-    /// Returns the result, which is also that of `call`, or `None` if the thread died.
-    fn run_instead(&mut self, call: &Call, number: i64, arguments: [u64; 6]) -> Option<i64> {
-        call.replace(number, arguments);
-        self.complete(call).inspect(|&result| call.finish(result))
     }
 }
 

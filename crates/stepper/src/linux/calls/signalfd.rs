@@ -1,66 +1,68 @@
-//! `signalfd`. A real one is readable only for the thread that has the signal, so the stepper could not poll
-//! it. The program gets an eventfd instead, which is readable while one of the signals is pending.
+//! `signalfd`. A real one is readable only for the process that has the signal, so the stepper cannot poll it.
 
-use std::io::Write as _;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use libc::POLLIN;
 
-use super::files::Driven;
 use super::transfers::buffers;
 use super::{Action, Call};
-use crate::host::sys::Descriptor;
-use crate::host::tracee::Errno;
+use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
+use crate::linux::descriptors::File;
 
 pub(in crate::linux) struct SignalFile {
-    pub(super) driven: Driven,
-    mask: u64,
+    mask: Cell<u64>,
+    /// The processes for which one of the signals is pending.
+    readers: RefCell<BTreeSet<Tracee>>,
+}
+
+impl SignalFile {
+    pub(in crate::linux) fn is_readable_by(&self, process: Tracee) -> bool {
+        self.readers.borrow().contains(&process)
+    }
 }
 
 impl Stepper {
     pub(super) fn open_signal_file(&mut self, call: &Call) -> Result<Action, Errno> {
         self.charge_work(call);
-        let [number, set, _, flags, ..] = call.arguments();
-        let ([mask], number) = (call.tracee.read_words(set)?, number.cast_signed() as i32);
-        self.may_have_signals = true;
-        if number != -1 {
-            let found = self.signal_files.iter_mut().find(|signals| signals.driven.is_target_of(call));
-            found.ok_or(Errno(libc::EINVAL))?.mask = mask;
-            return Ok(Action::Return(number.into()));
+        let [mask] = call.tracee.read_words(call.arguments()[1])?;
+        let Some(number @ 0..) = self.complete(call) else { return Ok(Action::Resume) };
+        if let Some(File::Signals(signals)) = self.emulated.get(call.process, number as i32) {
+            signals.mask.set(mask);
+        } else {
+            let signals = SignalFile { mask: mask.into(), readers: RefCell::default() };
+            self.emulated.set(call.process, number as i32, Some(File::Signals(Rc::new(signals))));
         }
-        // Both calls use the flags of `open`.
-        let flags = if call.number() == libc::SYS_signalfd4 { flags } else { 0 };
-        let created = self.host.open_eventfd(call, flags)?;
-        let driven = Driven { file: self.descriptor(call, created)?, holder: (call.process, created) };
-        self.signal_files.push(SignalFile { driven, mask });
-        Ok(Action::Return(created.into()))
+        (self.uses_signal_files, self.may_have_signals) = (true, true);
+        self.update_signal_files();
+        Ok(Action::Resume)
     }
 
-    pub(in crate::linux) fn update_signal_files(&mut self) {
-        self.drop_closed_files();
-        for SignalFile { driven: Driven { file, holder: (process, _) }, mask } in &self.signal_files {
-            let mut threads = self.tasks.iter().filter(|task| task.process == *process);
-            if !threads.any(|task| task.tracee.status().pending_signals() & mask != 0) {
-                file.take_count();
-            } else if file.ready(POLLIN) == 0 {
-                let _ = (&*file.file).write(&1_u64.to_ne_bytes());
+    pub(in crate::linux) fn update_signal_files(&self) {
+        for process in self.processes().filter(|_| self.uses_signal_files) {
+            for (_, file) in self.emulated.of(process) {
+                let File::Signals(signals) = file else { continue };
+                let mut threads = self.tasks.iter().filter(|task| task.process == process);
+                if threads.any(|task| task.tracee.status().pending_signals() & signals.mask.get() != 0) {
+                    signals.readers.borrow_mut().insert(process);
+                } else {
+                    signals.readers.borrow_mut().remove(&process);
+                }
             }
         }
     }
 
-    /// The signals of the signalfd that a call reads, if it reads one.
-    pub(super) fn mask_of_signal_file(&self, call: &Call) -> Option<u64> {
-        Some(self.signal_files.iter().find(|signals| signals.driven.is_target_of(call))?.mask)
-    }
-
     /// Takes one signal with `sigtimedwait`, and converts its `siginfo_t` to a `signalfd_siginfo`.
-    pub(super) fn read_signal(&mut self, call: &Call, file: Descriptor, mask: u64) -> Result<Action, Errno> {
+    pub(super) fn read_signal(&mut self, call: &Call, signals: Rc<SignalFile>) -> Result<Action, Errno> {
         self.charge_poll(call);
+        let mask = signals.mask.get();
         let Some(&(buffer, INFO_BYTES..)) = buffers(call)?.first() else { return Err(Errno(libc::EINVAL)) };
         if call.tracee.status().pending_signals() & mask == 0 {
-            file.take_count();
-            let may_wait = file.is_blocking();
-            return self.retry_when(call, file, POLLIN, may_wait);
+            signals.readers.borrow_mut().remove(&call.process);
+            let may_wait = self.descriptor(call, call.arguments()[0] as i32)?.is_blocking();
+            return self.retry_when(call, File::Signals(signals), POLLIN, may_wait);
         }
         // The kernel reads the set and the timeout before it overwrites them.
         call.tracee.write_words(buffer, &[mask, 0, 0])?;

@@ -1,75 +1,179 @@
-//! The sockets of a server. Its UDP and Unix sockets are real, and [`streams`](super::streams) emulates TCP.
+//! The calls that create, connect and describe a server's sockets. TCP and UDP belong to the [`Network`], and
+//! Unix sockets to the kernel.
 
-use libc::{POLLERR, POLLHUP, POLLIN};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
 
+use libc::{AF_INET, AF_INET6, AF_NETLINK, AF_UNIX, POLLERR, POLLHUP, POLLIN, POLLOUT, c_int};
+
+use super::epoll::Watches;
 use super::{Action, Call};
+use crate::host::ProcessIds as _;
 use crate::host::socket::Address;
-use crate::host::sys::Descriptor;
+use crate::host::sockets::{AddressBuffer, check_family};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::{Layout, TICK_NS};
+use crate::linux::clock::TICK_NS;
+use crate::linux::descriptors::File;
 use crate::linux::scheduler::{Interest, Until};
+use crate::net::{Network, Protocol, SocketId, State, Status};
+
+/// What all sockets of a server share.
+pub(in crate::linux) struct Stack {
+    pub(in crate::linux) network: Box<dyn Network>,
+    pub(super) watches: Watches,
+}
+
+/// Dropping it closes the socket.
+pub(in crate::linux) struct Socket {
+    pub(in crate::linux) id: SocketId,
+    pub(super) stack: Rc<Stack>,
+    pub(super) family: c_int,
+    /// A Netlink socket is a UDP socket to the network.
+    pub(super) protocol: Protocol,
+    pub(super) is_blocking: Cell<bool>,
+    /// The values that the program has set, by level and name.
+    pub(super) options: RefCell<BTreeMap<(c_int, c_int), Vec<u8>>>,
+}
+
+impl Stack {
+    pub(in crate::linux) fn new(network: Box<dyn Network>) -> Self {
+        Self { network, watches: Watches::default() }
+    }
+}
+
+impl Socket {
+    pub(super) fn network(&self) -> &dyn Network {
+        &*self.stack.network
+    }
+
+    pub(in crate::linux) fn events(&self) -> i16 {
+        self.network().events(self.id)
+    }
+
+    pub(in crate::linux) fn status(&self) -> Status {
+        self.network().status(self.id)
+    }
+
+    /// The form in which the program gets an address. A Netlink message comes from the kernel.
+    pub(super) fn encode(&self, address: Option<SocketAddr>) -> Address {
+        match address {
+            _ if self.family == AF_NETLINK => netlink_address(0),
+            Some(address) => Address::inet(address, self.family),
+            None => Address(Vec::new()),
+        }
+    }
+
+    /// An IPv6 socket may send datagrams to a plain IPv4 address.
+    pub(super) fn decode(&self, given: &Address, is_destination: bool) -> Result<SocketAddr, Errno> {
+        let is_known = matches!(given.family(), Some(AF_INET | AF_INET6) | None);
+        let mut address =
+            given.to_inet().ok_or(Errno(if is_known { libc::EINVAL } else { libc::EAFNOSUPPORT }))?;
+        if !(is_destination && self.protocol == Protocol::Udp && self.family == AF_INET6) {
+            check_family(self.family, address)?;
+        }
+        address.set_ip(address.ip().to_canonical());
+        Ok(address)
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.stack.watches.remove_socket(self.id);
+        self.network().close(self.id);
+    }
+}
 
 impl Stepper {
     pub(super) fn socket(&mut self, call: &Call) -> Result<Action, Errno> {
         let [family, kind, protocol, ..] = call.arguments().map(|argument| argument as i32);
-        if self.is_server {
-            self.clock.spend(TICK_NS);
-            let is_stream = kind & !(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC) == libc::SOCK_STREAM;
-            return match (family, protocol) {
-                (libc::AF_INET | libc::AF_INET6, 0 | libc::IPPROTO_TCP) if is_stream => {
-                    Ok(self.open_stream(call))
-                }
-                // Go tries Multipath TCP first, and falls back to TCP.
-                (libc::AF_INET | libc::AF_INET6, _) if is_stream => Err(Errno(libc::EPROTONOSUPPORT)),
-                _ => Ok(Action::Pass),
-            };
-        }
-        if family == libc::AF_UNIX {
-            // The C library tries to reach a name service daemon over a Unix socket. If that fails, it reads
-            // the files itself.
-            self.charge_file_call(call);
-            return Err(Errno(libc::EAFNOSUPPORT));
-        }
-        self.refuse("opens a network socket", libc::EAFNOSUPPORT)
+        let Some(stack) = self.stack.clone() else {
+            if family == AF_UNIX {
+                // The C library tries to reach a name service daemon over a Unix socket. If that fails, it
+                // reads the files itself.
+                self.charge_file_call(call);
+                return Err(Errno(libc::EAFNOSUPPORT));
+            }
+            return self.refuse("opens a network socket", libc::EAFNOSUPPORT);
+        };
+        self.clock.spend(TICK_NS);
+        let protocol = match (family, kind & !FLAGS, protocol) {
+            (AF_UNIX, ..) => return Ok(Action::Pass),
+            (AF_INET | AF_INET6, libc::SOCK_STREAM, 0 | libc::IPPROTO_TCP) => Protocol::Tcp,
+            (AF_INET | AF_INET6, libc::SOCK_DGRAM, 0 | libc::IPPROTO_UDP)
+            | (AF_NETLINK, libc::SOCK_DGRAM | libc::SOCK_RAW, libc::NETLINK_ROUTE) => Protocol::Udp,
+            // As for a process without privileges.
+            (AF_INET | AF_INET6, libc::SOCK_RAW, _) | (libc::AF_PACKET, ..) => {
+                return Err(Errno(libc::EPERM));
+            }
+            // As on a kernel without these modules. Go tries Multipath TCP first, and `ss` its own Netlink.
+            (AF_INET | AF_INET6 | AF_NETLINK, ..) => return Err(Errno(libc::EPROTONOSUPPORT)),
+            _ => return Err(Errno(libc::EAFNOSUPPORT)),
+        };
+        let id = stack.network.open(protocol, family == AF_INET6)?;
+        let (is_blocking, options) = (Cell::new(kind & libc::SOCK_NONBLOCK == 0), RefCell::default());
+        let socket = Socket { id, stack, family, protocol, is_blocking, options };
+        let Some(number) = self.open_placeholder(call, kind) else { return Ok(Action::Resume) };
+        self.emulated.set(call.process, number, Some(File::Socket(Rc::new(socket))));
+        Ok(Action::Resume)
     }
 
-    /// Handles the calls that neither wait nor transfer data.
+    /// Handles the calls that transfer no data and create no descriptor.
     pub(super) fn control_socket(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [_, address, length, value, ..] = call.arguments();
-        let option = (address as i32, length as i32);
         match call.number() {
-            libc::SYS_bind | libc::SYS_listen => {
-                self.clock.spend(TICK_NS);
-                self.may_have_changed_ports = true;
-            }
-            libc::SYS_connect => {
-                self.charge_poll(call);
-                // Hide the machine's daemons, such as its name service, because they answer in real time.
-                let is_daemon = |path: &[u8]| path.starts_with(b"/run/") || path.starts_with(b"/var/run/");
-                if Address::read(call.tracee, address, length)?
-                    .is_some_and(|it| it.path().is_some_and(is_daemon))
-                {
-                    return Err(Errno(libc::ENOENT));
-                }
-            }
+            libc::SYS_bind | libc::SYS_listen => self.clock.spend(TICK_NS),
+            libc::SYS_connect => self.charge_poll(call),
             _ => self.charge_file_call(call),
         }
-        match self.stream_of(call) {
-            Some((socket, inode)) => self.control_stream(call, &socket, inode),
-            None if call.number() == libc::SYS_getsockopt
-                && option == (libc::SOL_SOCKET, libc::SO_PEERCRED) =>
-            {
-                if self.complete(call) == Some(0) {
-                    self.translate_stored_id(call, value);
-                }
-                Ok(Action::Resume)
+        let Some(socket) = self.socket_of(call) else { return self.control_unix_socket(call) };
+        let (network, id, [_, second, third, ..]) = (socket.network(), socket.id, call.arguments());
+        let address = || Address::read(call.tracee, second, third)?.ok_or(Errno(libc::EFAULT));
+        let store = |address: &Address| {
+            AddressBuffer::of(call)?.pop().ok_or(Errno(libc::EFAULT))?.store(call.tracee, address)
+        };
+        let is_netlink = socket.family == AF_NETLINK;
+        match call.number() {
+            libc::SYS_getsockopt => return self.socket_option(call, &socket),
+            libc::SYS_setsockopt => return self.set_socket_option(call, &socket),
+            libc::SYS_getsockname if is_netlink => store(&netlink_address(self.ids.shown(call.process)))?,
+            _ if is_netlink => {}
+            libc::SYS_bind => network.bind(id, socket.decode(&address()?, false)?)?,
+            libc::SYS_listen => network.listen(id, second as u32)?,
+            libc::SYS_connect => return self.connect(call, socket.clone()),
+            libc::SYS_getsockname => store(&socket.encode(Some(socket.status().local)))?,
+            libc::SYS_getpeername => match socket.status() {
+                Status { state: State::SynSent | State::Closed | State::TimeWait, .. }
+                | Status { peer: None, .. } => return Err(Errno(libc::ENOTCONN)),
+                Status { peer, .. } => store(&socket.encode(peer))?,
+            },
+            _ => match second as c_int {
+                how @ 0..=2 => network.shut_down(id, how != libc::SHUT_WR, how != libc::SHUT_RD)?,
+                _ => return Err(Errno(libc::EINVAL)),
+            },
+        }
+        Ok(Action::Return(0))
+    }
+
+    /// A blocking `connect` is repeated when the handshake has ended, and then reports its result.
+    pub(super) fn connect(&mut self, call: &Call, socket: Rc<Socket>) -> Result<Action, Errno> {
+        let [_, address, length, ..] = call.arguments();
+        let given = Address::read(call.tracee, address, length)?.ok_or(Errno(libc::EFAULT))?;
+        let dissolves = given.family() == Some(libc::AF_UNSPEC);
+        let address = (!dissolves).then(|| socket.decode(&given, true)).transpose()?;
+        match socket.network().connect(socket.id, address) {
+            Err(Errno::INPROGRESS | Errno::ALREADY) if socket.is_blocking.get() => {
+                Ok(self.wait_on_socket(call, socket, POLLOUT, 0))
             }
-            None => Ok(Action::Pass),
+            result => result.map(|()| Action::Return(0)),
         }
     }
 
     pub(super) fn accept(&mut self, call: &Call) -> Result<Action, Errno> {
+        if let Some(listener) = self.socket_of(call) {
+            return self.accept_connection(call, listener);
+        }
         let file =
             self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.charge_poll(call))?;
         if file.ready(POLLIN) == POLLIN {
@@ -82,15 +186,92 @@ impl Stepper {
         }
         self.clock.spend(TICK_NS);
         let deadline_ns = self.socket_deadline(&file, libc::SO_RCVTIMEO);
-        let interest = Interest { file, events: POLLIN | POLLERR | POLLHUP };
-        Ok(call.wait(Until::Transfer { file: [interest], bytes_min: 0 }, deadline_ns))
+        Ok(call.wait(Until::Transfer { file, events: POLLIN | POLLERR | POLLHUP, bytes_min: 0 }, deadline_ns))
     }
 
-    /// The deadline of a call that blocks on a socket with the given timeout option.
-    pub(super) fn socket_deadline(&mut self, socket: &Descriptor, option: i32) -> Option<u64> {
-        let value = socket.option(libc::SOL_SOCKET, option, 16).ok()?;
-        let &[seconds, microseconds] = value.as_chunks().0 else { return None };
-        let timeout_ns = Layout::Timeval.decode([seconds, microseconds].map(u64::from_ne_bytes)).ok()?;
-        (timeout_ns > 0).then(|| self.deadline(self.clock.now() + timeout_ns))?
+    pub(super) fn accept_connection(&mut self, call: &Call, listener: Rc<Socket>) -> Result<Action, Errno> {
+        let flags = if call.number() == libc::SYS_accept4 { call.arguments()[3] as c_int } else { 0 };
+        let is_listening = listener.status().state == State::Listen;
+        if flags & !FLAGS != 0 || !is_listening || listener.events() & POLLIN == 0 {
+            if is_listening && listener.is_blocking.get() && flags & !FLAGS == 0 {
+                self.clock.spend(TICK_NS);
+                return Ok(self.wait_on_socket(call, listener, POLLIN, 0));
+            }
+            self.charge_poll(call);
+            let is_invalid = flags & !FLAGS != 0;
+            return if is_invalid {
+                Err(Errno::INVAL)
+            } else {
+                listener.network().accept(listener.id).and(Err(Errno::AGAIN))
+            };
+        }
+        self.charge_work(call);
+        let buffer = AddressBuffer::of(call)?.pop();
+        // Without a free descriptor, the connection stays in the queue.
+        let Some(number) = self.open_placeholder(call, flags) else { return Ok(Action::Resume) };
+        let socket = Socket {
+            id: listener.network().accept(listener.id).expect("the listener is readable"),
+            stack: Rc::clone(&listener.stack),
+            is_blocking: Cell::new(flags & libc::SOCK_NONBLOCK == 0),
+            options: listener.options.clone(),
+            ..*listener
+        };
+        if let Some(buffer) = buffer {
+            let _ = buffer.store(call.tracee, &socket.encode(socket.status().peer));
+        }
+        self.emulated.set(call.process, number, Some(File::Socket(Rc::new(socket))));
+        Ok(Action::Resume)
+    }
+
+    /// The socket in a call's first argument, unless it is the kernel's.
+    pub(super) fn socket_of(&self, call: &Call) -> Option<Rc<Socket>> {
+        self.emulated.socket(call.process, call.arguments()[0] as c_int)
+    }
+
+    /// Holds a call until the socket has one of the events, or its timeout for them has passed. The call has
+    /// transferred `done` bytes so far.
+    pub(super) fn wait_on_socket(
+        &mut self,
+        call: &Call,
+        socket: Rc<Socket>,
+        events: i16,
+        done: usize,
+    ) -> Action {
+        let option = if events == POLLOUT { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
+        let deadline_ns = self.timeout_deadline(socket.option(libc::SOL_SOCKET, option));
+        let interest = Interest { file: File::Socket(socket), events: events | POLLERR | POLLHUP };
+        call.wait(Until::Socket { interest, done, unread_min: 0 }, deadline_ns)
+    }
+
+    /// Ends a call by creating a placeholder. Returns its number, unless the call has failed.
+    fn open_placeholder(&mut self, call: &Call, flags: c_int) -> Option<c_int> {
+        let kind = (libc::SOCK_STREAM | flags & FLAGS) as u64;
+        let number = self.run_instead(call, libc::SYS_socket, [AF_UNIX as u64, kind, 0, 0, 0, 0])?;
+        (number >= 0).then_some(number as c_int)
+    }
+
+    fn control_unix_socket(&mut self, call: &Call) -> Result<Action, Errno> {
+        let [_, second, third, value, ..] = call.arguments();
+        // Hide the machine's daemons, such as its name service, because they answer in real time.
+        let is_daemon = |path: &[u8]| path.starts_with(b"/run/") || path.starts_with(b"/var/run/");
+        if call.number() == libc::SYS_connect
+            && Address::read(call.tracee, second, third)?.is_some_and(|it| it.path().is_some_and(is_daemon))
+        {
+            return Err(Errno(libc::ENOENT));
+        }
+        let option = (second as c_int, third as c_int);
+        if call.number() != libc::SYS_getsockopt || option != (libc::SOL_SOCKET, libc::SO_PEERCRED) {
+            return Ok(Action::Pass);
+        }
+        if self.complete(call) == Some(0) {
+            self.translate_stored_id(call, value);
+        }
+        Ok(Action::Resume)
     }
 }
+
+fn netlink_address(port: i32) -> Address {
+    Address([AF_NETLINK, port, 0].map(i32::to_ne_bytes).concat())
+}
+
+const FLAGS: c_int = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;

@@ -3,20 +3,27 @@
 use std::fs::Metadata;
 use std::hash::Hash as _;
 use std::io::{Read as _, Write as _};
+use std::mem::offset_of;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
 use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLRDHUP};
 
 use super::{Action, Call};
 use crate::host::sys::{self, Descriptor};
-use crate::host::tracee::Errno;
+use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::clock::TICK_NS;
+use crate::linux::descriptors::File;
 use crate::linux::scheduler::{Interest, Until, Wake};
 use crate::{Output, Stream};
 
 impl Stepper {
     pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {
+        match self.emulated.get(call.process, call.arguments()[0] as i32).cloned() {
+            Some(File::Socket(socket)) => return self.receive(call, socket, 0),
+            Some(File::Signals(signals)) => return self.read_signal(call, signals),
+            _ => {}
+        }
         if self.is_untracked_file(call) {
             self.charge_file_call(call);
             return Ok(Action::Pass);
@@ -29,9 +36,6 @@ impl Stepper {
             return if is_random { self.fill_randomly(call, &buffers(call)?) } else { Ok(Action::Pass) };
         }
         if !kind.is_fifo() && !kind.is_socket() {
-            if let Some(mask) = self.mask_of_signal_file(call) {
-                return self.read_signal(call, file, mask);
-            }
             self.update_unread_timer(call);
         }
         let never_blocks = match call.number() {
@@ -57,8 +61,8 @@ impl Stepper {
             return self.refuse("waits for more than 1 MiB with MSG_WAITALL", libc::EINVAL);
         }
         let deadline_ns = self.socket_deadline(&file, libc::SO_RCVTIMEO);
-        let interest = Interest { file, events: POLLIN | POLLRDHUP | POLLERR | POLLHUP };
-        Ok(call.wait(Until::Transfer { file: [interest], bytes_min }, deadline_ns))
+        let events = POLLIN | POLLRDHUP | POLLERR | POLLHUP;
+        Ok(call.wait(Until::Transfer { file, events, bytes_min }, deadline_ns))
     }
 
     /// Whether a call's first argument is a regular file of which the stepper has no duplicate. Most files
@@ -66,10 +70,14 @@ impl Stepper {
     pub(super) fn is_untracked_file(&self, call: &Call) -> bool {
         let number = call.arguments()[0] as i32;
         !self.files.contains_key(&(call.process, number))
+            && self.emulated.get(call.process, number).is_none()
             && call.tracee.proc_path(&format!("fd/{number}")).is_file()
     }
 
     pub(super) fn write(&mut self, call: &Call) -> Result<Action, Errno> {
+        if let Some(socket) = self.socket_of(call) {
+            return self.send(call, socket, 0);
+        }
         let (file, metadata) = self.file_of(call)?;
         let is_plain = matches!(call.number(), libc::SYS_write | libc::SYS_writev | libc::SYS_pwritev2);
         if let Some(stream) = self.output_stream(&metadata).filter(|_| is_plain && offset(call).is_none()) {
@@ -82,13 +90,8 @@ impl Stepper {
         } else if offset(call).is_some() {
             return Ok(Action::Pass);
         }
-        if kind.is_socket() && self.streams.contains(metadata.ino()) {
-            return self.send_to_stream(call, file, metadata.ino(), |room| gather(call, room));
-        } else if kind.is_socket() && self.is_server && file.ready(POLLOUT) == POLLOUT {
-            // Hash only IP traffic, because Netlink requests contain uninitialised padding.
-            let is_ip = matches!(file.family(), libc::AF_INET | libc::AF_INET6);
-            self.has_sent_datagrams |= is_ip;
-            self.record_output(call, &gather(call, if is_ip { usize::MAX } else { 0 })?);
+        if kind.is_socket() && file.ready(POLLOUT) == POLLOUT {
+            self.note_progress(call);
         }
         let may_block = kind.is_socket() || kind.is_fifo() && is_plain;
         if !may_block || has_flag(call, libc::MSG_DONTWAIT) || !file.is_blocking() {
@@ -101,11 +104,10 @@ impl Stepper {
             && length(call)? > libc::PIPE_BUF as u64
             && (kind.is_fifo() || file.is_stream_socket());
         let deadline_ns = self.socket_deadline(&file, libc::SO_SNDTIMEO);
-        let file = [Interest { file, events: POLLOUT | POLLERR | POLLHUP }];
         let until = if is_large {
             Until::Written { file, bytes: gather(call, usize::MAX)?, done: 0 }
         } else {
-            Until::Transfer { file, bytes_min: 0 }
+            Until::Transfer { file, events: POLLOUT | POLLERR | POLLHUP, bytes_min: 0 }
         };
         Ok(call.wait(until, deadline_ns))
     }
@@ -144,7 +146,7 @@ impl Stepper {
     pub(super) fn retry_when(
         &mut self,
         call: &Call,
-        file: Descriptor,
+        file: File,
         events: i16,
         may_wait: bool,
     ) -> Result<Action, Errno> {
@@ -152,8 +154,12 @@ impl Stepper {
             return Err(Errno(libc::EAGAIN));
         }
         let option = if events == POLLOUT { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
-        let deadline_ns = self.socket_deadline(&file, option);
-        Ok(call.wait(Until::Retry([Interest { file, events: events | POLLERR | POLLHUP }]), deadline_ns))
+        let deadline_ns = match file {
+            File::Socket(socket) => return Ok(self.wait_on_socket(call, socket, events, 0)),
+            File::Kernel(ref file) => self.socket_deadline(file, option),
+            _ => None,
+        };
+        Ok(call.wait(Until::Retry(Interest { file, events: events | POLLERR | POLLHUP }), deadline_ns))
     }
 
     /// Ends a wait during which descriptors were closed. In the kernel, a blocked call keeps its open file
@@ -181,12 +187,12 @@ impl Stepper {
 pub(super) fn continue_write(
     call: &Call,
     wake: Wake,
-    file: [Interest; 1],
+    file: Descriptor,
     bytes: Vec<u8>,
     done: usize,
     deadline_ns: Option<u64>,
 ) -> Result<Action, Errno> {
-    let target = &file[0].file;
+    let target = &file;
     if wake == Wake::Ready && target.ready(POLLOUT) == POLLOUT {
         // The program shares the `O_NONBLOCK` flag, but cannot see it change while all its threads are
         // stopped.
@@ -224,7 +230,7 @@ pub(super) fn has_file_flag(call: &Call, flags: i32) -> bool {
 }
 
 fn has_control_data(call: &Call) -> bool {
-    let address = call.arguments()[1].wrapping_add(std::mem::offset_of!(libc::msghdr, msg_controllen) as u64);
+    let address = call.arguments()[1].wrapping_add(offset_of!(libc::msghdr, msg_controllen) as u64);
     call.number() == libc::SYS_sendmsg && call.tracee.read_words(address).ok() != Some([0])
 }
 
@@ -244,26 +250,57 @@ pub(super) fn buffers(call: &Call) -> Result<Vec<(u64, u64)>, Errno> {
     let [address, count] = match call.number() {
         libc::SYS_readv | libc::SYS_writev => [address, count],
         number if WITH_VECTOR_AND_OFFSET.contains(&number) => [address, count],
-        libc::SYS_recvmsg | libc::SYS_sendmsg | libc::SYS_recvmmsg | libc::SYS_sendmmsg => call
-            .tracee
-            .read_words(address.wrapping_add(std::mem::offset_of!(libc::msghdr, msg_iov) as u64))?,
+        libc::SYS_recvmsg | libc::SYS_sendmsg | libc::SYS_recvmmsg | libc::SYS_sendmmsg => {
+            call.tracee.read_words(address.wrapping_add(offset_of!(libc::msghdr, msg_iov) as u64))?
+        }
         _ => return Ok(vec![(address, count)]),
     };
+    vector(call.tracee, address, count)
+}
+
+/// Reads an array of `iovec`.
+pub(super) fn vector(tracee: Tracee, address: u64, count: u64) -> Result<Vec<(u64, u64)>, Errno> {
     if count > libc::UIO_MAXIOV as u64 {
         return Err(Errno(libc::EINVAL));
     }
-    (0..count).map(|place| call.tracee.read_words(address.wrapping_add(16 * place)).map(Into::into)).collect()
+    let bytes = tracee.read(address, 16 * count as usize)?;
+    Ok(bytes
+        .as_chunks()
+        .0
+        .iter()
+        .map(|&entry| u128::from_le_bytes(entry))
+        .map(|it| (it as u64, (it >> 64) as u64))
+        .collect())
+}
+
+pub(super) fn total(buffers: &[(u64, u64)]) -> usize {
+    buffers.iter().fold(0, |sum, &(_, length)| sum.saturating_add(length as usize))
 }
 
 pub(super) fn length(call: &Call) -> Result<u64, Errno> {
-    Ok(buffers(call)?.iter().fold(0, |sum, &(_, length)| length.saturating_add(sum)))
+    Ok(total(&buffers(call)?) as u64)
 }
 
 /// The first bytes of a write.
 pub(super) fn gather(call: &Call, length_max: usize) -> Result<Vec<u8>, Errno> {
+    gather_from(call.tracee, &buffers(call)?, 0, length_max)
+}
+
+/// The bytes in `buffers` after the first `skipped` ones.
+pub(super) fn gather_from(
+    tracee: Tracee,
+    buffers: &[(u64, u64)],
+    mut skipped: usize,
+    length_max: usize,
+) -> Result<Vec<u8>, Errno> {
     let (mut bytes, length_max) = (Vec::new(), length_max.min(WRITE_BYTES_MAX));
-    for (address, length) in buffers(call)? {
-        bytes.append(&mut call.tracee.read(address, (length as usize).min(length_max - bytes.len()))?);
+    for &(address, length) in buffers {
+        let start = skipped.min(length as usize);
+        skipped -= start;
+        let length = (length as usize - start).min(length_max - bytes.len());
+        if length > 0 {
+            bytes.append(&mut tracee.read(address.wrapping_add(start as u64), length)?);
+        }
     }
     Ok(bytes)
 }

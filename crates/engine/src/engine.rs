@@ -1,0 +1,341 @@
+//! The clock and the scheduler. When all programs wait, the clock jumps to the next deadline or packet.
+
+use std::cell::{RefCell, RefMut};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::process::ExitStatus;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::time::Time;
+use ovid_stepper::{Error, Notice, Program, Step, Stepper, Stream};
+
+use crate::network::{Interface, Network};
+
+/// What differs between the users of the engine.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    pub seed: u64,
+    /// Whether the hosts share one virtual CPU, which is sometimes busy. No clock is then ever ahead of another.
+    /// Otherwise a host's clock runs ahead while it works, and its output is held back until then.
+    pub shares_cpu: bool,
+    /// The number of steps after which the run fails. Only programs that poll need very many.
+    pub steps_max: u64,
+}
+
+/// A run. It must stay on the thread that created it, and that thread must start no other child processes.
+pub struct Engine {
+    settings: Settings,
+    now: Time,
+    network: Rc<RefCell<Network>>,
+    running: SortedMap<u32, Process>,
+    /// How often each host has started a program.
+    starts: SortedMap<u32, u64>,
+    /// The stepper's digest of each program that has been started.
+    digests: Vec<u64>,
+    stalls: Rng,
+    steps: u64,
+    is_watching: bool,
+    /// By time, and then by sequence number.
+    events: SortedMap<(Time, u64), (u32, Event)>,
+    sequence: u64,
+}
+
+/// What the program on a host has done.
+#[derive(Debug)]
+pub enum Event {
+    /// Not necessarily whole lines.
+    Output(Stream, Vec<u8>),
+    /// The first process has exited.
+    Exited(ExitStatus),
+    /// All processes have exited.
+    Ended,
+    Notice(Notice),
+    /// While the run is watched: a step has sent messages or used the disk. The messages are still on the wire.
+    Activity {
+        /// The receiver and the first bytes of each.
+        messages: Vec<(u32, Vec<u8>)>,
+        is_using_disk: bool,
+    },
+    /// The program has exceeded the rate of messages, as the text explains.
+    Flood(String),
+    /// The program cannot continue, for the given reason.
+    Failed(String),
+    /// [`Program::cancel`] was set.
+    Cancelled,
+}
+
+struct Process {
+    stepper: Stepper,
+    /// Its place in `Engine::digests`.
+    number: usize,
+    due: Option<Time>,
+    /// It takes no step before this time.
+    free_at: Time,
+    /// Its offset in each period of [`WAKE_NS`].
+    phase_ns: u64,
+    is_paused: bool,
+    has_exited: bool,
+    steps: u64,
+    notices: SortedSet<Notice>,
+}
+
+impl Engine {
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            now: Time::ZERO,
+            network: Rc::new(RefCell::new(Network::new(settings.seed))),
+            running: SortedMap::new(),
+            starts: SortedMap::new(),
+            digests: Vec::new(),
+            stalls: Rng::new(hash(&(settings.seed, "stalls"))),
+            steps: 0,
+            is_watching: false,
+            events: SortedMap::new(),
+            sequence: 0,
+        }
+    }
+
+    pub fn now(&self) -> Time {
+        self.now
+    }
+
+    pub fn network(&self) -> RefMut<'_, Network> {
+        self.network.borrow_mut()
+    }
+
+    /// Starts a program in place of the host's current one, and chooses its seed and its process id. If the
+    /// program has a [`Host`](crate::Host), the network must know the host.
+    pub fn start(&mut self, host: u32, mut program: Program) -> Result<(), Error> {
+        self.kill(host);
+        let starts = self.starts.entry(host).or_default();
+        *starts += 1;
+        program.seed = hash(&(self.settings.seed, host, *starts));
+        // Programs build unique ids and random seeds from their process id and their start time, so both differ
+        // between hosts, as they do on real machines.
+        let pid = 1000 + (hash(&self.settings.seed) % PIDS + 211 * self.digests.len() as u64) % PIDS;
+        program.pid = u32::try_from(pid).expect("it is less than 32,000");
+        let interface =
+            program.host.as_ref().map(|_| Box::new(Interface::of_program(&self.network, host)) as _);
+        let delay_ns = if self.settings.shares_cpu { 0 } else { program.seed % START_DELAY_NS_MAX };
+        let process = Process {
+            stepper: Stepper::start(&program, interface)?,
+            number: self.digests.len(),
+            due: Some(self.now),
+            free_at: self.now + Duration::from_nanos(delay_ns),
+            phase_ns: program.seed % WAKE_NS,
+            is_paused: false,
+            has_exited: false,
+            steps: 0,
+            notices: SortedSet::new(),
+        };
+        self.digests.push(0);
+        self.running.insert(host, process);
+        Ok(())
+    }
+
+    /// Kills all processes of a host, and closes their sockets. If the program may lose unsynced writes, this is a
+    /// power loss, and the result describes what is lost.
+    pub fn kill(&mut self, host: u32) -> Vec<String> {
+        let now = self.now;
+        self.events.retain(|&(at, _), (other, _)| *other != host || at <= now);
+        self.remove(host)
+    }
+
+    /// The program that runs on a host, for faults of its clock or disk, and for inspection.
+    pub fn stepper(&mut self, host: u32) -> Option<&mut Stepper> {
+        self.running.get_mut(&host).map(|process| &mut process.stepper)
+    }
+
+    /// Appends to the standard input of a host's program, if it has one.
+    pub fn write(&mut self, host: u32, bytes: &[u8]) {
+        if let Some(process) = self.running.get_mut(&host) {
+            process.stepper.push_input(bytes);
+            process.due = Some(self.now);
+        }
+    }
+
+    /// A paused program gets no steps.
+    pub fn set_paused(&mut self, host: u32, is_paused: bool) {
+        if let Some(process) = self.running.get_mut(&host) {
+            process.is_paused = is_paused;
+        }
+    }
+
+    /// Whether to report [`Event::Activity`].
+    pub fn set_watching(&mut self, is_watching: bool) {
+        self.is_watching = is_watching;
+    }
+
+    /// A hash of everything that the programs have sent so far, and of when they sent it.
+    pub fn fingerprint(&self) -> String {
+        format!("{:012x}", hash(&self.digests) >> 16)
+    }
+
+    /// When [`Engine::advance`] next has something to do.
+    pub fn next_due(&mut self) -> Option<Time> {
+        self.settle();
+        let event = self.events.first_key_value().map(|(&(at, _), _)| at).filter(|&at| at > self.now);
+        [event, self.network().next_due(), self.next_step().map(|(at, _)| at)].into_iter().flatten().min()
+    }
+
+    /// Carries out the next step or moves the next packet. If nothing is due before `end`, moves the clock there
+    /// and returns `false`. A step can take the clock past `end`.
+    pub fn advance(&mut self, end: Time) -> bool {
+        let next = self.next_due().map_or(end, |due| due.min(end));
+        self.now = self.now.max(next);
+        if self.now >= end {
+            self.network().set_time(self.now);
+            return false;
+        }
+        if !self.network.borrow_mut().run(self.now)
+            && let Some((_, host)) = self.next_step().filter(|&(at, _)| at <= self.now)
+        {
+            self.step(host);
+        }
+        true
+    }
+
+    /// The next event that has happened, with its time and its host.
+    pub fn take_event(&mut self) -> Option<(Time, u32, Event)> {
+        let ((at, _), (host, event)) = self.events.pop_first_if(|&(at, _)| at <= self.now)?;
+        Some((at, host, event))
+    }
+
+    /// Makes a program print its stacks, which it may not survive. No other program runs meanwhile, and the
+    /// clock stays where it is.
+    pub fn print_stacks(&mut self, host: u32) {
+        let now = self.now;
+        self.stepper(host).into_iter().for_each(Stepper::request_stacks);
+        let mut due = Some(now);
+        for _ in 0..STACKS_STEPS {
+            let Some(at) = due.filter(|&at| at <= now + STACKS_TIME && self.running.contains_key(&host))
+            else {
+                break;
+            };
+            self.now = self.now.max(at);
+            self.step(host);
+            due = self.running.get(&host).and_then(|process| process.due);
+        }
+        let events = std::mem::take(&mut self.events).into_iter();
+        self.events = events.map(|((_, number), event)| ((now, number), event)).collect();
+        self.now = now;
+    }
+
+    pub(crate) fn interface_for_master(&self, host: u32) -> Interface {
+        Interface::of_master(&self.network, host)
+    }
+
+    fn next_step(&self) -> Option<(Time, u32)> {
+        let running = self.running.iter().filter(|(_, process)| !process.is_paused);
+        running.filter_map(|(&host, process)| Some((process.due?.max(process.free_at), host))).min()
+    }
+
+    /// Puts what has been sent on the wire, and schedules the programs whose sockets have news.
+    fn settle(&mut self) {
+        let mut network = self.network.borrow_mut();
+        network.launch(self.now);
+        while let Some(host) = network.take_woken_host() {
+            let Some(process) = self.running.get_mut(&host) else { continue };
+            let delay_ns = 1 + (process.phase_ns + WAKE_NS - self.now.as_nanos() % WAKE_NS) % WAKE_NS;
+            let wake = whole_microseconds(self.now.as_nanos() + delay_ns);
+            process.due = Some(process.due.map_or(wake, |due| due.min(wake)));
+        }
+    }
+
+    fn step(&mut self, host: u32) {
+        self.steps += 1;
+        if self.steps > self.settings.steps_max {
+            let (&host, busiest) = self.running.iter().max_by_key(|(_, it)| it.steps).expect("one is due");
+            let (steps, seconds) = (busiest.steps, self.now.since(Time::ZERO).as_secs_f64());
+            let why =
+                format!("it woke up {steps} times in {seconds:.0} s, probably because it polls in a loop");
+            return self.fail(host, Event::Failed(why));
+        }
+        let process = self.running.get_mut(&host).expect("only running programs are due");
+        process.steps += 1;
+        let result = process.stepper.step(self.now.as_nanos());
+        let notices = process.stepper.notices().iter();
+        let new: Vec<_> = notices.filter(|&it| !process.notices.contains(it)).cloned().collect();
+        process.notices.extend(new.iter().cloned());
+        for notice in new {
+            self.emit(self.now, host, Event::Notice(notice));
+        }
+        match result {
+            Ok(step) => self.absorb(host, step),
+            Err(Error::Cancelled) => self.fail(host, Event::Cancelled),
+            Err(error) => self.fail(host, Event::Failed(error.to_string())),
+        }
+    }
+
+    fn absorb(&mut self, host: u32, step: Step) {
+        let process = self.running.get_mut(&host).expect("it has just taken a step");
+        let end = whole_microseconds(step.now_ns).max(self.now);
+        (process.due, process.free_at) = (step.deadline_ns.map(whole_microseconds), end);
+        self.digests[process.number] = step.digest;
+        if self.settings.shares_cpu {
+            self.now = end;
+            if self.stalls.below(STALL_STEPS) == 0 {
+                process.free_at = end + Duration::from_micros(self.stalls.below(STALL_US_MAX));
+            }
+        }
+        let status = step.first_exit.filter(|_| !std::mem::replace(&mut process.has_exited, true));
+        for output in step.output {
+            self.emit(Time::from_nanos(output.at_ns), host, Event::Output(output.stream, output.bytes));
+        }
+        if step.exit.is_some() {
+            self.remove(host);
+        }
+        let (messages, flood) = self.network().finish_step(host, self.now);
+        if self.is_watching && (step.is_using_disk || !messages.is_empty()) {
+            self.emit(end, host, Event::Activity { messages, is_using_disk: step.is_using_disk });
+        }
+        let events = [status.map(Event::Exited), step.exit.map(|_| Event::Ended), flood.map(Event::Flood)];
+        for event in events.into_iter().flatten() {
+            self.emit(end, host, event);
+        }
+    }
+
+    fn fail(&mut self, host: u32, event: Event) {
+        self.running.remove(&host);
+        self.emit(self.now, host, event);
+    }
+
+    fn remove(&mut self, host: u32) -> Vec<String> {
+        let Some(process) = self.running.remove(&host) else { return Vec::new() };
+        process.stepper.kill().unwrap_or_else(|error| {
+            let what = format!("left unsynced writes that could not be discarded ({error})");
+            self.emit(self.now, host, Event::Notice(Notice::Refused(what)));
+            Vec::new()
+        })
+    }
+
+    fn emit(&mut self, at: Time, host: u32, event: Event) {
+        self.sequence += 1;
+        self.events.insert((at, self.sequence), (host, event));
+    }
+}
+
+pub(crate) fn hash(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Scripts and traces have microseconds, so the clock takes no other values.
+pub fn whole_microseconds(time_ns: u64) -> Time {
+    Time::from_nanos(time_ns.next_multiple_of(1000))
+}
+
+/// A program notices a packet within this time, so that one step can handle several.
+const WAKE_NS: u64 = 500_000;
+/// On a shared CPU, a program stalls after one step in so many.
+const STALL_STEPS: u64 = 400;
+const STALL_US_MAX: u64 = 8000;
+/// A prime, so that steps of 211 visit every process id.
+const PIDS: u64 = 29_989;
+const START_DELAY_NS_MAX: u64 = 20_000_000;
+const STACKS_STEPS: u32 = 100;
+const STACKS_TIME: Duration = Duration::from_millis(20);

@@ -1,0 +1,23 @@
+//! Runs unmodified programs on virtual hosts, so that a seed decides everything that happens.
+//!
+//! The [`Engine`] owns the clock, and gives one program at a time a step under the stepper. The programs'
+//! sockets are queues in the [`Network`], whose [`links`] have latencies and faults. The [`Record`] keeps what
+//! happened. The engine knows nothing about labs or workloads. Its users are Gossip Glomers, `ovid test`, and
+//! through [`remote`] the labs' master.
+//!
+//! **Invariants.**
+//! - The same seed and the same calls give the same run. A user of the engine takes no virtual time, and
+//!   recording or watching a run does not change it.
+//! - Whatever a program writes to one peer in one step leaves at the end of that step, as one message.
+
+mod engine;
+pub mod links;
+mod network;
+mod record;
+pub mod remote;
+
+pub use ovid_stepper::{EPOCH_NS, Error, Host, Mount, Notice, Program, Stream, pin_thread};
+
+pub use self::engine::{Engine, Event, Settings, whole_microseconds};
+pub use self::network::Network;
+pub use self::record::Record;

@@ -1,0 +1,335 @@
+//! The sockets of all hosts, and the packets between them. It does no I/O except for the record.
+//!
+//! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and [`udp`]
+//! its datagrams. An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the
+//! call that sends it. Any other waits for the end of the step, and then takes its link.
+//!
+//! Hosts either have their own addresses, or all share the loopback addresses, as the servers of a lab do. In
+//! real time those are connected by the master's relay, and the network imitates it: the handshake is local,
+//! the backlog has no practical limit, and connections are accepted in the order in which they were made.
+
+mod interface;
+mod pipe;
+mod ports;
+mod socket;
+mod tcp;
+#[cfg(test)]
+mod tests;
+mod udp;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::time::Time;
+use ovid_stepper::net::{SocketId, State};
+use serde_json::json;
+
+pub(crate) use self::interface::Interface;
+use self::ports::Route;
+use self::socket::{Owner, Socket};
+use self::udp::Datagram;
+use crate::Record;
+use crate::engine::hash;
+use crate::links::{Allowance, Faults, Link};
+
+/// The network of a run.
+pub struct Network {
+    seed: u64,
+    now: Time,
+    hosts: SortedMap<u32, Host>,
+    links: SortedMap<(u32, u32), Link>,
+    sockets: BTreeMap<SocketId, Socket>,
+    last_id: u64,
+    /// The sockets that hold a port, and those of them that receive new connections or datagrams.
+    bound: SortedSet<(u16, SocketId)>,
+    listening: SortedSet<(u16, SocketId)>,
+    /// What has been sent to other hosts in this step.
+    outbox: Vec<Outgoing>,
+    /// By time, and then by sequence number.
+    timers: BTreeMap<(Time, u64), Timer>,
+    sequence: u64,
+    /// The hosts whose programs' sockets have news, and whether the master's have.
+    woken: SortedSet<u32>,
+    is_master_woken: bool,
+    /// The sender, the receiver and the first bytes of the messages since the last step.
+    messages: Vec<(u32, u32, Vec<u8>)>,
+    allowance: Allowance,
+    datagram_bytes: usize,
+    /// The numbers of connections and datagrams in the record.
+    last_recorded: u64,
+    record: Option<Record>,
+}
+
+struct Host {
+    address: Option<Ipv4Addr>,
+    /// The TCP ports that other hosts cannot reach.
+    private_ports: SortedSet<u16>,
+    /// Selects the next ephemeral port.
+    ports_used: u64,
+    wakes: Vec<(SocketId, i16)>,
+}
+
+enum Outgoing {
+    Segments(SocketId),
+    Syn(SocketId),
+    Datagram(Datagram),
+}
+
+enum Timer {
+    /// Segments of this socket may be due.
+    Pump(SocketId),
+    /// The numbers identify the call of `connect`, and count the retransmissions.
+    Syn(SocketId, u32),
+    Retransmit(SocketId, u32, u32),
+    Refusal(SocketId, u32),
+    Expiry(SocketId),
+    /// The news reaches a host that nothing has received its datagram.
+    Unreachable(u32, Route),
+    /// It leaves the wire, or arrives after its delay.
+    Datagram(Datagram, bool),
+}
+
+impl Network {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            seed,
+            now: Time::ZERO,
+            hosts: SortedMap::new(),
+            links: SortedMap::new(),
+            sockets: BTreeMap::new(),
+            last_id: 0,
+            bound: SortedSet::new(),
+            listening: SortedSet::new(),
+            outbox: Vec::new(),
+            timers: BTreeMap::new(),
+            sequence: 0,
+            woken: SortedSet::new(),
+            is_master_woken: false,
+            messages: Vec::new(),
+            allowance: Allowance::default(),
+            datagram_bytes: 0,
+            last_recorded: 0,
+            record: None,
+        }
+    }
+
+    /// Adds a host unless it exists. Without an address of its own, it shares the loopback addresses.
+    pub fn add_host(&mut self, host: u32, address: Option<Ipv4Addr>) {
+        let ports_used = hash(&(self.seed, "ports", host)) >> 1;
+        self.hosts.entry(host).or_insert(Host {
+            address,
+            private_ports: SortedSet::new(),
+            ports_used,
+            wakes: Vec::new(),
+        });
+    }
+
+    /// Records the traffic from now on.
+    pub fn set_record(&mut self, record: Record) {
+        self.record = Some(record);
+    }
+
+    pub fn record(&mut self) -> Option<&mut Record> {
+        self.record.as_mut()
+    }
+
+    /// Changes the faults of links, given by sender and receiver.
+    pub fn change_links(
+        &mut self,
+        links: impl IntoIterator<Item = (u32, u32)>,
+        mut change: impl FnMut((u32, u32), &mut Faults),
+    ) {
+        let before = self.cut_links();
+        for ends in links {
+            change(ends, &mut self.link(ends).faults);
+        }
+        let pairs = self.cut_links();
+        if pairs == before {
+            return;
+        } else if let Some(record) = &mut self.record {
+            record.write(self.now, "cut", &json!({"line": 0, "pairs": pairs}));
+        }
+        for id in self.connections(|_| true) {
+            self.pump(id);
+        }
+    }
+
+    /// Resets the connections that use one of the selected links, at both ends and at once.
+    pub fn reset(&mut self, selects: impl Fn((u32, u32)) -> bool) {
+        for id in self.connections(|(from, to)| selects((from, to)) || selects((to, from))) {
+            self.reset_by_fault(id);
+        }
+    }
+
+    /// Call this after a host's program has died. What it has sent and a cut link holds never arrives.
+    pub fn lose_held_data(&mut self, host: u32) {
+        self.launch(self.now);
+        for id in self.connections(|(from, _)| from == host) {
+            self.lose_if_cut(id);
+        }
+    }
+
+    /// Call this before a host's program is killed. If its last write on a connection is split and has not
+    /// arrived whole, it dies in the middle of that write.
+    pub fn interrupt_writes(&mut self, host: u32) {
+        for id in self.connections(|(from, _)| from == host) {
+            self.drop_second_half(id);
+        }
+    }
+
+    /// Frees the ports that a host's closed connections still hold, as a reboot does.
+    pub fn reboot(&mut self, host: u32) {
+        let orphans = self.sockets.iter().filter(|(_, it)| it.host == host && it.owner == Owner::Nobody);
+        for id in orphans.map(|(&id, _)| id).collect::<Vec<_>>() {
+            self.release_port(id);
+        }
+    }
+
+    /// Whether a host listens on a port that other hosts could reach by its address.
+    pub fn has_open_ports(&self, host: u32) -> bool {
+        let address = self.hosts.get(&host).and_then(|it| it.address);
+        self.listening.iter().map(|(_, id)| &self.sockets[id]).any(|socket| {
+            let is_chosen = socket.state == State::Listen || socket.is_port_chosen;
+            socket.host == host && is_chosen && address.is_none_or(|own| socket.covers(own.into()))
+        })
+    }
+
+    /// The sender, the receiver and the delivered bytes of each link that has delivered any.
+    pub fn traffic(&self) -> Vec<(u32, u32, u64)> {
+        let used = self.links.iter().filter(|(_, link)| link.delivered_bytes > 0);
+        used.map(|(&(from, to), link)| (from, to, link.delivered_bytes)).collect()
+    }
+
+    pub(crate) fn hide_port(&mut self, host: u32, port: u16) {
+        self.host(host).private_ports.insert(port);
+    }
+
+    pub(crate) fn allowance(&mut self) -> &mut Allowance {
+        &mut self.allowance
+    }
+
+    pub(crate) fn set_time(&mut self, now: Time) {
+        self.now = now;
+    }
+
+    pub(crate) fn next_due(&self) -> Option<Time> {
+        self.timers.first_key_value().map(|(&(at, _), _)| at)
+    }
+
+    /// Handles the timers that are due. Returns whether there were any.
+    pub(crate) fn run(&mut self, now: Time) -> bool {
+        self.now = now;
+        let has_work = self.next_due().is_some_and(|due| due <= now);
+        while let Some(entry) = self.timers.first_entry().filter(|entry| entry.key().0 <= now) {
+            match entry.remove() {
+                Timer::Pump(id) => self.pump(id),
+                Timer::Syn(id, attempt) if self.is_dialling(id, attempt) => self.receive_syn(id),
+                Timer::Retransmit(id, attempt, count) => self.retransmit(id, attempt, count),
+                Timer::Refusal(id, attempt) => self.refuse(id, attempt),
+                Timer::Expiry(id) => self.expire(id),
+                Timer::Datagram(datagram, is_delayed) => self.move_datagram(datagram, is_delayed),
+                Timer::Unreachable(host, route) => self.report_unreachable(host, &route),
+                Timer::Syn(..) => {}
+            }
+        }
+        has_work
+    }
+
+    /// Puts what has been sent on the wire.
+    pub(crate) fn launch(&mut self, now: Time) {
+        self.now = now;
+        for outgoing in std::mem::take(&mut self.outbox) {
+            match outgoing {
+                Outgoing::Segments(id) => self.launch_segments(id),
+                Outgoing::Syn(id) => self.launch_syn(id),
+                Outgoing::Datagram(datagram) => self.launch_datagram(datagram),
+            }
+        }
+    }
+
+    /// Returns the receiver and the first bytes of the step's messages, and whether they are too many.
+    pub(crate) fn finish_step(&mut self, host: u32, now: Time) -> (Vec<(u32, Vec<u8>)>, Option<String>) {
+        // The program has seen what it did to its own sockets.
+        self.woken.remove(&host);
+        self.launch(now);
+        let own = std::mem::take(&mut self.messages).into_iter().filter(|message| message.0 == host);
+        let mut messages: Vec<_> = own.map(|(_, to, bytes)| (to, bytes)).collect();
+        let flood = |&(to, _): &(u32, _)| {
+            self.links[&(host, to)].flood(to, self.links.get(&(to, host)), self.allowance)
+        };
+        let flood = messages.iter().find_map(flood);
+        messages.retain(|&(to, _)| self.links[&(host, to)].faults.cut.is_none());
+        (messages, flood)
+    }
+
+    pub(crate) fn take_woken_host(&mut self) -> Option<u32> {
+        self.woken.pop_first()
+    }
+
+    pub(crate) fn take_master_wake(&mut self) -> bool {
+        std::mem::take(&mut self.is_master_woken)
+    }
+
+    fn cut_links(&self) -> Vec<(u32, u32)> {
+        self.links.iter().filter(|(_, link)| link.faults.cut.is_some()).map(|(&ends, _)| ends).collect()
+    }
+
+    /// The ends of connections between two hosts whose outgoing link is selected.
+    fn connections(&self, selects: impl Fn((u32, u32)) -> bool) -> Vec<SocketId> {
+        let is_selected = |it: &Socket| it.other.is_some() && it.host != it.peer_host && selects(it.ends());
+        self.sockets.iter().filter(|(_, socket)| is_selected(socket)).map(|(&id, _)| id).collect()
+    }
+
+    fn add(&mut self, socket: Socket) -> SocketId {
+        self.last_id += 1;
+        self.sockets.insert(SocketId(self.last_id), socket);
+        SocketId(self.last_id)
+    }
+
+    fn socket(&mut self, id: SocketId) -> &mut Socket {
+        self.sockets.get_mut(&id).expect("a socket exists until it is closed and its connection has ended")
+    }
+
+    fn host(&mut self, host: u32) -> &mut Host {
+        self.hosts.get_mut(&host).expect("a host is added before it is used")
+    }
+
+    fn link(&mut self, ends: (u32, u32)) -> &mut Link {
+        self.links.entry(ends).or_insert_with(|| Link::new(self.seed, ends))
+    }
+
+    fn is_cut(&self, ends: (u32, u32)) -> bool {
+        self.links.get(&ends).is_some_and(|link| link.faults.cut.is_some())
+    }
+
+    fn schedule(&mut self, at: Time, timer: Timer) {
+        self.sequence += 1;
+        self.timers.insert((at, self.sequence), timer);
+    }
+
+    fn wake(&mut self, id: SocketId, events: i16) {
+        let &mut Socket { owner, host, .. } = self.socket(id);
+        self.is_master_woken |= owner == Owner::Master;
+        if owner == Owner::Program {
+            self.woken.insert(host);
+            let wakes = &mut self.host(host).wakes;
+            if wakes.last() != Some(&(id, events)) {
+                wakes.push((id, events));
+            }
+        }
+    }
+
+    /// Counts data that is put on the wire.
+    fn count(&mut self, ends: (u32, u32), data: &[u8]) {
+        let (now, allowance) = (self.now, self.allowance);
+        let first = self.link(ends).count(now, data, allowance);
+        self.messages.extend(first.map(|first| (ends.0, ends.1, first)));
+    }
+
+    fn note(&mut self, event: &str, fields: std::fmt::Arguments<'_>, data: Option<&[u8]>) {
+        if let Some(record) = &mut self.record {
+            record.write_traffic(self.now, event, fields, data);
+        }
+    }
+}

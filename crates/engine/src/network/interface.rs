@@ -1,0 +1,128 @@
+//! One host's view of the network.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use ovid_stepper::net::{self, Errno, Protocol, Received, Setting, SocketId, State, Status};
+
+use super::Network;
+use super::socket::{Owner, Socket};
+
+pub(crate) struct Interface {
+    network: Rc<RefCell<Network>>,
+    host: u32,
+    owner: Owner,
+}
+
+impl Interface {
+    pub(crate) fn of_program(network: &Rc<RefCell<Network>>, host: u32) -> Self {
+        network.borrow_mut().host(host).wakes.clear();
+        Self { network: Rc::clone(network), host, owner: Owner::Program }
+    }
+
+    /// The master talks to a server from the server's own host, where no fault applies.
+    pub(crate) fn of_master(network: &Rc<RefCell<Network>>, host: u32) -> Self {
+        Self { network: Rc::clone(network), host, owner: Owner::Master }
+    }
+
+    fn is_stream(&self, id: SocketId) -> bool {
+        self.network.borrow().sockets[&id].protocol == Protocol::Tcp
+    }
+}
+
+impl net::Network for Interface {
+    fn open(&self, protocol: Protocol, is_v6: bool) -> Result<SocketId, Errno> {
+        let mut network = self.network.borrow_mut();
+        if network.sockets.len() >= SOCKETS_MAX {
+            return Err(Errno::NFILE);
+        }
+        Ok(network.add(Socket::new(self.host, self.owner, protocol, is_v6)))
+    }
+
+    fn close(&self, id: SocketId) {
+        let (is_stream, mut network) = (self.is_stream(id), self.network.borrow_mut());
+        if is_stream {
+            return network.close_stream(id);
+        }
+        network.release_port(id);
+        network.sockets.remove(&id);
+    }
+
+    fn bind(&self, id: SocketId, address: SocketAddr) -> Result<(), Errno> {
+        self.network.borrow_mut().bind(id, address)
+    }
+
+    fn listen(&self, id: SocketId, backlog: u32) -> Result<(), Errno> {
+        if self.is_stream(id) { self.network.borrow_mut().listen(id, backlog) } else { Err(Errno::OPNOTSUPP) }
+    }
+
+    fn accept(&self, id: SocketId) -> Result<SocketId, Errno> {
+        if self.is_stream(id) { self.network.borrow_mut().accept(id) } else { Err(Errno::OPNOTSUPP) }
+    }
+
+    fn connect(&self, id: SocketId, address: Option<SocketAddr>) -> Result<(), Errno> {
+        let connect = if self.is_stream(id) { Network::connect_stream } else { Network::connect_datagrams };
+        connect(&mut self.network.borrow_mut(), id, address)
+    }
+
+    fn shut_down(&self, id: SocketId, reads: bool, writes: bool) -> Result<(), Errno> {
+        let shut_down =
+            if self.is_stream(id) { Network::shut_down_stream } else { Network::shut_down_datagrams };
+        shut_down(&mut self.network.borrow_mut(), id, reads, writes)
+    }
+
+    fn send(&self, id: SocketId, bytes: &[u8], to: Option<SocketAddr>) -> Result<usize, Errno> {
+        let (is_stream, mut network) = (self.is_stream(id), self.network.borrow_mut());
+        if is_stream { network.send_to_stream(id, bytes) } else { network.send_datagram(id, bytes, to) }
+    }
+
+    fn receive(&self, id: SocketId, capacity: usize, peeks: bool) -> Result<Received, Errno> {
+        let (is_stream, mut network) = (self.is_stream(id), self.network.borrow_mut());
+        if is_stream {
+            network.receive_from_stream(id, capacity, peeks).map(|bytes| (bytes, None))
+        } else {
+            network.receive_datagram(id, peeks)
+        }
+    }
+
+    fn push(&self, id: SocketId, bytes: Vec<u8>) {
+        self.network.borrow_mut().queue_datagram(id, (bytes, None));
+    }
+
+    fn set(&self, id: SocketId, setting: Setting) {
+        self.network.borrow_mut().socket(id).options.apply(setting);
+    }
+
+    fn take_error(&self, id: SocketId) -> Option<Errno> {
+        self.network.borrow_mut().socket(id).error.take()
+    }
+
+    fn events(&self, id: SocketId) -> i16 {
+        let network = self.network.borrow();
+        if self.is_stream(id) { network.stream_events(id) } else { network.datagram_events(id) }
+    }
+
+    fn status(&self, id: SocketId) -> Status {
+        let network = self.network.borrow();
+        let &Socket { protocol, is_v6, state, local, peer, ref received, ref datagrams, .. } =
+            &network.sockets[&id];
+        let unread_bytes = datagrams.front().map_or(received.len(), |(bytes, _)| bytes.len());
+        let (unacknowledged_bytes, room_bytes) = (network.unacknowledged(id), network.room(id));
+        Status { protocol, is_v6, state, local, peer, unread_bytes, unacknowledged_bytes, room_bytes }
+    }
+
+    fn sockets(&self) -> Vec<SocketId> {
+        let network = self.network.borrow();
+        let is_listed =
+            |it: &Socket| it.host == self.host && (it.state != State::Closed || it.protocol == Protocol::Udp);
+        network.bound.iter().map(|&(_, id)| id).filter(|id| is_listed(&network.sockets[id])).collect()
+    }
+
+    fn take_wakes(&self) -> Vec<(SocketId, i16)> {
+        std::mem::take(&mut self.network.borrow_mut().host(self.host).wakes)
+    }
+}
+
+/// For all hosts together, including closed connections in `TIME_WAIT`.
+const SOCKETS_MAX: usize = 500_000;

@@ -1,0 +1,153 @@
+//! Carries the segments of a connection over its links, in order, and applies the links' faults to them.
+
+use std::fmt::Arguments;
+
+use ovid_agent::time::Time;
+use ovid_stepper::net::SocketId;
+
+use super::socket::{Pipe, Segment};
+use super::{Network, Outgoing, Timer};
+use crate::links::SPLIT_GAP;
+
+impl Network {
+    pub(super) fn transmit(&mut self, id: SocketId, segment: Segment) {
+        let socket = self.socket(id);
+        if socket.host == socket.peer_host {
+            return self.deliver(id, segment);
+        }
+        let (is_first, pipe) = (socket.pipe.outgoing.is_empty(), &mut socket.pipe);
+        pipe.bytes += if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
+        match (pipe.outgoing.last_mut(), segment) {
+            (Some(Segment::Data(earlier)), Segment::Data(bytes)) => earlier.extend(bytes),
+            (_, segment) => pipe.outgoing.push(segment),
+        }
+        self.outbox.extend(is_first.then_some(Outgoing::Segments(id)));
+    }
+
+    pub(super) fn launch_segments(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get_mut(&id) else { return };
+        let (ends, segments, now) = (socket.ends(), std::mem::take(&mut socket.pipe.outgoing), self.now);
+        if ends.0 == ends.1 {
+            return self.collect(id);
+        }
+        let arrival = self.link(ends).carry(now);
+        for segment in segments {
+            if let Segment::Data(bytes) = &segment {
+                self.count(ends, bytes);
+                self.note_stream(id, "write", format_args!(r#""size":{}"#, bytes.len()), Some(bytes));
+            }
+            self.socket(id).pipe.on_wire.push_back((arrival, segment));
+        }
+        self.schedule(arrival, Timer::Pump(id));
+    }
+
+    /// Delivers the segments of a socket that are due, unless its link is cut.
+    pub(super) fn pump(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get(&id).filter(|it| it.other.is_some()) else { return };
+        let ((from, to), now) = (socket.ends(), self.now);
+        if !self.is_cut((to, from)) {
+            self.socket(id).pipe.unconfirmed_bytes = 0;
+        }
+        if !self.is_cut((from, to)) {
+            self.leave_wire(id, now);
+            while let Some((_, segment)) = pop_due(&mut self.socket(id).pipe.held, now) {
+                self.socket(id).pipe.bytes -=
+                    if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
+                self.deliver(id, segment);
+            }
+        }
+        self.offer_room(id);
+        self.collect(id);
+    }
+
+    pub(super) fn reset_by_fault(&mut self, id: SocketId) {
+        if self.sockets.get(&id).is_some_and(|it| !it.is_closed()) {
+            self.note_end(id, "reset by the script");
+        }
+        if let Some(socket) = self.sockets.get_mut(&id) {
+            socket.pipe = Pipe::default();
+            self.receive_reset(id);
+            self.collect(id);
+        }
+    }
+
+    /// Replaces what a cut link holds by a reset.
+    pub(super) fn lose_if_cut(&mut self, id: SocketId) {
+        let socket = &self.sockets[&id];
+        if self.is_cut(socket.ends()) && !(socket.is_closed() && socket.pipe.is_empty()) {
+            self.socket(id).pipe = Pipe { held: [(Time::ZERO, Segment::Reset)].into(), ..Pipe::default() };
+            self.receive_reset(id);
+        }
+    }
+
+    pub(super) fn drop_second_half(&mut self, id: SocketId) {
+        self.leave_wire(id, Time::from_nanos(u64::MAX));
+        let pipe = &mut self.socket(id).pipe;
+        if std::mem::take(&mut pipe.ends_with_half)
+            && let Some((_, Segment::Data(bytes))) = pipe.held.pop_back()
+        {
+            pipe.bytes -= bytes.len();
+        }
+    }
+
+    pub(super) fn note_delivery(&mut self, id: SocketId, count: usize) {
+        let (from, to) = self.socket(id).ends();
+        if from != to {
+            self.link((from, to)).delivered_bytes += count as u64;
+            self.socket(id).pipe.unconfirmed_bytes += if self.is_cut((to, from)) { count } else { 0 };
+            self.note_stream(id, "deliver", format_args!(r#""size":{count}"#), None);
+        }
+    }
+
+    pub(super) fn note_end(&mut self, id: SocketId, why: &str) {
+        self.note_stream(id, "close", format_args!(r#""why":"{why}""#), None);
+    }
+
+    /// Records an event of a connection between two hosts.
+    pub(super) fn note_stream(
+        &mut self,
+        id: SocketId,
+        event: &str,
+        field: Arguments<'_>,
+        data: Option<&[u8]>,
+    ) {
+        let ((from, to), link) = (self.socket(id).ends(), self.socket(id).recorded);
+        if from != to {
+            self.note(event, format_args!(r#""link":{link},"from":{from},"to":{to},{field}"#), data);
+        }
+    }
+
+    /// Applies the link's faults to the segments that have crossed the wire by `until`.
+    fn leave_wire(&mut self, id: SocketId, until: Time) {
+        let ends = self.socket(id).ends();
+        while let Some((arrival, mut segment)) = pop_due(&mut self.socket(id).pipe.on_wire, until) {
+            let keeps_order = self.has_local_handshake(ends);
+            let link = self.link(ends);
+            let (mut due, mut second_half) = (arrival + link.faults.delay, None);
+            match &mut segment {
+                Segment::Ack if keeps_order => {
+                    (due, link.accept_at) = (due.max(link.accept_at), due.max(link.accept_at))
+                }
+                Segment::Data(bytes) => {
+                    due = link.due(arrival);
+                    second_half = link.split(bytes.len()).map(|at| Segment::Data(bytes.split_off(at)));
+                }
+                _ => {}
+            }
+            self.socket(id).pipe.ends_with_half = second_half.is_some();
+            for (due, segment) in
+                [(due, segment)].into_iter().chain(second_half.map(|half| (due + SPLIT_GAP, half)))
+            {
+                self.socket(id).pipe.held.push_back((due, segment));
+                if due > self.now {
+                    self.schedule(due, Timer::Pump(id));
+                }
+            }
+        }
+    }
+}
+
+fn pop_due(queue: &mut std::collections::VecDeque<(Time, Segment)>, now: Time) -> Option<(Time, Segment)> {
+    queue.front().filter(|(due, _)| *due <= now)?;
+    queue.pop_front()
+}

@@ -1,0 +1,172 @@
+//! Addresses and ports: which socket may bind one, and which socket a packet is for.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
+
+use ovid_agent::sorted::SortedSet;
+use ovid_stepper::net::{Errno, Protocol, SocketId, State};
+
+use super::Network;
+use super::socket::Socket;
+
+/// Where a socket's packets go, and the addresses that they carry.
+pub(super) struct Route {
+    pub(super) host: u32,
+    pub(super) source: SocketAddr,
+    pub(super) destination: SocketAddr,
+}
+
+impl Network {
+    pub(super) fn bind(&mut self, id: SocketId, address: SocketAddr) -> Result<(), Errno> {
+        let socket = &self.sockets[&id];
+        if !address.ip().is_unspecified() && !self.is_local(socket.host, address.ip()) {
+            return Err(Errno::ADDRNOTAVAIL);
+        } else if !socket.is_closed() || self.holds_port(id) || socket.options.is_v6_only && address.is_ipv4()
+        {
+            return Err(Errno::INVAL);
+        }
+        let before = std::mem::replace(&mut self.socket(id).local, address);
+        let result = if address.port() == 0 { self.choose_port(id, None) } else { self.take_port(id) };
+        let socket = self.socket(id);
+        match result {
+            Ok(()) => {
+                (socket.is_address_chosen, socket.is_port_chosen) =
+                    (!address.ip().is_unspecified(), address.port() != 0)
+            }
+            Err(_) => socket.local = before,
+        }
+        result
+    }
+
+    /// Gives a socket an ephemeral port unless it holds one. It avoids the port with which the socket could
+    /// connect to itself.
+    pub(super) fn choose_port(&mut self, id: SocketId, avoided: Option<u16>) -> Result<(), Errno> {
+        if self.holds_port(id) {
+            return Ok(());
+        }
+        let host = self.socket(id).host;
+        for _ in EPHEMERAL_PORTS {
+            self.host(host).ports_used += 1;
+            let offset = self.host(host).ports_used % EPHEMERAL_PORTS.len() as u64;
+            let port = EPHEMERAL_PORTS.start + u16::try_from(offset).expect("the range is of ports");
+            if Some(port) != avoided && on_port(&self.bound, port).next().is_none() {
+                self.socket(id).local.set_port(port);
+                return self.take_port(id);
+            }
+        }
+        Err(Errno::ADDRNOTAVAIL)
+    }
+
+    /// Claims a socket's local address. `listen` does that again, since a listener cannot share it.
+    pub(super) fn take_port(&mut self, id: SocketId) -> Result<(), Errno> {
+        let socket = &self.sockets[&id];
+        let (port, protocol) = (socket.local.port(), socket.protocol);
+        if on_port(&self.bound, port)
+            .any(|other| other != id && self.conflicts(socket, &self.sockets[&other]))
+        {
+            return Err(Errno::ADDRINUSE);
+        }
+        self.bound.insert((port, id));
+        self.listening.extend((protocol == Protocol::Udp).then_some((port, id)));
+        Ok(())
+    }
+
+    pub(super) fn release_port(&mut self, id: SocketId) {
+        let entry = (self.socket(id).local.port(), id);
+        self.bound.remove(&entry);
+        self.listening.remove(&entry);
+    }
+
+    /// Finds the way to an address, and gives the socket a port if it has none.
+    pub(super) fn route(&mut self, id: SocketId, mut destination: SocketAddr) -> Result<Route, Errno> {
+        let &mut Socket { host, protocol, local, options, .. } = self.socket(id);
+        let loopback: IpAddr =
+            if destination.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
+        if destination.ip().is_unspecified() {
+            destination.set_ip(if local.ip().is_unspecified() { loopback } else { local.ip() });
+        }
+        let (ip, own) = (destination.ip(), self.host(host).address);
+        let named =
+            self.hosts.iter().find(|(_, it)| it.address.is_some_and(|it| it == ip)).map(|(&id, _)| id);
+        let is_other_family = !local.ip().is_unspecified() && local.is_ipv4() != ip.is_ipv4();
+        if named.is_none() && !self.is_local(host, ip)
+            || options.is_v6_only && ip.is_ipv4()
+            || is_other_family
+        {
+            return Err(Errno::NETUNREACH);
+        }
+        self.choose_port(id, Some(destination.port()))?;
+        let mut source = self.socket(id).local;
+        if source.ip().is_unspecified() {
+            source.set_ip(
+                own.filter(|_| named.is_some())
+                    .map_or(if ip.is_loopback() { loopback } else { ip }, IpAddr::from),
+            );
+        }
+        let receiver = || {
+            let hosts = on_port(&self.listening, destination.port()).map(|other| self.sockets[&other].host);
+            let mut others = hosts.filter(|&other| !self.is_private(other, protocol, destination.port()));
+            let receives = |other: u32| self.receiver(other, protocol, source, destination).is_some();
+            if own.is_some() || receives(host) { None } else { others.find(|&other| receives(other)) }
+        };
+        Ok(Route { host: named.or_else(receiver).unwrap_or(host), source, destination })
+    }
+
+    /// The socket on a host that gets a new connection or a datagram.
+    pub(super) fn receiver(
+        &self,
+        host: u32,
+        protocol: Protocol,
+        source: SocketAddr,
+        destination: SocketAddr,
+    ) -> Option<SocketId> {
+        let rank = |id: SocketId| {
+            let it = &self.sockets[&id];
+            let is_match = (it.host, it.protocol) == (host, protocol) && it.covers(destination.ip());
+            (is_match && it.peer.is_none_or(|peer| peer == source))
+                .then(|| (it.peer.is_some(), it.local == destination, !it.is_v6))
+        };
+        let candidates = || on_port(&self.listening, destination.port());
+        let best = candidates().filter_map(rank).max()?;
+        let group: Vec<_> = candidates().filter(|&id| rank(id) == Some(best)).collect();
+        // `SO_REUSEPORT` spreads the senders over its sockets. With `SO_REUSEADDR`, the last one gets all.
+        let is_spread = self.sockets[&group[0]].options.reuses_port;
+        Some(group[if is_spread { usize::from(source.port()) % group.len() } else { group.len() - 1 }])
+    }
+
+    fn holds_port(&self, id: SocketId) -> bool {
+        self.bound.contains(&(self.sockets[&id].local.port(), id))
+    }
+
+    fn is_local(&self, host: u32, ip: IpAddr) -> bool {
+        // A lab's server may use the address of the machine's own name.
+        let is_of_machine =
+            || !ip.is_multicast() && ip != Ipv4Addr::BROADCAST && UdpSocket::bind((ip, 0)).is_ok();
+        ip.is_loopback() || self.hosts[&host].address.map_or_else(is_of_machine, |own| own == ip)
+    }
+
+    fn is_private(&self, host: u32, protocol: Protocol, port: u16) -> bool {
+        protocol == Protocol::Tcp && self.hosts[&host].private_ports.contains(&port)
+    }
+
+    /// Whether `old` keeps `new` from having the same port; see `SO_REUSEADDR` in `socket(7)`.
+    fn conflicts(&self, new: &Socket, old: &Socket) -> bool {
+        if new.protocol != old.protocol || !new.covers(old.local.ip()) && !old.covers(new.local.ip()) {
+            return false;
+        } else if new.host != old.host {
+            let is_open = old.state == State::Listen || old.protocol == Protocol::Udp;
+            let is_shared = self.hosts[&new.host].address.is_none();
+            return is_shared && is_open && !self.is_private(old.host, old.protocol, old.local.port());
+        }
+        let reuses_address =
+            new.options.reuses_address && old.options.reuses_address && old.state != State::Listen;
+        !(reuses_address || new.options.reuses_port && old.options.reuses_port)
+    }
+}
+
+fn on_port(sockets: &SortedSet<(u16, SocketId)>, port: u16) -> impl Iterator<Item = SocketId> {
+    sockets.range((port, SocketId(0))..=(port, SocketId(u64::MAX))).map(|&(_, id)| id)
+}
+
+/// Linux's default range.
+const EPHEMERAL_PORTS: Range<u16> = 32768..61000;

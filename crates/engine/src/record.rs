@@ -1,0 +1,85 @@
+//! The raw events of a run, as JSON lines that `ovid_trace::capture` and the master convert into a trace.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write as _};
+
+use base64::Engine as _;
+use ovid_agent::time::Time;
+use serde_json::Value;
+
+/// A capture file. Messages and the programs' output each have a limit, so neither displaces the other.
+pub struct Record {
+    file: BufWriter<File>,
+    traffic_room: isize,
+    output_room: isize,
+    /// The first failure to write.
+    error: Option<io::Error>,
+}
+
+impl Record {
+    /// Another process may append to the file too, after [`Record::flush`].
+    pub fn new(file: File) -> Self {
+        Self {
+            file: BufWriter::with_capacity(1 << 16, file),
+            traffic_room: BYTES_MAX,
+            output_room: BYTES_MAX,
+            error: None,
+        }
+    }
+
+    /// Appends an event. `fields` is a JSON object.
+    pub fn write(&mut self, at: Time, event: &str, fields: &Value) {
+        self.append(at, event, members(&fields.to_string()));
+    }
+
+    /// Appends what a program has printed, unless there is no room left for that.
+    pub fn write_output(&mut self, at: Time, fields: &Value) {
+        if self.output_room >= 0 {
+            self.output_room -= self.append(at, "stderr", members(&fields.to_string()));
+            if self.output_room < 0 {
+                self.append(at, "output_truncated", "");
+            }
+        }
+    }
+
+    /// Writes what is buffered, and reports any earlier failure.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.error.take().map_or_else(|| self.file.flush(), Err)
+    }
+
+    /// Appends an event of the network, unless there is no room left for those. `fields` are members of a JSON
+    /// object.
+    pub(crate) fn write_traffic(
+        &mut self,
+        at: Time,
+        event: &str,
+        fields: std::fmt::Arguments<'_>,
+        data: Option<&[u8]>,
+    ) {
+        if self.traffic_room >= 0 {
+            let data =
+                data.map(|data| format!(r#","data":"{}""#, base64::prelude::BASE64_STANDARD.encode(data)));
+            self.traffic_room -= self.append(at, event, &format!("{fields}{}", data.unwrap_or_default()));
+            if self.traffic_room < 0 {
+                self.append(at, "truncated", "");
+            }
+        }
+    }
+
+    /// Returns the length of the line.
+    fn append(&mut self, at: Time, event: &str, members: &str) -> isize {
+        let (micros, comma) = (at.as_nanos() / 1000, if members.is_empty() { "" } else { "," });
+        let (seconds, fraction) = (micros / 1_000_000, micros % 1_000_000);
+        let line = format!("{{\"event\":\"{event}\",\"at\":{seconds}.{fraction:06}{comma}{members}}}\n");
+        if let Err(error) = self.file.write_all(line.as_bytes()) {
+            self.error.get_or_insert(error);
+        }
+        line.len().cast_signed()
+    }
+}
+
+fn members(object: &str) -> &str {
+    &object[1..object.len() - 1]
+}
+
+const BYTES_MAX: isize = 16 << 20;

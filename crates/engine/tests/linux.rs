@@ -1,0 +1,103 @@
+//! Runs the same programs on Linux and on a host of the engine, and compares what they print.
+#![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
+#![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
+
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::sync::{LazyLock, Mutex, PoisonError};
+
+use ovid_agent::time::Time;
+use ovid_engine::{Engine, Error, Event, Host, Program, Settings};
+
+/// A process that one test starts while another steps a program could hold that program's pipes open.
+static ALONE: Mutex<()> = Mutex::new(());
+/// It avoids wrappers around the interpreter, which are slow.
+static PYTHON: LazyLock<String> = LazyLock::new(|| {
+    output(Command::new("python3").args(["-c", "import sys; print(sys.executable, end='')"]))
+});
+
+fn output(command: &mut Command) -> String {
+    let (folder, _alone) =
+        (tempfile::tempdir().unwrap(), ALONE.lock().unwrap_or_else(PoisonError::into_inner));
+    let output = command.current_dir(&folder).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn arguments(words: &[&str]) -> Vec<String> {
+    let script = format!("{}/tests/programs/{}", env!("CARGO_MANIFEST_DIR"), words[0]);
+    ["-S".to_owned(), script].into_iter().chain(words[1..].iter().map(|&word| word.to_owned())).collect()
+}
+
+/// `None` if this machine has no virtual time, which is an error in CI.
+fn in_engine(words: &[&str], seed: u64) -> Option<String> {
+    let (folder, address) = (tempfile::tempdir().unwrap(), Some(Ipv4Addr::new(10, 0, 10, 1)));
+    let (mut program, mut host) = (Program::new(&*PYTHON, folder.path(), 0), Host::default());
+    host.address = address;
+    (program.arguments, program.host) = (arguments(words).into_iter().map(Into::into).collect(), Some(host));
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    ovid_engine::pin_thread(0);
+    let mut engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
+    engine.network().add_host(1, address);
+    match engine.start(1, program) {
+        Err(Error::Unavailable(_)) if std::env::var_os("CI").is_none() => return None,
+        result => result.unwrap(),
+    }
+    let mut printed = Vec::new();
+    while engine.advance(Time::from_nanos(1_000_000_000_000)) {
+        while let Some((_, _, event)) = engine.take_event() {
+            let text = String::from_utf8_lossy(&printed);
+            match event {
+                Event::Output(_, bytes) => printed.extend(bytes),
+                Event::Exited(status) if status.success() => return Some(text.into_owned()),
+                other => panic!("{other:?} after:\n{text}"),
+            }
+        }
+    }
+    panic!(
+        "it hangs after:\n{}\n{:?}",
+        String::from_utf8_lossy(&printed),
+        engine.stepper(1).unwrap().waits()
+    );
+}
+
+/// Compares line by line, and shows the lines before each seed's or case's first difference.
+fn assert_agrees(words: &[&str], seed: u64) {
+    let Some(emulated) = in_engine(words, seed) else { return };
+    let real = output(Command::new(&*PYTHON).args(arguments(words)));
+    let pairs: Vec<_> = real.lines().zip(emulated.lines()).collect();
+    let differences =
+        pairs.chunk_by(|one, next| one.0.split(':').next() == next.0.split(':').next()).filter_map(|group| {
+            let place = group.iter().position(|(real, emulated)| real != emulated)?;
+            let lines: Vec<_> = group[..=place].iter().map(|pair| pair.0).collect();
+            Some(format!("On Linux:\n{}\nThe engine's last line:\n{}", lines.join("\n"), group[place].1))
+        });
+    let differences: Vec<_> = differences.collect();
+    assert!(
+        differences.is_empty(),
+        "{} differ\n{}",
+        differences.len(),
+        differences[..differences.len().min(5)].join("\n")
+    );
+    assert!(real.lines().count() > 30 && real == emulated);
+}
+
+#[test]
+fn random_calls_on_sockets_give_the_results_of_linux() {
+    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "2000" } else { "100" };
+    assert_agrees(&["calls.py", "0", count], 1);
+}
+
+#[test]
+fn a_host_has_what_servers_need() {
+    for seed in 1..=2 {
+        assert_agrees(&["host.py"], seed);
+    }
+}
+
+#[test]
+fn a_host_has_an_init_and_an_interface() {
+    let Some(printed) = in_engine(&["host.py", "virtual"], 1) else { return };
+    let results: Vec<_> = printed.lines().filter_map(|line| Some(line.split_once(": ")?.1)).collect();
+    assert_eq!(results, ["init", "([(1, 'lo'), (2, 'eth0')], [b'10.0.10.1'])", "['127.0.0.1', '10.0.10.1']"]);
+}

@@ -1,0 +1,178 @@
+//! Runs the nodes of a Maelstrom test in the engine. They talk only through their standard streams, so the
+//! engine's network is not used: the [`Run`] routes their messages.
+//!
+//! Each node has a CPU of its own. Its lines reach the run at the time that its clock showed when it wrote them,
+//! so no node ever receives a message before it was sent.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::time::Time;
+use ovid_engine::{Engine, Error, Event, Notice, Program, Settings, Stream};
+
+use super::recording::{Entry, Recording, Tape};
+use super::subject::{Subject, Trial};
+use crate::run::{Output, Phase};
+
+/// The program of a node.
+pub(super) struct Nodes(pub(super) PathBuf);
+
+struct Host<'a> {
+    program: &'a Nodes,
+    trial: Trial<'a>,
+    engine: Engine,
+    /// The time of the last input. It may be a little ahead of the engine.
+    now: Time,
+    nodes: SortedMap<u32, Node>,
+    tape: Tape,
+    /// The nodes that caused each notice.
+    notices: SortedMap<Notice, SortedSet<u32>>,
+}
+
+#[derive(Default)]
+struct Node {
+    /// The incomplete last lines of standard output and of standard error.
+    partial: [Vec<u8>; 2],
+    /// How its first process has exited.
+    exit: String,
+}
+
+impl Subject for Nodes {
+    type Evidence = ();
+
+    fn record(
+        &self,
+        trial: Trial<'_>,
+        goes_on: &mut dyn FnMut(Time, Duration) -> bool,
+    ) -> anyhow::Result<Recording<()>> {
+        let engine = Engine::new(Settings { seed: trial.case.seed, shares_cpu: false, steps_max: u64::MAX });
+        let (nodes, tape, notices) = Default::default();
+        let mut host = Host { program: self, trial, engine, now: Time::ZERO, nodes, tape, notices };
+        host.apply(Entry::Timeout)?;
+        while host.trial.run.phase() != Phase::Over {
+            if host.tape.is_full() {
+                host.abandon("The nodes wrote more than a run in virtual time can record (512 MiB).")?;
+            } else if goes_on(host.now, host.now.since(Time::ZERO)) {
+                host.next_event()?;
+            } else {
+                host.apply(Entry::Abandoned(None))?;
+            }
+        }
+        drop(host.engine);
+        let notes = host.notices.iter().map(|(notice, nodes)| {
+            let others =
+                if nodes.len() > 1 { format!(" (and {} more)", nodes.len() - 1) } else { String::new() };
+            (notice.clone(), format!("n{}{others} {notice}.", nodes.first().copied().unwrap_or_default()))
+        });
+        let Trial { args, case, run, folder, .. } = host.trial;
+        Ok(Recording::new(case, host.tape, notes.collect(), (), folder.to_owned(), &run, args))
+    }
+}
+
+impl Host<'_> {
+    fn next_event(&mut self) -> anyhow::Result<()> {
+        if let Some((at, node, event)) = self.engine.take_event() {
+            self.now = self.now.max(at);
+            return self.handle(node, event);
+        }
+        let timeout = self.trial.run.deadline().map(|deadline| deadline.max(self.now));
+        if timeout.is_some_and(|timeout| timeout <= self.engine.now()) {
+            self.now = self.now.max(self.engine.now());
+            self.apply(Entry::Timeout)?;
+            // Time moves on even if the run asks for the same deadline again.
+            self.now = self.now + Duration::from_nanos(1);
+            return Ok(());
+        }
+        let after_next = || Some(self.engine.next_due()? + Duration::from_nanos(1));
+        let end =
+            timeout.or_else(after_next).context("the run has no deadline, although it has not ended")?;
+        self.engine.advance(end);
+        Ok(())
+    }
+
+    fn handle(&mut self, number: u32, event: Event) -> anyhow::Result<()> {
+        let Some(node) = self.nodes.get_mut(&number) else { return Ok(()) };
+        let mut entries = Vec::new();
+        match event {
+            Event::Output(stream, bytes) => {
+                let partial = &mut node.partial[usize::from(stream == Stream::Error)];
+                for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
+                    partial.extend_from_slice(piece);
+                    let Some(line) = partial.pop_if(|byte| *byte == b'\n').map(|_| std::mem::take(partial))
+                    else {
+                        continue;
+                    };
+                    entries.push(match stream {
+                        Stream::Out => Entry::Line { node: number, line },
+                        Stream::Error => Entry::Log { node: number, line },
+                    });
+                }
+                let what =
+                    || format!("n{number} wrote more than {} MiB without a newline", LINE_BYTES_MAX >> 20);
+                entries.extend((partial.len() > LINE_BYTES_MAX).then(|| Entry::Failed(what())));
+            }
+            Event::Exited(status) => node.exit = status.to_string(),
+            Event::Ended => {
+                let Node { partial: [_, line], exit: how } = std::mem::take(node);
+                entries.extend((!line.is_empty()).then_some(Entry::Log { node: number, line }));
+                entries.push(Entry::Exit { node: number, how });
+            }
+            Event::Notice(notice) => drop(self.notices.entry(notice).or_default().insert(number)),
+            Event::Failed(why) => self.abandon(&format!("n{number} cannot continue, because {why}."))?,
+            Event::Cancelled => entries.push(Entry::Abandoned(None)),
+            Event::Activity { .. } | Event::Flood(_) => {}
+        }
+        entries.into_iter().try_for_each(|entry| self.apply(entry))
+    }
+
+    /// Records an input, gives it to the run, and carries out the outputs.
+    fn apply(&mut self, entry: Entry) -> anyhow::Result<()> {
+        let outputs = entry.apply(self.now, &mut self.trial.run);
+        self.tape.push(self.now, entry);
+        for output in outputs {
+            match output {
+                Output::Start(node) => self.start(node)?,
+                Output::Write { node, mut line } => {
+                    line.push(b'\n');
+                    self.engine.write(node, &line);
+                }
+                Output::Kill(node) => {
+                    self.engine.kill(node);
+                    self.nodes.remove(&node);
+                }
+                Output::Pause(node) => self.engine.set_paused(node, true),
+                Output::Resume(node) => self.engine.set_paused(node, false),
+                Output::Event(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn abandon(&mut self, why: &str) -> anyhow::Result<()> {
+        let advice = "Without --virtual-time, this limit does not apply.";
+        self.apply(Entry::Abandoned(Some(format!("{why} {advice}"))))
+    }
+
+    fn start(&mut self, number: u32) -> anyhow::Result<()> {
+        let Trial { args, folder, stop, .. } = self.trial;
+        let folder = folder.join(format!("n{number}"));
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        let mut program = Program::new(&self.program.0, folder, 0);
+        program.arguments.clone_from(&args.arguments);
+        program.stall_limit = Duration::from_secs(args.stepping.spin_limit.into());
+        program.cancel = Arc::clone(stop);
+        self.nodes.insert(number, Node::default());
+        self.engine.start(number, program).map_err(|error| match error {
+            Error::Unavailable(_) => {
+                anyhow::anyhow!("{error}. Leave out --virtual-time to test in real time")
+            }
+            _ => error.into(),
+        })
+    }
+}
+
+const LINE_BYTES_MAX: usize = 64 << 20;

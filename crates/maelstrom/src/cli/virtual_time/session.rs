@@ -1,0 +1,261 @@
+//! Runs cases on several threads, with a progress bar. The result never depends on the number of threads.
+
+use std::fs;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use ovid_agent::time::Time;
+
+use super::recording::{Case, Evidence as _, Recording, Symptom};
+use super::subject::{Subject, Trial};
+use crate::cli::args::{TestArgs, VirtualTimeArgs};
+use crate::cli::report::Report;
+use crate::history::Validity;
+use crate::run::{Run, Selection};
+
+/// The state shared by all runs of one command.
+pub struct Session<'a, S> {
+    pub args: &'a TestArgs,
+    pub subject: S,
+    /// Holds the nodes' working directories, and is removed at the end.
+    pub scratch: PathBuf,
+    pub(super) jobs: usize,
+    stop: &'a Arc<AtomicBool>,
+    log: ProgressLog,
+}
+
+/// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
+struct ProgressLog {
+    next: Mutex<Instant>,
+}
+
+impl ProgressLog {
+    fn new() -> Self {
+        Self { next: Mutex::new(real_now() + LOG_INTERVAL) }
+    }
+
+    /// Writes a line about a run that is at the virtual time `now`, unless the last line is recent.
+    fn write(&self, bar: &ProgressBar, seed: u64, now: Time, began: Instant) {
+        let (mut next, real) = (self.next.lock().unwrap_or_else(PoisonError::into_inner), real_now());
+        if real < *next {
+            return;
+        }
+        *next = real + LOG_INTERVAL;
+        let (reached, took) = (now.since(Time::ZERO), real - began);
+        let is_slow = took >= LOG_INTERVAL && reached * 4 < took;
+        let why = if is_slow { ". Computing, and waiting in loops, are slow in virtual time" } else { "" };
+        crate::cli::process::show(&format!(
+            "{}: seed {seed} is at {:.1} virtual seconds after {} s{why}",
+            bar.message(),
+            reached.as_secs_f64(),
+            took.as_secs()
+        ));
+    }
+}
+
+impl<'a, S: Subject> Session<'a, S> {
+    pub fn new(args: &'a TestArgs, subject: S, stop: &'a Arc<AtomicBool>) -> anyhow::Result<Self> {
+        args.settings(0)?;
+        let scratch = args.store.join(format!(".running-{}", std::process::id()));
+        // A process with the same id may have been killed before it could remove its folder.
+        let _ = fs::remove_dir_all(&scratch);
+        fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
+        let jobs = args.stepping.jobs.or_else(|| std::thread::available_parallelism().ok());
+        Ok(Self {
+            args,
+            subject,
+            scratch,
+            jobs: jobs.map_or(1, NonZeroUsize::get),
+            stop,
+            log: ProgressLog::new(),
+        })
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn shrink_limit(&self) -> Duration {
+        let is_replay = self.args.seed.is_some() && self.args.test_count == 1;
+        Duration::from_secs(self.args.stepping.shrink_limit.unwrap_or(if is_replay { 0 } else { 30 }).into())
+    }
+
+    /// The case of a seed, with the other parameters from the command line.
+    pub fn case(&self, seed: u64) -> Case {
+        let VirtualTimeArgs { only_requests, only_faults, .. } = &self.args.stepping;
+        let selection = Selection { requests: only_requests.clone(), faults: only_faults.clone() };
+        Case { seed, time_limit_s: self.args.time_limit, selection }
+    }
+
+    pub fn new_run(&self, case: &Case, traces_messages: bool) -> anyhow::Result<Run> {
+        let mut settings = self.args.settings(case.seed)?;
+        settings.time_limit = Duration::from_secs(case.time_limit_s);
+        if let Some(timeout) = self.subject.progress_timeout() {
+            // The host ends the load as soon as the system has recovered from the faults.
+            settings.time_limit += timeout * 2;
+        }
+        settings.traces_messages &= traces_messages;
+        let load = self.args.load(&settings);
+        let mut run = Run::new(settings, load);
+        run.select(case.selection.clone());
+        if let Some(timeout) = self.subject.progress_timeout() {
+            run.make_thorough(timeout);
+        }
+        Ok(run)
+    }
+
+    pub fn report(&self, run: &Run, recording: &Recording<S::Evidence>) -> Report {
+        let mut report = Report::of(run, self.args, crate::cli::host::processor_time());
+        recording.evidence.assign_blame(&mut report);
+        if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
+            // Drop findings such as too few successful requests. Shrinking causes them, and they would
+            // distract from the violation.
+            report.findings.retain(|finding| !finding.operations.is_empty());
+        }
+        report
+    }
+
+    /// Runs the cases `0..count`, and returns the first one that satisfies `is_wanted`. At `deadline`, the
+    /// unfinished runs are abandoned.
+    pub fn first_of(
+        &self,
+        count: usize,
+        case: impl Fn(usize) -> Case + Sync,
+        is_wanted: impl Fn(usize, &Recording<S::Evidence>) -> bool + Sync,
+        bar: &ProgressBar,
+        deadline: Option<Instant>,
+    ) -> anyhow::Result<Option<(usize, Recording<S::Evidence>)>> {
+        let found = Mutex::new(None);
+        let end = AtomicUsize::new(count);
+        self.in_parallel(&end, |place| {
+            let is_needed = || place < end.load(Ordering::Relaxed) && !is_past(deadline);
+            let recording = self.record(case(place), bar, is_needed)?;
+            if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
+                let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+                if found.as_ref().is_none_or(|&(other, _)| place < other) {
+                    *found = Some((place, recording));
+                }
+            }
+            Ok(())
+        })?;
+        Ok(found.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs a case once more, unless the user has interrupted the command.
+    pub fn repeat(&self, case: &Case) -> anyhow::Result<Option<Recording<S::Evidence>>> {
+        if self.is_stopped() {
+            return Ok(None);
+        }
+        let bar = progress_bar("checking that the run repeats", 1, case.time_limit_s);
+        Ok(self.first_of(1, |_| case.clone(), |_, _| true, &bar, None)?.map(|(_, recording)| recording))
+    }
+
+    /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
+    pub fn run_twice(
+        &self,
+        case: &Case,
+    ) -> anyhow::Result<(Recording<S::Evidence>, Option<Recording<S::Evidence>>)> {
+        let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
+        let runs = Mutex::new([None, None]);
+        self.in_parallel(&AtomicUsize::new(2), |place| {
+            let recording = self.record(case.clone(), &bar, || true)?;
+            runs.lock().unwrap_or_else(PoisonError::into_inner)[place] = Some(recording);
+            Ok(())
+        })?;
+        let mut runs = runs.into_inner().unwrap_or_else(PoisonError::into_inner);
+        runs.sort_by_key(|run| {
+            run.as_ref().map(|run| (run.validity != Validity::Invalid, run.validity == Validity::Valid))
+        });
+        let [first, second] = runs;
+        Ok((first.expect("both runs have finished"), second))
+    }
+
+    /// Calls `work` in parallel with each number below `end`. `end` may be lowered while the calls run. After
+    /// an error, no more calls are started.
+    fn in_parallel(
+        &self,
+        end: &AtomicUsize,
+        work: impl Fn(usize) -> anyhow::Result<()> + Sync,
+    ) -> anyhow::Result<()> {
+        let next = &AtomicUsize::new(0);
+        let worker = |number| {
+            ovid_engine::pin_thread(number);
+            let places = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let result = places.take_while(|&place| place < end.load(Ordering::Relaxed)).try_for_each(&work);
+            result.inspect_err(|_| end.store(0, Ordering::Relaxed))
+        };
+        std::thread::scope(|scope| {
+            let (count, worker) = (self.jobs.min(end.load(Ordering::Relaxed)), &worker);
+            let workers: Vec<_> = (0..count).map(|number| scope.spawn(move || worker(number))).collect();
+            workers
+                .into_iter()
+                .try_for_each(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    }
+
+    fn record(
+        &self,
+        case: Case,
+        bar: &ProgressBar,
+        is_needed: impl Fn() -> bool,
+    ) -> anyhow::Result<Recording<S::Evidence>> {
+        static FOLDERS: AtomicU64 = AtomicU64::new(0);
+        let folder = self.scratch.join(FOLDERS.fetch_add(1, Ordering::Relaxed).to_string());
+        let (length_s, mut shown_s) = (case.time_limit_s, 0);
+        let (seed, began) = (case.seed, real_now());
+        // `loaded` counts from the start of the load.
+        let mut goes_on = |now: Time, loaded: Duration| {
+            let seconds = loaded.as_secs().min(length_s);
+            if self.args.is_system && bar.is_hidden() {
+                self.log.write(bar, seed, now, began);
+            }
+            if seconds > shown_s {
+                bar.inc(seconds - std::mem::replace(&mut shown_s, seconds));
+            }
+            !self.is_stopped() && is_needed()
+        };
+        let run = self.new_run(&case, false)?;
+        let trial =
+            Trial { args: self.args, case, run, folder: &folder, scratch: &self.scratch, stop: self.stop };
+        let recording = self.subject.record(trial, &mut goes_on);
+        bar.inc(length_s - shown_s);
+        recording
+    }
+}
+
+impl<S> Drop for Session<'_, S> {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.scratch);
+    }
+}
+
+/// A bar that counts the virtual seconds of `runs` runs. It disappears when it is dropped.
+pub fn progress_bar(task: &'static str, runs: usize, time_limit_s: u64) -> ProgressBar {
+    let length = time_limit_s.saturating_mul(runs as u64);
+    let template = if runs == 0 {
+        "{spinner} {msg}"
+    } else {
+        "{spinner} {msg} {bar:30} {pos} of {len} virtual seconds, {eta} left"
+    };
+    let style = ProgressStyle::with_template(template).expect("the templates are valid");
+    let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr_with_hz(4));
+    let bar = bar.with_style(style).with_message(task).with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(250));
+    bar
+}
+
+pub(super) fn is_past(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| deadline <= real_now())
+}
+
+#[expect(clippy::disallowed_methods, reason = "progress and the limit on shrinking are in real time")]
+pub(super) fn real_now() -> Instant {
+    Instant::now()
+}
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);

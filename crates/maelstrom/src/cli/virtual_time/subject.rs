@@ -1,0 +1,44 @@
+//! What a session tests, and the cases in which it does so.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::recording::{Case, Evidence, Recording};
+use crate::cli::args::TestArgs;
+use crate::run::Run;
+
+/// Runs cases in the engine: the nodes of a Maelstrom test, or the system of `ovid test`.
+pub trait Subject: Sync {
+    type Evidence: Evidence;
+
+    /// How long a system may need to recover from its own faults. Its workloads are thorough.
+    fn progress_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Executes the trial's run. `goes_on` gets the time, and the time since the start of the load, and can
+    /// abandon the run.
+    fn record(
+        &self,
+        trial: Trial<'_>,
+        goes_on: &mut dyn FnMut(Time, Duration) -> bool,
+    ) -> anyhow::Result<Recording<Self::Evidence>>;
+}
+
+/// One execution of a case.
+pub struct Trial<'a> {
+    pub args: &'a TestArgs,
+    pub case: Case,
+    /// It has not started yet.
+    pub run: Run,
+    /// A folder for its files, which does not exist yet.
+    pub folder: &'a Path,
+    /// The parent of that folder, which all trials share.
+    pub scratch: &'a Path,
+    /// Set when the user has interrupted the command.
+    pub stop: &'a Arc<AtomicBool>,
+}

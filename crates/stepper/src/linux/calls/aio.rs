@@ -1,0 +1,213 @@
+//! The kernel's asynchronous I/O on regular files (`io_submit(2)`).
+//!
+//! The stepper performs an operation when it is submitted, and reports it after a seeded time. A sync takes
+//! effect only then. Events are reported by `io_getevents` and through an eventfd. The context's page lacks
+//! the magic number that tells libraries to read them from memory.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Write as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+
+use super::disk::Change;
+use super::transfers::{gather_from, total, vector};
+use super::{Action, Call};
+use crate::host::sys::Descriptor;
+use crate::host::tracee::{Errno, Tracee};
+use crate::linux::Stepper;
+use crate::linux::clock::{Layout, TICK_NS};
+use crate::linux::scheduler::Until;
+use crate::linux::unsynced::{Barrier, WHOLE};
+
+#[derive(Default)]
+pub(in crate::linux) struct Aio {
+    /// The finished operations, by process and context.
+    contexts: BTreeMap<(Tracee, u64), VecDeque<Event>>,
+    running: Vec<Operation>,
+}
+
+/// The fields of `struct io_event`.
+type Event = [u64; 4];
+
+struct Operation {
+    context: (Tracee, u64),
+    due_ns: u64,
+    event: Event,
+    sync: Option<Barrier>,
+    eventfd: Option<Descriptor>,
+}
+
+impl Aio {
+    pub(in crate::linux) fn next_deadline(&self) -> Option<u64> {
+        self.running.iter().map(|operation| operation.due_ns).min()
+    }
+
+    pub(in crate::linux) fn forget(&mut self, process: Tracee) {
+        self.contexts.retain(|context, _| context.0 != process);
+    }
+}
+
+impl Stepper {
+    pub(super) fn aio_call(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.clock.spend(TICK_NS);
+        let [first, second, third, ..] = call.arguments();
+        let context = (call.process, first);
+        if call.number() == libc::SYS_io_setup {
+            if first as u32 == 0 || call.tracee.read_words(second)? != [0] {
+                return Err(Errno::INVAL);
+            }
+            let Some(address @ 0..) = self.map_instead(call, 4096, libc::MAP_PRIVATE) else {
+                return Ok(Action::Resume);
+            };
+            self.aio.contexts.insert((call.process, address as u64), VecDeque::new());
+            call.finish(
+                call.tracee.write_words(second, &[address as u64]).map_or(-i64::from(libc::EFAULT), |()| 0),
+            );
+            return Ok(Action::Resume);
+        }
+        self.aio.contexts.get(&context).ok_or(Errno::INVAL)?;
+        match call.number() {
+            libc::SYS_io_destroy => {
+                self.aio.contexts.remove(&context);
+                self.changes += 1;
+                self.run_instead(call, libc::SYS_munmap, [first, 4096, 0, 0, 0, 0]);
+                Ok(Action::Resume)
+            }
+            libc::SYS_io_submit => {
+                if let Some(stall) = self.stall_before_change(call) {
+                    return Ok(stall);
+                }
+                self.note_progress(call);
+                for index in 0..second {
+                    let block = call.tracee.read_words(third.wrapping_add(8 * index));
+                    if let Err(errno) = block.and_then(|[block]| self.submit(call, block)) {
+                        return if index == 0 { Err(errno) } else { Ok(Action::Return(index as i64)) };
+                    }
+                }
+                Ok(Action::Return(second as i64))
+            }
+            // Linux cannot cancel operations on files either.
+            libc::SYS_io_cancel => Err(Errno::INVAL),
+            _ if self.aio.contexts[&context].len() as u64 >= second => self.take_completions(call),
+            _ => {
+                let timeout = call.arguments()[4];
+                let timeout_ns =
+                    (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+                let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline(self.clock.now() + it));
+                Ok(call.wait(Until::Change(self.changes), deadline_ns))
+            }
+        }
+    }
+
+    pub(super) fn take_completions(&mut self, call: &Call) -> Result<Action, Errno> {
+        let [context, _, count_max, buffer, ..] = call.arguments();
+        let events = self.aio.contexts.get_mut(&(call.process, context)).ok_or(Errno::INVAL)?;
+        let taken: Vec<Event> = events.drain(..events.len().min(count_max as usize)).collect();
+        if taken.is_empty() {
+            self.charge_poll(call);
+        } else {
+            call.tracee.write_words(buffer, taken.as_flattened())?;
+        }
+        Ok(Action::Return(taken.len() as i64))
+    }
+
+    pub(in crate::linux) fn finish_operations(&mut self) {
+        let now_ns = self.clock.now();
+        for operation in self.aio.running.extract_if(.., |operation| operation.due_ns <= now_ns) {
+            if let (Some(unsynced), Some(barrier)) = (&mut self.unsynced, operation.sync) {
+                unsynced.end_sync(barrier);
+            }
+            if let Some(events) = self.aio.contexts.get_mut(&operation.context) {
+                events.push_back(operation.event);
+            }
+            if let Some(eventfd) = operation.eventfd {
+                let _ = (&*eventfd.file).write(&1_u64.to_ne_bytes());
+            }
+            self.changes += 1;
+        }
+    }
+
+    /// Starts the operation whose `struct iocb` is at the address `block`.
+    fn submit(&mut self, call: &Call, block: u64) -> Result<(), Errno> {
+        let [data, key_and_flags, command, buffer, length, offset, _, notification] =
+            call.tracee.read_words(block)?;
+        let (operation, file) = (command as u16, self.descriptor(call, (command >> 32) as i32)?);
+        let metadata = file.metadata()?;
+        if operation == POLL || !metadata.is_file() && !metadata.is_dir() {
+            return self.refuse("uses asynchronous I/O on something other than a file", libc::EINVAL);
+        } else if self.aio.running.len() >= RUNNING_MAX {
+            return Err(Errno::AGAIN);
+        }
+        let eventfd = (notification & 1 == 1)
+            .then(|| self.descriptor(call, (notification >> 32) as i32))
+            .transpose()?;
+        let buffers = match operation {
+            READ_VECTOR | WRITE_VECTOR => vector(call.tracee, buffer, length)?,
+            _ => vec![(buffer, length)],
+        };
+        let flags = (key_and_flags >> 32) as i32;
+        let is_synchronous =
+            file.flags() & libc::O_DSYNC != 0 || flags & (libc::RWF_DSYNC | libc::RWF_SYNC) != 0;
+        let (result, synced) = match operation {
+            READ | READ_VECTOR => (read(call.tracee, &file, &buffers, offset), None),
+            WRITE | WRITE_VECTOR => {
+                let bytes = gather_from(call.tracee, &buffers, 0, usize::MAX)?;
+                let appends = file.flags() & libc::O_APPEND != 0;
+                let start = if appends { metadata.len() } else { offset };
+                let change = Change::Write(start..start.saturating_add(bytes.len() as u64));
+                let write = |memory: &mut [u8]| {
+                    memory.copy_from_slice(&bytes);
+                    Ok(file.file.write_at(memory, offset)?)
+                };
+                let result = self
+                    .record_change((&file, &metadata), &change)
+                    .and_then(|()| aligned(bytes.len(), write));
+                (result, is_synchronous.then_some(0..0))
+            }
+            SYNC | DATA_SYNC => (Ok(0), Some(WHOLE)),
+            _ => return Err(Errno::INVAL),
+        };
+        let result = result.map_or_else(|Errno(errno)| -i64::from(errno) as u64, |count| count as u64);
+        let (sync, duration_ns) = synced.map(|range| self.begin_sync(Some(metadata.ino()), &range)).unzip();
+        self.aio.running.push(Operation {
+            context: (call.process, call.arguments()[0]),
+            due_ns: self.clock.now() + self.schedule.spread(duration_ns.unwrap_or(TRANSFER_NS)),
+            event: [data, block, result, 0],
+            sync,
+            eventfd,
+        });
+        Ok(())
+    }
+}
+
+fn read(tracee: Tracee, file: &Descriptor, buffers: &[(u64, u64)], offset: u64) -> Result<usize, Errno> {
+    aligned(total(buffers).min(READ_BYTES_MAX), |memory| {
+        let count = file.file.read_at(memory, offset)?;
+        let mut rest = &memory[..count];
+        for &(address, length) in buffers {
+            let part;
+            (part, rest) = rest.split_at(rest.len().min(length as usize));
+            tracee.write(address, part)?;
+        }
+        Ok(count)
+    })
+}
+
+/// Provides memory that suits `O_DIRECT`.
+fn aligned(length: usize, work: impl FnOnce(&mut [u8]) -> Result<usize, Errno>) -> Result<usize, Errno> {
+    let mut memory = vec![0; length + 4096];
+    let start = memory.as_ptr().align_offset(4096);
+    work(&mut memory[start..start + length])
+}
+
+// The values of `aio_lio_opcode`.
+const READ: u16 = 0;
+const WRITE: u16 = 1;
+const SYNC: u16 = 2;
+const DATA_SYNC: u16 = 3;
+const POLL: u16 = 5;
+const READ_VECTOR: u16 = 7;
+const WRITE_VECTOR: u16 = 8;
+const TRANSFER_NS: std::ops::Range<u64> = 20_000..200_000;
+const READ_BYTES_MAX: usize = 128 << 20;
+/// The default of `fs.aio-max-nr`.
+const RUNNING_MAX: usize = 65_536;

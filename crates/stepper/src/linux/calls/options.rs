@@ -1,0 +1,163 @@
+//! The options and the `ioctl` requests of emulated sockets.
+//!
+//! Options that do not affect the network are only remembered. An unconnected socket of the kernel checks
+//! them and knows their defaults.
+
+use libc::{IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
+
+use super::sockets::Socket;
+use super::{Action, Call};
+use crate::host::sys::Descriptor;
+use crate::host::tracee::Errno;
+use crate::linux::Stepper;
+use crate::linux::clock::Layout;
+use crate::linux::interfaces;
+use crate::net::{Protocol, Setting, State};
+
+/// The requests of `ioctl` that concern a socket.
+pub(in crate::linux) const REQUESTS: [c_int; 5] = [FIONBIO, FIONREAD, SIOCOUTQ, SIOCOUTQNSD, SIOCATMARK];
+
+impl Socket {
+    /// The value that the program has set.
+    pub(super) fn option(&self, level: c_int, name: c_int) -> Option<Vec<u8>> {
+        self.options.borrow().get(&(level, name)).cloned()
+    }
+
+    pub(super) fn linger_seconds(&self) -> Option<u32> {
+        let value = self.option(SOL_SOCKET, libc::SO_LINGER)?;
+        (number(&value, 0) != 0).then(|| number(&value, 1))
+    }
+
+    fn model(&self, key: (c_int, c_int)) -> Result<Descriptor, Errno> {
+        if UNKNOWN.contains(&key) {
+            return Err(Errno(libc::ENOPROTOOPT));
+        }
+        Descriptor::socket(
+            if self.family == libc::AF_INET6 { self.family } else { libc::AF_INET },
+            self.kind(),
+        )
+    }
+
+    fn kind(&self) -> c_int {
+        if self.protocol == Protocol::Tcp { libc::SOCK_STREAM } else { libc::SOCK_DGRAM }
+    }
+}
+
+impl Stepper {
+    pub(super) fn set_socket_option(&mut self, call: &Call, socket: &Socket) -> Result<Action, Errno> {
+        let [_, level, name, address, length, _] = call.arguments();
+        let key @ (level, name) = (level as c_int, name as c_int);
+        let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
+        match key {
+            (libc::SOL_NETLINK, _) | (SOL_SOCKET, libc::SO_BINDTODEVICE) => {}
+            (SOL_SOCKET, libc::SO_ATTACH_FILTER) => {
+                return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
+            }
+            _ => socket.model(key)?.set_option(level, name, &value)?,
+        }
+        let first = number(&value, 0);
+        socket.options.borrow_mut().insert(key, value);
+        let setting = match key {
+            (SOL_SOCKET, libc::SO_REUSEADDR) => Setting::ReuseAddress(first != 0),
+            (SOL_SOCKET, libc::SO_REUSEPORT) => Setting::ReusePort(first != 0),
+            (SOL_SOCKET, libc::SO_LINGER) => Setting::LingerSeconds(socket.linger_seconds()),
+            (SOL_SOCKET, libc::SO_SNDBUF) => Setting::SendBuffer(buffer_bytes(first)),
+            (SOL_SOCKET, libc::SO_RCVBUF) => Setting::ReceiveBuffer(buffer_bytes(first)),
+            (SOL_SOCKET, libc::SO_RCVLOWAT) => Setting::ReceiveLowWater(first as usize),
+            (IPPROTO_IPV6, libc::IPV6_V6ONLY) => Setting::V6Only(first != 0),
+            _ => return Ok(Action::Return(0)),
+        };
+        socket.network().set(socket.id, setting);
+        Ok(Action::Return(0))
+    }
+
+    #[expect(clippy::unused_self, reason = "all handlers of calls are methods")]
+    pub(super) fn socket_option(&mut self, call: &Call, socket: &Socket) -> Result<Action, Errno> {
+        let [_, level, name, address, length, _] = call.arguments();
+        let key @ (level, name) = (level as c_int, name as c_int);
+        let capacity = call.tracee.read_u32(length)?.min(OPTION_BYTES_MAX) as usize;
+        let (given, state) = (socket.option(level, name), socket.status().state);
+        let known = match (key, &given) {
+            ((SOL_SOCKET, libc::SO_ERROR), _) => {
+                Some(socket.network().take_error(socket.id).map_or(0, |it| it.0))
+            }
+            ((SOL_SOCKET, libc::SO_TYPE), _) => Some(socket.kind()),
+            ((SOL_SOCKET, libc::SO_DOMAIN), _) => Some(socket.family),
+            ((SOL_SOCKET, libc::SO_ACCEPTCONN), _) => Some((state == State::Listen).into()),
+            ((SOL_SOCKET, libc::SO_SNDBUF | libc::SO_RCVBUF), Some(value)) => {
+                Some(buffer_bytes(number(value, 0)) as c_int)
+            }
+            _ => None,
+        };
+        let mut value = if let Some(known) = known {
+            known.to_ne_bytes().to_vec()
+        } else {
+            let model = socket.model(key)?;
+            given.map_or(Ok(()), |value| model.set_option(level, name, &value))?;
+            model.option(level, name, capacity)?
+        };
+        if let (IPPROTO_TCP, libc::TCP_INFO, Some(first)) = (level, name, value.first_mut()) {
+            *first = if state == State::TimeWait { State::Closed } else { state } as u8;
+            // The rest has the real times since the model's last packets.
+            value.iter_mut().skip(TCP_INFO_TIMES.start).take(TCP_INFO_TIMES.len()).for_each(|byte| *byte = 0);
+        }
+        value.truncate(capacity);
+        call.tracee.write(address, &value)?;
+        call.tracee.write(length, &(value.len() as u32).to_ne_bytes()).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn control_device(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.charge_file_call(call);
+        let (request, address) = (call.arguments()[1] as c_int, call.arguments()[2]);
+        if interfaces::REQUESTS.contains(&request) {
+            return interfaces::answer_request(&self.interfaces, call.tracee, request, address)
+                .map(|()| Action::Return(0));
+        }
+        let Some(socket) = self.socket_of(call) else { return Ok(Action::Pass) };
+        let status = socket.status();
+        let count = match request {
+            FIONBIO => {
+                socket.is_blocking.set(call.tracee.read_u32(address)? == 0);
+                return Ok(Action::Pass);
+            }
+            SIOCATMARK => 0,
+            _ if status.state == State::Listen => return Err(Errno::INVAL),
+            FIONREAD => status.unread_bytes,
+            _ => status.unacknowledged_bytes,
+        };
+        call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
+    }
+
+    /// The deadline of a call that blocks on one of the kernel's sockets with the given timeout option.
+    pub(super) fn socket_deadline(&mut self, socket: &Descriptor, option: i32) -> Option<u64> {
+        self.timeout_deadline(socket.option(SOL_SOCKET, option, 16).ok())
+    }
+
+    /// The deadline for a value of `SO_RCVTIMEO` or `SO_SNDTIMEO`.
+    pub(super) fn timeout_deadline(&mut self, value: Option<Vec<u8>>) -> Option<u64> {
+        let &[seconds, microseconds] = value.as_ref()?.as_chunks().0 else { return None };
+        let timeout_ns = Layout::Timeval.decode([seconds, microseconds].map(u64::from_ne_bytes)).ok()?;
+        (timeout_ns > 0).then(|| self.deadline(self.clock.now() + timeout_ns))?
+    }
+}
+
+fn number(value: &[u8], index: usize) -> u32 {
+    value.as_chunks().0.get(index).map_or(0, |&bytes| u32::from_ne_bytes(bytes))
+}
+
+/// Linux caps the requested size at `net.core.wmem_max` or `rmem_max`, and doubles it.
+fn buffer_bytes(requested: u32) -> usize {
+    2 * (requested as usize).clamp(2304, 212_992)
+}
+
+/// The options of newer kernels that programs probe for: `UDP_SEGMENT`, `UDP_GRO`, `SO_ZEROCOPY`,
+/// `TCP_FASTOPEN_CONNECT` and `TCP_ULP`.
+const UNKNOWN: [(c_int, c_int); 5] =
+    [(libc::SOL_UDP, 103), (libc::SOL_UDP, 104), (SOL_SOCKET, 60), (IPPROTO_TCP, 30), (IPPROTO_TCP, 31)];
+const TCP_INFO_TIMES: std::ops::Range<usize> = 44..60;
+const OPTION_BYTES_MAX: u32 = 1024;
+const FIONBIO: c_int = 0x5421;
+const FIONREAD: c_int = 0x541b;
+const SIOCOUTQ: c_int = 0x5411;
+const SIOCOUTQNSD: c_int = 0x894b;
+const SIOCATMARK: c_int = 0x8905;

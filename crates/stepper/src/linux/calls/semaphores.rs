@@ -1,0 +1,172 @@
+//! System V semaphores (`semop(2)`). The kernel's would be shared with other hosts and outlive the run.
+
+use std::collections::BTreeMap;
+
+use libc::{IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
+
+use super::{Action, Call};
+use crate::host::ProcessIds as _;
+use crate::host::tracee::{Errno, Tracee};
+use crate::linux::Stepper;
+use crate::linux::clock::{Layout, TICK_NS};
+use crate::linux::scheduler::Until;
+
+#[derive(Default)]
+pub(in crate::linux) struct Semaphores {
+    sets: BTreeMap<i32, Set>,
+    /// Ids are not reused.
+    next_id: i32,
+}
+
+struct Set {
+    key: i32,
+    mode: u32,
+    values: Vec<i32>,
+    /// For each semaphore, the id of the process that last changed it.
+    changers: Vec<i32>,
+    /// What to add when a process exits, by process and semaphore.
+    undo: BTreeMap<(Tracee, usize), i32>,
+}
+
+impl Semaphores {
+    pub(in crate::linux) fn undo(&mut self, process: Tracee) {
+        for Set { values, undo, .. } in self.sets.values_mut() {
+            undo.retain(|&(owner, index), amount| {
+                if owner == process {
+                    values[index] = (values[index] + *amount).clamp(0, VALUE_MAX);
+                }
+                owner != process
+            });
+        }
+    }
+
+    fn get(&mut self, key: i32, count: usize, flags: i32) -> Result<i32, Errno> {
+        match self.sets.iter().find(|(_, set)| key != IPC_PRIVATE && set.key == key) {
+            Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(libc::EEXIST)),
+            Some((&id, set)) if count <= set.values.len() => Ok(id),
+            None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(libc::ENOENT)),
+            None if self.sets.len() >= SETS_MAX => Err(Errno(libc::ENOSPC)),
+            None if (1..=COUNT_MAX).contains(&count) => {
+                let (values, mode) = (vec![0; count], flags as u32 & 0o777);
+                self.sets.insert(
+                    self.next_id,
+                    Set { key, mode, changers: values.clone(), values, undo: BTreeMap::new() },
+                );
+                self.next_id += 1;
+                Ok(self.next_id - 1)
+            }
+            _ => Err(Errno::INVAL),
+        }
+    }
+}
+
+impl Stepper {
+    pub(super) fn semaphore_call(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.clock.spend(TICK_NS);
+        let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
+        let result = match call.number() {
+            libc::SYS_semget => self.semaphores.get(first, second as usize, third)?,
+            libc::SYS_semctl => self.control_semaphores(call)?,
+            _ => return self.change_semaphores(call),
+        };
+        Ok(Action::Return(result.into()))
+    }
+
+    /// Applies all operations of a `semop`, or none.
+    fn change_semaphores(&mut self, call: &Call) -> Result<Action, Errno> {
+        let [id, address, count, timeout, ..] = call.arguments();
+        let was_removed = (0..self.semaphores.next_id).contains(&(id as i32));
+        let missing = Errno(if was_removed { libc::EIDRM } else { libc::EINVAL });
+        let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(missing)?;
+        if !(1..=OPERATIONS_MAX).contains(&count) {
+            return Err(Errno(if count == 0 { libc::EINVAL } else { libc::E2BIG }));
+        }
+        let bytes = call.tracee.read(address, 6 * count as usize)?;
+        let numbers: Vec<i32> = bytes.as_chunks().0.iter().map(|&it| i16::from_ne_bytes(it).into()).collect();
+        let (operations, mut changed) = (numbers.as_chunks::<3>().0, BTreeMap::new());
+        for &[index, amount, flags] in operations {
+            let before = *set.values.get(index as usize).ok_or(Errno(libc::EFBIG))?;
+            let value = changed.entry(index as usize).or_insert(before);
+            if *value + amount > VALUE_MAX {
+                return Err(Errno(libc::ERANGE));
+            } else if *value + amount >= 0 && (amount != 0 || *value == 0) {
+                *value += amount;
+            } else if flags & libc::IPC_NOWAIT != 0 {
+                self.charge_poll(call);
+                return Err(Errno::AGAIN);
+            } else {
+                let has_timeout = call.number() == libc::SYS_semtimedop && timeout != 0;
+                let timeout_ns =
+                    has_timeout.then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+                let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline(self.clock.now() + it));
+                return Ok(call.wait(Until::Change(self.changes), deadline_ns));
+            }
+        }
+        for (index, value) in changed {
+            (set.values[index], set.changers[index]) = (value, self.ids.shown(call.process));
+        }
+        for &[index, amount, _] in operations.iter().filter(|[.., flags]| flags & SEM_UNDO != 0) {
+            *set.undo.entry((call.process, index as usize)).or_default() -= amount;
+        }
+        self.changes += 1;
+        Ok(Action::Return(0))
+    }
+
+    fn control_semaphores(&mut self, call: &Call) -> Result<i32, Errno> {
+        let [id, index, command, argument, ..] = call.arguments();
+        let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(Errno::INVAL)?;
+        let (index, count) = (index as u32 as usize, set.values.len());
+        let values = match command as i32 & !IPC_64 {
+            libc::GETVAL => return set.values.get(index).copied().ok_or(Errno::INVAL),
+            libc::GETPID => return set.changers.get(index).copied().ok_or(Errno::INVAL),
+            libc::GETALL => {
+                let bytes: Vec<u8> =
+                    set.values.iter().flat_map(|&value| (value as u16).to_ne_bytes()).collect();
+                return call.tracee.write(argument, &bytes).map(|()| 0);
+            }
+            libc::IPC_STAT => {
+                // SAFETY: the calls take no arguments and cannot fail.
+                let [user, group] = unsafe { [libc::geteuid(), libc::getegid()] }.map(u64::from);
+                // The key, the owner, the creator and the mode; then two times and the number of semaphores.
+                let owners = [
+                    u64::from(set.key as u32) | user << 32,
+                    group | user << 32,
+                    group | u64::from(set.mode) << 32,
+                ];
+                let has_changed = set.changers.iter().any(|&changer| changer != 0);
+                let rest = [0, 0, 0, has_changed.into(), 0, 1, 0, count as u64, 0, 0];
+                return call.tracee.write_words(argument, &[&owners[..], &rest].concat()).map(|()| 0);
+            }
+            libc::IPC_SET => return Ok(0),
+            libc::IPC_RMID => {
+                self.semaphores.sets.remove(&(id as i32));
+                self.changes += 1;
+                return Ok(0);
+            }
+            libc::SETVAL if index < count => vec![(index, argument as i32)],
+            libc::SETVAL => return Err(Errno::INVAL),
+            libc::SETALL => {
+                let bytes = call.tracee.read(argument, 2 * count)?;
+                bytes.as_chunks().0.iter().map(|&it| u16::from_ne_bytes(it).into()).enumerate().collect()
+            }
+            other => return self.refuse(&format!("uses command {other} of semctl"), libc::EINVAL),
+        };
+        if values.iter().any(|(_, value)| !(0..=VALUE_MAX).contains(value)) {
+            return Err(Errno(libc::ERANGE));
+        }
+        for (index, value) in values {
+            (set.values[index], set.changers[index]) = (value, self.ids.shown(call.process));
+            set.undo.retain(|&(_, other), _| other != index);
+        }
+        self.changes += 1;
+        Ok(0)
+    }
+}
+
+const SEM_UNDO: i32 = 0x1000;
+const IPC_64: i32 = 0x100;
+// The defaults of Linux.
+const VALUE_MAX: i32 = 32_767;
+const COUNT_MAX: usize = 32_000;
+const OPERATIONS_MAX: u64 = 500;
+const SETS_MAX: usize = 4096;

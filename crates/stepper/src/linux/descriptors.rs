@@ -1,0 +1,101 @@
+//! The open files whose behaviour is emulated: sockets, epoll sets and signalfds.
+//!
+//! The program's descriptor for one of them refers to a placeholder in the kernel, which carries no data. The
+//! kernel therefore still chooses the numbers and enforces their limit. The [`Table`] follows the descriptors
+//! through `dup`, `fork`, `execve` and Unix sockets, and the last reference closes the file.
+
+use std::collections::BTreeMap;
+use std::ops::RangeBounds;
+use std::os::fd::RawFd;
+use std::rc::Rc;
+
+use libc::{POLLIN, pollfd};
+
+use super::calls::epoll::Epoll;
+use super::calls::signalfd::SignalFile;
+use super::calls::sockets::Socket;
+use crate::host::sys::Descriptor;
+use crate::host::tracee::Tracee;
+
+/// An open file of the program.
+#[derive(Clone)]
+pub(super) enum File {
+    Kernel(Descriptor),
+    Socket(Rc<Socket>),
+    Epoll(Rc<Epoll>),
+    Signals(Rc<SignalFile>),
+}
+
+#[derive(Default)]
+pub(super) struct Table {
+    files: BTreeMap<(Tracee, RawFd), File>,
+    /// The sockets that were sent over a Unix socket and not yet received, with their placeholders' inodes.
+    pub(super) in_flight: Vec<(u64, File)>,
+}
+
+impl File {
+    /// Asks the kernel for its part of the file's events. It ignores an entry without a descriptor.
+    pub(super) fn poll_entry(&self, events: i16) -> pollfd {
+        let kernel = match self {
+            Self::Kernel(file) => Some(file),
+            Self::Epoll(epoll) => epoll.kernel.get(),
+            Self::Socket(_) | Self::Signals(_) => None,
+        };
+        kernel.map_or(pollfd { fd: -1, events, revents: 0 }, |file| file.poll_entry(events))
+    }
+
+    /// The remaining part of the events, as a thread of `process` sees them.
+    pub(super) fn emulated_events(&self, process: Tracee) -> i16 {
+        match self {
+            Self::Socket(socket) => socket.events(),
+            Self::Epoll(epoll) if epoll.has_emulated_events(process) => POLLIN,
+            Self::Signals(signals) if signals.is_readable_by(process) => POLLIN,
+            _ => 0,
+        }
+    }
+}
+
+impl Table {
+    pub(super) fn get(&self, process: Tracee, number: RawFd) -> Option<&File> {
+        self.files.get(&(process, number))
+    }
+
+    pub(super) fn socket(&self, process: Tracee, number: RawFd) -> Option<Rc<Socket>> {
+        let File::Socket(socket) = self.get(process, number)? else { return None };
+        Some(Rc::clone(socket))
+    }
+
+    /// Closes the file that had this number, if any.
+    pub(super) fn set(&mut self, process: Tracee, number: RawFd, file: Option<File>) {
+        match file {
+            Some(file) => self.files.insert((process, number), file),
+            None => self.files.remove(&(process, number)),
+        };
+    }
+
+    pub(super) fn close(&mut self, process: Tracee, numbers: impl RangeBounds<u32>) {
+        self.retain(process, |number| !numbers.contains(&(number as u32)));
+    }
+
+    pub(super) fn retain(&mut self, process: Tracee, keeps: impl Fn(RawFd) -> bool) {
+        let closed: Vec<_> = self.of(process).map(|(number, _)| number).filter(|&it| !keeps(it)).collect();
+        for number in closed {
+            self.set(process, number, None);
+        }
+    }
+
+    pub(super) fn close_all(&mut self, rank: impl Fn(Tracee) -> i32) {
+        let mut files: Vec<_> = std::mem::take(&mut self.files).into_iter().collect();
+        files.sort_by_key(|&((process, number), _)| (rank(process), number));
+        self.in_flight.clear();
+    }
+
+    pub(super) fn inherit(&mut self, parent: Tracee, child: Tracee) {
+        let copies: Vec<_> = self.of(parent).map(|(number, file)| ((child, number), file.clone())).collect();
+        self.files.extend(copies);
+    }
+
+    pub(super) fn of(&self, process: Tracee) -> impl Iterator<Item = (RawFd, &File)> {
+        self.files.range((process, 0)..=(process, RawFd::MAX)).map(|(&(_, number), file)| (number, file))
+    }
+}

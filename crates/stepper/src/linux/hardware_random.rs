@@ -1,0 +1,158 @@
+//! Makes `rdrand` and `rdseed` follow the seed on a CPU that cannot hide them from `cpuid`. C++'s
+//! `std::random_device` and OpenSSL use them there.
+//!
+//! When a file is mapped as code, the stepper looks for the instructions, and replaces the first byte of each
+//! by one that traps. Without a disassembler, it recognises them by the test of the carry flag that must follow.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::{LazyLock, Mutex, PoisonError};
+
+use libc::user_regs_struct;
+
+use super::Stepper;
+use super::calls::Action;
+use crate::host::call::Call;
+use crate::host::tracee::Tracee;
+
+/// Whether a program can find out that the CPU has the instructions.
+pub(super) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
+    // SAFETY: the call takes no pointer, and asks for what is already the case: that `cpuid` works.
+    let can_trap = unsafe { libc::syscall(libc::SYS_arch_prctl, super::image::ARCH_SET_CPUID, 1) } == 0;
+    !can_trap && std::arch::is_x86_feature_detected!("rdrand")
+});
+
+impl Stepper {
+    /// Runs an `mmap` if it maps code that has the instructions.
+    pub(super) fn map_code(&mut self, call: &Call) -> Option<Action> {
+        let [hint, length, access, flags, number, offset] = call.arguments();
+        let is_code = access as i32 & libc::PROT_EXEC != 0
+            && flags as i32 & (libc::MAP_ANONYMOUS | libc::MAP_SHARED) == 0;
+        if !*IS_VISIBLE || call.number() != libc::SYS_mmap || !is_code {
+            return None;
+        }
+        let file = File::open(call.tracee.proc_path(&format!("fd/{}", number as i32))).ok()?;
+        let sites = sites(&file, offset..offset.saturating_add(length));
+        sites.first()?;
+        let hint = if hint == 0 && *super::layout::IS_RANDOM { self.free_address(length) } else { hint };
+        if let Some(address @ 0..) =
+            self.run_instead(call, libc::SYS_mmap, [hint, length, access, flags, number, offset])
+        {
+            set_traps(call.tracee, address as u64, &sites);
+        }
+        Some(Action::Resume)
+    }
+
+    /// Emulates the instruction at which a thread has trapped, if it is one of them. Returns its length.
+    pub(super) fn emulate_random(&mut self, tracee: Tracee, r: &mut user_regs_struct) -> Option<u64> {
+        let (prefix, operand, length) = match tracee.read(r.rip, 4).ok()?[..] {
+            [TRAP, 0xc7, operand @ 0xf0..=0xff, _] => (0, operand, 3),
+            [prefix @ (0x40..=0x4f | 0x66), TRAP, 0xc7, operand @ 0xf0..=0xff] => (prefix, operand, 4),
+            _ => return None,
+        };
+        let user_regs_struct {
+            rax,
+            rcx,
+            rdx,
+            rbx,
+            rsp,
+            rbp,
+            rsi,
+            rdi,
+            r8,
+            r9,
+            r10,
+            r11,
+            r12,
+            r13,
+            r14,
+            r15,
+            eflags,
+            ..
+        } = r;
+        let registers = [rax, rcx, rdx, rbx, rsp, rbp, rsi, rdi, r8, r9, r10, r11, r12, r13, r14, r15];
+        let (target, value) =
+            (registers.into_iter().nth(usize::from(operand & 7 | (prefix & 1) << 3))?, self.entropy.number());
+        *target = match prefix {
+            0x66 => *target & !0xffff | value & 0xffff,
+            0x48..=0x4f => value,
+            _ => value & 0xffff_ffff,
+        };
+        // Success sets the carry flag and clears the other arithmetic flags.
+        *eflags = *eflags & !0x8d4 | 1;
+        Some(length)
+    }
+}
+
+/// Sets the traps in the executable of a process that has not started yet.
+pub(super) fn prepare_executable(process: Tracee) -> Option<()> {
+    let file = File::open(process.proc_path("exe")).ok().filter(|_| *IS_VISIBLE)?;
+    let path = std::fs::read_link(process.proc_path("exe")).ok()?;
+    for line in process.proc_file("maps").lines().filter(|line| line.ends_with(&*path.to_string_lossy())) {
+        let &[start, end, "r", "xp", offset] = &line.split([' ', '-']).take(5).collect::<Vec<_>>()[..] else {
+            continue;
+        };
+        let [start, end, offset] = [start, end, offset].map(|digits| u64::from_str_radix(digits, 16).ok());
+        set_traps(process, start?, &sites(&file, offset?..offset? + end? - start?));
+    }
+    Some(())
+}
+
+fn set_traps(tracee: Tracee, address: u64, sites: &[u64]) {
+    for site in sites {
+        tracee.patch_byte(address + site, TRAP);
+    }
+}
+
+/// The offsets of the instructions within a range of a file.
+fn sites(file: &File, range: Range<u64>) -> Vec<u64> {
+    static KNOWN: Mutex<BTreeMap<[u64; 6], Vec<u64>>> = Mutex::new(BTreeMap::new());
+    let Ok(it) = file.metadata() else { return Vec::new() };
+    let key = [it.dev(), it.ino(), it.mtime() as u64, it.mtime_nsec() as u64, range.start, range.end];
+    let search = || {
+        let (mut found, mut block) = (Vec::new(), vec![0; BLOCK_BYTES + CONTEXT_BYTES]);
+        for start in (range.start..range.end.min(it.len())).step_by(BLOCK_BYTES) {
+            let length = file.read_at(&mut block, start).unwrap_or(0).min((range.end - start) as usize);
+            let sites = find(&block[..length]).into_iter().filter(|&site| site < BLOCK_BYTES);
+            found.extend(sites.map(|site| start - range.start + site as u64));
+        }
+        found
+    };
+    KNOWN.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_insert_with(search).clone()
+}
+
+fn find(code: &[u8]) -> Vec<usize> {
+    let (mut found, mut at) = (Vec::new(), 0);
+    while at < code.len() {
+        // SAFETY: both pointers and lengths describe live slices.
+        let next =
+            unsafe { libc::memmem(code[at..].as_ptr().cast(), code.len() - at, OPCODE.as_ptr().cast(), 2) };
+        if next.is_null() {
+            break;
+        }
+        at = next as usize - code.as_ptr() as usize + 2;
+        let Some(&[0xf0..=0xff, ref rest @ ..]) = code.get(at..code.len().min(at + CONTEXT_BYTES - 2)) else {
+            continue;
+        };
+        // Compilers first store the number or load a constant, with a `mov` that leaves the flags alone.
+        let is_move = matches!(rest, [0x89 | 0xb8..=0xbf, ..] | [0x40..=0x4f, 0x89, ..]);
+        if tests_carry(rest) || is_move && (2..rest.len()).any(|skipped| tests_carry(&rest[skipped..])) {
+            found.push(at - 2);
+        }
+    }
+    found
+}
+
+/// Whether the code starts with `jc`, `jnc`, `setc`, `cmovc` or one of their variants.
+fn tests_carry(code: &[u8]) -> bool {
+    let code = if matches!(code, [0x40..=0x4f, 0x0f, ..]) { &code[1..] } else { code };
+    matches!(code, [0x72 | 0x73, ..] | [0x0f, 0x42 | 0x43 | 0x82 | 0x83 | 0x92 | 0x93, ..])
+}
+
+const OPCODE: [u8; 2] = [0x0f, 0xc7];
+/// `hlt`, which raises SIGSEGV.
+const TRAP: u8 = 0xf4;
+const BLOCK_BYTES: usize = 1 << 18;
+const CONTEXT_BYTES: usize = 16;

@@ -1,0 +1,146 @@
+//! Typed access to a TOML document, with mistakes that know their line.
+
+use std::ops::RangeInclusive;
+
+use ovid_agent::text::listed;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+#[derive(Debug)]
+pub(crate) struct Mistake {
+    pub(crate) line: usize,
+    pub(crate) what: String,
+}
+
+/// A value with its key.
+#[derive(Clone, Copy)]
+pub(crate) struct Item<'a> {
+    pub(crate) key: &'a str,
+    source: &'a str,
+    value: &'a Spanned<DeValue<'a>>,
+}
+
+/// A table whose keys have been checked.
+pub(crate) struct Table<'a> {
+    whole: Item<'a>,
+    items: Vec<Item<'a>>,
+}
+
+pub(crate) fn parse(source: &str) -> Result<Spanned<DeValue<'_>>, Mistake> {
+    match DeTable::parse(source) {
+        Ok(table) => Ok(Spanned::new(0..0, DeValue::Table(table.into_inner()))),
+        Err(error) => Err(Mistake {
+            line: line_at(source, error.span().map_or(source.len(), |span| span.start)),
+            what: format!("invalid TOML: {}", error.message().replace('\n', "; ")),
+        }),
+    }
+}
+
+impl<'a> Item<'a> {
+    pub(crate) fn root(source: &'a str, value: &'a Spanned<DeValue<'a>>) -> Self {
+        Self { key: "the file", source, value }
+    }
+
+    pub(crate) fn line(self) -> usize {
+        line_at(self.source, self.value.span().start)
+    }
+
+    pub(crate) fn mistake(self, what: impl Into<String>) -> Mistake {
+        Mistake { line: self.line(), what: what.into() }
+    }
+
+    /// A mistake in the line where `part` occurs in a value of several lines.
+    pub(crate) fn mistake_at(self, part: &str, what: String) -> Mistake {
+        let span = self.value.span();
+        let offset = self.source.get(span.clone()).and_then(|text| text.find(part)).unwrap_or(0);
+        Mistake { line: line_at(self.source, span.start + offset), what }
+    }
+
+    fn expected(self, what: &str) -> Mistake {
+        self.mistake(format!("`{}` must be {what}", self.key))
+    }
+
+    pub(crate) fn text(self) -> Result<&'a str, Mistake> {
+        let text = self.value.get_ref().as_str().ok_or_else(|| self.expected("a string in quotes"))?;
+        if text.contains('\0') { Err(self.expected("text without zero bytes")) } else { Ok(text) }
+    }
+
+    /// A string or a number, as on a command line.
+    pub(crate) fn word(self) -> Result<String, Mistake> {
+        match self.value.get_ref() {
+            DeValue::Integer(_) => self.integer(0..=u64::MAX).map(|number| number.to_string()),
+            DeValue::Float(float) => Ok(float.as_str().to_owned()),
+            _ => self.text().map(str::to_owned).map_err(|_| self.expected("a number or a string")),
+        }
+    }
+
+    pub(crate) fn integer(self, range: RangeInclusive<u64>) -> Result<u64, Mistake> {
+        let integer = self.value.get_ref().as_integer();
+        let number = integer.and_then(|it| u64::from_str_radix(it.as_str(), it.radix()).ok());
+        let end = if *range.end() == u64::MAX { "on".to_owned() } else { format!("to {}", range.end()) };
+        let expected = || self.expected(&format!("a whole number from {} {end}", range.start()));
+        number.filter(|number| range.contains(number)).ok_or_else(expected)
+    }
+
+    /// The elements of an array, or else this value alone.
+    pub(crate) fn list(self) -> Vec<Self> {
+        match self.value.get_ref().as_array() {
+            Some(array) => array.iter().map(|value| Self { value, ..self }).collect(),
+            None => vec![self],
+        }
+    }
+
+    /// The entries of a table, in the order of the file.
+    pub(crate) fn entries(self) -> Result<Vec<Self>, Mistake> {
+        let table = self.value.get_ref().as_table().ok_or_else(|| self.expected("a table"))?;
+        let mut items: Vec<_> =
+            table.iter().map(|(key, value)| Self { key: key.get_ref(), value, ..self }).collect();
+        items.sort_by_key(|item| item.value.span().start);
+        Ok(items)
+    }
+
+    /// `hint` explains a key that is not among the `known` ones, if it can.
+    pub(crate) fn table(
+        self,
+        known: &[&str],
+        hint: impl Fn(&str) -> Option<&str>,
+    ) -> Result<Table<'a>, Mistake> {
+        let items = self.entries()?;
+        let Some(item) = items.iter().find(|item| !known.contains(&item.key)) else {
+            return Ok(Table { whole: self, items });
+        };
+        Err(item.mistake(match hint(item.key) {
+            Some(hint) => format!("`{}` {hint}", item.key),
+            None => unknown("key", item.key, known),
+        }))
+    }
+}
+
+impl<'a> Table<'a> {
+    pub(crate) fn get(&self, key: &str) -> Option<Item<'a>> {
+        self.items.iter().find(|item| item.key == key).copied()
+    }
+
+    pub(crate) fn require(&self, key: &str, example: &str) -> Result<Item<'a>, Mistake> {
+        self.get(key)
+            .ok_or_else(|| self.whole.mistake(format!("`{key}` is missing; for example, add: {example}")))
+    }
+
+    /// The entries of the table under `key`, if there is one.
+    pub(crate) fn entries(&self, key: &str) -> Result<Vec<Item<'a>>, Mistake> {
+        self.get(key).map_or(Ok(Vec::new()), Item::entries)
+    }
+}
+
+/// Says that `name` is not one of the `known` names, and which one was probably meant.
+pub(crate) fn unknown(noun: &str, name: &str, known: &[impl AsRef<str>]) -> String {
+    let known = known.iter().map(AsRef::as_ref);
+    match known.clone().map(|known| (strsim::damerau_levenshtein(known, name), known)).min() {
+        Some((..=2, nearest)) => format!("unknown {noun} `{name}`; did you mean `{nearest}`?"),
+        _ => format!("unknown {noun} `{name}`; expected one of {}", listed(known)),
+    }
+}
+
+fn line_at(source: &str, offset: usize) -> usize {
+    1 + memchr::memchr_iter(b'\n', &source.as_bytes()[..offset.min(source.len())]).count()
+}

@@ -1,0 +1,114 @@
+//! `ovid test`: runs a workload against unmodified servers that a TOML [`file`] describes.
+//!
+//! The user's clients are the nodes of a Maelstrom run, so seeds, shrinking and checkers are those of the crate
+//! `maelstrom`. A [`run`] passes lines between them and the [`cluster`], whose hosts are each a [`machine`] in the
+//! engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the planned [`faults`].
+//! [`results`] and [`reports`] present the outcome, with its [`evidence`].
+
+mod args;
+mod boot;
+mod cluster;
+mod document;
+mod evidence;
+mod faults;
+mod file;
+mod folder;
+mod injection;
+mod machine;
+mod reports;
+mod results;
+mod run;
+mod tasks;
+mod template;
+
+use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::ensure;
+use ovid_agent::sorted::SortedMap;
+use ovid_maelstrom::cli::virtual_time::session::progress_bar;
+use ovid_maelstrom::history::Validity;
+
+use self::args::Shard;
+pub use self::args::SystemArgs;
+use self::file::System;
+use self::reports::{Outcome, Summary};
+use self::run::{Recording, Session};
+
+/// `files` are the embedded files with their paths in the repository.
+pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
+    let result = if args.init {
+        folder::write_example(files, &args.example, &args.file).map(|()| Validity::Valid)
+    } else {
+        run_seeds(args)
+    };
+    // Status 1 must mean that the system is wrong.
+    Ok(ovid_maelstrom::cli::exit_code(result.unwrap_or_else(|error| {
+        ovid_maelstrom::cli::process::show(&format!("ovid: {error:#}"));
+        Validity::Unknown
+    })))
+}
+
+fn run_seeds(args: &SystemArgs) -> anyhow::Result<Validity> {
+    reports::clear(args)?;
+    let system = System::read(&args.file)?;
+    let Shard { index, count } = args.shard;
+    let seed_count = args.seed_count().saturating_sub(index).div_ceil(count) as usize;
+    ensure!(seed_count > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
+    let seed =
+        |place| args.seed.unwrap_or(1).wrapping_add(u64::from(index) + place as u64 * u64::from(count));
+
+    let (test_args, stop) = (args.for_workload(&system)?, ovid_maelstrom::cli::stop_on_signals()?);
+    let session = Session::new(&test_args, &system, &stop)?;
+    folder::snapshot(args, &session.scratch.join(run::SNAPSHOT))?;
+
+    let (summaries, mut recording, mut repeated) = if args.seed_count() == 1 {
+        let (recording, repeated) = session.run_twice(&session.case(seed(0)))?;
+        (vec![Summary::of(&recording)], recording, repeated)
+    } else {
+        let (summaries, recording) = search(&session, seed_count, seed)?;
+        let is_repeated = recording.is_complete && recording.validity != Validity::Valid;
+        let repeated = if is_repeated { session.repeat(&recording.case)? } else { None };
+        (summaries, recording, repeated)
+    };
+    let mut kinds: Vec<_> = system.servers.iter().flat_map(|server| server.faults.clone()).collect();
+    kinds.retain(|_| !recording.case.selection.omits_all_faults());
+    let mut outcome = Outcome::new(summaries, kinds.into_iter().collect());
+    if args.seed_count() == 1 || recording.validity != Validity::Valid {
+        let shrunk = session.shrink(&mut recording, &mut repeated)?;
+        let runs = (&recording, repeated.as_ref());
+        outcome.shown = Some(results::write(args, &session, runs, shrunk, &outcome.gaps())?);
+    }
+    outcome.publish(args)?;
+    Ok(outcome.validity())
+}
+
+/// Runs the seeds up to the first that does not pass its checks. Returns their summaries, and the last run.
+fn search(
+    session: &Session<'_>,
+    count: usize,
+    seed: impl Fn(usize) -> u64 + Sync,
+) -> anyhow::Result<(Vec<Summary>, Recording)> {
+    let bar = progress_bar("running seeds", count, session.args.time_limit);
+    let summaries = Mutex::new(SortedMap::new());
+    let ends_search = |place, run: &Recording| {
+        let mut summaries = summaries.lock().unwrap_or_else(PoisonError::into_inner);
+        summaries.insert(place, Summary::of(run));
+        // The log of a CI job has no progress bar.
+        if bar.is_hidden() && run.validity == Validity::Valid {
+            ovid_maelstrom::cli::process::show(&format!(
+                "seed {} shows no violation ({} of {count})",
+                run.case.seed,
+                summaries.len()
+            ));
+        }
+        run.validity != Validity::Valid || place == count - 1
+    };
+    let found = session.first_of(count, |place| session.case(seed(place)), ends_search, &bar, None)?;
+    let (last, recording) = found.expect("the last run ends the search");
+    let summaries = summaries.into_inner().unwrap_or_else(PoisonError::into_inner);
+    Ok((summaries.into_iter().take(last + 1).map(|(_, summary)| summary).collect(), recording))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,169 @@
+//! Writes the results folder of the run that is shown, with the page that opens on its failure.
+
+use std::fs::{self, File};
+use std::io::BufWriter;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use ovid_agent::time::Time;
+use ovid_trace::{Event, History, Trace, What};
+use serde::Serialize;
+
+use crate::args::SystemArgs;
+use crate::evidence::Gap;
+use crate::file::System;
+use crate::run::{Recording, Session};
+use ovid_maelstrom::cli::host::Observer as _;
+use ovid_maelstrom::cli::report::{Report, plural, total};
+use ovid_maelstrom::cli::store::Store;
+use ovid_maelstrom::cli::virtual_time::command::quoted;
+use ovid_maelstrom::cli::virtual_time::recording::{Case, repeatability};
+use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::run::{FinalReads, Run};
+use ovid_maelstrom::workload::Tally;
+
+/// The run that is shown: the failure, or the only seed.
+#[derive(Serialize)]
+pub(crate) struct Shown {
+    pub(crate) findings: Vec<String>,
+    faults: Vec<String>,
+    replay: String,
+    hash: String,
+    /// `None` if the second run did not finish.
+    repeatable: Option<bool>,
+    page: PathBuf,
+    results: PathBuf,
+    /// All of it, for people.
+    pub(crate) text: String,
+}
+
+/// `shrunk` describes the effect of shrinking, and `gaps` are those of all seeds.
+pub(crate) fn write(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    (recording, repeated): (&Recording, Option<&Recording>),
+    shrunk: Option<String>,
+    gaps: &[&Gap],
+) -> anyhow::Result<Shown> {
+    let mut run = session.new_run(&recording.case, false)?;
+    let describe = |(at, text): (Time, &str)| {
+        Some(format!("{:7.3} s  {}", at.since(Time::ZERO).as_secs_f64(), text.strip_prefix("fault ")?))
+    };
+    let faults: Vec<_> = recording.replay(&mut run).into_iter().filter_map(describe).collect();
+    let mut report = session.report(&run, recording);
+    if report.validity == Validity::Valid {
+        for gap in gaps {
+            report.doubt(gap.to_string());
+        }
+    }
+    let servers = plural(session.subject.servers.len(), "server");
+    report.title = format!("{} on {servers} of {}", session.args.workload_name(), args.file.display());
+    // The run names a client after its server.
+    for finding in
+        report.findings.iter_mut().filter(|it| it.what.starts_with('n') && Some(&*it.what) == run.trouble())
+    {
+        finding.what.insert_str(0, "The client of ");
+    }
+    let mut lines = vec![report.verdict(&run)];
+    lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
+    let explanation = lines.join("\n");
+
+    let mut store = Store::create(session.args)?;
+    let (results, replay) =
+        (store.folder().to_owned(), replay_command(args, session.subject, &recording.case)?);
+    let mut events = collect_files(&recording.folder, &results)?;
+    for event in &events {
+        store.event(event);
+    }
+    store.write(&run, &report)?;
+    recording.write_transcript(&results, &replay)?;
+    if report.validity != Validity::Valid {
+        mark_failure(&mut events, &run, &report, &explanation);
+    }
+    let page =
+        results.join(if report.validity == Validity::Valid { "messages.html" } else { "failure.html" });
+    File::create(&page)
+        .and_then(|file| {
+            ovid_trace::page::write(&History::of(Trace::new(events)), &report.title, BufWriter::new(file))
+        })
+        .with_context(|| format!("cannot write {}", page.display()))?;
+
+    lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
+    let (Tally { ok, asked, .. }, seconds) = (total(&run), recording.seconds());
+    lines.push(format!("\n{ok} of {asked} requests succeeded in {seconds:.1} virtual seconds."));
+    lines.extend(run.final_reads().and_then(|reads| describe_final_reads(reads, report.validity)));
+    lines.extend(shrunk);
+    lines.push(format!("Messages and logs: {}", page.display()));
+    if recording.is_complete {
+        lines.extend(repeatability(recording, repeated, &replay));
+    }
+    Ok(Shown {
+        findings: report.findings.into_iter().map(|finding| finding.what).collect(),
+        faults: faults.iter().map(|fault| fault.trim().to_owned()).collect(),
+        replay,
+        hash: format!("{:016x}", recording.hash),
+        repeatable: repeated.filter(|it| it.is_complete).map(|it| it.hash == recording.hash),
+        page,
+        results,
+        text: lines.join("\n"),
+    })
+}
+
+fn describe_final_reads(reads: FinalReads, validity: Validity) -> Option<String> {
+    let FinalReads { rounds, took, is_at_limit, .. } = reads;
+    let time = format!("{:.2} s and {}", took.as_secs_f64(), plural(rounds as usize, "round"));
+    match validity {
+        Validity::Valid => Some(format!("The final reads passed after {time}.")),
+        _ => is_at_limit.then(|| {
+            format!("The final reads still failed after {time}. To wait longer, raise `progress-timeout`.")
+        }),
+    }
+}
+
+/// Moves the trace, the logs and the servers' files of the run in `folder` to `results`. Returns the trace.
+fn collect_files(folder: &Path, results: &Path) -> anyhow::Result<Vec<Event>> {
+    ovid_trace::capture::convert(folder).context("cannot convert the record of the run")?;
+    for (from, to) in
+        [("run.jsonl", "trace.jsonl"), ("log.txt", "log.txt"), ("logs", "node-logs"), ("files", "nodes")]
+    {
+        fs::rename(folder.join(from), results.join(to)).with_context(|| format!("cannot write {to}"))?;
+    }
+    Ok(Trace::read(&[results.join("trace.jsonl")])?.events)
+}
+
+fn replay_command(args: &SystemArgs, system: &System, case: &Case) -> anyhow::Result<String> {
+    let mut words = vec![format!("ovid test {} --seed {}", quoted(&args.file.to_string_lossy()), case.seed)];
+    let in_file = crate::file::workload_args(system.flags.iter().map(Into::into))?.time_limit;
+    words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
+    words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
+    words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
+    Ok(words.join(" "))
+}
+
+/// Adds the notes `evidence:` and `failed:`, which docs/build/traces.md describes.
+fn mark_failure(events: &mut Vec<Event>, run: &Run, report: &Report, explanation: &str) {
+    let operations = report.findings.first().into_iter().flat_map(|finding| &finding.operations);
+    let evidence = operations.take(EVIDENCE_MAX).filter_map(|&index| {
+        let operation = run.load().to_jepsen(index)?;
+        // The trace has microseconds.
+        let at = Duration::from_nanos(operation.ended_ns.unwrap_or(operation.begun_ns));
+        Some((
+            crate::faults::micros(at) * 1000,
+            format!("n{}-client", operation.node),
+            run.load().describe(index),
+        ))
+    });
+    let evidence: Vec<_> = evidence.collect();
+    let end =
+        (events.last().map_or(0, |event| event.at_ns), "master".to_owned(), "the end of the run".to_owned());
+    let (at_ns, server, place) = evidence.first().cloned().unwrap_or(end);
+    let notes =
+        evidence.into_iter().map(|(at_ns, server, text)| (at_ns, server, format!("evidence: {text}")));
+    for (at_ns, server, text) in notes.chain([(at_ns, server, format!("failed: {place}\n{explanation}"))]) {
+        let place = events.partition_point(|event| event.at_ns <= at_ns);
+        events.insert(place, Event { at_ns, server, what: What::Note { text } });
+    }
+}
+
+const EVIDENCE_MAX: usize = 8;

@@ -1,1 +1,0 @@
-"""Runs the servers and clients of `ovid test`, which no script controls."""

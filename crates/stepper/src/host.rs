@@ -190,7 +190,13 @@ impl Interceptor {
 
     /// Waits until a thread stops or dies, and returns it with its status.
     pub(crate) fn next_event(&mut self) -> io::Result<(Tracee, c_int)> {
-        self.events.pop_front().map_or_else(|| sys::wait(-1).map(|(id, status)| (Tracee(id), status)), Ok)
+        self.next_event_of(None)
+    }
+
+    /// The same for one thread, unless an event of another one has already arrived.
+    pub(crate) fn next_event_of(&mut self, tracee: Option<Tracee>) -> io::Result<(Tracee, c_int)> {
+        let wait = || sys::wait(tracee.map_or(-1, |it| it.0)).map(|(id, status)| (Tracee(id), status));
+        self.events.pop_front().map_or_else(wait, Ok)
     }
 
     fn rewrite(&self, call: &Call) -> Rewrite {

@@ -134,10 +134,8 @@ pub struct Stepper {
     is_interactive: bool,
     is_disk_full: bool,
     was_disk_full: bool,
-    /// The number of times that the program has closed descriptors, and its value when the timers were last
-    /// checked.
+    /// The number of times that the program has closed descriptors.
     closes: u64,
-    closes_at_timer_check: u64,
     digest: DefaultHasher,
     /// `None` unless `Program::loses_unsynced_writes` is set.
     unsynced: Option<Unsynced>,
@@ -214,7 +212,6 @@ impl Stepper {
             is_disk_full: false,
             was_disk_full: false,
             closes: 0,
-            closes_at_timer_check: 0,
             digest: DefaultHasher::new(),
             unsynced: program.loses_unsynced_writes.then(Unsynced::default),
             notices: BTreeSet::new(),

@@ -71,22 +71,6 @@ impl Descriptor {
         status_flags(&self.file)
     }
 
-    /// Whether this timerfd is the same open file as a process's descriptor `number`. They all
-    /// have one inode, and Docker forbids `kcmp`. So this sets a flag that has no effect, and looks for it.
-    pub(crate) fn is_same_file(&self, process: Tracee, number: RawFd) -> bool {
-        let is_marked = || {
-            let info = process.proc_file(&format!("fdinfo/{number}"));
-            let flags = info
-                .lines()
-                .find_map(|line| c_int::from_str_radix(line.strip_prefix("flags:")?.trim(), 8).ok());
-            flags.is_some_and(|flags| flags & libc::O_APPEND != 0)
-        };
-        set_flag(&self.file, libc::O_APPEND, true);
-        let has_changed = is_marked();
-        set_flag(&self.file, libc::O_APPEND, false);
-        has_changed && !is_marked()
-    }
-
     pub(crate) fn poll_entry(&self, events: i16) -> pollfd {
         pollfd { fd: self.file.as_raw_fd(), events, revents: 0 }
     }
@@ -150,11 +134,7 @@ impl EpollEvent {
 }
 
 pub(crate) fn set_blocking(file: &File, is_blocking: bool) {
-    set_flag(file, libc::O_NONBLOCK, !is_blocking);
-}
-
-fn set_flag(file: &File, flag: c_int, is_set: bool) {
-    let flags = status_flags(file) & !flag | if is_set { flag } else { 0 };
+    let flags = status_flags(file) & !libc::O_NONBLOCK | if is_blocking { 0 } else { libc::O_NONBLOCK };
     // SAFETY: `F_SETFL` takes no pointer.
     unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) };
 }

@@ -154,7 +154,7 @@ impl Stepper {
             SYS_sched_yield => Ok(self.yield_turn(call)),
             SYS_alarm | SYS_setitimer | SYS_getitimer | SYS_timer_create | SYS_timer_settime
             | SYS_timer_gettime | SYS_timer_getoverrun | SYS_timer_delete | SYS_timerfd_settime
-            | SYS_timerfd_gettime => {
+            | SYS_timerfd_gettime | SYS_timerfd_create => {
                 self.clock.spend(TICK_NS);
                 self.timer_call(call)
             }

@@ -1,4 +1,4 @@
-//! The open files whose behaviour is emulated: sockets, epoll sets and signalfds.
+//! The open files whose behaviour is emulated: sockets, epoll sets, timerfds and signalfds.
 //!
 //! The program's descriptor for one of them refers to a placeholder in the kernel, which carries no data. The
 //! kernel therefore still chooses the numbers and enforces their limit. The [`Table`] follows the descriptors
@@ -21,6 +21,8 @@ use crate::host::tracee::Tracee;
 #[derive(Clone)]
 pub(super) enum File {
     Kernel(Descriptor),
+    /// A timerfd, which the stepper makes readable.
+    Timer(Rc<Descriptor>),
     Socket(Rc<Socket>),
     Epoll(Rc<Epoll>),
     Signals(Rc<SignalFile>),
@@ -38,6 +40,7 @@ impl File {
     pub(super) fn poll_entry(&self, events: i16) -> pollfd {
         let kernel = match self {
             Self::Kernel(file) => Some(file),
+            Self::Timer(file) => Some(&**file),
             Self::Epoll(epoll) => epoll.kernel.get(),
             Self::Socket(_) | Self::Signals(_) => None,
         };

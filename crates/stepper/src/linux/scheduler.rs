@@ -26,6 +26,8 @@ pub(super) struct Task {
     pub(super) found_no_child: Option<(u64, [u64; 2])>,
     /// Whether the thread has already stalled before its current call.
     pub(super) has_stalled: bool,
+    /// Whether its latest call is an `execve`.
+    pub(super) may_execute: bool,
     pub(super) spin: Option<Spin>,
 }
 

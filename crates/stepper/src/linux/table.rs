@@ -59,10 +59,10 @@ const GROUPS: [(Policy, &str); 16] = [
         pselect6 ppoll epoll_pwait epoll_create1 epoll_pwait2"),
     // Time, randomness and the machine.
     (Policy::Handled, "
-        nanosleep getitimer alarm setitimer gettimeofday time timer_create timer_settime timer_gettime
-        timer_getoverrun timer_delete clock_gettime clock_getres clock_nanosleep timerfd_settime
-        timerfd_gettime getrandom uname getrusage sysinfo times getcpu adjtimex clock_adjtime mmap mremap
-        brk"),
+        timerfd_create nanosleep getitimer alarm setitimer gettimeofday time timer_create timer_settime
+        timer_gettime timer_getoverrun timer_delete clock_gettime clock_getres clock_nanosleep
+        timerfd_settime timerfd_gettime getrandom uname getrusage sysinfo times getcpu adjtimex
+        clock_adjtime mmap mremap brk"),
     // Processes, threads, signals and their synchronisation.
     (Policy::Handled, "
         execve execveat exit wait4 waitid kill tkill tgkill rt_sigaction rt_sigtimedwait rt_sigqueueinfo
@@ -78,7 +78,7 @@ const GROUPS: [(Policy, &str); 16] = [
         remap_file_pages map_shadow_stack mseal modify_ldt set_thread_area get_thread_area"),
     // These create files that only the program's own calls make ready. Waits on them are handled.
     (Policy::Passed, "
-        pipe pipe2 eventfd eventfd2 timerfd_create socketpair inotify_init inotify_init1 inotify_rm_watch"),
+        pipe pipe2 eventfd eventfd2 socketpair inotify_init inotify_init1 inotify_rm_watch"),
     // These concern an open file, never wait, and change no data that a power loss could take.
     (Policy::Passed, "
         lseek getdents fchdir fadvise64 readahead fchmod fchown umask fsetxattr fgetxattr flistxattr

@@ -3,15 +3,16 @@
 //! The kernel's timers are never armed. When a virtual timer expires, the stepper sends the signal or makes
 //! the timerfd readable.
 
-use std::os::fd::{AsRawFd as _, RawFd};
+use std::os::fd::RawFd;
+use std::rc::{Rc, Weak};
 
 use super::Stepper;
 use super::calls::Action;
-use super::calls::files::Driven;
 use super::clock::{self, Clock, Layout, SECOND_NS};
+use super::descriptors::File;
 use crate::host::ProcessIds as _;
 use crate::host::call::Call;
-use crate::host::sys;
+use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::{Errno, Tracee};
 
 pub(super) struct Timer {
@@ -34,7 +35,7 @@ enum Kind {
         overrun: u64,
     },
     /// A timerfd.
-    File(Driven),
+    File(Weak<Descriptor>),
 }
 
 impl Stepper {
@@ -50,7 +51,7 @@ impl Stepper {
     }
 
     pub(super) fn fire_timers(&mut self) {
-        self.drop_closed_files();
+        self.timers.retain(|timer| !matches!(&timer.kind, Kind::File(file) if file.strong_count() == 0));
         let mut signalled = false;
         for timer in self.timers.iter_mut().filter(|timer| !timer.is_unread()) {
             let count @ 1.. = timer.expire(timer.now(&self.clock)) else { continue };
@@ -66,8 +67,8 @@ impl Stepper {
                     sys::send_timer_signal(timer.process.0, thread.map(|it| it.0), *signal, *id, *value);
                 }
                 Kind::Posix { signal: None, .. } => continue,
-                Kind::File(Driven { file, .. }) => {
-                    if let Err(error) = file.set_expirations(count) {
+                Kind::File(file) => {
+                    if let Some(Err(error)) = file.upgrade().map(|file| file.set_expirations(count)) {
                         self.failure = Some(crate::Error::Lost(format!("cannot emulate timerfd: {error}")));
                     }
                     continue;
@@ -84,10 +85,10 @@ impl Stepper {
     /// Before a timerfd is read, adds the periods that have ended since it became readable.
     pub(super) fn update_unread_timer(&mut self, call: &Call) {
         let now = self.clock.now();
-        for timer in self.timers.iter_mut().filter(|timer| timer.due_ns.is_some_and(|due| due <= now)) {
-            if let Some(file) = timer.file().filter(|it| it.is_target_of(call)).map(|it| it.file.clone()) {
-                let _ = file.set_expirations(file.take_count() + timer.expire(now));
-            }
+        if let Ok(timer) = self.file_timer(call).map(|place| &mut self.timers[place])
+            && let (Some(file), count @ 1..) = (timer.file(), timer.expire(now))
+        {
+            let _ = file.set_expirations(file.take_count() + count);
         }
     }
 
@@ -104,6 +105,7 @@ impl Stepper {
         let [first, second, third, fourth, ..] = call.arguments();
         let (timer, layout, flags, new, old) = match call.number() {
             libc::SYS_alarm => return Ok(self.alarm(call)),
+            libc::SYS_timerfd_create => return self.create_file_timer(call),
             libc::SYS_timer_create => return self.create_timer(call),
             libc::SYS_timer_getoverrun => {
                 let kind = &self.timers[self.posix_timer(call)?].kind;
@@ -137,8 +139,8 @@ impl Stepper {
                 now + value_ns
             };
             (timer.due_ns, timer.interval_ns) = ((value_ns > 0).then_some(due_ns), interval_ns);
-            if let Some(driven) = timer.file() {
-                driven.file.take_count();
+            if let Some(file) = timer.file() {
+                file.take_count();
             }
         }
         call.tracee.write_words(old, previous.as_flattened())?;
@@ -207,17 +209,21 @@ impl Stepper {
         self.timers.iter().position(|timer| timer.process == process && has_id(timer))
     }
 
-    fn file_timer(&mut self, call: &Call) -> Result<usize, Errno> {
-        let number = call.arguments()[0] as RawFd;
-        let is_same = |timer: &Timer| matches!(&timer.kind, Kind::File(driven) if driven.is_target_of(call));
-        if let Some(place) = self.timers.iter().position(is_same) {
-            return Ok(place);
-        }
-        let file = self.descriptor(call, number)?;
-        let info = Tracee(std::process::id() as i32).proc_file(&format!("fdinfo/{}", file.file.as_raw_fd()));
-        let clock = info.lines().find_map(|line| line.strip_prefix("clockid:")?.trim().parse().ok());
-        let origin_ns = clock::origin(clock.ok_or(Errno(libc::EINVAL))?)?;
-        Ok(self.add_timer(call, Kind::File(Driven { file, holder: (call.process, number) }), Some(origin_ns)))
+    fn create_file_timer(&mut self, call: &Call) -> Result<Action, Errno> {
+        let origin_ns = clock::origin(call.arguments()[0] as i32)?;
+        let number = self.host.attempt(call, call.arguments())? as RawFd;
+        let file = Rc::new(self.descriptor(call, number)?);
+        self.add_timer(call, Kind::File(Rc::downgrade(&file)), Some(origin_ns));
+        self.emulated.set(call.process, number, Some(File::Timer(file)));
+        Ok(Action::Return(number.into()))
+    }
+
+    fn file_timer(&self, call: &Call) -> Result<usize, Errno> {
+        let Some(File::Timer(file)) = self.emulated.get(call.process, call.arguments()[0] as RawFd) else {
+            return Err(Errno::INVAL);
+        };
+        let is_it = |timer: &Timer| timer.file().is_some_and(|other| Rc::ptr_eq(&other, file));
+        self.timers.iter().position(is_it).ok_or(Errno::INVAL)
     }
 }
 
@@ -245,13 +251,12 @@ impl Timer {
 
     /// Linux rearms a periodic timerfd only when it is read.
     fn is_unread(&self) -> bool {
-        self.due_ns.is_some()
-            && matches!(&self.kind, Kind::File(driven) if driven.file.ready(libc::POLLIN) != 0)
+        self.due_ns.is_some() && self.file().is_some_and(|file| file.ready(libc::POLLIN) != 0)
     }
 
-    pub(super) fn file(&mut self) -> Option<&mut Driven> {
-        let Kind::File(driven) = &mut self.kind else { return None };
-        Some(driven)
+    fn file(&self) -> Option<Rc<Descriptor>> {
+        let Kind::File(file) = &self.kind else { return None };
+        file.upgrade()
     }
 }
 

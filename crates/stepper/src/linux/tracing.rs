@@ -57,7 +57,8 @@ impl Stepper {
                 pursuit.set_breakpoint(tracee);
                 self.host.resume(tracee, std::mem::take(&mut signal));
             }
-            let status = self.next_stop(tracee, process);
+            let may_execute = self.task(tracee).is_some_and(|task| task.may_execute);
+            let status = self.next_stop(tracee, process, may_execute);
             if status.is_none_or(|status| status >> 16 != libc::PTRACE_EVENT_EXEC) {
                 // The breakpoint is in memory that the other threads share, also after this one has died.
                 pursuit.restore(if status.is_some() { tracee } else { process });
@@ -102,6 +103,7 @@ impl Stepper {
         let call = Call { tracee, process, registers };
         if let Some(task) = self.task(tracee) {
             task.has_stalled = false;
+            task.may_execute = matches!(call.number(), libc::SYS_execve | libc::SYS_execveat);
         }
         self.parks_without_call = 0;
         if self.is_unobservable(&call) && self.output_bytes <= STEP_BYTES_MAX {
@@ -184,10 +186,11 @@ impl Stepper {
 
     /// Resumes a thread until the next entry or exit of a call. Returns its registers, or `None` if it died.
     pub(super) fn finish_call(&mut self, tracee: Tracee) -> Option<user_regs_struct> {
+        let process = self.task(tracee)?.process;
         loop {
             self.watchdog.watch(tracee, Duration::MAX);
             tracee.resume_to_call_boundary();
-            if self.next_stop(tracee, tracee)? >> 8 == BOUNDARY {
+            if self.next_stop(tracee, process, false)? >> 8 == BOUNDARY {
                 return tracee.registers();
             }
         }
@@ -195,11 +198,14 @@ impl Stepper {
 
     /// Waits until the running thread stops, and returns its status, or `None` if it died.
     ///
-    /// This waits for any thread, because the kernel reports neither an `execve` nor the death of a process's
-    /// first thread before the other threads have been reaped.
-    fn next_stop(&mut self, tracee: Tracee, process: Tracee) -> Option<c_int> {
+    /// The kernel reports neither an `execve` nor the death of a process's first thread before the other
+    /// threads have been reaped. Where that can happen, this waits for any thread, which takes time in
+    /// proportion to the number of threads on all hosts.
+    fn next_stop(&mut self, tracee: Tracee, process: Tracee, may_execute: bool) -> Option<c_int> {
+        let is_alone = || self.threads_of(process) == 1;
+        let awaited = (tracee != process && !may_execute || is_alone()).then_some(tracee);
         while self.failure.is_none() {
-            let (other, status) = self.host.next_event().map_err(|error| self.fail(error)).ok()?;
+            let (other, status) = self.host.next_event_of(awaited).map_err(|error| self.fail(error)).ok()?;
             if !libc::WIFSTOPPED(status) {
                 self.died(other, status);
                 if other == tracee {
@@ -300,6 +306,7 @@ impl Stepper {
             file_calls: 0,
             found_no_child: None,
             has_stalled: false,
+            may_execute: false,
             spin: None,
         });
     }

@@ -72,7 +72,8 @@ impl Stepper {
         let Some(File::Epoll(epoll)) = self.emulated.get(call.process, set).cloned() else {
             return Ok(Action::Pass);
         };
-        let Some(member) = self.emulated.get(call.process, number).cloned() else {
+        let member = self.emulated.get(call.process, number).filter(|it| !matches!(it, File::Timer(_)));
+        let Some(member) = member.cloned() else {
             if epoll.kernel.get().is_none() {
                 let _ = epoll.kernel.set(self.descriptor(call, set)?);
             }
@@ -116,7 +117,7 @@ impl Stepper {
             File::Epoll(inner) if inner.contains(&epoll) => return Err(Errno(libc::ELOOP)),
             File::Epoll(inner) => Other::Epoll(Rc::downgrade(&inner)),
             File::Signals(signals) => Other::Signals(Rc::downgrade(&signals)),
-            File::Kernel(_) => return Ok(Action::Pass),
+            File::Kernel(_) | File::Timer(_) => return Ok(Action::Pass),
         };
         let mut others = epoll.others.borrow_mut();
         check(others.remove(&number).filter(|(other, _)| other.file().is_some()).is_some_and(|old| {

@@ -19,37 +19,7 @@ use crate::linux::scheduler::{Interest, Until};
 use crate::linux::unsynced::Unsynced;
 use crate::net::DRAINED;
 
-/// A timerfd of the program, which the stepper makes readable.
-pub(in crate::linux) struct Driven {
-    pub(in crate::linux) file: Descriptor,
-    /// A process and one of its descriptors, which last referred to the file.
-    pub(in crate::linux) holder: (Tracee, i32),
-}
-
-impl Driven {
-    /// Whether the first argument of a call is this file.
-    pub(in crate::linux) fn is_target_of(&self, call: &Call) -> bool {
-        self.file.is_same_file(call.process, call.arguments()[0] as i32)
-    }
-
-    /// Whether the program still has the file.
-    fn is_open(&mut self, open_files: impl Iterator<Item = (Tracee, i32)>) -> bool {
-        let mut candidates = [self.holder].into_iter().chain(open_files);
-        let holder = candidates.find(|&(process, number)| self.file.is_same_file(process, number));
-        holder.map(|holder| self.holder = holder).is_some()
-    }
-}
-
 impl Stepper {
-    /// Drops the timerfds that the program has closed. The stepper's duplicates would keep them in epoll sets.
-    pub(in crate::linux) fn drop_closed_files(&mut self) {
-        if std::mem::replace(&mut self.closes_at_timer_check, self.closes) != self.closes {
-            let mut timers = std::mem::take(&mut self.timers);
-            timers.retain_mut(|timer| timer.file().is_none_or(|file| file.is_open(self.open_files())));
-            self.timers = timers;
-        }
-    }
-
     /// The open file behind one of the caller's descriptors.
     pub(super) fn file(&mut self, call: &Call, number: i32) -> Result<File, Errno> {
         let emulated = self.emulated.get(call.process, number).cloned();

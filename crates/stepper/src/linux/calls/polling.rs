@@ -13,7 +13,6 @@ use crate::linux::scheduler::{Interest, Until, Wait, Wake, events_of};
 impl Stepper {
     pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {
         self.clock.spend(TICK_NS);
-        self.drop_closed_files();
         let deadline_ns = timeout(call)?.and_then(|timeout_ns| self.deadline(self.clock.now() + timeout_ns));
         self.poll_until(call, deadline_ns)
     }

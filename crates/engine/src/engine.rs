@@ -17,8 +17,8 @@ use crate::network::{Interface, Network};
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     pub seed: u64,
-    /// Whether the hosts share one virtual CPU, which is sometimes busy. No clock is then ever ahead of another.
-    /// Otherwise a host's clock runs ahead while it works, and its output is held back until then.
+    /// Whether the hosts share one virtual CPU, which is sometimes busy. No clock is then ever ahead of
+    /// another. Otherwise a host's clock runs ahead while it works, and its output is held back until then.
     pub shares_cpu: bool,
     /// The number of steps after which the run fails. Only programs that poll need very many.
     pub steps_max: u64,
@@ -52,7 +52,8 @@ pub enum Event {
     /// All processes have exited.
     Ended,
     Notice(Notice),
-    /// While the run is watched: a step has sent messages or used the disk. The messages are still on the wire.
+    /// While the run is watched: a step has sent messages or used the disk. The messages are still on the
+    /// wire.
     Activity {
         /// The receiver and the first bytes of each.
         messages: Vec<(u32, Vec<u8>)>,
@@ -113,8 +114,8 @@ impl Engine {
         let starts = self.starts.entry(host).or_default();
         *starts += 1;
         program.seed = hash(&(self.settings.seed, host, *starts));
-        // Programs build unique ids and random seeds from their process id and their start time, so both differ
-        // between hosts, as they do on real machines.
+        // Programs build unique ids and random seeds from their process id and their start time, so both
+        // differ between hosts, as they do on real machines.
         let pid = 1000 + (hash(&self.settings.seed) % PIDS + 211 * self.digests.len() as u64) % PIDS;
         program.pid = u32::try_from(pid).expect("it is less than 32,000");
         let interface =
@@ -136,8 +137,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Kills all processes of a host, and closes their sockets. If the program may lose unsynced writes, this is a
-    /// power loss, and the result describes what is lost.
+    /// Kills all processes of a host, and closes their sockets. If the program may lose unsynced writes, this
+    /// is a power loss, and the result describes what is lost.
     pub fn kill(&mut self, host: u32) -> Vec<String> {
         let now = self.now;
         self.events.retain(|&(at, _), (other, _)| *other != host || at <= now);
@@ -181,8 +182,8 @@ impl Engine {
         [event, self.network().next_due(), self.next_step().map(|(at, _)| at)].into_iter().flatten().min()
     }
 
-    /// Carries out the next step or moves the next packet. If nothing is due before `end`, moves the clock there
-    /// and returns `false`. A step can take the clock past `end`.
+    /// Carries out the next step or moves the next packet. If nothing is due before `end`, moves the clock
+    /// there and returns `false`. A step can take the clock past `end`.
     pub fn advance(&mut self, end: Time) -> bool {
         let next = self.next_due().map_or(end, |due| due.min(end));
         self.now = self.now.max(next);

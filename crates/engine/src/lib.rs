@@ -1,9 +1,9 @@
 //! Runs unmodified programs on virtual hosts, so that a seed decides everything that happens.
 //!
 //! The [`Engine`] owns the clock, and gives one program at a time a step under the stepper. The programs'
-//! sockets are queues in the [`Network`], whose [`links`] have latencies and faults. The [`Record`] keeps what
-//! happened. The engine knows nothing about labs or workloads. Its users are Gossip Glomers, `ovid test`, and
-//! through [`remote`] the labs' master.
+//! sockets are queues in the [`Network`], whose [`links`] have latencies and faults. The [`Record`] keeps
+//! what happened. The engine knows nothing about labs or workloads. Its users are Gossip Glomers, `ovid
+//! test`, and through [`remote`] the labs' master.
 //!
 //! **Invariants.**
 //! - The same seed and the same calls give the same run. A user of the engine takes no virtual time, and

@@ -1,7 +1,7 @@
 //! The directed links between hosts: their seeded latencies, their faults, and a limit on their messages.
 //!
-//! A packet first crosses the *wire*, which takes the link's latency. Only then do the link's faults apply, so
-//! a fault that is injected when a message is seen still hits that message.
+//! A packet first crosses the *wire*, which takes the link's latency. Only then do the link's faults apply,
+//! so a fault that is injected when a message is seen still hits that message.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ pub struct Faults {
     pub is_merged: bool,
 }
 
-/// What a cut link does to a new connection. It always drops datagrams, and holds the data of a stream until it
-/// heals, as retransmission would.
+/// What a cut link does to a new connection. It always drops datagrams, and holds the data of a stream until
+/// it heals, as retransmission would.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
     Drop,
@@ -151,8 +151,8 @@ fn shown(data: &[u8]) -> String {
 /// Long enough for a receiver to read the first piece of a split message by itself.
 pub(crate) const SPLIT_GAP: Duration = Duration::from_millis(10);
 const MERGE_NS: u64 = 50_000_000;
-/// Each link has a usual latency in this range, and a packet takes up to twice as long. One in ten takes up to
-/// [`SPIKE_NS_MAX`] longer.
+/// Each link has a usual latency in this range, and a packet takes up to twice as long. One in ten takes up
+/// to [`SPIKE_NS_MAX`] longer.
 const LATENCY_NS: std::ops::RangeInclusive<u64> = 30_000..=400_000;
 const SPIKE_NS_MAX: u64 = 3_000_000;
 /// A link may exceed its rate by this many messages.

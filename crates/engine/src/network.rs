@@ -1,8 +1,8 @@
 //! The sockets of all hosts, and the packets between them. It does no I/O except for the record.
 //!
-//! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and [`udp`]
-//! its datagrams. An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the
-//! call that sends it. Any other waits for the end of the step, and then takes its link.
+//! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and
+//! [`udp`] its datagrams. An [`Interface`] is one host's view. A packet to the sender's own host is delivered
+//! during the call that sends it. Any other waits for the end of the step, and then takes its link.
 //!
 //! Hosts either have their own addresses, or all share the loopback addresses, as the servers of a lab do. In
 //! real time those are connected by the master's relay, and the network imitates it: the handshake is local,

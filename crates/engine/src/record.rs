@@ -47,8 +47,8 @@ impl Record {
         self.error.take().map_or_else(|| self.file.flush(), Err)
     }
 
-    /// Appends an event of the network, unless there is no room left for those. `fields` are members of a JSON
-    /// object.
+    /// Appends an event of the network, unless there is no room left for those. `fields` are members of a
+    /// JSON object.
     pub(crate) fn write_traffic(
         &mut self,
         at: Time,

@@ -1,15 +1,16 @@
-//! Lets the labs' master drive an engine from its own process; `master/ovid_master/engine/` is the other side.
+//! Lets the labs' master drive an engine from its own process; `master/ovid_master/engine/` is the other
+//! side.
 //!
 //! Each line of the input is a JSON array of requests. A request is an array of a name, a host and arguments;
-//! [`Master::answer`] lists them. The reply is one line with the `result` of the last request, the `now_us` and
-//! the `hash` of the run, and the `events` since the last reply. Byte strings and paths are Latin-1.
+//! [`Master::answer`] lists them. The reply is one line with the `result` of the last request, the `now_us`
+//! and the `hash` of the run, and the `events` since the last reply. Byte strings and paths are Latin-1.
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
@@ -116,10 +117,15 @@ impl Master {
         Some(Value::Null)
     }
 
-    /// Runs until the time `until`, or until the master has something to do. The result is `"stopped"` if nothing
-    /// more happens up to `stop`, and otherwise the connections that are ready, if the master is listening.
+    /// Runs until the time `until`, or until the master has something to do. The result is `"stopped"` if
+    /// nothing more happens up to `stop`, and otherwise the connections that are ready, if the master is
+    /// listening.
     fn run(&mut self, until: Time, stop: Option<Time>, is_listening: bool) -> Value {
-        let (mut output_bytes, mut may_be_ready) = (0, true);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the master must get to see a signal, and then goes on"
+        )]
+        let (mut output_bytes, mut may_be_ready, began) = (0, true, Instant::now());
         loop {
             if is_listening && may_be_ready {
                 let is_ready = |(&number, (interface, writes)): (&u64, &(Interface, bool))| {
@@ -132,7 +138,7 @@ impl Master {
                     return ready.into();
                 }
             }
-            if output_bytes > OUTPUT_BYTES_MAX {
+            if output_bytes > OUTPUT_BYTES_MAX || began.elapsed() > TURN_MAX {
                 return json!([]);
             } else if stop
                 .is_some_and(|stop| self.engine.next_due().map_or(until, |due| due.min(until)) > stop)
@@ -266,4 +272,5 @@ fn micros(time: Time) -> u64 {
 
 /// A server that counts in an endless loop wastes this much time at every start.
 const STALL_LIMIT: Duration = Duration::from_secs(1);
+const TURN_MAX: Duration = Duration::from_millis(200);
 const OUTPUT_BYTES_MAX: usize = 1 << 20;

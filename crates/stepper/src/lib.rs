@@ -55,7 +55,8 @@ pub struct Program {
     pub pid: u32,
     /// The variables of the environment, or `None` for those of this process.
     pub environment: Option<Vec<(OsString, OsString)>>,
-    /// How long a thread may compute before the real clock preempts it, and how long it may block in the kernel.
+    /// How long a thread may compute before the real clock preempts it, and how long it may block in the
+    /// kernel.
     pub stall_limit: Duration,
     /// Setting this flag ends a step that is stalled.
     pub cancel: Arc<AtomicBool>,

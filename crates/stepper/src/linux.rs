@@ -28,6 +28,7 @@ mod image;
 mod inspection;
 mod interfaces;
 mod layout;
+mod operand;
 mod random;
 mod scheduler;
 mod setup;
@@ -239,6 +240,7 @@ impl Stepper {
         while !is_idle && !self.is_step_over() {
             self.flush_input();
             self.finish_operations();
+            self.emulated.drop_lost_sockets(self.closes);
             self.fire_timers();
             match self.pick() {
                 Some((tracee, wake)) => self.run(tracee, wake),

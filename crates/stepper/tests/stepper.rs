@@ -207,6 +207,15 @@ fn a_loop_that_counts_is_preempted_by_the_real_clock_with_a_notice() {
 }
 
 #[test]
+fn a_probe_neither_parks_nor_disturbs_a_loop_that_makes_progress() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let binary = folder.path().join("finite");
+    require!(tool(Command::new("cc").args(["-pthread", "-o"]).arg(&binary).arg(source("finite.c"))));
+    assert_eq!(repeats(&[binary.to_str().unwrap()]).text(Stream::Out), "0 0 0 0\n");
+}
+
+#[test]
 fn the_random_device_of_cpp_follows_the_seed() {
     require!(available());
     let folder = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! The servers and clients of one run in the engine. What they do becomes [`News`] for the workload, and goes to
-//! their logs and to the record.
+//! The servers and clients of one run in the engine. What they do becomes [`News`] for the workload, and goes
+//! to their logs and to the record.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,8 +31,8 @@ pub(crate) struct Cluster<'a> {
     pub(crate) news: Vec<News>,
     /// Whether a task may be able to continue.
     pub(crate) has_changed: bool,
-    /// For each crash that waits, by its number: its server, the steps left to it, and whether only those that
-    /// use the disk count.
+    /// For each crash that waits, by its number: its server, the steps left to it, and whether only those
+    /// that use the disk count.
     pub(crate) countdowns: BTreeMap<u64, (u32, u64, bool)>,
 }
 
@@ -73,7 +73,8 @@ pub(crate) enum News {
     },
     FaultEnded,
     Failed(String),
-    /// The run cannot continue, for a reason that is not the system's fault, or because the user has stopped it.
+    /// The run cannot continue, for a reason that is not the system's fault, or because the user has stopped
+    /// it.
     Abandoned(Option<String>),
     Notice(Notice, String),
 }

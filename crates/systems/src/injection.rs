@@ -1,4 +1,5 @@
-//! The tasks that inject the planned faults. Faults of different kinds overlap, and all end by the time limit.
+//! The tasks that inject the planned faults. Faults of different kinds overlap, and all end by the time
+//! limit.
 
 use std::time::Duration;
 
@@ -87,6 +88,7 @@ impl Context<'_> {
         self.wait(FOREVER, |cluster| !is_same(cluster) || !cluster.is_running(id)).await;
         let mut cluster = self.cluster();
         if is_same(&mut cluster) && !cluster.node(id).is_disk_full {
+            cluster.sync(id);
             cluster.stop(id);
             cluster.start_server(id)?;
         }

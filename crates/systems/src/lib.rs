@@ -1,9 +1,9 @@
 //! `ovid test`: runs a workload against unmodified servers that a TOML [`file`] describes.
 //!
-//! The user's clients are the nodes of a Maelstrom run, so seeds, shrinking and checkers are those of the crate
-//! `maelstrom`. A [`run`] passes lines between them and the [`cluster`], whose hosts are each a [`machine`] in the
-//! engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the planned [`faults`].
-//! [`results`] and [`reports`] present the outcome, with its [`evidence`].
+//! The user's clients are the nodes of a Maelstrom run, so seeds, shrinking and checkers are those of the
+//! crate `maelstrom`. A [`run`] passes lines between them and the [`cluster`], whose hosts are each a
+//! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the
+//! planned [`faults`]. [`results`] and [`reports`] present the outcome, with its [`evidence`].
 
 mod args;
 mod boot;

@@ -1,7 +1,7 @@
 //! The host of one server or client: its files, which survive its restarts, and its view of the machine's.
 //!
-//! A host can write only to its own copy of the user's folder, to /tmp and to /dev/shm. The machine's temporary
-//! folders are hidden, except for the programs in them that the system needs.
+//! A host can write only to its own copy of the user's folder, to /tmp and to /dev/shm. The machine's
+//! temporary folders are hidden, except for the programs in them that the system needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;

@@ -1,4 +1,5 @@
-//! Runs one case: passes lines between the workload and the clients, and checks for progress after the faults.
+//! Runs one case: passes lines between the workload and the clients, and checks for progress after the
+//! faults.
 
 use std::time::Duration;
 

@@ -82,7 +82,7 @@ class EngineRelay:
         if what == "scan":
             return self._engine.ask("scan", server)
         if what == "summary":
-            return {"links": self._engine.ask("traffic", 0) or [], "overload": 0}
+            return {"links": self._engine.ask_quietly("traffic", 0) or [], "overload": 0}
         if what == "delay":
             return self._links.longest_delay_seconds()
         if what == "start":

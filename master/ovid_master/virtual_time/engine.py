@@ -31,10 +31,11 @@ class Engine:
         self.program = -1  # a descriptor of ovid
         self.now_us, self.hash = 0, "0" * 12
         self.is_closed = False
+        self._failure: Unsupported | None = None
         self._options, self._on_event = options, on_event
         self._requests: list[list[object]] = []
         self._popen: subprocess.Popen[bytes] | None = None
-        self._record: Path | None = None
+        self._record: groups.Record | None = None
 
     def tell(self, *request: object) -> None:
         """Sends a request together with the next one that needs a reply."""
@@ -50,6 +51,19 @@ class Engine:
             self._on_event(server, name, value)
         self.now_us, self.hash = reply["now_us"], reply["hash"]
         return reply["result"]
+
+    def ask_quietly(self, *request: object) -> Any:  # noqa: ANN401 - JSON
+        """For cleaning up, which must go on if the engine fails. `take_failure` then has the reason."""
+        try:
+            return self.ask(*request)
+        except Unsupported as failure:
+            self._failure = failure
+            return None
+
+    def take_failure(self) -> Unsupported | None:
+        """A failure of the engine that has not been raised yet."""
+        failure, self._failure = self._failure, None
+        return failure
 
     def close(self) -> None:
         """Returns when all servers are gone."""

@@ -86,8 +86,7 @@ class SteppedProcess(ServerProcess):
         """Returns when the server's sockets are closed and its unsynced writes are gone."""
         is_running, self.killed, self.has_ended = not self.has_ended, True, True
         if is_running:
-            with contextlib.suppress(Unsupported):  # The server has died with the engine.
-                self._engine.ask("kill", self.server)
+            self._engine.ask_quietly("kill", self.server)
 
     def reap(self, limit_seconds: float = 0) -> None:
         self.is_reaped = True

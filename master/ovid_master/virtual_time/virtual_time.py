@@ -6,6 +6,7 @@ The master takes no virtual time, which keeps options such as `--trace` from cha
 from __future__ import annotations
 
 import math
+import select
 import selectors
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -107,7 +108,7 @@ class VirtualTime(Clock):
         return self.engine.hash
 
     def sleep(self, seconds: float) -> None:
-        self._run(seconds, is_listening=False)
+        self._run(seconds, None)
 
     def selector(self) -> selectors.BaseSelector:
         """This kind only keeps a table, so it accepts virtual sockets."""
@@ -115,11 +116,14 @@ class VirtualTime(Clock):
 
     def select(self, selector: selectors.BaseSelector, limit_seconds: float) -> Events:
         keys = selector.get_map()
-        ready = (keys.get(FIRST_NUMBER + number) for number in self._run(limit_seconds, is_listening=True))
+        ready = map(
+            keys.get, self._run(limit_seconds, [key.fd for key in keys.values() if key.fd < FIRST_NUMBER])
+        )
         return [(key, key.events) for key in ready if key is not None]
 
-    def _run(self, seconds: float, is_listening: bool) -> list[int]:
-        """Returns the numbers of the connections that are ready."""
+    def _run(self, seconds: float, real: list[int] | None) -> list[int]:
+        """Unless `real` is None, returns when one of these real descriptors or a connection is ready."""
+        is_listening = real is not None
         end_us = self.engine.now_us + max(round(min(seconds * SECOND_US, US_MAX)), int(seconds > 0))
         stop_us = None if math.isinf(self.stop_at) else round(min(self.stop_at * SECOND_US, US_MAX))
         self._is_interrupted = False
@@ -129,12 +133,14 @@ class VirtualTime(Clock):
             if failure is not None:
                 raise failure
             if result is None:
-                raise Unsupported(None, "the engine has ended")
+                raise self.engine.take_failure() or Unsupported(None, "the engine has ended")
             if result == "stopped":
                 self.stop_at = math.inf
                 raise Stopped
             if result or self.engine.now_us >= end_us or (is_listening and self._is_interrupted):
-                return list(result)
+                return [FIRST_NUMBER + number for number in result]
+            if real and (ready := select.select(real, [], [], 0)[0]):
+                return ready
 
     def _take(self, server: int, name: str, value: Any) -> None:  # noqa: ANN401 - JSON
         assert self._out is not None

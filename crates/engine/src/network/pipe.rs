@@ -83,8 +83,9 @@ impl Network {
     pub(super) fn drop_second_half(&mut self, id: SocketId) {
         self.leave_wire(id, Time::from_nanos(u64::MAX));
         let pipe = &mut self.socket(id).pipe;
+        let last = pipe.held.iter().rposition(|(_, segment)| matches!(segment, Segment::Data(_)));
         if std::mem::take(&mut pipe.ends_with_half)
-            && let Some((_, Segment::Data(bytes))) = pipe.held.pop_back()
+            && let Some((_, Segment::Data(bytes))) = last.and_then(|place| pipe.held.remove(place))
         {
             pipe.bytes -= bytes.len();
         }
@@ -134,7 +135,9 @@ impl Network {
                 }
                 _ => {}
             }
-            self.socket(id).pipe.ends_with_half = second_half.is_some();
+            if matches!(segment, Segment::Data(_)) {
+                self.socket(id).pipe.ends_with_half = second_half.is_some();
+            }
             for (due, segment) in
                 [(due, segment)].into_iter().chain(second_half.map(|half| (due + SPLIT_GAP, half)))
             {

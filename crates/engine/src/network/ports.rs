@@ -49,7 +49,8 @@ impl Network {
             self.host(host).ports_used += 1;
             let offset = self.host(host).ports_used % EPHEMERAL_PORTS.len() as u64;
             let port = EPHEMERAL_PORTS.start + u16::try_from(offset).expect("the range is of ports");
-            if Some(port) != avoided && on_port(&self.bound, port).next().is_none() {
+            let is_rival = |other| self.hosts[&host].address.is_none() || self.sockets[&other].host == host;
+            if Some(port) != avoided && !on_port(&self.bound, port).any(is_rival) {
                 self.socket(id).local.set_port(port);
                 return self.take_port(id);
             }

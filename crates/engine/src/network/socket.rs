@@ -86,7 +86,7 @@ pub(super) struct Pipe {
     pub(super) on_wire: VecDeque<(Time, Segment)>,
     /// Past the wire, each with the earliest time of its delivery.
     pub(super) held: VecDeque<(Time, Segment)>,
-    /// Whether the last held segment is the second piece of a write.
+    /// Whether the last held data is the second piece of a write.
     pub(super) ends_with_half: bool,
     /// The data in all three queues.
     pub(super) bytes: usize,

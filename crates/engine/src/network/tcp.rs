@@ -1,8 +1,8 @@
 //! The states of a TCP connection, after RFC 9293, `tcp(7)` and the observed behaviour of Linux.
 //!
-//! **Differences from Linux.** A stream never loses a segment: a cut link holds it, and it arrives when the link
-//! heals, without a backoff. So an established connection never times out, and there are no keepalives. There
-//! is no congestion control, and an automatically chosen port does not stay in `TIME_WAIT`.
+//! **Differences from Linux.** A stream never loses a segment: a cut link holds it, and it arrives when the
+//! link heals, without a backoff. So an established connection never times out, and there are no keepalives.
+//! There is no congestion control, and an automatically chosen port does not stay in `TIME_WAIT`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use ovid_stepper::net::State::{
 };
 use ovid_stepper::net::{DRAINED, ERROR, Errno, HANGUP, Protocol, READ_HANGUP, READABLE, SocketId, WRITABLE};
 
-use super::socket::{Owner, Phase, Segment, Socket};
+use super::socket::{Owner, Phase, Pipe, Segment, Socket};
 use super::{Network, Outgoing, Timer};
 use crate::links::Cut;
 
@@ -264,7 +264,6 @@ impl Network {
             recorded,
             ..Socket::new(peer_host, Owner::Listener, Protocol::Tcp, it.is_v6)
         });
-        self.bound.insert((destination.port(), answering));
         (self.socket(id).other, self.socket(id).recorded) = (Some(answering), recorded);
         self.note_stream(id, "open", format_args!(r#""port":{}"#, destination.port()), None);
         if is_local {
@@ -371,6 +370,8 @@ impl Network {
             return self.abort(id);
         };
         self.socket(id).state = Established;
+        let port = self.socket(id).local.port();
+        self.bound.insert((port, id));
         self.socket(listener).acceptable.push_back(id);
         self.wake(listener, READABLE);
     }
@@ -431,6 +432,11 @@ impl Network {
             matches!(self.socket(id).state, Established | CloseWait | FinWait1 | FinWait2 | SynReceived);
         self.finish(id);
         if needs_reset {
+            // What has not got through is never retransmitted.
+            let ends = self.socket(id).ends();
+            if self.is_cut(ends) {
+                self.socket(id).pipe = Pipe::default();
+            }
             self.transmit(id, Segment::Reset);
         }
     }

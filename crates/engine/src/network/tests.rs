@@ -138,8 +138,45 @@ fn time_wait_keeps_a_port_for_a_minute_unless_it_is_reused_or_the_host_reboots()
     }
 }
 
-/// Makes random calls, and returns their results. With `is_faulty`, there are faults and no pauses between the
-/// calls. In the end nothing may be left of the sockets.
+#[test]
+fn a_kill_cuts_a_split_write_even_if_the_connection_has_been_closed() {
+    let pair = Pair::new(1);
+    let (near, far) = pair.connect(pair.listen(false).unwrap());
+    pair.network.borrow_mut().change_links([(1, 2)], |_, faults| faults.is_split = true);
+    pair.client.send(near, b"ab", None).unwrap();
+    pair.client.close(near);
+    pair.pass(Duration::from_micros(1));
+    pair.network.borrow_mut().interrupt_writes(1);
+    pair.pass(SECOND);
+    assert_eq!([(); 2].map(|()| pair.server.receive(far, 9, false).unwrap().0), [&b"a"[..], b""]);
+}
+
+#[test]
+fn an_abortive_close_discards_what_a_partition_holds() {
+    let pair = Pair::new(1);
+    let (near, far) = pair.connect(pair.listen(false).unwrap());
+    pair.cut(&[(1, 2)], Some(Cut::Drop));
+    pair.client.send(near, b"lost", None).unwrap();
+    pair.client.set(near, Setting::LingerSeconds(Some(0)));
+    pair.client.close(near);
+    pair.pass(SECOND);
+    pair.cut(&[(1, 2)], None);
+    assert_eq!(pair.server.receive(far, 9, false), Err(Errno::CONNRESET));
+}
+
+#[test]
+fn an_unfinished_handshake_holds_no_port() {
+    let pair = Pair::new(1);
+    let listener = pair.listen(false).unwrap();
+    pair.network.borrow_mut().change_links([(2, 1)], |_, faults| faults.delay = SECOND * 9);
+    pair.dial();
+    pair.pass(SECOND);
+    pair.server.close(listener);
+    assert!(pair.listen(false).is_ok());
+}
+
+/// Makes random calls, and returns their results. With `is_faulty`, there are faults and no pauses between
+/// the calls. In the end nothing may be left of the sockets.
 fn random_calls(seed: u64, client_host: u32, is_faulty: bool) -> Vec<String> {
     let (pair, mut rng, mut results) = (Pair::new(client_host), Rng::new(seed), Vec::new());
     let listener = pair.listen(true).unwrap();

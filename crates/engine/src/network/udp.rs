@@ -141,7 +141,8 @@ impl Network {
         }
     }
 
-    /// Tells the socket on `host` that is connected by this route, if any, that nothing receives its datagrams.
+    /// Tells the socket on `host` that is connected by this route, if any, that nothing receives its
+    /// datagrams.
     pub(super) fn report_unreachable(&mut self, host: u32, route: &Route) {
         let sender = self.receiver(host, Protocol::Udp, route.destination, route.source);
         if let Some(id) = sender.filter(|id| self.sockets[id].peer.is_some()) {

@@ -126,6 +126,16 @@ def case_a_socket_survives_exec_and_a_unix_socket():
     with socket.socket(fileno=socket.recv_fds(right, 1, 1)[1][0]) as passed:
         yield passed.family.name, passed.send(b"passed")
     yield far.recv(99), far.recv(99)
+    near, far = pair()
+    socket.send_fds(left, [b"."], [near.fileno()])
+    yield near.close(), right.close(), far.recv(99)
+
+
+def case_sendfile_blocks_until_it_has_sent_everything():
+    near, far = pair()
+    Path("large").write_bytes(bytes(12 << 20))
+    writer = in_child(lambda: os.sendfile(near.fileno(), os.open("large", os.O_RDONLY), 0, 99 << 20) >> 20)
+    yield len(far.recv(12 << 20, socket.MSG_WAITALL)), status(writer)
 
 
 def case_a_child_polls_an_inherited_signalfd():
@@ -156,6 +166,7 @@ def case_locks_wait_for_their_holder():
 def case_each_end_of_a_named_pipe_waits_for_the_other():
     os.mkfifo("fifo")
     fifo = Path("fifo")
+    signal.signal(signal.SIGCHLD, lambda *_: None)
     for delays in ((0, 0.05), (0.05, 0)):
         child = in_child(lambda delay=delays[0]: time.sleep(delay) or fifo.write_text("text"))
         time.sleep(delays[1])

@@ -1,9 +1,10 @@
-//! `ovid maelstrom test --virtual-time`: runs the [`nodes`] in the engine, so that a seed decides the whole run.
+//! `ovid maelstrom test --virtual-time`: runs the [`nodes`] in the engine, so that a seed decides the whole
+//! run.
 //!
 //! A [`subject`] executes a case and returns a [`recording`] of everything that the nodes wrote. A run is a
-//! deterministic function of those inputs, so the results folder is written from the recording, without starting
-//! the nodes again. A [`session`] runs cases in parallel, and a failing one is reduced by [`shrinking`]. `ovid
-//! test` uses these modules with a subject of its own.
+//! deterministic function of those inputs, so the results folder is written from the recording, without
+//! starting the nodes again. A [`session`] runs cases in parallel, and a failing one is reduced by
+//! [`shrinking`]. `ovid test` uses these modules with a subject of its own.
 //!
 //! **Invariant.** A run is reported as repeatable only after a second run has produced the same transcript.
 

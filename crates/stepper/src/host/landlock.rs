@@ -1,7 +1,7 @@
 //! A Landlock ruleset that keeps a program inside its mounts even if it deceives the interceptor.
 //!
-//! The program may read all files except those that a mount covers, and change only the writable mounts. Names
-//! stay visible: a rule that allows listing a folder would allow it for all folders inside.
+//! The program may read all files except those that a mount covers, and change only the writable mounts.
+//! Names stay visible: a rule that allows listing a folder would allow it for all folders inside.
 
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -33,11 +33,16 @@ pub(crate) fn ruleset(host: &Host) -> std::io::Result<Option<OwnedFd>> {
         libc::syscall(libc::SYS_landlock_create_ruleset, attributes.as_ptr(), 24_usize, 0)
     })?;
     let moved = host.mounts.iter().filter(|mount| mount.shown != mount.real);
-    let ruleset =
-        Ruleset { file, all, hidden: moved.filter_map(|mount| mount.shown.canonicalize().ok()).collect() };
+    let ruleset = Ruleset {
+        file,
+        all,
+        hidden: moved
+            .map(|mount| mount.shown.canonicalize().unwrap_or_else(|_| mount.shown.clone()))
+            .collect(),
+    };
     for mount in &host.mounts {
         if !mount.is_writable {
-            ruleset.allow_reading(&mount.real);
+            mount.real.canonicalize().iter().for_each(|real| ruleset.allow_reading(real));
         } else if mount.real != Path::new("/dev") {
             ruleset.allow(&mount.real, all);
         }

@@ -1,9 +1,9 @@
 //! Runs a program on its host in real time.
 //!
-//! With a control socket, the supervisor lives as long as any process of the program. It answers the start with the
-//! line `started`, or with `unavailable TEXT`, `unstartable TEXT` or `failed TEXT`. It writes `status N` when the
-//! first process exits with status N, or by signal -N. It takes the requests `pause` and `resume`,
-//! answers each with `done`, and kills the program when the requests end.
+//! With a control socket, the supervisor lives as long as any process of the program. It answers the start
+//! with the line `started`, or with `unavailable TEXT`, `unstartable TEXT` or `failed TEXT`. It writes
+//! `status N` when the first process exits with status N, or by signal -N. It takes the requests `pause` and
+//! `resume`, answers each with `done`, and kills the program when the requests end.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -99,7 +99,7 @@ impl Stepper {
             | SYS_recvmmsg => self.read(call),
             SYS_write | SYS_writev | SYS_pwrite64 | SYS_pwritev | SYS_pwritev2 | SYS_sendto | SYS_sendmsg
             | SYS_sendmmsg => self.write(call),
-            SYS_sendfile | SYS_splice | SYS_copy_file_range => self.copy(call),
+            SYS_sendfile | SYS_splice | SYS_copy_file_range => self.copy(call, 0),
             SYS_fsync | SYS_fdatasync | SYS_msync | SYS_sync | SYS_syncfs | SYS_sync_file_range => {
                 self.sync(call)
             }
@@ -244,8 +244,8 @@ impl Stepper {
         Ok(action)
     }
 
-    /// After a signal, a call on one of the kernel's files is passed to the kernel, which interrupts it at once
-    /// and applies its own rules for restarting it.
+    /// After a signal, a call on one of the kernel's files is passed to the kernel, which interrupts it at
+    /// once and applies its own rules for restarting it.
     fn continue_call(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
         let Wait { call, until, deadline_ns, closes, .. } = wait;
         // Another thread may have closed a descriptor of the call, and its number may be in use again.
@@ -259,7 +259,9 @@ impl Stepper {
             (Until::Socket { interest: Interest { file: File::Socket(socket), .. }, done, .. }, _) => {
                 self.end_socket_wait(&call, (socket, done), wake, deadline_ns.is_some())
             }
-            (Until::Pipe(opening), Wake::Ready) => Ok(self.finish_opening(&call, opening)),
+            (Until::Pipe(opening), _) if opening.both_ends.is_some() => {
+                Ok(self.finish_opening(&call, opening))
+            }
             (Until::Retry(_) | Until::Change(_), Wake::Ready)
             | (Until::Lock(_), Wake::Ready | Wake::Timeout) => self.dispatch(&call),
             (Until::Change(_), Wake::Timeout) if is_aio => self.take_completions(&call),

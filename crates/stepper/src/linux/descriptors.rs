@@ -33,6 +33,8 @@ pub(super) struct Table {
     files: BTreeMap<(Tracee, RawFd), File>,
     /// The sockets that were sent over a Unix socket and not yet received, with their placeholders' inodes.
     pub(super) in_flight: Vec<(u64, File)>,
+    /// The value of `Stepper::closes` when those were last checked.
+    closes_at_check: u64,
 }
 
 impl File {
@@ -91,6 +93,21 @@ impl Table {
         let mut files: Vec<_> = std::mem::take(&mut self.files).into_iter().collect();
         files.sort_by_key(|&((process, number), _)| (rank(process), number));
         self.in_flight.clear();
+    }
+
+    /// Closes the sockets in flight that nobody can receive any more. The kernel has destroyed their
+    /// placeholders.
+    pub(super) fn drop_lost_sockets(&mut self, closes: u64) {
+        if !self.in_flight.is_empty()
+            && std::mem::replace(&mut self.closes_at_check, closes) != closes
+            && let Ok(table) = std::fs::read("/proc/net/unix")
+        {
+            let table = String::from_utf8_lossy(&table);
+            let exists = |inode: &u64| {
+                table.lines().any(|row| row.split_whitespace().nth(6) == Some(&inode.to_string()))
+            };
+            self.in_flight.retain(|(inode, _)| exists(inode));
+        }
     }
 
     pub(super) fn inherit(&mut self, parent: Tracee, child: Tracee) {

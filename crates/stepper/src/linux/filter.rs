@@ -1,5 +1,5 @@
-//! The seccomp filter. It lets through the calls that the [`table`] passes, and stops the thread at all others,
-//! so an unanticipated call is reported instead of silently introducing nondeterminism.
+//! The seccomp filter. It lets through the calls that the [`table`] passes, and stops the thread at all
+//! others, so an unanticipated call is reported instead of silently introducing nondeterminism.
 
 #[cfg_attr(not(test), expect(clippy::wildcard_imports, reason = "the lists name many system calls"))]
 use libc::*;

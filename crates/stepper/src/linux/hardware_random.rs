@@ -2,7 +2,8 @@
 //! `std::random_device` and OpenSSL use them there.
 //!
 //! When a file is mapped as code, the stepper looks for the instructions, and replaces the first byte of each
-//! by one that traps. Without a disassembler, it recognises them by the test of the carry flag that must follow.
+//! by one that traps. Without a disassembler, it recognises them by the test of the carry flag that must
+//! follow.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -83,7 +83,7 @@ pub(super) fn answer_request(
         return tracee.write(address, &(list.len() as u32).to_ne_bytes());
     }
     if request == SIOCGIFNAME {
-        let index = tracee.read_u32(address + 16)?;
+        let index = tracee.read_u32(address.wrapping_add(16))?;
         let found = interfaces.iter().find(|it| it.index == index).ok_or(Errno(libc::ENODEV))?;
         return tracee.write(address, &found.padded_name());
     }
@@ -101,7 +101,7 @@ pub(super) fn answer_request(
         SIOCGIFINDEX => found.index.to_ne_bytes().to_vec(),
         _ => vec![0; 4],
     };
-    tracee.write(address + 16, &value)
+    tracee.write(address.wrapping_add(16), &value)
 }
 
 impl Interface {

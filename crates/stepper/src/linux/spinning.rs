@@ -1,13 +1,13 @@
 //! Preempts a thread that runs in a loop without system calls.
 //!
-//! The watchdog interrupts a busy thread at an arbitrary instruction, and the stepper then single-steps it. If
-//! its registers and its stack repeat with some period, the thread is making no progress, and it does not
-//! matter how often it has gone round. It is stepped to a point of the loop that depends only on the seed, and
-//! parked there until another thread has run. Any other thread continues as if nothing had happened.
+//! The watchdog interrupts a busy thread at an arbitrary instruction, and the stepper then single-steps it.
+//! If its registers and its stack repeat with some period, the thread is making no progress, and it does not
+//! matter how often it has gone round. It is stepped to a point of the loop that depends only on the seed,
+//! and parked there until another thread has run. Any other thread continues as if nothing had happened.
 //!
 //! From then on, a breakpoint at that point catches the thread without the watchdog, which is far cheaper and
-//! also deterministic. The breakpoint sees too little to prove that the thread is idle, so the thread is probed
-//! again if nothing wakes it for a while.
+//! also deterministic. The breakpoint sees too little to prove that the thread is idle, so the thread is
+//! probed again if nothing wakes it for a while.
 //!
 //! A thread whose state keeps changing is preempted only when it has used the program's `stall_limit` of CPU
 //! time, at an instruction that the real clock decides. The run may then not repeat, which its hash shows.
@@ -27,12 +27,16 @@ use crate::host::tracee::Tracee;
 pub(super) struct Spin {
     /// The address of an instruction in its loop.
     point: u64,
+    /// The code there. A compiler may replace it, and a breakpoint would then corrupt the new code.
+    code: Option<[u64; 2]>,
     period: usize,
     /// How often the real clock has preempted it in this loop. If 0, its state repeats.
     slices: u32,
     parks: u32,
     /// How often in a row it has passed the point while making progress.
     misses: u32,
+    /// Its stops since it was last parked.
+    stops: u32,
 }
 
 /// How the running thread is being followed until its next system call.
@@ -42,6 +46,8 @@ pub(super) struct Pursuit {
     /// The point, and the states in which the thread has reached it.
     trap: Option<(u64, Vec<u64>)>,
     is_stepping_over: bool,
+    /// Whether a thread that the real clock has preempted is running for a whole slice.
+    is_free: bool,
     /// The byte that the breakpoint replaces while the thread runs.
     original: Option<u8>,
 }
@@ -56,10 +62,24 @@ enum Probe {
 /// The address of the next instruction, and a hash of the registers and the stack.
 type Snapshot = (u64, u64);
 
+impl Spin {
+    fn new(tracee: Tracee, point: u64, period: usize, slices: u32) -> Self {
+        Self { point, code: tracee.read_words(point).ok(), period, slices, parks: 0, misses: 0, stops: 0 }
+    }
+}
+
 impl Pursuit {
     /// Resumes the thread for one instruction if it is being followed that closely, and says so.
     pub(super) fn single_steps(&mut self, tracee: Tracee) -> bool {
+        const PUSHF: u8 = 0x9c;
         self.original = None;
+        // A stepped `pushf` would save the trap flag, which the program would later set for itself.
+        let is_at_pushf =
+            || tracee.registers().and_then(|it| tracee.read(it.rip, 1).ok()) == Some(vec![PUSHF]);
+        if (self.probe.is_some() || self.is_stepping_over) && is_at_pushf() {
+            self.trap.take_if(|_| self.is_stepping_over);
+            (self.probe, self.is_stepping_over) = (None, false);
+        }
         (self.probe.is_some() || self.is_stepping_over).then(|| tracee.single_step()).is_some()
     }
 
@@ -69,7 +89,9 @@ impl Pursuit {
 
     /// Removes the breakpoint from a thread that has stopped, or from a copy of its process.
     pub(super) fn restore(&self, tracee: Tracee) {
-        if let (Some((point, _)), Some(original)) = (&self.trap, self.original) {
+        if let (Some((point, _)), Some(original)) = (&self.trap, self.original)
+            && tracee.read(*point, 1).is_ok_and(|byte| byte == [BREAKPOINT])
+        {
             tracee.patch_byte(*point, original);
         }
     }
@@ -78,7 +100,12 @@ impl Pursuit {
 impl Stepper {
     /// `is_due` says that the thread continues because it has been parked for long enough.
     pub(super) fn begin_pursuit(&mut self, tracee: Tracee, is_parked: bool, is_due: bool) -> Pursuit {
-        let Some(spin) = self.task(tracee).and_then(|task| task.spin) else { return Pursuit::default() };
+        let Some(task) = self.task(tracee) else { return Pursuit::default() };
+        task.spin.take_if(|spin| {
+            spin.stops += 1;
+            spin.stops > STOPS_MAX || tracee.read_words(spin.point).ok() != spin.code
+        });
+        let Some(spin) = task.spin else { return Pursuit::default() };
         // A fixed point could be one at which the thread holds the lock that the others need.
         if spin.slices == 0 && is_parked && (is_due || spin.parks.is_multiple_of(PARKS_PER_POINT)) {
             return Pursuit {
@@ -86,7 +113,17 @@ impl Stepper {
                 ..Pursuit::default()
             };
         }
-        Pursuit { trap: (!is_due).then(|| (spin.point, Vec::new())), ..Pursuit::default() }
+        Pursuit { trap: (!is_due).then(|| (spin.point, Vec::new())), is_free: is_due, ..Pursuit::default() }
+    }
+
+    /// Notes that a thread has made a call. If it did so within its slice, it is probably done computing.
+    pub(super) fn end_pursuit(&mut self, tracee: Tracee, pursuit: &Pursuit) {
+        if let Some(task) = self.task(tracee).filter(|_| pursuit.is_free) {
+            task.spin.take_if(|spin| {
+                spin.misses += MISSES_MAX / 2;
+                spin.misses >= MISSES_MAX
+            });
+        }
     }
 
     /// The CPU time after which the real clock preempts a thread.
@@ -111,7 +148,7 @@ impl Stepper {
         let state = hash(tracee, &registers, self.clock.budget());
         let spin = self.task(tracee)?.spin.as_mut()?;
         if states.contains(&state) || spin.slices > 0 && states.len() == HITS_MAX {
-            spin.misses = 0;
+            spin.misses = if spin.slices == 0 { 0 } else { spin.misses };
             self.park(tracee, Some(UNPROVEN_NS));
             return Some(false);
         }
@@ -134,7 +171,7 @@ impl Stepper {
         let (Some(registers), limit) = (tracee.registers(), self.stall_limit) else { return true };
         let Some(task) = self.task(tracee) else { return true };
         let slices = task.spin.map_or(0, |spin| spin.slices) + 1;
-        task.spin = Some(Spin { point: registers.rip, period: 0, slices, parks: 0, misses: 0 });
+        task.spin = Some(Spin::new(tracee, registers.rip, 0, slices));
         if slices == 1 {
             let what = format!("used {} s of CPU time without a system call", limit.as_secs_f64());
             self.notice(Notice::Leak(format!(
@@ -170,7 +207,7 @@ impl Stepper {
                 }
             }
             Probe::Seeking(0, period) => {
-                let spin = Spin { point: registers.rip, period, slices: 0, parks: 0, misses: 0 };
+                let spin = Spin::new(tracee, registers.rip, period, 0);
                 self.task(tracee).into_iter().for_each(|task| task.spin = Some(spin));
                 self.park(tracee, None);
                 return false;
@@ -186,7 +223,7 @@ impl Stepper {
         self.parks_without_call += 1;
         let (now_ns, turns) = (self.clock.now(), self.turns);
         let Some(task) = self.task(tracee) else { return };
-        task.spin.iter_mut().for_each(|spin| spin.parks += 1);
+        task.spin.iter_mut().for_each(|spin| (spin.parks, spin.stops) = (spin.parks + 1, 0));
         let deadline_ns = limit_ns.map(|limit_ns| now_ns + limit_ns);
         task.state = State::Parked(Parked { turns, earliest_ns: now_ns + pause_ns, deadline_ns });
     }
@@ -206,14 +243,17 @@ fn find_loop(states: &[Snapshot]) -> Option<(usize, usize)> {
     ))
 }
 
-/// A finite loop has its counter in a register or near the top of the stack, or uses up its clock reads.
+/// A finite loop has its counter in a register or in the memory that an instruction updates, or uses up its
+/// clock reads.
 fn hash(tracee: Tracee, r: &user_regs_struct, clock_reads_left: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     clock_reads_left.hash(&mut hasher);
     [r.rip, r.rsp, r.rbp, r.rax, r.rbx, r.rcx, r.rdx, r.rsi, r.rdi].hash(&mut hasher);
     [r.r8, r.r9, r.r10, r.r11, r.r12, r.r13, r.r14, r.r15].hash(&mut hasher);
-    // The 16 vector registers of SSE follow the state of the x87 unit.
-    tracee.vector_registers()[20..52].hash(&mut hasher);
+    // The registers of the x87 unit, and then the 16 of SSE.
+    tracee.vector_registers()[4..52].hash(&mut hasher);
+    let updated = tracee.read(r.rip, 16).ok().and_then(|code| super::operand::updated_address(&code, r));
+    updated.and_then(|address| tracee.read_u32(address).ok()).hash(&mut hasher);
     tracee.read(r.rsp.wrapping_sub(128), 384).ok().hash(&mut hasher);
     hasher.finish()
 }
@@ -224,6 +264,8 @@ const BREAKPOINT: u8 = 0xcc;
 /// A thread that passes its point this often in different states is making progress.
 const HITS_MAX: usize = 16;
 const MISSES_MAX: u32 = 8;
+/// A thread that stops this often without being parked has left its loop for good.
+const STOPS_MAX: u32 = 200;
 const PARKS_PER_POINT: u32 = 16;
 const UNPROVEN_NS: u64 = 10_000_000;
 const PAUSE_NS_MIN: u64 = 20_000;

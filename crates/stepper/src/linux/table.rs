@@ -98,7 +98,8 @@ const GROUPS: [(Policy, &str); 16] = [
         futex_wait futex_requeue name_to_handle_at cachestat statmount listmount setxattrat getxattrat
         listxattrat removexattrat open_tree_attr file_getattr file_setattr memfd_secret process_madvise
         process_mrelease sched_getattr sched_rr_get_interval migrate_pages move_pages kcmp"),
-    // A program's own sandbox would hide its calls from the stepper, or forbid those that the stepper injects.
+    // A program's own sandbox would hide its calls from the stepper, or forbid those that the stepper
+    // injects.
     (Policy::Absent, "
         seccomp landlock_create_ruleset landlock_add_rule landlock_restrict_self lsm_get_self_attr
         lsm_set_self_attr lsm_list_modules"),

@@ -78,7 +78,10 @@ impl Stepper {
                 continue;
             }
             match status >> 16 {
-                libc::PTRACE_EVENT_SECCOMP => continues = self.enter_call(tracee, process),
+                libc::PTRACE_EVENT_SECCOMP => {
+                    self.end_pursuit(tracee, &pursuit);
+                    continues = self.enter_call(tracee, process);
+                }
                 libc::PTRACE_EVENT_EXEC => {
                     self.executed(tracee, process);
                     tracee = process;
@@ -178,7 +181,8 @@ impl Stepper {
         Some(self.finish_call(call.tracee)?.rax as i64)
     }
 
-    /// Runs another call in place of `call`, and gives `call` its result. Returns that, unless the thread died.
+    /// Runs another call in place of `call`, and gives `call` its result. Returns that, unless the thread
+    /// died.
     pub(super) fn run_instead(&mut self, call: &Call, number: i64, arguments: [u64; 6]) -> Option<i64> {
         call.replace(number, arguments);
         self.complete(call).inspect(|&result| call.finish(result))

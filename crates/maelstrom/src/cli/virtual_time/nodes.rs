@@ -1,8 +1,8 @@
 //! Runs the nodes of a Maelstrom test in the engine. They talk only through their standard streams, so the
 //! engine's network is not used: the [`Run`] routes their messages.
 //!
-//! Each node has a CPU of its own. Its lines reach the run at the time that its clock showed when it wrote them,
-//! so no node ever receives a message before it was sent.
+//! Each node has a CPU of its own. Its lines reach the run at the time that its clock showed when it wrote
+//! them, so no node ever receives a message before it was sent.
 
 use std::fs;
 use std::path::PathBuf;

@@ -29,7 +29,8 @@ struct End {
 }
 
 impl Stepper {
-    pub(super) fn copy(&mut self, call: &Call) -> Result<Action, Errno> {
+    /// A `sendfile` that has waited for its socket has already sent `done` bytes.
+    pub(super) fn copy(&mut self, call: &Call, done: usize) -> Result<Action, Errno> {
         self.charge_poll(call);
         let (source, sink, count, flags) = match (call.number(), call.arguments()) {
             (libc::SYS_sendfile, [sink, source, offset, count, ..]) => {
@@ -54,11 +55,13 @@ impl Stepper {
                 return self.retry_when(call, file, events, may_wait(end));
             }
         }
+        if let Some(socket) = &sink.socket {
+            let waits = call.number() == libc::SYS_sendfile && may_wait(&sink);
+            return self.copy_to_socket(call, &source, socket, (done, count as usize), waits);
+        }
         let take = |room: usize| source.read(room.min(count as usize));
         let action = if let Some(stream) = self.output_stream(&sink.metadata) {
             self.print(call, stream, take(usize::MAX)?)
-        } else if let Some(socket) = &sink.socket {
-            Action::Return(self.send_bytes(call, socket, &take(socket.status().room_bytes.max(1))?)? as i64)
         } else if let Some(offset) = sink.offset {
             // Files in /proc claim to be empty.
             let is_sized = source.offset.is_none() || source.metadata.len() > 0;
@@ -84,6 +87,25 @@ impl Stepper {
             sink.advance(call, count as u64)?;
         }
         Ok(action)
+    }
+
+    fn copy_to_socket(
+        &mut self,
+        call: &Call,
+        source: &End,
+        socket: &Rc<Socket>,
+        (done, count): (usize, usize),
+        waits: bool,
+    ) -> Result<Action, Errno> {
+        let bytes = source.read(socket.status().room_bytes.max(1).min(count - done))?;
+        let sent = self
+            .send_bytes(call, socket, &bytes)
+            .or_else(|errno| if done > 0 { Ok(0) } else { Err(errno) })?;
+        source.advance(call, sent as u64)?;
+        if waits && sent > 0 && done + sent < count && sent < source.available() {
+            return Ok(self.wait_on_socket(call, Rc::clone(socket), POLLOUT, done + sent));
+        }
+        Ok(Action::Return((done + sent) as i64))
     }
 
     fn end_of_copy(&mut self, call: &Call, [number, address]: [u64; 2]) -> Result<End, Errno> {

@@ -1,7 +1,7 @@
 //! Epoll sets. The kernel's set holds the kernel's files, and the stepper keeps the emulated ones beside it.
 //!
-//! As in Linux, a wake of a socket puts its watches on their sets' ready lists. A wait looks only at that list,
-//! and a level-triggered watch stays on it while it has events.
+//! As in Linux, a wake of a socket puts its watches on their sets' ready lists. A wait looks only at that
+//! list, and a level-triggered watch stays on it while it has events.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

@@ -149,8 +149,13 @@ impl Stepper {
         for number in rights(call).into_iter().filter(|_| result >= Some(0)) {
             let Some(inode) = call.tracee.inode(number) else { continue };
             if is_sending {
-                let file = self.emulated.socket(call.process, number);
-                self.emulated.in_flight.extend(file.map(|socket| (inode, File::Socket(socket))));
+                match self.emulated.get(call.process, number).cloned() {
+                    Some(socket @ File::Socket(_)) => self.emulated.in_flight.push((inode, socket)),
+                    Some(_) => self.notice(Notice::Refused(
+                        "passes an epoll set, timerfd or signalfd over a socket".to_owned(),
+                    )),
+                    None => {}
+                }
             } else if let Some(place) = self.emulated.in_flight.iter().position(|sent| sent.0 == inode) {
                 let (_, file) = self.emulated.in_flight.remove(place);
                 self.emulated.set(call.process, number, Some(file));

@@ -38,7 +38,7 @@ impl Stepper {
             (libc::SYS_close, _) => Ok(self.close_now(call)),
             (libc::SYS_connect, Wake::Ready) => self.connect(call, socket),
             (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_connection(call, socket),
-            (libc::SYS_sendfile | libc::SYS_splice, Wake::Ready) => self.copy(call),
+            (libc::SYS_sendfile | libc::SYS_splice, Wake::Ready) => self.copy(call, done),
             (number, Wake::Ready) if WRITES.contains(&number) => self.send(call, socket, done),
             (_, Wake::Ready) => self.receive(call, socket, done),
             // After a signal or a timeout, a partial transfer is a success.

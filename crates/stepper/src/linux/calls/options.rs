@@ -3,7 +3,7 @@
 //! Options that do not affect the network are only remembered. An unconnected socket of the kernel checks
 //! them and knows their defaults.
 
-use libc::{IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
+use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
 
 use super::sockets::Socket;
 use super::{Action, Call};
@@ -32,10 +32,7 @@ impl Socket {
         if UNKNOWN.contains(&key) {
             return Err(Errno(libc::ENOPROTOOPT));
         }
-        Descriptor::socket(
-            if self.family == libc::AF_INET6 { self.family } else { libc::AF_INET },
-            self.kind(),
-        )
+        Descriptor::socket(libc::AF_INET, self.kind())
     }
 
     fn kind(&self) -> c_int {
@@ -49,7 +46,15 @@ impl Stepper {
         let key @ (level, name) = (level as c_int, name as c_int);
         let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
         match key {
-            (libc::SOL_NETLINK, _) | (SOL_SOCKET, libc::SO_BINDTODEVICE) => {}
+            (IPPROTO_IP, libc::IP_ADD_MEMBERSHIP | libc::MCAST_JOIN_GROUP)
+            | (IPPROTO_IPV6, libc::IPV6_ADD_MEMBERSHIP | libc::MCAST_JOIN_GROUP) => {
+                return self.refuse("joins a multicast group", libc::ENODEV);
+            }
+            // These would be checked against the machine's interfaces, or need its IPv6.
+            (libc::SOL_NETLINK, _)
+            | (SOL_SOCKET, libc::SO_BINDTODEVICE)
+            | (IPPROTO_IP, libc::IP_MULTICAST_IF) => {}
+            (IPPROTO_IPV6, _) if socket.family == libc::AF_INET6 => {}
             (SOL_SOCKET, libc::SO_ATTACH_FILTER) => {
                 return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
             }
@@ -84,8 +89,11 @@ impl Stepper {
             ((SOL_SOCKET, libc::SO_TYPE), _) => Some(socket.kind()),
             ((SOL_SOCKET, libc::SO_DOMAIN), _) => Some(socket.family),
             ((SOL_SOCKET, libc::SO_ACCEPTCONN), _) => Some((state == State::Listen).into()),
-            ((SOL_SOCKET, libc::SO_SNDBUF | libc::SO_RCVBUF), Some(value)) => {
-                Some(buffer_bytes(number(value, 0)) as c_int)
+            ((SOL_SOCKET, libc::SO_SNDBUF | libc::SO_RCVBUF), value) => {
+                Some(value.as_ref().map_or(BUFFER_BYTES, |value| buffer_bytes(number(value, 0))) as c_int)
+            }
+            ((IPPROTO_IPV6, _), value) if socket.family == libc::AF_INET6 => {
+                Some(value.as_ref().map_or(0, |value| number(value, 0) as c_int))
             }
             _ => None,
         };
@@ -147,13 +155,14 @@ fn number(value: &[u8], index: usize) -> u32 {
 
 /// Linux caps the requested size at `net.core.wmem_max` or `rmem_max`, and doubles it.
 fn buffer_bytes(requested: u32) -> usize {
-    2 * (requested as usize).clamp(2304, 212_992)
+    2 * (requested as usize).clamp(2304, BUFFER_BYTES)
 }
 
 /// The options of newer kernels that programs probe for: `UDP_SEGMENT`, `UDP_GRO`, `SO_ZEROCOPY`,
 /// `TCP_FASTOPEN_CONNECT` and `TCP_ULP`.
 const UNKNOWN: [(c_int, c_int); 5] =
     [(libc::SOL_UDP, 103), (libc::SOL_UDP, 104), (SOL_SOCKET, 60), (IPPROTO_TCP, 30), (IPPROTO_TCP, 31)];
+const BUFFER_BYTES: usize = 212_992;
 const TCP_INFO_TIMES: std::ops::Range<usize> = 44..60;
 const OPTION_BYTES_MAX: u32 = 1024;
 const FIONBIO: c_int = 0x5421;

@@ -63,6 +63,9 @@ impl Stepper {
         if wake == Wake::Timeout {
             return store_events(call, &[]).map(|_| Action::Return(0));
         }
+        if matches!(call.number(), libc::SYS_poll | libc::SYS_ppoll) {
+            store_events(call, &[])?;
+        }
         let Some(mask) = signal_mask(call)? else { return Err(Errno(libc::EINTR)) };
         // Only the kernel can deliver a signal under a temporary mask.
         self.run_instead(call, libc::SYS_rt_sigsuspend, [mask, 8, 0, 0, 0, 0]);
@@ -96,8 +99,8 @@ fn store_epoll_events(call: &Call, set: &File) -> Result<usize, Errno> {
     Ok(events.len())
 }
 
-/// Stores the result of `poll` or `select`, and returns the number of ready entries. `found` has the events of
-/// the descriptors that the call watches; the missing ones have none.
+/// Stores the result of `poll` or `select`, and returns the number of ready entries. `found` has the events
+/// of the descriptors that the call watches; the missing ones have none.
 fn store_events(call: &Call, found: &[i16]) -> Result<usize, Errno> {
     let [first, second, third, fourth, ..] = call.arguments();
     let ready = found.iter().filter(|&&events| events != 0).count();
@@ -113,7 +116,7 @@ fn store_events(call: &Call, found: &[i16]) -> Result<usize, Errno> {
             call.tracee.write(first, &entries)?;
         }
         libc::SYS_select | libc::SYS_pselect6 => {
-            let count = count(first)?;
+            let count = set_size(call)?;
             for set in [second, third, fourth].into_iter().filter(|&set| set != 0 && count > 0) {
                 let mut bits = call.tracee.read(set, 8 * count.div_ceil(64))?;
                 for number in 0..8 * bits.len() {
@@ -141,7 +144,7 @@ fn watched(call: &Call) -> Result<Vec<(i32, i16)>, Errno> {
             Ok(entries.filter(|&(number, _)| number >= 0).collect())
         }
         libc::SYS_select | libc::SYS_pselect6 => {
-            let (count, mut watched) = (count(first)?, Vec::new());
+            let (count, mut watched) = (set_size(call)?, Vec::new());
             let sets = [(second, POLLIN | POLLERR | POLLHUP), (third, POLLOUT | POLLERR), (fourth, POLLPRI)];
             for (set, events) in sets.into_iter().filter(|&(set, _)| set != 0) {
                 let bits = call.tracee.read(set, count.div_ceil(8))?;
@@ -157,6 +160,14 @@ fn watched(call: &Call) -> Result<Vec<(i32, i16)>, Errno> {
 
 fn count(argument: u64) -> Result<usize, Errno> {
     Some(argument as u32 as usize).filter(|&count| count <= 1 << 20).ok_or(Errno(libc::EINVAL))
+}
+
+/// The number of bits in the sets of a `select`. Linux ignores those beyond the process's table of
+/// descriptors.
+fn set_size(call: &Call) -> Result<usize, Errno> {
+    let count = count(call.arguments()[0])?;
+    let table = (count > libc::FD_SETSIZE).then(|| call.tracee.status().id("FDSize:")).flatten();
+    Ok(table.map_or(count, |table| count.min(table as usize)))
 }
 
 fn timeout(call: &Call) -> Result<Option<u64>, Errno> {

@@ -1,4 +1,5 @@
-//! `signalfd`. A real one is readable only for the process that has the signal, so the stepper cannot poll it.
+//! `signalfd`. A real one is readable only for the process that has the signal, so the stepper cannot poll
+//! it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

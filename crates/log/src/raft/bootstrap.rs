@@ -336,7 +336,7 @@ impl Raft {
             return Err("this replica has diverged: to keep its data, stop the other members and restart it"
                 .to_owned());
         }
-        if self.follower.leader.is_some() {
+        if self.current_leader().is_some() {
             return Err(
                 "the log has a leader, so it does not need to be recovered: use `log remove` or `log voters` to change its members"
                     .to_owned(),

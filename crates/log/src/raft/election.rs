@@ -53,6 +53,14 @@ impl Raft {
         self.phase == Phase::Running && !self.identity.is_waiting() && self.counts() && has_vote()
     }
 
+    /// Returns the leader to report. A member that may not campaign never times out on its leader, so it
+    /// would otherwise name one that has long stepped down, crashed or stopped replicating to it.
+    pub(super) fn current_leader(&self) -> Option<MemberId> {
+        let is_recent = |heard| self.now.since(heard) < self.options.election * 2;
+        let is_current = self.leads() || self.follower.last_contact.is_some_and(is_recent);
+        self.follower.leader.filter(|_| is_current || self.may_campaign())
+    }
+
     fn candidacy(&self, term: Term, transfer: bool) -> Candidacy {
         Candidacy { term, last: self.log.last(), last_term: self.log.last_term(), transfer }
     }

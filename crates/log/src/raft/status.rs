@@ -55,7 +55,7 @@ impl Raft {
         Status {
             role,
             term: self.term,
-            leader: self.follower.leader,
+            leader: self.current_leader(),
             voters: members.named(&members.all_voters()),
             learners: members.named(&members.learners),
             changing: members.is_joint() || self.members.latest_index() > self.committed,

@@ -2,8 +2,8 @@
 
 use ovid_agent::{DiskSpace, Index, LogMember, LogStatus};
 
-use crate::raft::testing::{Cluster, ms};
-use crate::replicated::ReplicatedLog as _;
+use crate::raft::testing::{Cluster, id, ms};
+use crate::replicated::{Change, ReplicatedLog as _};
 
 /// The failure tolerance and the problems that `name` reports, while all links are up.
 pub(super) fn health(cluster: &Cluster, name: &str) -> (u32, Vec<String>) {
@@ -48,6 +48,23 @@ fn every_member_learns_of_a_voter_that_is_silent_or_whose_disk_hangs() {
         cluster.advance(ms(2000));
         assert_eq!(["a", "b", "c"].map(|name| health(&cluster, name)), [(); 3].map(|()| (1, Vec::new())));
     }
+}
+
+#[test]
+fn a_member_that_cannot_campaign_stops_naming_a_silent_leader() {
+    let mut cluster = led_by_a();
+    cluster.change("a", 1, Change::SetVoters(["a", "b"].map(str::to_owned).into()));
+    cluster.advance(ms(3000));
+    assert_eq!(cluster.status("c").leader, None, "after its removal");
+    cluster.change("a", 2, Change::AddLearner("c".to_owned()));
+    cluster.advance(ms(3000));
+    assert_eq!(cluster.status("c").leader, Some(id("a")));
+    cluster.crash("b");
+    cluster.advance(ms(3000));
+    assert_eq!((cluster.leaders().len(), cluster.status("c").leader), (0, None), "as a learner");
+    cluster.restart("b");
+    cluster.advance(ms(3000));
+    assert_eq!(cluster.status("c").leader, Some(id(cluster.leaders()[0])));
 }
 
 #[test]

@@ -79,6 +79,13 @@ pub trait Service {
         false
     }
 
+    /// For [`run_service_with_rollbacks`]: the names of the running servers that know no log ID, and that the
+    /// service reports to its operator as voters without data. The checker cannot assign them to a log.
+    #[doc(hidden)]
+    fn reported_empty_voters(&self, _world: &World<Self::Agent>) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The liveness timeout: how much simulated time the service gets to make progress after all faults have
     /// healed.
     fn patience(&self) -> Duration {
@@ -187,12 +194,16 @@ impl<S: Service> Driver<'_, S> {
             return Ok(());
         }
         self.run_until(self.world.now() + ELECTIONS_AFTER_ROLLBACK, plan.steps)?;
-        self.settle(plan.steps, |it| it.forks.settled(&it.world).err().map(|what| (rollbacks::NAME, what)))
+        self.settle(plan.steps, |it| {
+            let empty = it.service.reported_empty_voters(&it.world);
+            it.forks.settled(&it.world, &empty).err().map(|what| (rollbacks::NAME, what))
+        })
     }
 
     /// Whether rollbacks have done more harm than the scenario's checkers allow for.
     fn is_excused(&self) -> bool {
-        self.forks.has_lost() || self.is_healed && self.forks.explains_outage(&self.world)
+        let empty = || self.service.reported_empty_voters(&self.world);
+        self.forks.has_lost() || self.is_healed && self.forks.explains_outage(&self.world, &empty())
     }
 
     /// Advances simulated time, healing each fault when its duration ends.

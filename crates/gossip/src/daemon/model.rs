@@ -278,11 +278,11 @@ pub(super) enum ClientNotification {
 
 /// A reason why this member may not see the whole cluster, or the cluster may not see this member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Problem {
+pub(crate) struct Problem {
     pub(super) kind: ProblemKind,
     /// Describes the failure, its likely cause and the remedy. The text does not change while the problem
     /// lasts.
-    pub(super) text: String,
+    pub(crate) text: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -238,6 +238,14 @@ impl Service for Cluster {
         seats.iter().filter(|seat| seat.votes).count() < 3 || !world.peers().all(is_intact)
     }
 
+    fn reported_empty_voters(&self, world: &World<Host>) -> Vec<String> {
+        let is_reported = |peer: &Peer| {
+            let Some(host) = world.agent(*peer) else { return false };
+            host.status().is_some_and(|status| status.log.is_none()) && host.reports_as_empty(&name_of(*peer))
+        };
+        world.peers().filter(is_reported).map(name_of).collect()
+    }
+
     fn patience(&self) -> Duration {
         Duration::from_secs(90)
     }

@@ -138,10 +138,11 @@ impl Forks {
         commit == ancestor
     }
 
-    /// Checks the outcome of a loss, after all faults have healed.
-    pub(crate) fn settled<A: Agent>(&self, world: &World<A>) -> Result<(), String> {
+    /// Checks the outcome of a loss, after all faults have healed. `empty` names the voters that are reported
+    /// to have no data, and know no log ID.
+    pub(crate) fn settled<A: Agent>(&self, world: &World<A>, empty: &[String]) -> Result<(), String> {
         // A founder whose log was abandoned is its only member.
-        for members in self.logs(world).filter(|members| members.len() > 1 && !lacks_quorum(members)) {
+        for members in self.logs(world).filter(|members| members.len() > 1 && !lacks_quorum(members, empty)) {
             let mut leaders = members.iter().filter(|(_, status)| status.role == "leader").peekable();
             leaders.peek().ok_or("a log has no leader, and its members report no cause")?;
             for leader in leaders {
@@ -180,8 +181,8 @@ impl Forks {
     }
 
     /// Whether a log has stopped, because a rollback came on top of other damage. Its members report that.
-    pub(crate) fn explains_outage<A: Agent>(&self, world: &World<A>) -> bool {
-        self.has_rolled_back && self.logs(world).any(|members| lacks_quorum(&members))
+    pub(crate) fn explains_outage<A: Agent>(&self, world: &World<A>, empty: &[String]) -> bool {
+        self.has_rolled_back && self.logs(world).any(|members| lacks_quorum(&members, empty))
     }
 
     /// The running members of each log.
@@ -193,13 +194,19 @@ impl Forks {
     }
 }
 
-/// Whether the members that report a repair or another history leave no majority of the voters.
-fn lacks_quorum(members: &[(Peer, LogStatus)]) -> bool {
+/// Whether the `empty` voters and the members that report a repair or another history leave no majority.
+fn lacks_quorum(members: &[(Peer, LogStatus)], empty: &[String]) -> bool {
     let is_unfit = |status: &&LogStatus| status.role == "repairing" || status.trouble.is_some();
     let statuses = || members.iter().map(|(_, status)| status);
-    let voters = |status: &LogStatus| status.members.iter().filter(|member| member.votes).count();
     let unfit = statuses().filter(is_unfit).count();
-    // A joint membership has two sets of voters, each of which may be small.
-    let is_lost = |status: &LogStatus| 2 * unfit >= voters(status) || status.changing && unfit > 1;
+    // A member that does not lead knows only its own progress.
+    let own = || statuses().flat_map(|status| &status.members).filter(|member| member.stored.is_some());
+    let is_empty = |name: &String| empty.contains(name) && own().all(|member| member.name != *name);
+    let is_lost = |status: &LogStatus| {
+        let voters = || status.members.iter().filter(|member| member.votes);
+        let unfit = unfit + voters().filter(|voter| is_empty(&voter.name)).count();
+        // A joint membership has two sets of voters, each of which may be small.
+        2 * unfit >= voters().count() || status.changing && unfit > 1
+    };
     statuses().all(|status| status.role != "leader") && statuses().any(is_lost)
 }

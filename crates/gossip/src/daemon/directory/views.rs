@@ -71,7 +71,7 @@ impl Directory {
     }
 
     /// The reasons why this directory may not show the whole cluster.
-    pub(in crate::daemon) fn problems(&self) -> &[Problem] {
+    pub(crate) fn problems(&self) -> &[Problem] {
         &self.problems
     }
 

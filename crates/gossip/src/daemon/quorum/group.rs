@@ -9,6 +9,7 @@
 
 use std::net::SocketAddr;
 
+use ovid_agent::health::{Problem, ProblemKind};
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 
@@ -163,11 +164,8 @@ impl Group {
                  and move their data folders away"
             );
         }
-        let excluded = self.statuses().filter(|(.., status)| status.is_excluded);
-        let causes: SortedSet<_> =
-            excluded.flat_map(|(.., status)| &status.problems).map(|problem| &*problem.text).collect();
-        if !causes.is_empty() {
-            return causes.into_iter().collect::<Vec<_>>().join("; ");
+        if let Some(causes) = self.trouble_with_excluded() {
+            return causes;
         }
         if let Some(disagreement) = self.disagreement().filter(|_| !self.has_log()) {
             return disagreement;
@@ -175,12 +173,9 @@ impl Group {
         if !self.statuses().any(|(.., status)| status.has_state) {
             return self.trouble_without_state();
         }
-        let voters = || self.seats().iter().filter(|seat| seat.votes).map(|seat| &seat.name);
-        let is_empty = |name: &&String| {
-            self.status_of(name).is_some_and(|status| status.trouble.is_none() && !status.has_state)
-        };
-        let (down, empty) = (voters().filter(|name| self.is_down(name)), voters().filter(is_empty));
-        let size = voters().count();
+        let down = self.voters().filter(|name| self.is_down(name));
+        let empty = self.voters().filter(|name| self.is_empty(name));
+        let size = self.voters().count();
         if (down.clone().count() + empty.clone().count()) * 2 < size {
             return ELECTING.to_owned();
         }
@@ -195,6 +190,29 @@ impl Group {
             ),
         };
         format!("a majority of the {size} voters is needed, but these {cause}")
+    }
+
+    /// The explanation for `trouble` if a voter is excluded, because its data differs from its last leader's.
+    fn trouble_with_excluded(&self) -> Option<String> {
+        let empty = || self.voters().filter(|name| self.is_empty(name));
+        // The log takes a voter with an empty disk for unreachable, because that voter joins only a leader.
+        let is_misleading = |problem: &Problem| {
+            problem.kind == ProblemKind::Voter
+                && empty().any(|name| problem.text.starts_with(&format!("{name} ")))
+        };
+        let excluded = self.statuses().filter(|(.., status)| status.is_excluded);
+        let problems = excluded.flat_map(|(.., status)| &status.problems);
+        let causes: SortedSet<_> =
+            problems.filter(|problem| !is_misleading(problem)).map(|problem| &*problem.text).collect();
+        let causes = causes.into_iter().collect::<Vec<_>>().join("; ");
+        match list(empty()) {
+            _ if causes.is_empty() => None,
+            empty if empty.is_empty() => Some(causes),
+            empty => Some(format!(
+                "{causes}; these voters have no complete copy of the keys: {empty}; they need a leader to \
+                 get one, so if the others elect none, see `ovid gossip voters recover --help`"
+            )),
+        }
     }
 
     /// The explanation for `trouble` when no connected candidate has a copy of the store, so that the Raft
@@ -226,6 +244,15 @@ impl Group {
         } else {
             ELECTING.to_owned()
         }
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &String> + Clone {
+        self.seats().iter().filter(|seat| seat.votes).map(|seat| &seat.name)
+    }
+
+    /// Whether the candidate is connected and has a working disk, but no complete copy of the store.
+    fn is_empty(&self, name: &str) -> bool {
+        self.status_of(name).is_some_and(|status| status.trouble.is_none() && !status.has_state)
     }
 
     fn is_down(&self, name: &str) -> bool {

@@ -71,6 +71,15 @@ impl Host {
         Some(self.candidate()?.voter.status())
     }
 
+    /// Whether the problems that this daemon shows to its operator name `voter` as having no data.
+    pub(super) fn reports_as_empty(&self, voter: &str) -> bool {
+        let Some(directory) = self.daemon().directory() else { return false };
+        let lists = directory.problems().iter().filter_map(|problem| {
+            problem.text.split_once("have no complete copy of the keys: ")?.1.split(';').next()
+        });
+        lists.flat_map(|list| list.split(", ")).any(|name| name == voter)
+    }
+
     pub(super) fn daemon(&self) -> &Gossip {
         match self {
             Self::Plain(daemon) => daemon,

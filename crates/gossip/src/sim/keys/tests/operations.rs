@@ -291,6 +291,36 @@ fn the_voter_with_the_lost_entries_can_replace_its_group() {
 }
 
 #[test]
+fn a_fork_and_an_empty_disk_are_both_reported_and_either_history_can_be_recovered() {
+    for (kept, other, later) in [(0, 1, 404), (1, 0, 200)] {
+        let (mut site, _) = forked();
+        assert_eq!(site.put(1, "/v1/kv/later"), 200);
+        site.world.crash(Peer(2));
+        site.wait(5000);
+        site.wipe(2);
+        site.wait(15_000);
+        for host in 0..3 {
+            let (status, why) = site.ask(host, "PUT", "/v1/kv/a", "");
+            for report in [why, site.get(host, "/api/problems")] {
+                let parts = ["host0 has committed entries", "copy of the keys: host2;", "voters recover"];
+                assert!(status == 500 && parts.iter().all(|part| report.contains(part)), "{report}");
+                assert!(!report.contains("unreachable"), "{report}");
+            }
+        }
+        assert_eq!(site.cluster.reported_empty_voters(&site.world), ["host2"]);
+        site.world.crash(Peer(other));
+        assert_eq!(site.ask(kept, "POST", "/api/voters", r#""recover""#).0, 200);
+        site.wipe(other);
+        site.wait(8000);
+        let add = format!(r#"{{"voters": {{"add": ["host{other}", "host2"], "remove": []}}}}"#);
+        assert_eq!(site.ask(kept, "POST", "/api/voters", &add).0, 200);
+        site.wait(8000);
+        assert_eq!(site.ask(2, "GET", "/v1/kv/later", "").0, later);
+        assert_health(&mut site, 2, &[], 1);
+    }
+}
+
+#[test]
 fn a_daemon_reports_that_the_group_has_gone_back_behind_an_index_that_it_has_seen() {
     let mut site = Site::new(4, 3, 3);
     let copies = [0, 1, 2].map(|host| site.world.durable(Peer(host)).unwrap().clone());

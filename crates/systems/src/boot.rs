@@ -49,7 +49,9 @@ impl<'a> Context<'a> {
                 let output = self.cluster().last_output(server.id);
                 let output = if output.is_empty() { output } else { format!("\nIts last output:{output}") };
                 let news = on_delay(format!("server n{} is not ready: {why}{output}", server.id));
-                news.into_iter().for_each(|news| self.cluster().tell(news));
+                if let Some(news) = news {
+                    self.cluster().tell(news);
+                }
                 self.sleep_until(self.now() + POLL_INTERVAL).await;
             }
         }

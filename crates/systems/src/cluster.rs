@@ -155,7 +155,9 @@ impl<'a> Cluster<'a> {
     pub(crate) fn is_serving(&self, host: u32) -> bool {
         let server = self.system.servers.iter().find(|server| server.id == host);
         let process = self.nodes.get(&host).and_then(|node| node.process.as_ref());
-        server.zip(process).is_some_and(|(server, process)| std::ptr::eq(process.commands, &*server.run))
+        server
+            .zip(process)
+            .is_some_and(|(server, process)| std::ptr::eq(process.commands, server.run.as_slice()))
     }
 
     pub(crate) fn is_running(&self, host: u32) -> bool {
@@ -288,7 +290,7 @@ impl<'a> Cluster<'a> {
                 }
             }
             Event::Failed(why) => {
-                self.tell(News::Abandoned(Some(format!("{name} cannot continue in virtual time: {why}."))))
+                self.tell(News::Abandoned(Some(format!("{name} cannot continue in virtual time: {why}."))));
             }
             Event::Cancelled => self.tell(News::Abandoned(None)),
             Event::Ended | Event::Flood(_) => {}

@@ -292,7 +292,7 @@ fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
 fn address(network: Ipv4Addr, host: u32) -> Ipv4Addr {
     let offset = match host {
         CONTROL => 30 << 8 | 1,
-        CLIENT_HOSTS.. => 20 << 8 | (host - CLIENT_HOSTS),
+        _ if host >= CLIENT_HOSTS => 20 << 8 | (host - CLIENT_HOSTS),
         _ => 10 << 8 | host,
     };
     Ipv4Addr::from_bits(network.to_bits() | offset)

@@ -210,7 +210,7 @@ impl Host<'_> {
         for output in outputs {
             match output {
                 Output::Start(id) => {
-                    cluster.start(CLIENT_HOSTS + id, self.system.server(id).client.as_slice())?
+                    cluster.start(CLIENT_HOSTS + id, self.system.server(id).client.as_slice())?;
                 }
                 Output::Write { node, line } => cluster.write(node, line),
                 _ => {}

@@ -127,7 +127,8 @@ impl Network {
             let (mut due, mut second_half) = (arrival + link.faults.delay, None);
             match &mut segment {
                 Segment::Ack if keeps_order => {
-                    (due, link.accept_at) = (due.max(link.accept_at), due.max(link.accept_at))
+                    due = due.max(link.accept_at);
+                    link.accept_at = due;
                 }
                 Segment::Data(bytes) => {
                     due = link.due(arrival);

@@ -31,7 +31,7 @@ impl Network {
         match result {
             Ok(()) => {
                 (socket.is_address_chosen, socket.is_port_chosen) =
-                    (!address.ip().is_unspecified(), address.port() != 0)
+                    (!address.ip().is_unspecified(), address.port() != 0);
             }
             Err(_) => socket.local = before,
         }

@@ -183,7 +183,7 @@ impl Options {
             Setting::SendBuffer(bytes) => self.send_bytes_max = bytes,
             Setting::ReceiveBuffer(bytes) => self.receive_bytes_max = bytes,
             Setting::ReceiveLowWater(bytes) => {
-                self.receive_bytes_min = bytes.clamp(1, self.receive_bytes_max / 2)
+                self.receive_bytes_min = bytes.clamp(1, self.receive_bytes_max / 2);
             }
         }
     }

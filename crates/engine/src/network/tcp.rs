@@ -267,9 +267,9 @@ impl Network {
         (self.socket(id).other, self.socket(id).recorded) = (Some(answering), recorded);
         self.note_stream(id, "open", format_args!(r#""port":{}"#, destination.port()), None);
         if is_local {
-            self.deliver(answering, Segment::SynAck)
+            self.deliver(answering, Segment::SynAck);
         } else {
-            self.transmit(answering, Segment::SynAck)
+            self.transmit(answering, Segment::SynAck);
         }
     }
 

@@ -46,7 +46,8 @@ pub(super) struct Numbering {
 
 impl Run {
     /// Numbers the requests and faults, and keeps only the selected ones. Call this before the first input.
-    pub(crate) fn select(&mut self, selection: Selection) {
+    #[doc(hidden)]
+    pub fn select(&mut self, selection: Selection) {
         let (rng, happened) = (self.rng.fork(), Happened::default());
         let (has_skipped_join, is_lifted) = (false, false);
         self.numbering =

@@ -36,7 +36,8 @@ pub struct FinalReads {
 
 impl Run {
     /// Call this before the first input. The final reads repeat for at most `final_reads_limit`.
-    pub(crate) fn make_thorough(&mut self, final_reads_limit: Duration) {
+    #[doc(hidden)]
+    pub fn make_thorough(&mut self, final_reads_limit: Duration) {
         self.thorough = Some(Thorough {
             burst_every: 1 << self.rng.between(1..=6),
             burst_size_max: u64::from(self.settings.concurrency).clamp(2, BURST_SIZE_MAX),
@@ -48,7 +49,8 @@ impl Run {
     }
 
     /// Tells the workload that a fault of the host has begun or ended.
-    pub(crate) fn note_fault(&mut self, has_ended: bool) {
+    #[doc(hidden)]
+    pub fn note_fault(&mut self, has_ended: bool) {
         self.load.note_fault(has_ended);
     }
 

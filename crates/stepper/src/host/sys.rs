@@ -86,8 +86,8 @@ impl Descriptor {
     pub(crate) fn epoll_events(&self, count_max: usize) -> io::Result<Vec<EpollEvent>> {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; 128];
         let capacity = count_max.min(events.len()) as c_int;
-        // SAFETY: the buffer has room for `capacity` events.
         let count = retry(|| {
+            // SAFETY: the buffer has room for `capacity` events.
             unsafe { libc::epoll_wait(self.file.as_raw_fd(), events.as_mut_ptr(), capacity, 0) }.into()
         })?;
         Ok(events[..count as usize].iter().map(|it| EpollEvent { events: it.events, data: it.u64 }).collect())

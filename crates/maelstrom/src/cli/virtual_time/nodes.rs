@@ -63,13 +63,13 @@ impl Subject for Nodes {
             }
         }
         drop(host.engine);
-        let notes = host.notices.iter().map(|(notice, nodes)| {
+        let remarks = host.notices.iter().map(|(notice, nodes)| {
             let others =
                 if nodes.len() > 1 { format!(" (and {} more)", nodes.len() - 1) } else { String::new() };
             (notice.clone(), format!("n{}{others} {notice}.", nodes.first().copied().unwrap_or_default()))
         });
         let Trial { args, case, run, folder, .. } = host.trial;
-        Ok(Recording::new(case, host.tape, notes.collect(), (), folder.to_owned(), &run, args))
+        Ok(Recording::new(case, host.tape, remarks.collect(), (), folder.to_owned(), &run, args))
     }
 }
 

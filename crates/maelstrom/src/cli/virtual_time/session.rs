@@ -18,6 +18,9 @@ use crate::cli::report::Report;
 use crate::history::Validity;
 use crate::run::{Run, Selection};
 
+/// A finished run of the subject `S`.
+pub type Recorded<S> = Recording<<S as Subject>::Evidence>;
+
 /// The state shared by all runs of one command.
 pub struct Session<'a, S> {
     pub args: &'a TestArgs,
@@ -109,7 +112,7 @@ impl<'a, S: Subject> Session<'a, S> {
         Ok(run)
     }
 
-    pub fn report(&self, run: &Run, recording: &Recording<S::Evidence>) -> Report {
+    pub fn report(&self, run: &Run, recording: &Recorded<S>) -> Report {
         let mut report = Report::of(run, self.args, crate::cli::host::processor_time());
         recording.evidence.assign_blame(&mut report);
         if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
@@ -126,10 +129,10 @@ impl<'a, S: Subject> Session<'a, S> {
         &self,
         count: usize,
         case: impl Fn(usize) -> Case + Sync,
-        is_wanted: impl Fn(usize, &Recording<S::Evidence>) -> bool + Sync,
+        is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
         bar: &ProgressBar,
         deadline: Option<Instant>,
-    ) -> anyhow::Result<Option<(usize, Recording<S::Evidence>)>> {
+    ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
         let found = Mutex::new(None);
         let end = AtomicUsize::new(count);
         self.in_parallel(&end, |place| {
@@ -147,7 +150,7 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 
     /// Runs a case once more, unless the user has interrupted the command.
-    pub fn repeat(&self, case: &Case) -> anyhow::Result<Option<Recording<S::Evidence>>> {
+    pub fn repeat(&self, case: &Case) -> anyhow::Result<Option<Recorded<S>>> {
         if self.is_stopped() {
             return Ok(None);
         }
@@ -156,10 +159,7 @@ impl<'a, S: Subject> Session<'a, S> {
     }
 
     /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
-    pub fn run_twice(
-        &self,
-        case: &Case,
-    ) -> anyhow::Result<(Recording<S::Evidence>, Option<Recording<S::Evidence>>)> {
+    pub fn run_twice(&self, case: &Case) -> anyhow::Result<(Recorded<S>, Option<Recorded<S>>)> {
         let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
         let runs = Mutex::new([None, None]);
         self.in_parallel(&AtomicUsize::new(2), |place| {
@@ -203,7 +203,7 @@ impl<'a, S: Subject> Session<'a, S> {
         case: Case,
         bar: &ProgressBar,
         is_needed: impl Fn() -> bool,
-    ) -> anyhow::Result<Recording<S::Evidence>> {
+    ) -> anyhow::Result<Recorded<S>> {
         static FOLDERS: AtomicU64 = AtomicU64::new(0);
         let folder = self.scratch.join(FOLDERS.fetch_add(1, Ordering::Relaxed).to_string());
         let (length_s, mut shown_s) = (case.time_limit_s, 0);

@@ -10,15 +10,15 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 
 use super::recording::{Case, Recording};
-use super::session::{Session, is_past, progress_bar, real_now};
+use super::session::{Recorded, Session, is_past, progress_bar, real_now};
 use super::subject::Subject;
 use crate::history::Validity;
 use crate::run::Numbers;
 
 struct Search<'a, S: Subject> {
     session: &'a Session<'a, S>,
-    original: &'a Recording<S::Evidence>,
-    shrunk: Option<Recording<S::Evidence>>,
+    original: &'a Recorded<S>,
+    shrunk: Option<Recorded<S>>,
     deadline: Option<Instant>,
     bar: ProgressBar,
     error: Option<anyhow::Error>,
@@ -28,8 +28,8 @@ impl<S: Subject> Session<'_, S> {
     /// Replaces a repeatable failure and its rerun by smaller ones, if there are any, and says so.
     pub fn shrink(
         &self,
-        recording: &mut Recording<S::Evidence>,
-        repeated: &mut Option<Recording<S::Evidence>>,
+        recording: &mut Recorded<S>,
+        repeated: &mut Option<Recorded<S>>,
     ) -> anyhow::Result<Option<String>> {
         let limit = self.shrink_limit();
         if recording.validity == Validity::Invalid
@@ -52,9 +52,9 @@ impl<S: Subject> Session<'_, S> {
 /// Returns the smallest run with the same symptom that was found within `limit`, if any is smaller.
 fn shrink<S: Subject>(
     session: &Session<'_, S>,
-    original: &Recording<S::Evidence>,
+    original: &Recorded<S>,
     limit: Duration,
-) -> anyhow::Result<Option<Recording<S::Evidence>>> {
+) -> anyhow::Result<Option<Recorded<S>>> {
     let deadline = real_now().checked_add(limit);
     let bar = progress_bar("shrinking", 0, 0);
     let mut search = Search { session, original, shrunk: None, deadline, bar, error: None };
@@ -72,7 +72,7 @@ fn shrink<S: Subject>(
 }
 
 impl<S: Subject> Search<'_, S> {
-    fn best(&self) -> &Recording<S::Evidence> {
+    fn best(&self) -> &Recorded<S> {
         self.shrunk.as_ref().unwrap_or(self.original)
     }
 
@@ -83,7 +83,7 @@ impl<S: Subject> Search<'_, S> {
         }
         self.bar.set_message(format!("shrinking: {}", self.best().size()));
         let symptom = &self.original.symptom;
-        let fails = |_, run: &Recording<S::Evidence>| run.symptom == *symptom;
+        let fails = |_, run: &Recorded<S>| run.symptom == *symptom;
         match self.session.first_of(
             cases.len(),
             |place| cases[place].clone(),
@@ -147,7 +147,7 @@ impl<S: Subject> Search<'_, S> {
     /// Removes as many items as possible from one list: either the requests or the faults.
     fn reduce(
         &mut self,
-        items: fn(&Recording<S::Evidence>) -> &Vec<(u64, Time)>,
+        items: impl Fn(&Recorded<S>) -> &Vec<(u64, Time)>,
         flag: fn(&mut Case) -> &mut Option<Numbers>,
     ) {
         let numbers = items(self.best()).iter().map(|&(number, _)| number).collect();

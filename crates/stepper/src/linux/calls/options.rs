@@ -143,7 +143,8 @@ impl Stepper {
 
     /// The deadline for a value of `SO_RCVTIMEO` or `SO_SNDTIMEO`.
     pub(super) fn timeout_deadline(&mut self, value: Option<Vec<u8>>) -> Option<u64> {
-        let &[seconds, microseconds] = value.as_ref()?.as_chunks().0 else { return None };
+        let value = value?;
+        let &[seconds, microseconds] = value.as_chunks().0 else { return None };
         let timeout_ns = Layout::Timeval.decode([seconds, microseconds].map(u64::from_ne_bytes)).ok()?;
         (timeout_ns > 0).then(|| self.deadline(self.clock.now() + timeout_ns))?
     }

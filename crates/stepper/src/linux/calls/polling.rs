@@ -109,7 +109,7 @@ fn store_events(call: &Call, found: &[i16]) -> Result<usize, Errno> {
         libc::SYS_poll | libc::SYS_ppoll if second as u32 > 0 => {
             let mut entries = call.tracee.read(first, 8 * count(second)?)?;
             for entry in entries.as_chunks_mut::<8>().0 {
-                let is_watched = u64::from_le_bytes(*entry) as i32 >= 0;
+                let is_watched = i32::from_le_bytes([entry[0], entry[1], entry[2], entry[3]]) >= 0;
                 let events = if is_watched { found.next().unwrap_or(0) } else { 0 };
                 entry[6..].copy_from_slice(&events.to_le_bytes());
             }

@@ -1,7 +1,6 @@
 //! The clock and the scheduler. When all programs wait, the clock jumps to the next deadline or packet.
 
 use std::cell::{RefCell, RefMut};
-use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::process::ExitStatus;
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use ovid_agent::time::Time;
 use ovid_stepper::{Error, Notice, Program, Step, Stepper, Stream};
 
 use crate::network::{Interface, Network};
+use crate::numbers::{hash, whole_microseconds};
 
 /// What differs between the users of the engine.
 #[derive(Clone, Copy, Debug)]
@@ -317,17 +317,6 @@ impl Engine {
         self.sequence += 1;
         self.events.insert((at, self.sequence), (host, event));
     }
-}
-
-pub(crate) fn hash(value: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
-
-/// Scripts and traces have microseconds, so the clock takes no other values.
-pub fn whole_microseconds(time_ns: u64) -> Time {
-    Time::from_nanos(time_ns.next_multiple_of(1000))
 }
 
 /// A program notices a packet within this time, so that one step can handle several.

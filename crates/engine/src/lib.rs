@@ -13,11 +13,13 @@
 mod engine;
 pub mod links;
 mod network;
+mod numbers;
 mod record;
 pub mod remote;
 
 pub use ovid_stepper::{EPOCH_NS, Error, Host, Mount, Notice, Program, Stream, pin_thread};
 
-pub use self::engine::{Engine, Event, Settings, whole_microseconds};
+pub use self::engine::{Engine, Event, Settings};
 pub use self::network::Network;
+pub use self::numbers::whole_microseconds;
 pub use self::record::Record;

@@ -9,7 +9,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::text::printable;
 use ovid_agent::time::Time;
 
-use crate::engine::{hash, whole_microseconds};
+use crate::numbers::{hash, whole_microseconds};
 
 /// The faults of one link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

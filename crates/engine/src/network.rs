@@ -29,9 +29,9 @@ pub(crate) use self::interface::Interface;
 use self::ports::Route;
 use self::socket::{Owner, Socket};
 use self::udp::Datagram;
-use crate::Record;
-use crate::engine::hash;
 use crate::links::{Allowance, Faults, Link};
+use crate::numbers::hash;
+use crate::record::Record;
 
 /// The network of a run.
 pub struct Network {

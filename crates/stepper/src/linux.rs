@@ -27,7 +27,7 @@ mod hardware_random;
 mod image;
 mod inspection;
 mod interfaces;
-mod layout;
+mod open_files;
 mod operand;
 mod random;
 mod scheduler;
@@ -56,10 +56,10 @@ use self::calls::attributes::Attributes;
 use self::calls::ids::Ids;
 use self::calls::segments::Segment;
 use self::calls::semaphores::Semaphores;
-use self::calls::sockets::Stack;
 use self::clock::Clock;
 use self::descriptors::Table;
 use self::interfaces::Interface;
+use self::open_files::Stack;
 use self::random::Random;
 use self::scheduler::{State, Task};
 use self::setup::{Pipes, Private};
@@ -360,7 +360,7 @@ impl Stepper {
                 self.zombies.push(tracee);
             }
         }
-        self.zombies.retain(|&zombie| !sys::reap(zombie));
+        self.zombies.retain(|&zombie| !zombie.reap());
         // The real ids must not decide the order in which the peers see the connections close.
         self.emulated.close_all(|process| self.ids.shown(process));
     }

@@ -11,8 +11,6 @@ use std::sync::RwLock;
 
 use libc::{c_int, c_long, pollfd};
 
-use super::tracee::Tracee;
-
 /// A child process inherits all descriptors of this process. This lock is held for writing until the child
 /// has closed them; see [`Descriptor`].
 pub(crate) static SPAWNING: RwLock<()> = RwLock::new(());
@@ -231,17 +229,6 @@ pub(crate) fn wait(pid: i32) -> io::Result<(i32, c_int)> {
 pub(crate) fn adopt_orphans() {
     // SAFETY: the option takes no pointer.
     unsafe { control(libc::PR_SET_CHILD_SUBREAPER, 1, 0) };
-}
-
-/// Reaps a zombie if it is a child of this process. Returns whether it is gone.
-pub(crate) fn reap(process: Tracee) -> bool {
-    let status = process.status();
-    if !status.is_zombie() {
-        return true;
-    }
-    // SAFETY: the status may be a null pointer.
-    status.id("PPid:") == Some(std::process::id() as i32)
-        && unsafe { libc::waitpid(process.0, std::ptr::null_mut(), libc::WNOHANG | libc::__WALL) } != 0
 }
 
 /// Raises the limit of open files as far as allowed. The stepper duplicates the descriptors of its programs.

@@ -262,6 +262,17 @@ impl Tracee {
     pub(crate) fn status(self) -> Status {
         Status(self.proc_file("status"))
     }
+
+    /// Reaps it if it is a zombie and a child of this process. Returns whether it is gone.
+    pub(crate) fn reap(self) -> bool {
+        let status = self.status();
+        if !status.is_zombie() {
+            return true;
+        }
+        // SAFETY: the status may be a null pointer.
+        status.id("PPid:") == Some(std::process::id() as i32)
+            && unsafe { libc::waitpid(self.0, std::ptr::null_mut(), libc::WNOHANG | libc::__WALL) } != 0
+    }
 }
 
 impl Status {

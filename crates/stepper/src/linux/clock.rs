@@ -7,14 +7,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::vdso;
+pub(super) use super::vdso::{BOOT_NS, TICK_NS};
 pub(super) use crate::EPOCH_NS;
 use crate::host::tracee::Errno;
 
-/// The value of the monotonic clocks at virtual time 0.
-pub(super) const BOOT_NS: u64 = 1000 * SECOND_NS;
-/// The virtual time that a call takes. It is not round, so that the last digits of timestamps vary.
-pub(super) const TICK_NS: u64 = 1013;
 pub(super) const SECOND_NS: u64 = 1_000_000_000;
+/// The unit of the times in `/proc` and `times`.
+pub(super) const JIFFY_NS: u64 = SECOND_NS / 100;
 /// About 70 years. Longer durations are capped at this value, so that sums cannot overflow.
 pub(super) const FOREVER_NS: u64 = 1 << 61;
 /// The file with the vDSO, in the stepper's private folder.

@@ -1,6 +1,6 @@
-//! The open files whose behaviour is emulated: sockets, epoll sets, timerfds and signalfds.
+//! The descriptors of emulated files.
 //!
-//! The program's descriptor for one of them refers to a placeholder in the kernel, which carries no data. The
+//! The program's descriptor for such a file refers to a placeholder in the kernel, which carries no data. The
 //! kernel therefore still chooses the numbers and enforces their limit. The [`Table`] follows the descriptors
 //! through `dup`, `fork`, `execve` and Unix sockets, and the last reference closes the file.
 
@@ -9,24 +9,8 @@ use std::ops::RangeBounds;
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use libc::{POLLIN, pollfd};
-
-use super::calls::epoll::Epoll;
-use super::calls::signalfd::SignalFile;
-use super::calls::sockets::Socket;
-use crate::host::sys::Descriptor;
+use super::open_files::{File, Socket};
 use crate::host::tracee::Tracee;
-
-/// An open file of the program.
-#[derive(Clone)]
-pub(super) enum File {
-    Kernel(Descriptor),
-    /// A timerfd, which the stepper makes readable.
-    Timer(Rc<Descriptor>),
-    Socket(Rc<Socket>),
-    Epoll(Rc<Epoll>),
-    Signals(Rc<SignalFile>),
-}
 
 #[derive(Default)]
 pub(super) struct Table {
@@ -35,29 +19,6 @@ pub(super) struct Table {
     pub(super) in_flight: Vec<(u64, File)>,
     /// The value of `Stepper::closes` when those were last checked.
     closes_at_check: u64,
-}
-
-impl File {
-    /// Asks the kernel for its part of the file's events. It ignores an entry without a descriptor.
-    pub(super) fn poll_entry(&self, events: i16) -> pollfd {
-        let kernel = match self {
-            Self::Kernel(file) => Some(file),
-            Self::Timer(file) => Some(&**file),
-            Self::Epoll(epoll) => epoll.kernel.get(),
-            Self::Socket(_) | Self::Signals(_) => None,
-        };
-        kernel.map_or(pollfd { fd: -1, events, revents: 0 }, |file| file.poll_entry(events))
-    }
-
-    /// The remaining part of the events, as a thread of `process` sees them.
-    pub(super) fn emulated_events(&self, process: Tracee) -> i16 {
-        match self {
-            Self::Socket(socket) => socket.events(),
-            Self::Epoll(epoll) if epoll.has_emulated_events(process) => POLLIN,
-            Self::Signals(signals) if signals.is_readable_by(process) => POLLIN,
-            _ => 0,
-        }
-    }
 }
 
 impl Table {

@@ -4,8 +4,9 @@
 #[cfg_attr(not(test), expect(clippy::wildcard_imports, reason = "the lists name many system calls"))]
 use libc::*;
 
+use super::calls::layout;
 use super::calls::{files, ids, locks, options};
-use super::{hardware_random, layout, table};
+use super::{hardware_random, table};
 use crate::host::filter::{self, Rule};
 
 pub(super) fn program(is_server: bool) -> Vec<sock_filter> {

@@ -14,14 +14,14 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 use libc::user_regs_struct;
 
 use super::Stepper;
-use super::calls::Action;
+use super::calls::{Action, layout};
 use crate::host::call::Call;
 use crate::host::tracee::Tracee;
 
 /// Whether a program can find out that the CPU has the instructions.
 pub(super) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
     // SAFETY: the call takes no pointer, and asks for what is already the case: that `cpuid` works.
-    let can_trap = unsafe { libc::syscall(libc::SYS_arch_prctl, super::image::ARCH_SET_CPUID, 1) } == 0;
+    let can_trap = unsafe { libc::syscall(libc::SYS_arch_prctl, ARCH_SET_CPUID, 1) } == 0;
     !can_trap && std::arch::is_x86_feature_detected!("rdrand")
 });
 
@@ -37,7 +37,7 @@ impl Stepper {
         let file = File::open(call.tracee.proc_path(&format!("fd/{}", number as i32))).ok()?;
         let sites = sites(&file, offset..offset.saturating_add(length));
         sites.first()?;
-        let hint = if hint == 0 && *super::layout::IS_RANDOM { self.free_address(length) } else { hint };
+        let hint = if hint == 0 && *layout::IS_RANDOM { self.free_address(length) } else { hint };
         if let Some(address @ 0..) =
             self.run_instead(call, libc::SYS_mmap, [hint, length, access, flags, number, offset])
         {
@@ -157,3 +157,4 @@ const OPCODE: [u8; 2] = [0x0f, 0xc7];
 const TRAP: u8 = 0xf4;
 const BLOCK_BYTES: usize = 1 << 18;
 const CONTEXT_BYTES: usize = 16;
+pub(super) const ARCH_SET_CPUID: u64 = 0x1012;

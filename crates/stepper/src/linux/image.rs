@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
+use super::calls::layout;
 use super::clock::{self, BOOT_NS, TICK_NS};
-use super::{Stepper, hardware_random, layout};
+use super::{Stepper, hardware_random};
 use crate::host::tracee::{Errno, Tracee};
 
 impl Stepper {
@@ -21,7 +22,7 @@ impl Stepper {
         if *hardware_random::IS_VISIBLE {
             hardware_random::prepare_executable(tracee);
         } else {
-            self.inject(tracee, libc::SYS_arch_prctl, [ARCH_SET_CPUID, 0, 0, 0, 0, 0]);
+            self.inject(tracee, libc::SYS_arch_prctl, [hardware_random::ARCH_SET_CPUID, 0, 0, 0, 0, 0]);
         }
         tracee.swap_signal_mask(mask);
     }
@@ -181,7 +182,6 @@ static VDSO_BYTES: LazyLock<u64> = LazyLock::new(|| {
 
 /// Executables below this address are not position-independent.
 const PIE_ADDRESS_MIN: u64 = 1 << 32;
-pub(super) const ARCH_SET_CPUID: u64 = 0x1012;
 const CODE_SEGMENT_64: u64 = 0x33;
 const SYSCALL_INSTRUCTION: u64 = 0x050f;
 const CPUID: &[u8] = &[0x0f, 0xa2];

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::descriptors::File;
+use super::open_files::File;
 use super::scheduler::{Cause, Interest, State, Until, Wait};
 use super::{Stepper, core_file};
 use crate::host::ProcessIds as _;

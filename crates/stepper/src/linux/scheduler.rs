@@ -1,13 +1,12 @@
 //! The states of threads, and the seeded choice of the thread that runs next.
 
 use std::ops::Range;
+use std::rc::Rc;
 
 use libc::pollfd;
 
 use super::Stepper;
-use super::calls::locks::Opening;
-use super::descriptors::File;
-use super::spinning::Spin;
+use super::open_files::File;
 use super::unsynced::Barrier;
 use crate::host::call::Call;
 use crate::host::sys::{self, Descriptor};
@@ -136,6 +135,31 @@ pub(super) enum Wake {
     Ready,
     Timeout,
     Signal,
+}
+
+/// What is known about a thread that has been parked.
+#[derive(Clone, Copy)]
+pub(super) struct Spin {
+    /// The address of an instruction in its loop.
+    pub(super) point: u64,
+    /// The code there. A compiler may replace it, and a breakpoint would then corrupt the new code.
+    pub(super) code: Option<[u64; 2]>,
+    pub(super) period: usize,
+    /// How often the real clock has preempted it in this loop. If 0, its state repeats.
+    pub(super) slices: u32,
+    pub(super) parks: u32,
+    /// How often in a row it has passed the point while making progress.
+    pub(super) misses: u32,
+    /// Its stops since it was last parked.
+    pub(super) stops: u32,
+}
+
+/// The `open` of a named pipe whose other end is not open yet.
+pub(super) struct Opening {
+    pub(super) pipe: (u64, u64),
+    pub(super) writes: bool,
+    /// Once the other end has been opened, this keeps both ends open, so that neither `open` can block.
+    pub(super) both_ends: Option<Rc<std::fs::File>>,
 }
 
 impl Wait {

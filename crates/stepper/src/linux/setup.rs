@@ -6,8 +6,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::PathBuf;
 
+use super::calls::layout;
 use super::calls::machine::CPUS;
-use super::{environment, filter, layout};
+use super::{environment, filter};
 use crate::host::launch::Launch;
 use crate::host::{landlock, sys};
 use crate::{Host, Mount, Program, WORKING_DIRECTORY};

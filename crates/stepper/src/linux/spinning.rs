@@ -18,26 +18,9 @@ use std::time::Duration;
 use libc::user_regs_struct;
 
 use super::Stepper;
-use super::scheduler::{Parked, State};
+use super::scheduler::{Parked, Spin, State};
 use crate::Notice;
 use crate::host::tracee::Tracee;
-
-/// What is known about a thread that has been parked.
-#[derive(Clone, Copy)]
-pub(super) struct Spin {
-    /// The address of an instruction in its loop.
-    point: u64,
-    /// The code there. A compiler may replace it, and a breakpoint would then corrupt the new code.
-    code: Option<[u64; 2]>,
-    period: usize,
-    /// How often the real clock has preempted it in this loop. If 0, its state repeats.
-    slices: u32,
-    parks: u32,
-    /// How often in a row it has passed the point while making progress.
-    misses: u32,
-    /// Its stops since it was last parked.
-    stops: u32,
-}
 
 /// How the running thread is being followed until its next system call.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use super::Stepper;
 use super::calls::Action;
 use super::clock::{self, Clock, Layout, SECOND_NS};
-use super::descriptors::File;
+use super::open_files::File;
 use crate::host::ProcessIds as _;
 use crate::host::call::Call;
 use crate::host::sys::{self, Descriptor};

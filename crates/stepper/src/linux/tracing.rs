@@ -254,7 +254,7 @@ impl Stepper {
             self.semaphores.undo(process);
             // The host's init reaps the process if it is an orphan, and the zombies that it leaves.
             self.zombies.push(process);
-            self.zombies.retain(|&zombie| !sys::reap(zombie));
+            self.zombies.retain(|&zombie| !zombie.reap());
             self.remove_timers(process, true);
             self.release_vfork_parent(process);
             self.fault_handlers.remove(&process);

@@ -7,7 +7,10 @@
 //! Reads within the budget take no time, so that a log line with a timestamp does not change a run. Only the
 //! calendar moves on with each read, because programs make unique ids from it.
 
-use super::clock::{BOOT_NS, TICK_NS};
+/// The value of the monotonic clocks at virtual time 0.
+pub(super) const BOOT_NS: u64 = 1_000_000_000_000;
+/// The virtual time that a call takes. It is not round, so that the last digits of timestamps vary.
+pub(super) const TICK_NS: u64 = 1013;
 
 /// The image holds the virtual time in nanoseconds, the remaining budget, the virtual time of the last
 /// reading of the calendar, and the calendar time at virtual time 0 at these offsets.

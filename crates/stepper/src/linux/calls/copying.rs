@@ -9,12 +9,12 @@ use std::rc::Rc;
 use libc::{POLLIN, POLLOUT};
 
 use super::disk::Change;
-use super::sockets::Socket;
 use super::{Action, Call};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::descriptors::File;
+use crate::linux::open_files::File;
+use crate::linux::open_files::Socket;
 
 /// The source or the sink of a copy.
 struct End {

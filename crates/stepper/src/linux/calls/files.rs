@@ -14,7 +14,7 @@ use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::clock::SECOND_NS;
-use crate::linux::descriptors::File;
+use crate::linux::open_files::File;
 use crate::linux::scheduler::{Interest, Until};
 use crate::linux::unsynced::Unsynced;
 use crate::net::DRAINED;

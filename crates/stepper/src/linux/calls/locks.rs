@@ -10,19 +10,11 @@ use super::{Action, Call};
 use crate::host::procfs;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::scheduler::{State, Until};
+use crate::linux::scheduler::{Opening, State, Until};
 
 /// The commands of `fcntl` that concern locks.
 pub(in crate::linux) const COMMANDS: [c_int; 6] =
     [F_GETLK, F_SETLK, F_SETLKW, F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW];
-
-/// The `open` of a named pipe whose other end is not open yet.
-pub(in crate::linux) struct Opening {
-    pipe: (u64, u64),
-    writes: bool,
-    /// Once the other end has been opened, this keeps both ends open, so that neither `open` can block.
-    pub(in crate::linux) both_ends: Option<Rc<File>>,
-}
 
 impl Stepper {
     /// The kernel keeps the locks. A call that would wait is tried without waiting, and again after each

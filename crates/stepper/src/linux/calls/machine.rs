@@ -3,11 +3,10 @@
 //! Only one thread runs at a time all the same. But a runtime that saw one CPU would not even switch to
 //! another of its tasks during a short call, which hides races.
 
-use super::proc::JIFFY_NS;
 use super::{Action, Call};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::{BOOT_NS, Layout, SECOND_NS};
+use crate::linux::clock::{BOOT_NS, JIFFY_NS, Layout, SECOND_NS};
 
 pub(super) const CALLS: [i64; 10] = [
     libc::SYS_getrandom,

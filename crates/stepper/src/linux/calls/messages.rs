@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use libc::{MSG_DONTWAIT, MSG_PEEK, MSG_TRUNC, MSG_WAITALL, POLLIN, POLLOUT, mmsghdr, msghdr};
 
-use super::sockets::Socket;
 use super::transfers::{buffers, gather_from, has_file_flag, has_flag, offset, total, vector};
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
@@ -14,6 +13,7 @@ use crate::host::sockets::AddressBuffer;
 use crate::host::sys;
 use crate::host::tracee::Errno;
 use crate::linux::clock::TICK_NS;
+use crate::linux::open_files::Socket;
 use crate::linux::scheduler::{Until, Wake};
 use crate::linux::{Stepper, interfaces};
 use crate::net::{Protocol, READ_HANGUP};

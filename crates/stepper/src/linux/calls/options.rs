@@ -5,13 +5,13 @@
 
 use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
 
-use super::sockets::Socket;
 use super::{Action, Call};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::clock::Layout;
 use crate::linux::interfaces;
+use crate::linux::open_files::Socket;
 use crate::net::{Protocol, Setting, State};
 
 /// The requests of `ioctl` that concern a socket.

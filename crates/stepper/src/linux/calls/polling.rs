@@ -7,7 +7,7 @@ use crate::host::sys::EpollEvent;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::clock::{Layout, TICK_NS};
-use crate::linux::descriptors::File;
+use crate::linux::open_files::File;
 use crate::linux::scheduler::{Interest, Until, Wait, Wake, events_of};
 
 impl Stepper {

@@ -11,7 +11,7 @@ use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::clock::{BOOT_NS, SECOND_NS};
+use crate::linux::clock::{BOOT_NS, JIFFY_NS, SECOND_NS};
 use crate::linux::scheduler::State;
 use crate::linux::setup::{MOUNT_INFO, MOUNTS};
 use crate::net::{Protocol, SocketId};
@@ -232,4 +232,3 @@ fn uuid([high, low]: [u64; 2]) -> String {
 /// The position in a listing from which on the entries are ids.
 const FIRST_ID: u64 = 1024;
 const RESIDENT_BYTES: u64 = 16 << 20;
-pub(super) const JIFFY_NS: u64 = SECOND_NS / 100;

@@ -1,29 +1,16 @@
 //! `signalfd`. A real one is readable only for the process that has the signal, so the stepper cannot poll
 //! it.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::RefCell;
 use std::rc::Rc;
 
 use libc::POLLIN;
 
 use super::transfers::buffers;
 use super::{Action, Call};
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::descriptors::File;
-
-pub(in crate::linux) struct SignalFile {
-    mask: Cell<u64>,
-    /// The processes for which one of the signals is pending.
-    readers: RefCell<BTreeSet<Tracee>>,
-}
-
-impl SignalFile {
-    pub(in crate::linux) fn is_readable_by(&self, process: Tracee) -> bool {
-        self.readers.borrow().contains(&process)
-    }
-}
+use crate::linux::open_files::{File, SignalFile};
 
 impl Stepper {
     pub(super) fn open_signal_file(&mut self, call: &Call) -> Result<Action, Errno> {

@@ -2,89 +2,20 @@
 //! Unix sockets to the kernel.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use libc::{AF_INET, AF_INET6, AF_NETLINK, AF_UNIX, POLLERR, POLLHUP, POLLIN, POLLOUT, c_int};
 
-use super::epoll::Watches;
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::socket::Address;
-use crate::host::sockets::{AddressBuffer, check_family};
+use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::clock::TICK_NS;
-use crate::linux::descriptors::File;
+use crate::linux::open_files::{File, Socket, netlink_address};
 use crate::linux::scheduler::{Interest, Until};
-use crate::net::{Network, Protocol, SocketId, State, Status};
-
-/// What all sockets of a server share.
-pub(in crate::linux) struct Stack {
-    pub(in crate::linux) network: Box<dyn Network>,
-    pub(super) watches: Watches,
-}
-
-/// Dropping it closes the socket.
-pub(in crate::linux) struct Socket {
-    pub(in crate::linux) id: SocketId,
-    pub(super) stack: Rc<Stack>,
-    pub(super) family: c_int,
-    /// A Netlink socket is a UDP socket to the network.
-    pub(super) protocol: Protocol,
-    pub(super) is_blocking: Cell<bool>,
-    /// The values that the program has set, by level and name.
-    pub(super) options: RefCell<BTreeMap<(c_int, c_int), Vec<u8>>>,
-}
-
-impl Stack {
-    pub(in crate::linux) fn new(network: Box<dyn Network>) -> Self {
-        Self { network, watches: Watches::default() }
-    }
-}
-
-impl Socket {
-    pub(super) fn network(&self) -> &dyn Network {
-        &*self.stack.network
-    }
-
-    pub(in crate::linux) fn events(&self) -> i16 {
-        self.network().events(self.id)
-    }
-
-    pub(in crate::linux) fn status(&self) -> Status {
-        self.network().status(self.id)
-    }
-
-    /// The form in which the program gets an address. A Netlink message comes from the kernel.
-    pub(super) fn encode(&self, address: Option<SocketAddr>) -> Address {
-        match address {
-            _ if self.family == AF_NETLINK => netlink_address(0),
-            Some(address) => Address::inet(address, self.family),
-            None => Address(Vec::new()),
-        }
-    }
-
-    /// An IPv6 socket may send datagrams to a plain IPv4 address.
-    pub(super) fn decode(&self, given: &Address, is_destination: bool) -> Result<SocketAddr, Errno> {
-        let is_known = matches!(given.family(), Some(AF_INET | AF_INET6) | None);
-        let mut address =
-            given.to_inet().ok_or(Errno(if is_known { libc::EINVAL } else { libc::EAFNOSUPPORT }))?;
-        if !(is_destination && self.protocol == Protocol::Udp && self.family == AF_INET6) {
-            check_family(self.family, address)?;
-        }
-        address.set_ip(address.ip().to_canonical());
-        Ok(address)
-    }
-}
-
-impl Drop for Socket {
-    fn drop(&mut self) {
-        self.stack.watches.remove_socket(self.id);
-        self.network().close(self.id);
-    }
-}
+use crate::net::{Protocol, State, Status};
 
 impl Stepper {
     pub(super) fn socket(&mut self, call: &Call) -> Result<Action, Errno> {
@@ -268,10 +199,6 @@ impl Stepper {
         }
         Ok(Action::Resume)
     }
-}
-
-fn netlink_address(port: i32) -> Address {
-    Address([AF_NETLINK, port, 0].map(i32::to_ne_bytes).concat())
 }
 
 const FLAGS: c_int = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;

@@ -13,7 +13,7 @@ use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::clock::TICK_NS;
-use crate::linux::descriptors::File;
+use crate::linux::open_files::File;
 use crate::linux::scheduler::{Interest, Until, Wake};
 use crate::{Output, Stream};
 

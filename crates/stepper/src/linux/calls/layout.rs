@@ -6,28 +6,28 @@
 
 use std::sync::LazyLock;
 
-use super::Stepper;
-use super::calls::Action;
+use super::Action;
 use crate::host::After;
 use crate::host::call::Call;
 use crate::host::tracee::{Errno, Tracee};
+use crate::linux::Stepper;
 
 /// Whether the kernel randomizes a program's addresses despite [`disable_randomization`].
-pub(super) static IS_RANDOM: LazyLock<bool> = LazyLock::new(|| {
+pub(in crate::linux) static IS_RANDOM: LazyLock<bool> = LazyLock::new(|| {
     let before = disable_randomization();
     // SAFETY: the call takes no pointers. It affects only this thread.
     before == -1 || unsafe { libc::personality(before as u64) } & libc::ADDR_NO_RANDOMIZE == 0
 });
 
 /// Returns the previous personality, or -1.
-pub(super) fn disable_randomization() -> i32 {
+pub(in crate::linux) fn disable_randomization() -> i32 {
     // SAFETY: the call takes no pointers.
     unsafe { libc::personality(libc::ADDR_NO_RANDOMIZE as u64) }
 }
 
 impl Stepper {
     /// Handles `mmap`, `mremap` and `brk`, which stop a thread only if addresses are random.
-    pub(super) fn place_memory(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(in crate::linux) fn place_memory(&mut self, call: &Call) -> Result<Action, Errno> {
         let mut arguments = call.arguments();
         let [address, length, new_length, flags, ..] = arguments;
         match call.number() {
@@ -47,14 +47,14 @@ impl Stepper {
     }
 
     /// Maps new memory in place of a call, which gets the result.
-    pub(super) fn map_instead(&mut self, call: &Call, length: u64, sharing: i32) -> Option<i64> {
+    pub(in crate::linux) fn map_instead(&mut self, call: &Call, length: u64, sharing: i32) -> Option<i64> {
         let hint = if *IS_RANDOM { self.free_address(length) } else { 0 };
         let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, sharing | libc::MAP_ANONYMOUS);
         self.run_instead(call, libc::SYS_mmap, [hint, length, access as u64, flags as u64, u64::MAX, 0])
     }
 
     /// Moves a position-independent executable that has not started yet. Returns the distance.
-    pub(super) fn place_executable(&mut self, tracee: Tracee, headers: u64) -> Option<u64> {
+    pub(in crate::linux) fn place_executable(&mut self, tracee: Tracee, headers: u64) -> Option<u64> {
         let maps = tracee.proc_file("maps");
         let ranges = maps.lines().filter_map(|line| {
             let mut fields = line.split_whitespace();
@@ -84,7 +84,7 @@ impl Stepper {
         Some(distance)
     }
 
-    pub(super) fn free_address(&mut self, length: u64) -> u64 {
+    pub(in crate::linux) fn free_address(&mut self, length: u64) -> u64 {
         let address = FIRST_ADDRESS + self.mapped_bytes;
         self.mapped_bytes =
             (self.mapped_bytes + length.min(RANGE_BYTES).next_multiple_of(4096)) % RANGE_BYTES;

@@ -58,6 +58,8 @@ pub(crate) struct Interceptor {
     pub(crate) network: Option<Network>,
     /// What precedes the names of the host's abstract Unix sockets, if they are private.
     socket_prefix: Option<[u8; 8]>,
+    /// How many Unix sockets have been bound without a name.
+    autobinds: u32,
     inbox: Inbox,
     /// Events of other threads that arrived while the interceptor was waiting for one thread.
     events: VecDeque<(Tracee, c_int)>,
@@ -106,6 +108,7 @@ impl Interceptor {
             name: host.name.clone(),
             network: host.network.as_ref().map(Network::open).transpose()?,
             socket_prefix,
+            autobinds: 0,
             inbox: Inbox::new()?,
             events: VecDeque::new(),
             scratch: BTreeMap::new(),

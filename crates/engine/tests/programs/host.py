@@ -238,6 +238,12 @@ def case_proc_lists_processes_threads_and_sockets():
     yield any(line.split()[1] == "/" for line in Path("/proc/mounts").read_text().splitlines())
 
 
+def case_a_unix_socket_without_a_name_gets_one():
+    with socket.create_server("", family=socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as client:
+        client.connect(listener.getsockname())
+        yield len(listener.getsockname()), client.getpeername() == listener.getsockname()
+
+
 def virtual_orphans_are_reaped():
     for script in ("sleep 0.1 >/dev/null & echo $!", "true & echo $!; exec sleep 0.1"):
         orphan = int(subprocess.check_output(["sh", "-c", script]))

@@ -164,6 +164,12 @@ impl Interceptor {
         ids: &dyn ProcessIds,
     ) -> Result<Option<Address>, Errno> {
         match (given.path(), given.to_inet(), &self.network) {
+            // The kernel would choose five hexadecimal digits at random, and without the prefix.
+            (Some([]), ..) if call.number() == SYS_bind => {
+                self.autobinds += 1;
+                let name = format!("\0{:05x}", self.autobinds.wrapping_mul(0x9_e377) % (1 << 20));
+                Ok(self.socket_prefix.map(|prefix| Address::unix(&[&prefix, name.as_bytes()].concat())))
+            }
             (Some(name @ [0, ..]), ..) => {
                 let prefix = self.socket_prefix.filter(|prefix| !name.starts_with(prefix));
                 Ok(prefix.map(|prefix| Address::unix(&[&prefix, name].concat())))

@@ -97,7 +97,7 @@ fn a_refused_call_is_named_and_a_spinning_node_fails_repeatably() {
     let Some(done) = test_ids("", "socket") else { return };
     assert_prints(&done, 1, &["exited unexpectedly", "OSError", "opens a network socket"]);
     let Some(done) = test_ids("", "spin") else { return };
-    assert!(done.status != Some(0) && done.stdout.contains("To repeat it"), "{done}");
+    assert_prints(&done, 1, &["No node returned an ID", "To repeat it"]);
 }
 
 #[test]

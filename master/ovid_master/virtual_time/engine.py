@@ -6,7 +6,6 @@ import contextlib
 import json
 import os
 import subprocess
-import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -97,7 +96,8 @@ class Engine:
 
     def _start(self) -> subprocess.Popen[bytes]:
         _stay_on_this_cpu()
-        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - `close` closes it
+        # Under the grader, the master may have no temporary folder that it can write to.
+        self._errors = os.fdopen(os.memfd_create("engine-errors"), "w+b")
         try:
             popen = subprocess.Popen(
                 ["ovid", "engine", *self._options],

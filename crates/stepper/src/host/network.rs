@@ -74,10 +74,7 @@ impl Network {
             _ if ip.is_unspecified() => V4_SLOT,
             _ => self.slot(ip).ok_or(Errno(libc::EADDRNOTAVAIL))?,
         };
-        // SAFETY: the call takes no arguments and cannot fail.
-        if PRIVILEGED_PORTS.contains(&address.port()) && unsafe { libc::geteuid() } != 0 {
-            return Err(Errno(libc::EACCES));
-        }
+        check_privilege(address)?;
         let place = self.bind_place(socket, Place { slot, port: address.port() }, None)?;
         let marker = self.marker(socket.is_stream_socket(), place.port);
         if slot != V6_SLOT || read_address(&marker).is_some_and(|wildcard| wildcard.is_ipv6()) {
@@ -213,6 +210,13 @@ fn kind(is_stream: bool) -> &'static str {
 
 fn read_address(link: &std::path::Path) -> Option<IpAddr> {
     fs::read_link(link).ok()?.to_str()?.parse().ok()
+}
+
+/// Only root may bind the low ports.
+pub(crate) fn check_privilege(address: SocketAddr) -> Result<(), Errno> {
+    // SAFETY: the call takes no arguments and cannot fail.
+    let is_denied = PRIVILEGED_PORTS.contains(&address.port()) && unsafe { libc::geteuid() } != 0;
+    if is_denied { Err(Errno(libc::EACCES)) } else { Ok(()) }
 }
 
 const V4_SLOT: u8 = 1;

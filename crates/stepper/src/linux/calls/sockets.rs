@@ -8,6 +8,7 @@ use libc::{AF_INET, AF_INET6, AF_NETLINK, AF_UNIX, POLLERR, POLLHUP, POLLIN, POL
 
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
+use crate::host::network::check_privilege;
 use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
@@ -70,7 +71,11 @@ impl Stepper {
             libc::SYS_setsockopt => return self.set_socket_option(call, &socket),
             libc::SYS_getsockname if is_netlink => store(&netlink_address(self.ids.shown(call.process)))?,
             _ if is_netlink => {}
-            libc::SYS_bind => network.bind(id, socket.decode(&address()?, false)?)?,
+            libc::SYS_bind => {
+                let address = socket.decode(&address()?, false)?;
+                check_privilege(address)?;
+                network.bind(id, address)?;
+            }
             libc::SYS_listen => network.listen(id, second as u32)?,
             libc::SYS_connect => return self.connect(call, socket.clone()),
             libc::SYS_getsockname => store(&socket.encode(Some(socket.status().local)))?,

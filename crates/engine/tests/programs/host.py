@@ -244,6 +244,11 @@ def case_a_unix_socket_without_a_name_gets_one():
         yield len(listener.getsockname()), client.getpeername() == listener.getsockname()
 
 
+def case_shared_memory_is_on_another_device():
+    by_statx = subprocess.check_output(["stat", "-c", "%d", "/dev/shm"])
+    yield int(by_statx) == os.stat("/dev/shm").st_dev != os.stat(".").st_dev
+
+
 def virtual_orphans_are_reaped():
     for script in ("sleep 0.1 >/dev/null & echo $!", "true & echo $!; exec sleep 0.1"):
         orphan = int(subprocess.check_output(["sh", "-c", script]))

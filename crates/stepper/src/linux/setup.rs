@@ -139,4 +139,4 @@ pub(super) const MOUNTS: &str = "\
 pub(super) const MOUNT_INFO: &str = "\
     20 1 254:0 / / rw,relatime - ext4 /dev/vda rw\n\
     21 20 0:20 / /proc rw,relatime - proc proc rw\n\
-    22 20 0:21 / /dev/shm rw,relatime - tmpfs tmpfs rw\n";
+    22 20 0:1048575 / /dev/shm rw,relatime - tmpfs tmpfs rw\n";

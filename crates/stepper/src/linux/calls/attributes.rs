@@ -73,7 +73,7 @@ impl Stepper {
         if result == Some(0) {
             // The kernel has just written to the buffer, so this cannot fail.
             let _ = match own_file {
-                Some(metadata) => self.describe_file(call, &metadata),
+                Some((path, metadata)) => self.describe_file(call, &path, &metadata),
                 None => describe_disk(call, arguments[1], self.is_disk_full),
             };
         }
@@ -81,19 +81,18 @@ impl Stepper {
     }
 
     /// The file that a call asks about, if it is in one of the host's own folders.
-    fn own_file(&self, call: &Call) -> Option<Metadata> {
+    fn own_file(&self, call: &Call) -> Option<(PathBuf, Metadata)> {
         let path: PathBuf = if call.number() == libc::SYS_fstat {
             fs::read_link(call.tracee.proc_path(&format!("fd/{}", call.arguments()[0] as i32))).ok()?
         } else {
             self.host.real_paths(call, &self.ids).ok()?.pop()?
         };
-        self.host
-            .own_folders()
-            .any(|folder| path.starts_with(folder))
-            .then(|| path.symlink_metadata().ok())?
+        let is_own = self.host.own_folders().any(|folder| path.starts_with(folder));
+        let metadata = is_own.then(|| path.symlink_metadata().ok())??;
+        Some((path, metadata))
     }
 
-    fn describe_file(&mut self, call: &Call, metadata: &Metadata) -> Result<(), Errno> {
+    fn describe_file(&mut self, call: &Call, path: &Path, metadata: &Metadata) -> Result<(), Errno> {
         let shown = *self.attributes.of(metadata, self.clock.now());
         let time = if metadata.modified()? < self.attributes.created {
             [metadata.mtime() as u64, metadata.mtime_nsec() as u64]
@@ -109,6 +108,14 @@ impl Stepper {
                 (buffer, offset_of!(libc::stat, st_ino), offset_of!(libc::stat, st_atime), 3)
             }
         };
+        // MariaDB does not sync a log that is on the same device as /dev/shm.
+        if self.host.shown(path).starts_with("/dev/shm") {
+            let (offset, device) = match call.number() {
+                libc::SYS_statx => (offset_of!(libc::statx, stx_dev_major), u64::from(MEMORY_MINOR) << 32),
+                _ => (offset_of!(libc::stat, st_dev), libc::makedev(0, MEMORY_MINOR)),
+            };
+            call.tracee.write_words(buffer + offset as u64, &[device])?;
+        }
         call.tracee.write_words(buffer + inode as u64, &[shown.inode])?;
         call.tracee.write_words(buffer + times as u64, &time.repeat(count))
     }
@@ -123,6 +130,8 @@ fn describe_disk(call: &Call, buffer: u64, is_full: bool) -> Result<(), Errno> {
 
 /// Above the real numbers, which other files keep.
 const FIRST_INODE: u64 = 1 << 40;
+/// The device of /dev/shm has the last number that the kernel would give to a real one.
+const MEMORY_MINOR: u32 = 1_048_575;
 /// The kernel takes the times of files from a coarse clock.
 const GRANULARITY: Duration = Duration::from_millis(20);
 const DISK_BLOCKS: u64 = (64 << 30) / 4096;

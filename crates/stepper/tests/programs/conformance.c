@@ -201,9 +201,11 @@ static void a_signalfd_can_be_polled_and_read(void) {
     set = block(SIG_BLOCK, SIGUSR2);
     SHOW(signalfd(signals, &set, 0) == signals);
     fcntl(signals, F_SETFL, 0);
-    if (fork() == 0) _exit(usleep(50000) + kill(getppid(), SIGUSR2));
+    if ((child = fork()) == 0) _exit(usleep(50000) + kill(getppid(), SIGUSR2));
     SHOW(read(signals, &info, sizeof info));
     SHOW(info.ssi_signo);
+    // The file stays in the epoll set while the child has it open.
+    waitpid(child, NULL, 0);
     raise(SIGUSR2);
     close(signals);
     SHOW(epoll_wait(poller, &event, 1, 0));

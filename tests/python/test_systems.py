@@ -395,11 +395,13 @@ time.sleep(99)
     def test_a_run_that_does_not_repeat_keeps_its_verdict(self):
         self.write("time.sleep(1)")
         self.edit(
-            "server.py", "time.sleep(1)", "time.sleep(1 + hash(open('/proc/vmstat').read()) % 9999 / 9999)"
+            "server.py",
+            "time.sleep(1)",
+            "time.sleep(1 + hash(open('/proc/self/schedstat').read()) % 9999 / 9999)",
         )
         text = self.ovid("--seed", 1, status=1)
         self.assertIn("NOT REPEATABLE", text)
-        self.assertIn("reads /proc/vmstat", text)
+        self.assertIn("reads /proc/self/schedstat", text)
 
 
 class RealSystems(InFolder):

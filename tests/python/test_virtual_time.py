@@ -184,8 +184,8 @@ class Replay(InVirtualTime):
         self.assertEqual(seen, wanted)
 
     def test_what_can_differ_between_runs_is_named(self):
-        done = self.master(f"{START}0 do open('/proc/vmstat')\n")
-        self.assertIn("server 0: reads /proc/vmstat, which can make runs", done.stderr)
+        done = self.master(f"{START}0 do open('/proc/self/schedstat')\n")
+        self.assertIn("server 0: reads /proc/self/schedstat, which can make runs", done.stderr)
 
     def test_the_time_limit_is_virtual(self):
         done = self.master(f"{START}sleep 500000\n0 show 1\n", "--limit", "400")

@@ -99,5 +99,9 @@ fn a_host_has_what_servers_need() {
 fn a_host_has_an_init_and_an_interface() {
     let Some(printed) = in_engine(&["host.py", "virtual"], 1) else { return };
     let results: Vec<_> = printed.lines().filter_map(|line| Some(line.split_once(": ")?.1)).collect();
-    assert_eq!(results, ["init", "([(1, 'lo'), (2, 'eth0')], [b'10.0.10.1'])", "['127.0.0.1', '10.0.10.1']"]);
+    assert_eq!(results[3..], ["(True, {'0'})", "(0, [1, 1])"]);
+    assert_eq!(
+        results[..3],
+        ["init", "([(1, 'lo'), (2, 'eth0')], [b'10.0.10.1'])", "['127.0.0.1', '10.0.10.1']"]
+    );
 }

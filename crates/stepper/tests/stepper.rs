@@ -179,7 +179,7 @@ fn calls_that_virtual_time_does_not_cover_are_named() {
     let notices = run(&require!(python("uncovered")), 1).unwrap().notices;
     let expected = [
         Notice::Refused("opens a network socket".to_owned()),
-        Notice::Leak("reads /proc/vmstat".to_owned()),
+        Notice::Leak("reads /proc/self/schedstat".to_owned()),
         Notice::Leak("writes /no-such-folder/log outside its working directory".to_owned()),
     ];
     assert_eq!(notices, expected);

@@ -8,6 +8,7 @@ import array
 import ctypes
 import errno
 import fcntl
+import mmap
 import os
 import select
 import signal
@@ -265,6 +266,18 @@ def virtual_the_address_is_on_an_interface():
             "i", fcntl.ioctl(sock, 0x8912, struct.pack("iP", 400, buffer.buffer_info()[0]))[:4]
         )
         yield [socket.inet_ntoa(buffer[start + 20 : start + 24]) for start in range(0, *length, 40)]
+
+
+def virtual_the_counters_of_the_machine_stay_at_zero():
+    names = ["vmstat", "diskstats", "net/snmp", "net/netstat", "net/sockstat"]
+    words = " ".join(Path("/proc", name).read_text() for name in names).split()
+    yield "pgfault" in words, {word for word in words if word.isdigit()}
+    with mmap.mmap(-1, 8192) as untouched:
+        address, pages = (
+            ctypes.addressof(ctypes.c_char.from_buffer(untouched)),
+            ctypes.create_string_buffer(2),
+        )
+        yield ctypes.CDLL(None).mincore(ctypes.c_void_p(address), 8192, pages), list(pages.raw)
 
 
 def run(name):

@@ -198,10 +198,6 @@ impl Stepper {
         match if number == libc::SYS_rseq { Policy::Absent } else { table::policy(number) } {
             Policy::Absent => Err(Errno(libc::ENOSYS)),
             Policy::Forbidden => Err(Errno(libc::EPERM)),
-            Policy::Leaks => {
-                self.notice(Notice::Leak(what()));
-                Ok(Action::Pass)
-            }
             Policy::Refused | Policy::Handled | Policy::Passed => self.refuse(&what(), libc::ENOSYS),
         }
     }

@@ -14,8 +14,6 @@ pub(super) enum Policy {
     Forbidden,
     /// The call fails with `ENOSYS`, and the user is told.
     Refused,
-    /// The kernel runs the call, and the user is told that runs may differ.
-    Leaks,
 }
 
 /// A call that is newer than this table is absent.
@@ -41,7 +39,7 @@ fn numbered() -> impl Iterator<Item = (c_long, &'static str)> {
 }
 
 #[rustfmt::skip]
-const GROUPS: [(Policy, &str); 16] = [
+const GROUPS: [(Policy, &str); 15] = [
     // Files and paths.
     (Policy::Handled, "
         read write open close stat fstat lstat pread64 pwrite64 readv writev access dup dup2 sendfile fcntl
@@ -60,9 +58,9 @@ const GROUPS: [(Policy, &str); 16] = [
     // Time, randomness and the machine.
     (Policy::Handled, "
         timerfd_create nanosleep getitimer alarm setitimer gettimeofday time timer_create timer_settime
-        timer_gettime timer_getoverrun timer_delete clock_gettime clock_getres clock_nanosleep
-        timerfd_settime timerfd_gettime getrandom uname getrusage sysinfo times getcpu adjtimex
-        clock_adjtime mmap mremap brk"),
+        timer_gettime timer_getoverrun timer_delete clock_gettime clock_getres clock_nanosleep timerfd_settime
+        timerfd_gettime getrandom uname getrusage sysinfo times getcpu adjtimex clock_adjtime mmap mremap brk
+        mincore"),
     // Processes, threads, signals and their synchronisation.
     (Policy::Handled, "
         execve execveat exit wait4 waitid kill tkill tgkill rt_sigaction rt_sigtimedwait rt_sigqueueinfo
@@ -121,9 +119,6 @@ const GROUPS: [(Policy, &str); 16] = [
     (Policy::Refused, "
         tee vmsplice msgget msgsnd msgrcv msgctl mq_open mq_unlink mq_timedsend mq_timedreceive mq_notify
         mq_getsetattr"),
-    // The result depends on the machine's page cache.
-    (Policy::Leaks, "
-        mincore"),
 ];
 
 const FROM_0: &str = "

@@ -192,7 +192,7 @@ def uncovered():
         socket.socket()
     with contextlib.suppress(OSError):
         open("/no-such-folder/log", "w").close()
-    with open("/proc/vmstat") as file:
+    with open("/proc/self/schedstat") as file:
         print(file.read())
 
 

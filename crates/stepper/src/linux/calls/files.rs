@@ -248,10 +248,10 @@ fn describes_session(path: &Path) -> bool {
 fn is_volatile(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_of_process = path.starts_with("/proc") && path.components().count() > 3;
-    let is_counter = ["sched", "schedstat", "io", "numa_maps"].contains(&&*name);
+    let is_counter = ["sched", "schedstat", "numa_maps"].contains(&&*name);
     is_of_process && is_counter
-        || ["vmstat", "diskstats", "interrupts", "timer_list"].contains(&&*name)
-        || ["/proc/net", "/proc/pressure", "/sys/class/net"].iter().any(|folder| path.starts_with(folder))
+        || ["interrupts", "timer_list"].contains(&&*name)
+        || ["/proc/net", "/sys/class/net"].iter().any(|folder| path.starts_with(folder))
 }
 
 /// The commands of `fcntl` that create a descriptor or change its mode.

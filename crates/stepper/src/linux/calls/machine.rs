@@ -8,7 +8,8 @@ use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::clock::{BOOT_NS, JIFFY_NS, Layout, SECOND_NS};
 
-pub(super) const CALLS: [i64; 10] = [
+pub(super) const CALLS: [i64; 11] = [
+    libc::SYS_mincore,
     libc::SYS_getrandom,
     libc::SYS_sched_getaffinity,
     libc::SYS_getcpu,
@@ -28,6 +29,13 @@ impl Stepper {
         let uptime_ns = BOOT_NS + self.clock.now();
         let result = match call.number() {
             libc::SYS_getrandom => return self.fill_randomly(call, &[(first, second)]),
+            libc::SYS_mincore => {
+                // The kernel checks the range. Which pages are resident depends on the machine, so all are.
+                if self.complete(call) == Some(0) {
+                    let _ = tracee.write(third, &vec![1; second.div_ceil(4096) as usize]);
+                }
+                return Ok(Action::Resume);
+            }
             libc::SYS_sched_getaffinity if (second as u32) < 8 => return Err(Errno(libc::EINVAL)),
             libc::SYS_sched_getaffinity => tracee.write_words(third, &[(1 << CPUS) - 1]).map(|()| 8),
             libc::SYS_getcpu => {

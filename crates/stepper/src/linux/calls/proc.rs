@@ -26,6 +26,8 @@ impl Stepper {
             }
             ["sys", "kernel", "random", "boot_id"] => return Some(uuid([1, 1])),
             ["uptime"] => return Some(format!("{0}.00 {0}.00\n", (BOOT_NS + self.clock.now()) / SECOND_NS)),
+            ["diskstats"] => return Some(String::new()),
+            ["vmstat"] | ["pressure", _] => return with_zeros(path),
             ["net" | "mounts", ..] => (call.process, &parts[..]),
             ["thread-self", ..] => (call.tracee, &parts[1..]),
             [_, "task", thread, ..] => (self.ids.real(thread.parse().ok()?)?, &parts[3..]),
@@ -37,6 +39,8 @@ impl Stepper {
         match rest {
             ["statm"] => Some(format!("{pages} {pages} 0 0 0 {pages} 0\n")),
             ["smaps" | "smaps_rollup"] => Some(String::new()),
+            ["io"] => with_zeros(&tracee.proc_path("io")),
+            ["net", "snmp" | "snmp6" | "netstat" | "sockstat" | "sockstat6"] => with_zeros(path),
             ["stat"] => self.process_stat(call, tracee),
             ["status"] => self.process_status(call, tracee),
             ["children"] => {
@@ -206,6 +210,16 @@ impl Stepper {
         }
         Some(text)
     }
+}
+
+/// A file of counters, with their real names and the value 0.
+fn with_zeros(path: &Path) -> Option<String> {
+    let real = fs::read_to_string(path).ok()?;
+    let words = real.split_inclusive([' ', '\t', '\n', '=']).map(|word| {
+        let rest = word.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+        if rest.len() < word.len() { format!("0{rest}") } else { word.to_owned() }
+    });
+    Some(words.collect())
 }
 
 fn inode(socket: SocketId) -> u64 {

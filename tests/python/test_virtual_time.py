@@ -20,7 +20,8 @@ from test_relay import CONNECT
 
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
 # Virtual time cannot wait for room in the backlog of a Unix socket.
-BLOCK = """0 do full = socket.create_server("", family=socket.AF_UNIX, backlog=0)
+BLOCK = """0 do socket.setdefaulttimeout(None)
+0 do full = socket.create_server("", family=socket.AF_UNIX, backlog=0)
 0 do [socket.socket(socket.AF_UNIX).connect(full.getsockname()) for _ in range(9)]"""
 
 

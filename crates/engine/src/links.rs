@@ -89,6 +89,10 @@ impl Link {
         arrival
     }
 
+    pub(crate) fn last_arrival(&self) -> Option<Time> {
+        self.sent.map(|(_, arrival)| arrival)
+    }
+
     /// When an answer that no program has sent arrives, such as a refusal.
     pub(crate) fn answer(&self, now: Time) -> Time {
         whole_microseconds(now.as_nanos() + self.latency_ns)

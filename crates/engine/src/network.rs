@@ -239,12 +239,19 @@ impl Network {
     /// Puts what has been sent on the wire.
     pub(crate) fn launch(&mut self, now: Time) {
         self.now = now;
+        let mut streams = Vec::new();
         for outgoing in std::mem::take(&mut self.outbox) {
             match outgoing {
-                Outgoing::Segments(id) => self.launch_segments(id),
+                Outgoing::Segments(id) => {
+                    self.launch_segments(id);
+                    streams.push(id);
+                }
                 Outgoing::Syn(id) => self.launch_syn(id),
                 Outgoing::Datagram(datagram) => self.launch_datagram(datagram),
             }
+        }
+        for id in streams {
+            self.delay_news_of_death(id);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Carries the segments of a connection over its links, in order, and applies the links' faults to them.
 
 use std::fmt::Arguments;
+use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_stepper::net::SocketId;
@@ -39,6 +40,24 @@ impl Network {
             self.socket(id).pipe.on_wire.push_back((arrival, segment));
         }
         self.schedule(arrival, Timer::Pump(id));
+    }
+
+    /// On loopback, all that a server has sent is delivered before anyone can notice its death, and the labs'
+    /// models rely on that. So the end of a dead server's connection follows its last packets on all links.
+    pub(super) fn delay_news_of_death(&mut self, id: SocketId) {
+        let Some(socket) = self.sockets.get(&id) else { return };
+        let (host, last) = (socket.host, socket.pipe.on_wire.back());
+        if !matches!(last, Some((_, Segment::Fin | Segment::Reset)))
+            || self.hosts[&host].address.is_some()
+            || self.has_open_ports(host)
+        {
+            return;
+        }
+        let arrivals =
+            self.links.iter().filter(|((from, _), _)| *from == host).filter_map(|(_, it)| it.last_arrival());
+        let due = arrivals.fold(self.now, Time::max) + EXIT_TIME;
+        self.socket(id).pipe.on_wire.back_mut().into_iter().for_each(|(arrival, _)| *arrival = due);
+        self.schedule(due, Timer::Pump(id));
     }
 
     /// Delivers the segments of a socket that are due, unless its link is cut.
@@ -155,3 +174,6 @@ fn pop_due(queue: &mut std::collections::VecDeque<(Time, Segment)>, now: Time) -
     queue.front().filter(|(due, _)| *due <= now)?;
     queue.pop_front()
 }
+
+/// Longer than a program needs to notice a packet.
+const EXIT_TIME: Duration = Duration::from_millis(1);

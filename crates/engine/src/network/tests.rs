@@ -230,3 +230,31 @@ fn no_order_of_calls_and_faults_leaves_a_socket_behind() {
         random_calls(seed, 1, true);
     }
 }
+
+#[test]
+fn nobody_notices_the_death_of_a_labs_server_before_its_last_message_has_arrived() {
+    for seed in 0..100 {
+        let network = Rc::new(RefCell::new(Network::new(seed)));
+        let [dying, told, other] = [0, 1, 2].map(|host| {
+            network.borrow_mut().add_host(host, None);
+            Interface::of_program(&network, host)
+        });
+        let pair = Pair { network, client: dying, server: told };
+        let [to_other, to_told] = [(&other, 3002), (&pair.server, 3001)].map(|(peer, port)| {
+            let (address, listener) =
+                ((Ipv4Addr::LOCALHOST, port).into(), peer.open(Protocol::Tcp, false).unwrap());
+            peer.bind(listener, address).and_then(|()| peer.listen(listener, 9)).unwrap();
+            let near = pair.client.open(Protocol::Tcp, false).unwrap();
+            let _ = pair.client.connect(near, Some(address));
+            pair.pass(SECOND);
+            (near, peer.accept(listener).unwrap())
+        });
+        pair.client.send(to_told.0, b"last", None).unwrap();
+        pair.client.close(to_other.0);
+        pair.client.close(to_told.0);
+        while other.receive(to_other.1, 9, false) == Err(Errno::AGAIN) {
+            pair.pass(Duration::from_micros(20));
+        }
+        assert_eq!(pair.server.receive(to_told.1, 9, false).unwrap().0, b"last", "{seed}");
+    }
+}

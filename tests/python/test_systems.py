@@ -3,73 +3,15 @@
 import json
 import os
 import re
-import shlex
 import shutil
 import subprocess
 import sys
-import tempfile
-import unittest
 import xml.etree.ElementTree as ET
 from pathlib import Path
 
 import packages  # noqa: F401
 import restricted
-
-CHECKOUT = Path(__file__).resolve().parents[2]
-OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
-EXAMPLES = CHECKOUT / "examples" / "systems"
-
-# Answers everything by itself, so that a test needs no working server. It only pings its server.
-ECHO = """#!/usr/bin/env python3
-import json, socket, sys
-ping = socket.socket(type=socket.SOCK_DGRAM)
-for line in sys.stdin:
-    ping.sendto(b"ping", (sys.argv[1], 8001))
-    message = json.loads(line)
-    body = message["body"]
-    reply = {**body, "type": body["type"] + "_ok", "in_reply_to": body["msg_id"]}
-    print(json.dumps({"src": message["dest"], "dest": message["src"], "body": reply}), flush=True)
-"""
-NOT_LINEARIZABLE = "The first operation below cannot be placed"
-LOST = r"without \d+, which n\d had acknowledged"
-LISTEN = """import os, socket, threading, time
-pong = socket.socket(type=socket.SOCK_DGRAM)
-pong.bind(("0.0.0.0", 8001))
-threading.Thread(target=lambda: [pong.sendto(*pong.recvfrom(9)) for _ in iter(int, 1)], daemon=True).start()
-listener = socket.create_server(("0.0.0.0", 8000))
-"""
-
-
-class InFolder(unittest.TestCase):
-    def setUp(self):
-        self.folder = Path(tempfile.mkdtemp())
-        self.addCleanup(shutil.rmtree, self.folder)
-
-    def ovid(self, *words, status, prefix=(), **variables):
-        done = subprocess.run(
-            [*prefix, OVID, "test", *map(str, words)],
-            cwd=self.folder,
-            env={**os.environ, **variables},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        self.assertEqual(done.returncode, status, done.stdout + done.stderr)
-        return done.stdout + done.stderr
-
-    def report(self, *words, status, **variables):
-        self.ovid(*words, "--json", "report.json", status=status, **variables)
-        return json.loads((self.folder / "report.json").read_text())
-
-    def edit(self, name, old, new):
-        text = (self.folder / name).read_text()
-        self.assertIn(old, text)
-        (self.folder / name).write_text(text.replace(old, new))
-
-    def check_replay(self, shown, **variables):
-        self.assertTrue(shown["repeatable"], shown["text"])
-        again = self.report(*shlex.split(shown["replay"])[2:], status=1, **variables)["shown"]
-        self.assertEqual((again["hash"], again["findings"]), (shown["hash"], shown["findings"]))
+from systems import CHECKOUT, ECHO, EXAMPLES, LISTEN, LOST, NOT_LINEARIZABLE, InFolder
 
 
 class Register(InFolder):
@@ -406,10 +348,6 @@ time.sleep(99)
 
 class RealSystems(InFolder):
     """`.ci/long systems` runs the safe configurations with 100 seeds."""
-
-    def require(self, program):
-        if not shutil.which(program):
-            self.skipTest(f"{program} is not installed; .ci/tools installs it")
 
     def check_anomaly(self, name, finding, **variables):
         # Which seeds fail depends on the machine's programs and paths. So does whether an earlier failure is of

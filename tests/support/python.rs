@@ -182,6 +182,8 @@ const LONGEST: &[&str] = &[
     "test_virtual_time.py",
     "test_search.py",
     "test_systems.py",
+    "test_system_commands.py",
+    "test_system_faults.py",
     "test_master.py",
 ];
 

@@ -127,3 +127,39 @@ fn the_page_shows_the_published_states_at_the_selected_event() {
     assert_eq!(browser.text("#published .changed"), "role=leader");
     assert_eq!(browser.number("document.querySelectorAll('#published .changed').length"), 1.0);
 }
+
+#[test]
+fn the_page_of_a_system_lists_each_fault_once_and_labels_requests() {
+    let Some(mut browser) = browser() else { return };
+    let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+    let request = r#"{"src":"c6","dest":"n1","body":{"type":"write","msg_id":3,"key":1,"value":2}}"#;
+    let events = [
+        ("n1", What::Start),
+        ("n2", What::Start),
+        ("n1-client", What::Command { text: request.into() }),
+        ("master", What::Note { text: "fault: partition n1 from n2 (fault 1)".into() }),
+        ("", What::Partition { id: 1, from: names(&["n1"]), to: names(&["n2"]) }),
+        ("", What::Partition { id: 2, from: names(&["n2"]), to: names(&["n1-client"]) }),
+        ("master", What::Note { text: "fault: kill n2 (fault 2)".into() }),
+        ("n2", What::Crash),
+    ];
+    let events =
+        (0..).zip(events).map(|(at_ns, (server, what))| Event { at_ns, server: server.into(), what });
+    let folder = temp_dir();
+    let path = folder.path().join("page.html");
+    let file = std::fs::File::create(&path).expect("a file");
+    page::write(&History::of(Trace::new(events.collect())), "a test", file).expect("written");
+    browser.open(&path);
+
+    let story = browser.evaluate(
+        "[...document.querySelectorAll('#story button span:last-child')].map((it) => it.textContent)",
+    );
+    assert_eq!(story, serde_json::json!(["Fault 1: partition n1 from n2", "Fault 2: kill n2"]));
+    let summary = browser.evaluate("document.getElementById('summary').textContent");
+    let summary = summary.as_str().expect("text");
+    assert!(summary.starts_with("2 servers · 1 client ·") && summary.ends_with("2 faults"), "{summary}");
+    let spy = "const pen = CanvasRenderingContext2D.prototype, labels = []; pen.strokeText = (text) => labels.push(text)";
+    let labels = browser.evaluate(&format!("(() => {{ {spy}; ovid.drawNow(); return labels.join(); }})()"));
+    assert!(labels.as_str().expect("text").contains("write key=1 value=2"), "{labels}");
+    assert_eq!(browser.problems(), Vec::<serde_json::Value>::new());
+}

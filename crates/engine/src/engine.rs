@@ -8,7 +8,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_stepper::{Error, Notice, Program, Step, Stepper, Stream};
+use ovid_stepper::{Error, Notice, PageCache, Program, Step, Stepper, Stream};
 
 use crate::network::{Interface, Network};
 use crate::numbers::{hash, whole_microseconds};
@@ -30,6 +30,8 @@ pub struct Engine {
     now: Time,
     network: Rc<RefCell<Network>>,
     running: SortedMap<u32, Process>,
+    /// The unsynced changes of the hosts whose programs have ended.
+    caches: SortedMap<u32, PageCache>,
     /// How often each host has started a program.
     starts: SortedMap<u32, u64>,
     /// The stepper's digest of each program that has been started.
@@ -47,6 +49,8 @@ pub struct Engine {
 pub enum Event {
     /// Not necessarily whole lines.
     Output(Stream, Vec<u8>),
+    /// The process with this id has written to [`Program::report_file`].
+    Report(i32, Vec<u8>),
     /// The first process has exited.
     Exited(ExitStatus),
     /// All processes have exited.
@@ -89,6 +93,7 @@ impl Engine {
             now: Time::ZERO,
             network: Rc::new(RefCell::new(Network::new(settings.seed))),
             running: SortedMap::new(),
+            caches: SortedMap::new(),
             starts: SortedMap::new(),
             digests: Vec::new(),
             stalls: Rng::new(hash(&(settings.seed, "stalls"))),
@@ -121,8 +126,10 @@ impl Engine {
         let interface =
             program.host.as_ref().map(|_| Box::new(Interface::of_program(&self.network, host)) as _);
         let delay_ns = if self.settings.shares_cpu { 0 } else { program.seed % START_DELAY_NS_MAX };
+        let mut stepper = Stepper::start(&program, interface)?;
+        self.caches.remove(&host).into_iter().for_each(|cache| stepper.inherit(cache));
         let process = Process {
-            stepper: Stepper::start(&program, interface)?,
+            stepper,
             number: self.digests.len(),
             due: Some(self.now),
             free_at: self.now + Duration::from_nanos(delay_ns),
@@ -137,12 +144,40 @@ impl Engine {
         Ok(())
     }
 
-    /// Kills all processes of a host, and closes their sockets. If the program may lose unsynced writes, this
-    /// is a power loss, and the result describes what is lost.
-    pub fn kill(&mut self, host: u32) -> Vec<String> {
+    /// Kills all processes of a host, and closes their sockets. What they have not synced stays unsynced.
+    pub fn kill(&mut self, host: u32) {
         let now = self.now;
         self.events.retain(|&(at, _), (other, _)| *other != host || at <= now);
-        self.remove(host)
+        self.remove(host);
+    }
+
+    /// Kills all processes of a host, and describes the unsynced writes that are lost.
+    pub fn lose_power(&mut self, host: u32) -> Vec<String> {
+        self.kill(host);
+        self.caches.remove(&host).map_or(Ok(Vec::new()), PageCache::lose_power).unwrap_or_else(|error| {
+            let what = format!("left unsynced writes that could not be discarded ({error})");
+            self.emit(self.now, host, Event::Notice(Notice::Refused(what)));
+            Vec::new()
+        })
+    }
+
+    /// Makes everything that a host has written durable, unless its sync has failed.
+    pub fn sync(&mut self, host: u32) {
+        self.stepper(host).into_iter().for_each(Stepper::sync_all);
+        self.caches.get_mut(&host).into_iter().for_each(PageCache::sync_all);
+    }
+
+    /// Forgets what a host without a program has not synced. Call this before you change its files.
+    pub fn drop_cache(&mut self, host: u32) {
+        self.caches.remove(&host);
+    }
+
+    /// Asks a host's program to shut down, with SIGTERM.
+    pub fn terminate(&mut self, host: u32) {
+        if let Some(process) = self.running.get_mut(&host) {
+            process.stepper.terminate();
+            process.due = Some(self.now);
+        }
     }
 
     /// The program that runs on a host, for faults of its clock or disk, and for inspection.
@@ -286,6 +321,9 @@ impl Engine {
         for output in step.output {
             self.emit(Time::from_nanos(output.at_ns), host, Event::Output(output.stream, output.bytes));
         }
+        for (process, bytes) in step.reports {
+            self.emit(end, host, Event::Report(process, bytes));
+        }
         if step.exit.is_some() {
             self.remove(host);
         }
@@ -304,13 +342,10 @@ impl Engine {
         self.emit(self.now, host, event);
     }
 
-    fn remove(&mut self, host: u32) -> Vec<String> {
-        let Some(process) = self.running.remove(&host) else { return Vec::new() };
-        process.stepper.kill().unwrap_or_else(|error| {
-            let what = format!("left unsynced writes that could not be discarded ({error})");
-            self.emit(self.now, host, Event::Notice(Notice::Refused(what)));
-            Vec::new()
-        })
+    fn remove(&mut self, host: u32) {
+        if let Some(cache) = self.running.remove(&host).and_then(|process| process.stepper.kill()) {
+            self.caches.insert(host, cache);
+        }
     }
 
     fn emit(&mut self, at: Time, host: u32, event: Event) {

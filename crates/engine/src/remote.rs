@@ -69,6 +69,7 @@ impl Master {
                     .inspect(|&port| engine.network().hide_port(host, port));
             }
             ("start", [program]) => {
+                engine.lose_power(host);
                 return Some(match engine.start(host, program_of(program)?) {
                     Ok(()) => Value::Null,
                     Err(Error::Unavailable(why)) => json!(["unavailable", why]),
@@ -76,7 +77,7 @@ impl Master {
                     Err(error) => json!(["failed", error.to_string()]),
                 });
             }
-            ("kill", []) => drop(engine.kill(host)),
+            ("kill", []) => drop(engine.lose_power(host)),
             ("pause", [is_paused]) => engine.set_paused(host, is_paused.as_bool()?),
             ("killed", []) => engine.network().interrupt_writes(host),
             ("died", []) => engine.network().lose_held_data(host),
@@ -166,7 +167,12 @@ impl Master {
                     (if stream == Stream::Out { "out" } else { "err" }, text_of(&bytes))
                 }
                 Event::Exited(status) => ("exited", ovid_stepper::exit_code(status).into()),
-                Event::Ended => ("ended", Value::Null),
+                Event::Report(..) => continue,
+                Event::Ended => {
+                    // Where a lab's servers can lose power, every end of a server is such a loss.
+                    self.engine.lose_power(host);
+                    ("ended", Value::Null)
+                }
                 Event::Notice(notice @ Notice::Refused(_)) => ("refused", notice.to_string().into()),
                 Event::Notice(notice) => ("leak", notice.to_string().into()),
                 Event::Activity { messages, is_using_disk } => {

@@ -104,7 +104,7 @@ impl Serialize for JepsenCall {
 }
 
 /// The result of a check. The variants map to exit statuses 0, 1 and 2.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Validity {
     Valid,

@@ -29,6 +29,7 @@ pub use self::broadcast::{Sets, Topology};
 pub use self::counter::Counter;
 pub use self::kafka::Kafka;
 pub use self::lin_kv::LinKv;
+pub(crate) use self::simple::Idle;
 pub use self::simple::{Echo, UniqueIds};
 pub use self::transactions::{Limits, Transactions};
 use super::codes::{self, Code};

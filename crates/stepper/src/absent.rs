@@ -28,7 +28,22 @@ impl Stepper {
     }
 
     /// Cannot be called.
-    pub fn kill(self) -> std::io::Result<Vec<String>> {
+    pub fn kill(self) -> Option<PageCache> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn inherit(&mut self, _: PageCache) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn terminate(&mut self) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn set_failing_syncs(&mut self, _: bool) {
         match self.0 {}
     }
 
@@ -64,6 +79,22 @@ impl Stepper {
 
     /// Cannot be called.
     pub fn notices(&self) -> &BTreeSet<Notice> {
+        match self.0 {}
+    }
+}
+
+/// The unsynced changes of a program. None can exist on this platform.
+#[derive(Debug)]
+pub struct PageCache(Infallible);
+
+impl PageCache {
+    /// Cannot be called.
+    pub fn sync_all(&mut self) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn lose_power(self) -> std::io::Result<Vec<String>> {
         match self.0 {}
     }
 }

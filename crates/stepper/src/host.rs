@@ -185,6 +185,12 @@ impl Interceptor {
         self.view.shown(real)
     }
 
+    /// [`Self::shown`] as a function that outlives the program.
+    pub(crate) fn translation(&self) -> impl Fn(&std::path::Path) -> std::path::PathBuf + use<> {
+        let view = self.view.clone();
+        move |real| view.shown(real)
+    }
+
     /// Forgets a thread that has died or has replaced its program.
     pub(crate) fn forget(&mut self, tracee: Tracee) {
         self.running.remove(&tracee);

@@ -36,7 +36,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 pub use self::host::supervise;
-pub use self::linux::{Stepper, pin_thread};
+pub use self::linux::{PageCache, Stepper, pin_thread};
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
 /// `stall_limit` and `cancel` are equal.
@@ -65,8 +65,10 @@ pub struct Program {
     /// Whether a program with a host talks through standard input and output, as the others always do.
     /// Otherwise it has no input, and its output is a log.
     pub is_interactive: bool,
-    /// Whether [`Stepper::kill`] is a power failure, which can lose what the program has not synced.
+    /// Whether [`Stepper::kill`] leaves a [`PageCache`] with what the program has not synced.
     pub loses_unsynced_writes: bool,
+    /// The real path of an existing file. What the program writes to it goes to [`Step::reports`] instead.
+    pub report_file: Option<PathBuf>,
 }
 
 impl Program {
@@ -84,6 +86,7 @@ impl Program {
             host: None,
             is_interactive: false,
             loses_unsynced_writes: false,
+            report_file: None,
         }
     }
 }
@@ -150,6 +153,8 @@ impl NetworkPlan {
 pub struct Step {
     /// The program's output, in order.
     pub output: Vec<Output>,
+    /// The writes to [`Program::report_file`], each with the id of its process.
+    pub reports: Vec<(i32, Vec<u8>)>,
     /// The program's clock at the end of the step. Calls take a little virtual time, so it is usually later
     /// than the start of the step.
     pub now_ns: u64,

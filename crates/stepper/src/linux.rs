@@ -42,7 +42,7 @@ mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hasher as _};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::ops::Range;
 use std::os::fd::RawFd;
 use std::process::ExitStatus;
@@ -64,7 +64,8 @@ use self::random::Random;
 use self::scheduler::{State, Task};
 use self::setup::{Pipes, Private};
 use self::timers::Timer;
-use self::unsynced::{Unsynced, WHOLE};
+pub use self::unsynced::PageCache;
+use self::unsynced::Unsynced;
 use self::watchdog::Watchdog;
 pub use crate::host::sys::pin_thread;
 use crate::host::sys::{self, Descriptor};
@@ -129,12 +130,13 @@ pub struct Stepper {
     /// Input that did not fit in the pipe.
     unread: VecDeque<u8>,
     output: Vec<Output>,
+    reports: Vec<(i32, Vec<u8>)>,
     output_bytes: usize,
     step_end_ns: u64,
     is_server: bool,
     is_interactive: bool,
     is_disk_full: bool,
-    was_disk_full: bool,
+    are_syncs_failing: bool,
     /// The number of times that the program has closed descriptors.
     closes: u64,
     digest: DefaultHasher,
@@ -167,7 +169,7 @@ impl Stepper {
         let mut host = Interceptor::new(&host, network.is_some()).map_err(unavailable)?;
         let (pipes, launch) = setup::launch(program).map_err(unavailable)?;
         let first = host.launch(program, launch)?;
-        let mut stepper = Self {
+        let stepper = Self {
             attributes: Attributes::new(host.own_folders()),
             sync_ns: schedule.spread(SYNC_NS),
             is_using_disk: false,
@@ -207,21 +209,19 @@ impl Stepper {
             timers: Vec::new(),
             unread: VecDeque::new(),
             output: Vec::new(),
+            reports: Vec::new(),
             output_bytes: 0,
             step_end_ns: 0,
             is_interactive: program.is_interactive,
             is_disk_full: false,
-            was_disk_full: false,
+            are_syncs_failing: false,
             closes: 0,
             digest: DefaultHasher::new(),
             unsynced: program.loses_unsynced_writes.then(Unsynced::default),
             notices: BTreeSet::new(),
             failure: None,
         };
-        stepper.adopt(first);
-        stepper.prepare_image(first);
-        stepper.watchdog.idle();
-        stepper.failure.take().map_or(Ok(stepper), Err)
+        stepper.begin()
     }
 
     /// Appends to the program's standard input. The program sees the bytes in the next step.
@@ -254,6 +254,7 @@ impl Stepper {
         self.output_bytes = 0;
         Ok(Step {
             output: std::mem::take(&mut self.output),
+            reports: std::mem::take(&mut self.reports),
             now_ns: self.clock.now(),
             deadline_ns: if is_idle { self.next_deadline() } else { Some(self.clock.now()) },
             exit: self.first_status.filter(|_| self.tasks.is_empty()),
@@ -263,16 +264,20 @@ impl Stepper {
         })
     }
 
-    /// Kills the program, as dropping it does, and simulates a power failure if the [`Program`] asks for one.
-    /// Describes the changes to files that are lost.
-    pub fn kill(mut self) -> io::Result<Vec<String>> {
-        // A program that gives up on a full disk has not lost power.
-        if self.was_disk_full && self.tasks.is_empty() {
-            self.sync_all();
-        }
-        let (unsynced, mut random) = (self.unsynced.take(), Random::new(self.schedule.number()));
+    /// Kills the program, as dropping it does. Returns its unsynced changes, if the [`Program`] can lose
+    /// them.
+    pub fn kill(mut self) -> Option<PageCache> {
         self.kill_processes();
-        unsynced.map_or(Ok(Vec::new()), |it| it.lose_power(&mut random, |real| self.host.shown(real)))
+        let (unsynced, random) = (self.unsynced.take()?, Random::new(self.schedule.number()));
+        Some(PageCache { unsynced, random, shown: Box::new(self.host.translation()) })
+    }
+
+    /// Takes over the unsynced changes of the host's previous program. They become durable unless this
+    /// program can lose its own. Call this before the first step.
+    pub fn inherit(&mut self, cache: PageCache) {
+        if let Some(unsynced) = &mut self.unsynced {
+            *unsynced = cache.unsynced;
+        }
     }
 
     /// Sets the calendar this far ahead of the true time. Monotonic clocks, and waits that have begun, are
@@ -284,20 +289,30 @@ impl Stepper {
     /// While the disk is full, a write that would lengthen a file fails.
     pub fn set_disk_full(&mut self, is_full: bool) {
         self.is_disk_full = is_full;
-        self.was_disk_full |= is_full;
     }
 
-    /// Makes all changes so far durable.
+    /// While syncs fail, one that has data to write gives `EIO`. This needs
+    /// [`Program::loses_unsynced_writes`].
+    pub fn set_failing_syncs(&mut self, are_failing: bool) {
+        self.are_syncs_failing = are_failing;
+    }
+
+    /// Makes all changes so far durable, except those whose sync has failed.
     pub fn sync_all(&mut self) {
-        if let Some(unsynced) = &mut self.unsynced {
-            let barrier = unsynced.begin_sync(None, &WHOLE);
-            unsynced.end_sync(barrier);
-        }
+        self.unsynced.iter_mut().for_each(Unsynced::sync_all);
     }
 
     /// The program's actions so far that the stepper could not make deterministic.
     pub fn notices(&self) -> &BTreeSet<Notice> {
         &self.notices
+    }
+
+    /// Takes charge of the first process, which is stopped before its first instruction.
+    fn begin(mut self) -> Result<Self, Error> {
+        self.adopt(self.first);
+        self.prepare_image(self.first);
+        self.watchdog.idle();
+        self.failure.take().map_or(Ok(self), Err)
     }
 
     /// Lets a very short wait of a server pass within the step, so that the step's writes stay one message.

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use clap::Args;
 use ovid_maelstrom::cli::args::{TestArgs, VirtualTimeArgs};
 use ovid_maelstrom::run::Numbers;
+use serde::{Deserialize, Serialize};
 
 use crate::file::{self, System};
 
@@ -19,7 +20,7 @@ pub struct SystemArgs {
     /// Write a working example to FILE, with its programs beside it, instead of testing
     #[arg(long)]
     pub(crate) init: bool,
-    /// The example to write: register, etcd, redis or nats
+    /// The example to write: register, etcd, redis, nats, bank or queue
     #[arg(long, value_name = "NAME", default_value = "register", requires = "init")]
     pub(crate) example: String,
     /// The number of consecutive seeds to run [default: 10, or 1 with --seed]
@@ -31,6 +32,9 @@ pub struct SystemArgs {
     /// Run only one share of the seeds, such as 2/4 on the second of four machines
     #[arg(long, value_name = "K/N", default_value = "1/1")]
     pub(crate) shard: Shard,
+    /// Instead of testing, combine the JSON reports of all shards, and judge the properties over all seeds
+    #[arg(long, value_name = "REPORT", num_args = 1.., conflicts_with_all = ["init", "seed", "seeds", "shard"])]
+    pub(crate) merge: Vec<PathBuf>,
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT")]
     pub(crate) jobs: Option<NonZeroUsize>,
@@ -58,7 +62,7 @@ pub struct SystemArgs {
     pub(crate) only_faults: Option<Numbers>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Shard {
     /// From 0.
     pub(crate) index: u32,
@@ -73,7 +77,7 @@ impl SystemArgs {
     /// The arguments of the Maelstrom test whose nodes are the system's clients.
     pub(crate) fn for_workload(&self, system: &System) -> anyhow::Result<TestArgs> {
         let mut args = file::workload_args(system.flags.iter().map(OsString::from))?;
-        (args.is_system, args.no_trace) = (true, true);
+        (args.is_system, args.is_idle, args.no_trace) = (true, !system.has_workload(), true);
         args.store.clone_from(&self.store);
         args.time_limit = self.time_limit.unwrap_or(args.time_limit);
         args.stepping = VirtualTimeArgs {

@@ -1,40 +1,51 @@
-//! The tasks that install and start the servers, and check whether they are ready.
+//! The tasks that install, start and restart the servers, and check whether they are ready.
 
 use std::time::Duration;
 
-use crate::cluster::{FOREVER, News, describe_exit};
-use crate::file::{CONTROL, Command, Server};
+use ovid_agent::time::Time;
+use serde_json::json;
+
+use crate::cluster::{Cluster, FOREVER, News, describe_exit};
+use crate::damage::Inventory;
+use crate::file::{Command, Kind, Server};
+use crate::hosts::{self, CLIENTS, CONTROL};
 use crate::tasks::Context;
 
 impl<'a> Context<'a> {
-    /// Starts all servers, waits until they are ready, and runs the system's setup.
+    /// Starts all servers, waits until they are ready, and runs the setup of the system and of its test.
     pub(crate) async fn boot(self) -> anyhow::Result<()> {
-        let system = self.cluster().system;
+        let system = self.system();
         for server in &system.servers {
             self.spawn(self.clone().install(server.id));
+            self.spawn(self.clone().supervise(server.id));
+            server.client.iter().for_each(|_| self.spawn(self.clone().supervise(CLIENTS + server.id)));
         }
-        let end = self.now() + Duration::from_secs(system.progress_timeout);
-        let give_up = |why| {
-            (self.now() >= end).then(|| News::Failed(format!("After {} s, {why}", system.progress_timeout)))
-        };
+        let (end, seconds) = (self.now() + system.progress_timeout, system.progress_timeout.as_secs());
+        let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After {seconds} s, {why}")));
         self.await_readiness(give_up).await?;
         if let Some(setup) = &system.setup {
             self.set_up(CONTROL, setup).await?;
         }
+        self.prepare_test().await?;
         let mut cluster = self.cluster();
-        system.servers.iter().for_each(|server| cluster.sync(server.id));
+        for server in &system.servers {
+            cluster.engine.sync(server.id);
+            if server.faults.iter().any(|kind| matches!(kind, Kind::Corrupt | Kind::Truncate)) {
+                cluster.node(server.id).inventory = cluster.take_inventory(server.id);
+            }
+        }
         cluster.tell(News::Ready);
         Ok(())
     }
 
     /// Sets up a server with an empty disk, and starts it.
     pub(crate) async fn install(self, id: u32) -> anyhow::Result<()> {
-        let server = self.cluster().system.server(id);
+        let server = self.system().server(id);
         self.cluster().node(id).machine.write_files(&server.files)?;
         if let Some(setup) = &server.setup {
             self.set_up(id, setup).await?;
         }
-        self.cluster().start_server(id)
+        self.cluster().start_service(id)
     }
 
     /// Checks one server after the other. `on_delay` gets the reason for each failed check.
@@ -42,15 +53,20 @@ impl<'a> Context<'a> {
         &self,
         on_delay: impl Fn(String) -> Option<News>,
     ) -> anyhow::Result<()> {
-        let system = self.cluster().system;
+        let system = self.system();
         for server in &system.servers {
             let began = self.now();
-            while let Some(why) = self.check(server, self.now() < began + PORT_WAIT).await? {
+            while let Some(why) = self.check(server, CONTROL, began).await? {
                 let output = self.cluster().last_output(server.id);
                 let output = if output.is_empty() { output } else { format!("\nIts last output:{output}") };
                 let news = on_delay(format!("server n{} is not ready: {why}{output}", server.id));
                 if let Some(news) = news {
                     self.cluster().tell(news);
+                }
+                // A server may also refuse to work with a damaged file without exiting.
+                let is_damaged = self.cluster().conditions(server.id).damage.is_some();
+                if is_damaged && self.now() > began + DAMAGE_WAIT && self.cluster().is_serving(server.id) {
+                    self.cluster().restart(server.id)?;
                 }
                 self.sleep_until(self.now() + POLL_INTERVAL).await;
             }
@@ -58,49 +74,96 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Why a server is not ready, if it is not.
-    async fn check(&self, server: &'a Server, needs_port: bool) -> anyhow::Result<Option<String>> {
-        let is_serving = self.cluster().is_serving(server.id);
-        if !is_serving || !self.cluster().is_running(server.id) {
+    /// Why a server is not ready, if it is not. The check runs on `host`, and the first was at `began`.
+    pub(crate) async fn check(
+        &self,
+        server: &'a Server,
+        host: u32,
+        began: Time,
+    ) -> anyhow::Result<Option<String>> {
+        if !self.cluster().is_serving(server.id) || !self.cluster().is_running(server.id) {
             return Ok(Some("it is not running".to_owned()));
-        }
-        if (needs_port || server.ready.is_none())
+        } else if (self.now() < began + PORT_WAIT || server.ready.is_none())
             && !self.cluster().engine.network().has_open_ports(server.id)
         {
-            let address = self.cluster().system.address(server.id);
+            let address = self.system().address(server.id);
             return Ok(Some(format!("it has opened no port on {address} or on 0.0.0.0")));
         }
         let Some(ready) = &server.ready else { return Ok(None) };
-        self.run(CONTROL, ready, CHECK_LIMIT).await
+        self.run(host, ready, server.ready_timeout).await
     }
 
-    async fn set_up(&self, host: u32, command: &'a Command) -> anyhow::Result<()> {
-        let limit = Duration::from_secs(self.cluster().system.progress_timeout);
+    pub(crate) async fn set_up(&self, host: u32, command: &'a Command) -> anyhow::Result<()> {
+        let limit = self.system().progress_timeout;
         if let Some(why) = self.run(host, command, limit).await? {
-            let name = self.cluster().node(host).name.clone();
-            self.cluster().tell(News::Failed(format!("The setup on {name} has failed: {why}")));
+            self.cluster()
+                .tell(News::Failed(format!("The setup on {} has failed: {why}", hosts::name(host))));
             self.sleep_until(FOREVER).await;
         }
         Ok(())
     }
 
     /// Runs a command to its end. Returns why it has failed, if it has.
-    async fn run(&self, host: u32, command: &'a Command, limit: Duration) -> anyhow::Result<Option<String>> {
-        self.cluster().start(host, std::slice::from_ref(command))?;
-        self.cluster().node(host).may_exit_until = Some(FOREVER);
+    pub(crate) async fn run(
+        &self,
+        host: u32,
+        command: &'a Command,
+        limit: Duration,
+    ) -> anyhow::Result<Option<String>> {
+        self.cluster().start_command(host, command, None)?;
         self.wait(self.now() + limit, |cluster| !cluster.is_running(host)).await;
         let mut cluster = self.cluster();
         let (exit, output) =
             (cluster.node(host).process.as_ref().and_then(|it| it.exit), cluster.last_output(host));
         cluster.stop(host);
-        let how = exit.map_or_else(|| format!("no end after {} s", limit.as_secs()), describe_exit);
+        let how = exit.map_or_else(|| format!("no end after {} s", limit.as_secs_f64()), describe_exit);
         Ok(exit
             .is_none_or(|status| !status.success())
             .then(|| format!("the command in line {} gave {how}{output}", command.line)))
     }
+
+    /// Restarts a server or client after each exit. One that was not allowed to exit has ended the run.
+    async fn supervise(self, host: u32) -> anyhow::Result<()> {
+        let is_due = |cluster: &mut Cluster<'_>| {
+            cluster.is_serving(host) && !cluster.is_running(host) && cluster.conditions(host).holds == 0
+        };
+        loop {
+            self.wait(FOREVER, is_due).await;
+            self.sleep_until(self.now() + RESTART_DELAY).await;
+            let mut cluster = self.cluster();
+            if is_due(&mut cluster) {
+                let exit = cluster.node(host).process.as_ref().and_then(|it| it.exit).map(describe_exit);
+                let text = format!("{} is restarted after {}", hosts::name(host), exit.unwrap_or_default());
+                cluster.record("fault", &json!({"text": text}));
+                cluster.tell(News::Observed(text));
+                cluster.seen.restarts += 1;
+                cluster.restart(host)?;
+            }
+        }
+    }
 }
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const CHECK_LIMIT: Duration = Duration::from_secs(10);
+impl Cluster<'_> {
+    pub(crate) fn take_inventory(&mut self, id: u32) -> Inventory {
+        let machine = &self.node(id).machine;
+        Inventory::of(&[machine.folder(), machine.temporary_folder()])
+    }
+
+    /// Also repairs a damaged file, as an operator would.
+    fn restart(&mut self, host: u32) -> anyhow::Result<()> {
+        self.stop(host);
+        if let Some(damage) = self.conditions(host).damage.take() {
+            self.engine.drop_cache(host);
+            let how =
+                if damage.repair()? { "is repaired" } else { "has changed since, so it is not repaired" };
+            self.annotate(None, &format!("the damaged file of n{host} {how}"));
+        }
+        self.start_service(host)
+    }
+}
+
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+const DAMAGE_WAIT: Duration = Duration::from_secs(10);
 /// A check costs much more than looking for a port, so it first waits this long for one.
 const PORT_WAIT: Duration = Duration::from_secs(2);

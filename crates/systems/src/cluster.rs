@@ -1,23 +1,28 @@
-//! The servers and clients of one run in the engine. What they do becomes [`News`] for the workload, and goes
-//! to their logs and to the record.
+//! The hosts of one run in the engine. What their programs do becomes [`News`] for the workload, and goes to
+//! their logs and to the record.
+
+mod events;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::Write as _;
-use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use ovid_agent::time::Time;
-use ovid_engine::{Engine, Event, Notice, Record, Settings, Stream};
+use ovid_engine::{Engine, Record, Settings, links};
 use serde_json::{Value, json};
 
-use crate::file::{CLIENT_HOSTS, CONTROL, Command, System};
+pub(crate) use self::events::{News, describe_exit};
+use crate::damage::{Damage, Inventory};
+use crate::evidence::Observations;
+use crate::file::{Command, Kind, System};
+use crate::hosts::{self, CHECKER, CLIENTS, CONTROL, OPERATORS};
 use crate::machine::{Machine, Surroundings};
+use crate::properties::Reader;
 
 pub(crate) struct Cluster<'a> {
     pub(crate) system: &'a System,
@@ -26,13 +31,22 @@ pub(crate) struct Cluster<'a> {
     folder: PathBuf,
     cancel: Arc<AtomicBool>,
     nodes: BTreeMap<u32, Node<'a>>,
-    /// How often each command has been started, by host and line.
-    starts: BTreeMap<(u32, usize), u32>,
+    /// How often each command has been started, by host and text.
+    starts: BTreeMap<(u32, &'a str), u32>,
     pub(crate) news: Vec<News>,
+    pub(crate) seen: Observations,
     /// Whether a task may be able to continue.
     pub(crate) has_changed: bool,
-    /// For each crash that waits, by its number: its server, the steps left to it, and whether only those
-    /// that use the disk count.
+    /// Whether the time for faults is over.
+    pub(crate) is_healed: bool,
+    /// No fault begins or lasts before this time.
+    pub(crate) calm_until: Time,
+    /// The faults that are due and whose effects have not ended, with their numbers.
+    pub(crate) active_faults: Vec<(u64, Kind)>,
+    /// The links that each partition cuts.
+    pub(crate) cuts: BTreeMap<u64, (Vec<(u32, u32)>, links::Cut)>,
+    /// For each fault that waits, by its number: a host, the steps left to it, and whether only those that
+    /// use the disk count.
     pub(crate) countdowns: BTreeMap<u64, (u32, u64, bool)>,
 }
 
@@ -42,41 +56,42 @@ pub(crate) struct Node<'a> {
     pub(crate) machine: Machine,
     pub(crate) process: Option<Process<'a>>,
     pub(crate) starts: u32,
-    /// Until when the process may exit: a short command, or a server whose disk was full.
-    pub(crate) may_exit_until: Option<Time>,
+    pub(crate) conditions: Conditions,
+    /// Its files when the system became ready, if a fault may damage one.
+    pub(crate) inventory: Inventory,
+    /// What a client was sent before the load, which it needs again after a restart.
+    introduction: Vec<u8>,
+}
+
+/// What faults have done to a host.
+#[derive(Default)]
+pub(crate) struct Conditions {
+    /// The number of faults during which the server may exit, and is not restarted.
+    pub(crate) holds: u32,
+    /// Until when it may exit after those.
+    pub(crate) excused_until: Option<Time>,
+    /// A server may also exit until this is repaired.
+    pub(crate) damage: Option<Damage>,
+    pub(crate) paused_at: Option<Time>,
     pub(crate) is_disk_full: bool,
-    pub(crate) is_paused: bool,
+    pub(crate) are_syncs_failing: bool,
     pub(crate) calendar_offset_ms: i64,
 }
 
 pub(crate) struct Process<'a> {
     commands: &'a [Command],
+    /// Whether it is a server or a client, rather than a command that is meant to end.
+    is_service: bool,
     /// The status of the shell.
     pub(crate) exit: Option<ExitStatus>,
+    /// Whether its children have exited too.
+    pub(crate) has_ended: bool,
     /// The log and the last bytes of standard output and of standard error.
     outputs: [(File, Vec<u8>); 2],
     /// For a client, its incomplete last line.
     line: Option<Vec<u8>>,
-}
-
-pub(crate) enum News {
-    /// All servers are ready, for the first time or after the faults.
-    Ready,
-    Unready(String),
-    /// A line from the client of this server.
-    Line(u32, Vec<u8>),
-    Observed(String),
-    Fault {
-        number: u64,
-        is_hit: bool,
-        text: String,
-    },
-    FaultEnded,
-    Failed(String),
-    /// The run cannot continue, for a reason that is not the system's fault, or because the user has stopped
-    /// it.
-    Abandoned(Option<String>),
-    Notice(Notice, String),
+    /// By process id.
+    reports: BTreeMap<i32, Reader>,
 }
 
 impl<'a> Cluster<'a> {
@@ -89,36 +104,33 @@ impl<'a> Cluster<'a> {
     ) -> anyhow::Result<Self> {
         fs::create_dir_all(folder.join("logs"))?;
         let folder = folder.canonicalize()?;
-        let servers = system.servers.iter().map(|it| (it.id, format!("n{}", it.id)));
-        let clients = system.servers.iter().filter(|it| it.client.is_some());
-        let clients = clients.map(|it| (CLIENT_HOSTS + it.id, format!("n{}-client", it.id)));
-        let names: BTreeMap<_, _> = servers.chain(clients).chain([(CONTROL, "control".to_owned())]).collect();
-        let addresses: Vec<_> =
-            names.iter().map(|(&host, name)| (name.clone(), system.address(host))).collect();
+        let mut all: Vec<_> = system.servers.iter().map(|it| it.id).chain([CONTROL]).collect();
+        all.extend(system.servers.iter().filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id));
+        all.extend((OPERATORS..).take(system.custom_faults().len()));
+        all.extend((CHECKER..).take(system.test.drivers(seed).len() + usize::from(system.has_test())));
+        let addresses: Vec<_> = all.iter().map(|&host| (hosts::name(host), system.address(host))).collect();
         let surroundings = Surroundings::new(system, source, &folder, &addresses)?;
         // Real systems have no limit on their wake-ups.
         let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
         let mut record = Record::new(File::create(folder.join("run.capture"))?);
         record.write(Time::ZERO, "origin", &json!({"unix_ns": ovid_engine::EPOCH_NS}));
+        let names: BTreeMap<_, _> = all.iter().map(|&host| (host, hosts::name(host))).collect();
         record.write(Time::ZERO, "names", &json!({"names": names}));
         engine.network().set_record(record);
-        let mut nodes = BTreeMap::new();
+        let mut nodes = BTreeMap::<_, Node<'_>>::new();
         for (host, name) in names {
             engine.network().add_host(host, Some(system.address(host)));
-            let machine = Machine::new(&name, system.address(host), &surroundings)?;
-            let node = Node {
-                name,
-                machine,
-                process: None,
-                starts: 0,
-                may_exit_until: None,
-                is_disk_full: false,
-                is_paused: false,
-                calendar_offset_ms: 0,
+            let mut machine = if host >= OPERATORS {
+                nodes[&CONTROL].machine.sibling(&name, system.address(host))
+            } else {
+                Machine::new(&name, system.address(host), &surroundings)?
             };
-            nodes.insert(host, node);
+            if let Some(template) = system.test.folder.as_ref().filter(|_| host == CONTROL) {
+                machine.show_template(template)?;
+            }
+            let (process, starts, conditions, inventory, introduction) = Default::default();
+            nodes.insert(host, Node { name, machine, process, starts, conditions, inventory, introduction });
         }
-        let (starts, news, countdowns) = Default::default();
         Ok(Self {
             system,
             engine,
@@ -126,15 +138,24 @@ impl<'a> Cluster<'a> {
             folder,
             cancel: Arc::clone(cancel),
             nodes,
-            starts,
-            news,
+            starts: BTreeMap::new(),
+            news: Vec::new(),
+            seen: Observations::default(),
             has_changed: false,
-            countdowns,
+            is_healed: false,
+            calm_until: Time::ZERO,
+            active_faults: Vec::new(),
+            cuts: BTreeMap::new(),
+            countdowns: BTreeMap::new(),
         })
     }
 
     pub(crate) fn node(&mut self, host: u32) -> &mut Node<'a> {
         self.nodes.get_mut(&host).expect("faults and requests name only the system's hosts")
+    }
+
+    pub(crate) fn conditions(&mut self, host: u32) -> &mut Conditions {
+        &mut self.node(host).conditions
     }
 
     pub(crate) fn hosts(&self) -> Vec<u32> {
@@ -151,91 +172,86 @@ impl<'a> Cluster<'a> {
         self.engine.network().record().into_iter().for_each(|record| record.write(now, event, fields));
     }
 
-    /// Whether the process on a host is the server, even if it has exited.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.engine.now() < self.calm_until
+    }
+
+    /// Whether the process on a host is its server or client, even if that has exited.
     pub(crate) fn is_serving(&self, host: u32) -> bool {
-        let server = self.system.servers.iter().find(|server| server.id == host);
-        let process = self.nodes.get(&host).and_then(|node| node.process.as_ref());
-        server
-            .zip(process)
-            .is_some_and(|(server, process)| std::ptr::eq(process.commands, server.run.as_slice()))
+        self.nodes[&host].process.as_ref().is_some_and(|process| process.is_service)
     }
 
     pub(crate) fn is_running(&self, host: u32) -> bool {
         self.nodes[&host].process.as_ref().is_some_and(|process| process.exit.is_none())
     }
 
-    /// The last lines that a host's process has printed, to append to a message.
+    /// The end of what a host's process has printed to standard output and to standard error.
+    pub(crate) fn tails(&self, host: u32) -> Vec<String> {
+        let outputs = self.nodes[&host].process.iter().flat_map(|process| &process.outputs);
+        outputs.map(|(_, tail)| String::from_utf8_lossy(tail).into_owned()).collect()
+    }
+
+    /// The last lines of those, to append to a message.
     pub(crate) fn last_output(&self, host: u32) -> String {
-        let mut text = String::new();
-        for (_, tail) in self.nodes[&host].process.iter().flat_map(|process| &process.outputs) {
-            let tail = String::from_utf8_lossy(tail);
+        // A test's output is all that explains its failure.
+        let (mut text, count) = (String::new(), if host >= CHECKER { 25 } else { 10 });
+        for tail in self.tails(host) {
             let lines: Vec<_> = tail.trim().lines().collect();
             // Go and Rust print the cause above a long stack trace.
             let cause = lines.iter().rposition(|line| PANICS.iter().any(|it| line.starts_with(it)));
-            let shown = lines.iter().skip(cause.unwrap_or(lines.len().saturating_sub(TAIL_LINES)));
-            text.extend(shown.take(TAIL_LINES).flat_map(|line| ["\n    | ", line]));
+            let shown = lines.iter().skip(cause.unwrap_or(lines.len().saturating_sub(count)));
+            text.extend(shown.take(count).flat_map(|line| ["\n    | ", line]));
         }
         text
     }
 
-    /// Starts a server that is not running.
-    pub(crate) fn start_server(&mut self, id: u32) -> anyhow::Result<()> {
-        self.start(id, &self.system.server(id).run)?;
-        let node = self.node(id);
-        node.may_exit_until = node.is_disk_full.then_some(FOREVER);
-        self.apply_conditions(id);
-        Ok(())
-    }
-
-    pub(crate) fn start(&mut self, host: u32, commands: &'a [Command]) -> anyhow::Result<()> {
-        let mut program = self.nodes[&host].machine.program(commands, &self.surroundings);
-        let (is_client, node) =
-            (host > CLIENT_HOSTS, self.nodes.get_mut(&host).expect("it has just been read"));
-        (node.starts, node.may_exit_until, node.is_paused) = (node.starts + 1, None, false);
-        let log =
-            |ending| File::create(self.folder.join(format!("logs/{}-{}.{ending}", node.name, node.starts)));
-        let outputs = [(log("out")?, Vec::new()), (log("err")?, Vec::new())];
-        node.process = Some(Process { commands, exit: None, outputs, line: is_client.then(Vec::new) });
-        program.loses_unsynced_writes = self.is_serving(host) && self.system.server(host).can_lose_power();
-        (program.is_interactive, program.stall_limit, program.cancel) =
-            (is_client, STALL_LIMIT, Arc::clone(&self.cancel));
-        for command in commands {
-            *self.starts.entry((host, command.line)).or_default() += 1;
+    /// Starts a server or client that is not running.
+    pub(crate) fn start_service(&mut self, host: u32) -> anyhow::Result<()> {
+        if hosts::is_client(host) {
+            self.start(host, self.system.server(host - CLIENTS).client.as_slice(), true, None)?;
+            self.engine.write(host, &self.nodes[&host].introduction);
+        } else {
+            self.start(host, &self.system.server(host).run, true, None)?;
+            self.apply_conditions(host);
         }
-        self.engine.start(host, program)?;
-        self.record("start", &json!({"server": host}));
         Ok(())
     }
 
-    /// Tells a host's process about its clock and its disk.
+    /// Starts a command that is meant to end, with one more variable if it is given.
+    pub(crate) fn start_command(
+        &mut self,
+        host: u32,
+        command: &'a Command,
+        variable: Option<(&str, String)>,
+    ) -> anyhow::Result<()> {
+        self.start(host, std::slice::from_ref(command), false, variable)
+    }
+
+    /// Tells a host's server about its clock and its disk.
     pub(crate) fn apply_conditions(&mut self, host: u32) {
-        if let (node, Some(stepper)) = (&self.nodes[&host], self.engine.stepper(host)) {
-            stepper.set_calendar_offset(node.calendar_offset_ms * 1_000_000);
-            stepper.set_disk_full(node.is_disk_full);
+        let (conditions, is_serving) = (&self.nodes[&host].conditions, self.is_serving(host));
+        if let Some(stepper) = self.engine.stepper(host).filter(|_| is_serving) {
+            stepper.set_calendar_offset(conditions.calendar_offset_ms * 1_000_000);
+            stepper.set_disk_full(conditions.is_disk_full);
+            stepper.set_failing_syncs(conditions.are_syncs_failing);
         }
     }
 
-    /// Makes everything that a host has written durable.
-    pub(crate) fn sync(&mut self, host: u32) {
-        if let Some(stepper) = self.engine.stepper(host) {
-            stepper.sync_all();
+    /// Kills the process on a host, if there is one. What it has not synced stays unsynced.
+    pub(crate) fn stop(&mut self, host: u32) {
+        let Some(process) = self.node(host).process.take() else { return };
+        self.engine.kill(host);
+        if process.is_service || hosts::is_server(host) {
+            self.record("died", &json!({"server": host}));
         }
-    }
-
-    /// Kills the process on a host, if there is one, and describes the unsynced changes that are lost.
-    pub(crate) fn stop(&mut self, host: u32) -> Vec<String> {
-        if self.node(host).process.take().is_none() {
-            return Vec::new();
-        }
-        let losses = self.engine.kill(host);
-        self.record("died", &json!({"server": host}));
+        self.finish_reports(host, process.reports);
         self.engine.network().lose_held_data(host);
         self.has_changed = true;
-        losses
     }
 
     /// Replaces the disk of a server that is not running, and reboots its host.
     pub(crate) fn wipe(&mut self, id: u32) -> anyhow::Result<()> {
+        self.engine.drop_cache(id);
         self.engine.network().reboot(id);
         self.nodes[&id]
             .machine
@@ -244,10 +260,13 @@ impl<'a> Cluster<'a> {
     }
 
     /// Sends a line to the client of a server.
-    pub(crate) fn write(&mut self, id: u32, mut line: Vec<u8>) {
-        self.record("sent", &json!({"server": CLIENT_HOSTS + id, "text": String::from_utf8_lossy(&line)}));
+    pub(crate) fn write(&mut self, id: u32, mut line: Vec<u8>, is_introduction: bool) {
+        self.record("sent", &json!({"server": CLIENTS + id, "text": String::from_utf8_lossy(&line)}));
         line.push(b'\n');
-        self.engine.write(CLIENT_HOSTS + id, &line);
+        self.engine.write(CLIENTS + id, &line);
+        if is_introduction {
+            self.node(CLIENTS + id).introduction.extend(line);
+        }
     }
 
     /// Runs the engine until `end`, or until something has changed.
@@ -261,108 +280,69 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Ends the run, and leaves the servers' files in `files`.
+    /// Ends the run, and leaves the files of the servers and of the test in `files`.
     pub(crate) fn finish(&mut self) -> anyhow::Result<()> {
         self.tell(News::Observed(format!("traffic {}", self.engine.fingerprint())));
         self.record("finish", &json!({}));
         for host in self.hosts() {
-            self.sync(host);
-            self.stop(host);
+            // The end of the run is no crash.
+            let process = self.node(host).process.take();
+            self.engine.kill(host);
+            self.finish_reports(host, process.map(|it| it.reports).unwrap_or_default());
         }
         self.engine.network().record().map_or(Ok(()), Record::flush)?;
         fs::create_dir(self.folder.join("files"))?;
-        for node in self.system.servers.iter().map(|server| &self.nodes[&server.id]) {
-            fs::rename(node.machine.folder(), self.folder.join("files").join(&node.name))?;
+        let servers = self.system.servers.iter().map(|server| (server.id, hosts::name(server.id)));
+        for (host, name) in servers.chain(self.system.has_test().then(|| (CONTROL, "test".to_owned()))) {
+            fs::rename(self.nodes[&host].machine.folder(), self.folder.join("files").join(name))?;
         }
         Ok(())
     }
 
-    fn handle(&mut self, at: Time, host: u32, event: Event) -> anyhow::Result<()> {
-        let name = &self.nodes[&host].name;
-        match event {
-            Event::Output(stream, bytes) => self.take_output(at, host, stream, &bytes)?,
-            Event::Exited(status) => self.note_exit(host, status)?,
-            Event::Notice(notice) => self.tell(News::Notice(notice.clone(), format!("{name} {notice}."))),
-            Event::Activity { is_using_disk, .. } => {
-                for (server, left, needs_disk) in self.countdowns.values_mut() {
-                    *left = left.saturating_sub((*server == host && (is_using_disk || !*needs_disk)).into());
-                    self.has_changed |= *left == 0;
-                }
-            }
-            Event::Failed(why) => {
-                self.tell(News::Abandoned(Some(format!("{name} cannot continue in virtual time: {why}."))));
-            }
-            Event::Cancelled => self.tell(News::Abandoned(None)),
-            Event::Ended | Event::Flood(_) => {}
+    fn start(
+        &mut self,
+        host: u32,
+        commands: &'a [Command],
+        is_service: bool,
+        variable: Option<(&str, String)>,
+    ) -> anyhow::Result<()> {
+        let (is_client, node) =
+            (hosts::is_client(host), self.nodes.get_mut(&host).expect("it is in the plan"));
+        let mut program = node.machine.program(commands, &self.surroundings)?;
+        program
+            .environment
+            .get_or_insert_default()
+            .extend(variable.map(|(name, it)| (name.into(), it.into())));
+        (node.starts, node.conditions.paused_at) = (node.starts + 1, None);
+        let log =
+            |ending| File::create(self.folder.join(format!("logs/{}-{}.{ending}", node.name, node.starts)));
+        node.process = Some(Process {
+            commands,
+            is_service,
+            exit: None,
+            has_ended: false,
+            outputs: [(log("out")?, Vec::new()), (log("err")?, Vec::new())],
+            line: is_client.then(Vec::new),
+            reports: BTreeMap::new(),
+        });
+        // A host that only runs commands is shown as always up.
+        let is_shown = is_service || hosts::is_server(host) || node.starts == 1;
+        program.loses_unsynced_writes =
+            is_service && !is_client && self.system.server(host).can_lose_writes();
+        (program.is_interactive, program.stall_limit, program.cancel) =
+            (is_client, STALL_LIMIT, Arc::clone(&self.cancel));
+        for command in commands {
+            *self.starts.entry((host, &command.text)).or_default() += 1;
+        }
+        self.engine.start(host, program)?;
+        if is_shown {
+            self.record("start", &json!({"server": host}));
         }
         Ok(())
     }
-
-    fn take_output(&mut self, at: Time, host: u32, stream: Stream, bytes: &[u8]) -> anyhow::Result<()> {
-        let Some(process) = &mut self.node(host).process else { return Ok(()) };
-        let (log, tail) = &mut process.outputs[usize::from(stream == Stream::Error)];
-        log.write_all(bytes).context("cannot write a log")?;
-        tail.extend(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
-        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
-        let Some(partial) = process.line.as_mut().filter(|_| stream == Stream::Out) else {
-            let stream = if stream == Stream::Out { "out" } else { "err" };
-            let fields = json!({"server": host, "stream": stream, "text": String::from_utf8_lossy(bytes)});
-            self.engine.network().record().into_iter().for_each(|record| record.write_output(at, &fields));
-            return Ok(());
-        };
-        let mut lines = Vec::new();
-        for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
-            partial.extend(piece);
-            lines.extend(partial.pop_if(|byte| *byte == b'\n').map(|_| std::mem::take(partial)));
-        }
-        let (id, is_too_long) = (host - CLIENT_HOSTS, partial.len() > LINE_BYTES_MAX);
-        for line in lines {
-            self.record("heard", &json!({"server": host, "text": String::from_utf8_lossy(&line)}));
-            self.tell(News::Line(id, line));
-        }
-        if is_too_long {
-            self.tell(News::Failed(format!("The client of n{id} wrote more than 64 MiB without a newline.")));
-        }
-        Ok(())
-    }
-
-    fn note_exit(&mut self, host: u32, status: ExitStatus) -> anyhow::Result<()> {
-        let (now, output) = (self.engine.now(), self.last_output(host));
-        self.has_changed = true;
-        let node = self.nodes.get_mut(&host).expect("it has run a program");
-        let Some(process) = &mut node.process else { return Ok(()) };
-        process.exit = Some(status);
-        let first = node.machine.first_exit().map(|(line, code)| (line, ExitStatus::from_raw(code << 8)));
-        let (line, status) = first.unwrap_or((process.commands[0].line, status));
-        // By these, a shell says that it cannot run a program.
-        if matches!(status.code(), Some(126 | 127)) && self.starts.get(&(host, line)) == Some(&1) {
-            bail!("the command in line {line} cannot run on {}:{output}", node.name);
-        } else if node.may_exit_until.is_none_or(|until| now > until) {
-            let who = if host > CLIENT_HOSTS {
-                format!("The client of n{}", host - CLIENT_HOSTS)
-            } else {
-                format!("Server n{host}")
-            };
-            let how = describe_exit(status);
-            self.tell(News::Failed(format!(
-                "{who} exited unexpectedly: the command in line {line} gave {how}{output}"
-            )));
-        }
-        Ok(())
-    }
-}
-
-pub(crate) fn describe_exit(status: ExitStatus) -> String {
-    // The text of a signal is "signal: 9 (SIGKILL)".
-    let text = status.to_string();
-    let signal = text.split_once('(').and_then(|(_, rest)| rest.split(')').next()).unwrap_or(&text);
-    status.code().map_or_else(|| format!("killed by {signal}"), |code| format!("exit status {code}"))
 }
 
 pub(crate) const FOREVER: Time = Time::from_nanos(u64::MAX);
 /// How long a thread may compute before the real clock preempts it.
 const STALL_LIMIT: Duration = Duration::from_secs(3);
-const LINE_BYTES_MAX: usize = 64 << 20;
-const TAIL_BYTES: usize = 8192;
-const TAIL_LINES: usize = 5;
 const PANICS: [&str; 3] = ["panic:", "fatal error:", "thread '"];

@@ -82,6 +82,19 @@ impl<'a> Item<'a> {
         number.filter(|number| range.contains(number)).ok_or_else(expected)
     }
 
+    pub(crate) fn number(self, range: RangeInclusive<f64>) -> Result<f64, Mistake> {
+        let number = self.word().ok().and_then(|word| word.parse().ok()).filter(|it| range.contains(it));
+        number.ok_or_else(|| self.expected(&format!("a number from {} to {}", range.start(), range.end())))
+    }
+
+    pub(crate) fn boolean(self) -> Result<bool, Mistake> {
+        self.value.get_ref().as_bool().ok_or_else(|| self.expected("true or false"))
+    }
+
+    pub(crate) fn is_list(self) -> bool {
+        self.value.get_ref().is_array()
+    }
+
     /// The elements of an array, or else this value alone.
     pub(crate) fn list(self) -> Vec<Self> {
         match self.value.get_ref().as_array() {

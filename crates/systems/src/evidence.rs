@@ -7,18 +7,44 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use ovid_agent::text::listed;
-use serde::Serialize;
-
-use crate::file::{CLIENT_HOSTS, Kind};
+use ovid_agent::time::Time;
 use ovid_maelstrom::cli::report::Report;
 use ovid_maelstrom::cli::virtual_time::recording;
 use ovid_maelstrom::history::{Finding, Validity};
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Default, Serialize)]
+use crate::file::{Kind, Role, System};
+use crate::hosts::{self, CHECKER, CLIENTS};
+use crate::properties::{self, Properties};
+
+/// What the cluster collects during a run.
+#[derive(Default)]
+pub(crate) struct Observations {
+    /// The numbers and times of the faults that have begun, and of the test's requests.
+    pub(crate) faults: Vec<(u64, Time)>,
+    pub(crate) requests: Vec<(u64, Time)>,
+    /// The faults that have hit a running program.
+    pub(crate) hits: Vec<(u64, Kind)>,
+    /// The test's finished requests, as lines of JSON.
+    pub(crate) commands: String,
+    pub(crate) properties: Properties,
+    pub(crate) has_false_assertion: bool,
+    pub(crate) has_asserting_server: bool,
+    /// The host of the first record that could not be read, and what was wrong.
+    pub(crate) malformed: Option<(String, String)>,
+    pub(crate) restarts: usize,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Evidence {
     /// The number of faults of each kind that hit a running server.
-    pub(crate) faults_hit: BTreeMap<Kind, usize>,
-    /// The traffic of all clients since the load began.
+    pub(crate) faults_hit: BTreeMap<String, usize>,
+    /// How often a server or client has exited and been restarted.
+    pub(crate) restarts: usize,
+    /// The number of requests of `[test]`.
+    pub(crate) commands: usize,
+    pub(crate) properties: Properties,
+    /// The traffic of all clients and test commands since the load began.
     pub(crate) bytes_to_servers: u64,
     pub(crate) bytes_from_servers: u64,
     /// The rounds of final reads, and the virtual seconds that they took.
@@ -26,8 +52,10 @@ pub(crate) struct Evidence {
     pub(crate) final_seconds: f64,
     /// What the run could not test or control.
     pub(crate) notes: Vec<String>,
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gap: Option<Gap>,
+    #[serde(skip)]
+    pub(crate) has_false_assertion: bool,
     /// Whether the servers and clients became ready for the load.
     #[serde(skip)]
     pub(crate) has_started: bool,
@@ -37,11 +65,13 @@ pub(crate) struct Evidence {
 }
 
 /// A reason why a history without violations proves nothing. The numbers are those of the clients' servers.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Gap {
     NoFault,
     SilentClients(Vec<u32>),
     CachedFinalReads(Vec<u32>),
+    MalformedRecord { host: String, what: String },
 }
 
 /// The sender, the receiver and the delivered bytes of each link, at one moment.
@@ -56,7 +86,8 @@ impl Evidence {
             return;
         };
         let since = |mark: &Traffic, client: u32| {
-            let ([sent, received], before) = (exchanged(last, client), exchanged(mark, client));
+            let [[sent, received], before] =
+                [last, mark].map(|it| exchanged(it, |host| host == CLIENTS + client));
             [sent - before[0], received - before[1]]
         };
         self.bytes_to_servers = clients.iter().map(|&client| since(first, client)[0]).sum();
@@ -69,13 +100,51 @@ impl Evidence {
             find(&|client| middle.iter().any(|mark| since(mark, client)[1] == 0)).map(Gap::CachedFinalReads)
         });
     }
+
+    /// Call this after [`Self::count_traffic`], with the same marks.
+    pub(crate) fn add(&mut self, system: &System, seen: &mut Observations, marks: &[Traffic]) {
+        for &(_, kind) in &seen.hits {
+            *self.faults_hit.entry(system.fault_name(kind)).or_default() += 1;
+        }
+        (self.restarts, self.has_false_assertion) = (seen.restarts, seen.has_false_assertion);
+        (self.commands, self.properties) = (seen.requests.len(), std::mem::take(&mut seen.properties));
+        let malformed = seen.malformed.take().map(|(host, what)| Gap::MalformedRecord { host, what });
+        self.gap = self.gap.take().or(malformed);
+        let Some(last) = marks.last().filter(|_| system.has_test() && !system.servers.is_empty()) else {
+            return;
+        };
+        let [sent, received] = exchanged(last, |host| host >= CHECKER);
+        (self.bytes_to_servers, self.bytes_from_servers) =
+            (self.bytes_to_servers + sent, self.bytes_from_servers + received);
+        // A check may judge the history alone, and servers may test themselves.
+        let drivers = [Role::Run, Role::Once, Role::Parallel, Role::Serial, Role::Singleton, Role::Anytime];
+        let (name, is_heard) = if !system.test.with(&drivers).is_empty() {
+            (
+                "a command gets data from a server before the checks",
+                exchanged(last, |host| host > CHECKER)[1] > 0,
+            )
+        } else if system.has_workload() {
+            return;
+        } else {
+            (
+                "a check gets data from a server, or a server asserts",
+                seen.has_asserting_server || received > 0,
+            )
+        };
+        properties::observe(
+            &mut self.properties,
+            name,
+            properties::Kind::Sometimes,
+            is_heard.then_some(true),
+        );
+    }
 }
 
 impl recording::Evidence for Evidence {
-    /// A violation in the history always counts. Any other failure is inconclusive if the test never began,
-    /// or if a refused call may have caused it.
+    /// A violation in the history and a false assertion always count. Any other failure is inconclusive if
+    /// the test never began, or if a refused call may have caused it.
     fn assign_blame(&self, report: &mut Report) {
-        if report.validity != Validity::Invalid || report.has_violation {
+        if report.validity != Validity::Invalid || report.has_violation || self.has_false_assertion {
             return;
         }
         let what = if !self.refusals.is_empty() {
@@ -93,10 +162,10 @@ impl recording::Evidence for Evidence {
     }
 }
 
-/// The bytes that the client of a server has sent to servers, and received from them.
-fn exchanged(traffic: &Traffic, client: u32) -> [u64; 2] {
+/// The bytes that some hosts have sent to servers, and received from them.
+fn exchanged(traffic: &Traffic, is_counted: impl Fn(u32) -> bool) -> [u64; 2] {
     let sum = |ends: fn(u32, u32) -> (u32, u32)| {
-        let is_wanted = |(own, other)| own == CLIENT_HOSTS + client && other < CLIENT_HOSTS;
+        let is_wanted = |(own, other)| is_counted(own) && hosts::is_server(other);
         traffic.iter().filter(|&&(from, to, _)| is_wanted(ends(from, to))).map(|&(.., bytes)| bytes).sum()
     };
     [sum(|from, to| (from, to)), sum(|from, to| (to, from))]
@@ -112,6 +181,9 @@ impl fmt::Display for Gap {
             Self::NoFault => f.write_str(
                 "No fault hit a running server. Raise `time-limit` or --seeds, or lower `fault-interval`.",
             ),
+            Self::MalformedRecord { host, what } => {
+                write!(f, "A record of {host} cannot be read, and may be a false assertion: {what}")
+            }
             Self::SilentClients(nodes) => write!(
                 f,
                 "{} exchanged no data with any server, so the replies say nothing about the servers. Check \

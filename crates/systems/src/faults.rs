@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use clap::ValueEnum as _;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_engine::links;
-
-use crate::file::{CLIENT_HOSTS, Kind, System};
 use ovid_maelstrom::nemesis;
 use ovid_maelstrom::network::Cut;
+
+use crate::file::{Kind, System};
+use crate::hosts::{self, CHECKER, CLIENTS};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Fault {
@@ -24,40 +24,65 @@ pub(crate) struct Fault {
     /// From the start of the load. Clocks are skewed before the servers start.
     pub(crate) at_us: u64,
     pub(crate) duration_us: u64,
-    pub(crate) servers: Vec<u32>,
-    /// The pairs of hosts that a partition separates.
+    /// Whether it lasts for its whole duration even after the time limit.
+    pub(crate) is_long: bool,
+    /// The hosts that it hits.
+    pub(crate) victims: Vec<u32>,
+    /// The sender and the receiver of each link that a partition cuts.
     pub(crate) cuts: Vec<(u32, u32)>,
     pub(crate) cut: links::Cut,
     /// For each server, the delay of its messages or the offset of its clock.
     pub(crate) amounts_ms: Vec<i64>,
-    /// A crash waits until its first server has sent messages or used its disk this many times.
+    /// A crash waits until its first victim has sent messages or used its disk this many times.
     pub(crate) after: u64,
     /// If set, only uses of the disk count, and the crash follows this much later. It then falls between the
     /// steps of rare work, such as taking a snapshot.
     pub(crate) after_disk_us: Option<u64>,
+    /// For the choices that depend on the state of the victim.
+    pub(crate) seed: u64,
     pub(crate) text: String,
 }
 
 pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Fault> {
     // The run uses the seed itself.
     let mut rng = Rng::new(!seed);
-    let targets = |kind| system.servers.iter().filter(move |it| it.faults.contains(&kind)).map(|it| it.id);
-    let mut kinds = Kind::value_variants().to_vec();
-    kinds.retain(|&kind| targets(kind).next().is_some());
+    let drivers: Vec<_> = (CHECKER + 1..).zip(system.test.drivers(seed)).collect();
+    let targets = |kind: Kind| {
+        let servers = system.servers.iter().filter(|server| server.faults.contains(&kind));
+        if !kind.hits_clients() {
+            return servers.map(|server| server.id).collect::<Vec<_>>();
+        }
+        // A suite that is killed would give no result.
+        let drivers = drivers.iter().filter(|(_, driver)| kind == Kind::ClientPause || !driver.is_suite());
+        let drivers = drivers.filter(|_| system.test_faults.contains(&kind)).map(|&(host, _)| host);
+        servers.filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id).chain(drivers).collect()
+    };
+    let mut kinds: Vec<_> = system.faults().into_iter().filter(|&kind| !targets(kind).is_empty()).collect();
     rng.shuffle(&mut kinds);
     kinds.truncate(1 + rng.index(kinds.len().max(1)));
+    // A second loss of data could destroy the last copy before the first victim has caught up.
+    let destructive = kinds.iter().copied().find(|kind| kind.destroys_data());
+    kinds.retain(|&kind| !kind.destroys_data() || Some(kind) == destructive);
+    // In one seed of three, one of the first faults is long enough for leases and sessions to expire.
+    let lasting = kinds.iter().copied().find(|kind| !matches!(kind, Kind::Reset | Kind::ClockSkew));
+    let long = lasting.zip(Some(rng.index(2))).filter(|_| rng.below(3) == 0);
     let (mut faults, mean_us) = (Vec::new(), micros(system.fault_interval));
+    let drivers: Vec<_> = drivers.iter().map(|&(host, _)| host).collect();
     for kind in kinds {
-        let (mut rng, targets) = (rng.fork(), targets(kind).collect::<Vec<_>>());
+        let (mut rng, mut targets) = (rng.fork(), targets(kind));
+        rng.shuffle(&mut targets);
         let mut at_us = if kind == Kind::ClockSkew { 0 } else { rng.below(2 * mean_us) };
-        while at_us < micros(time_limit) {
-            let fault = Fault::new(kind, at_us, system, &targets, &mut rng);
-            at_us += fault.duration_us + 1 + rng.below(2 * mean_us);
-            faults.push(fault);
-            // A second wipe could destroy the last copy before the first victim has caught up.
-            if matches!(kind, Kind::ClockSkew | Kind::Wipe) {
+        for place in 0..if kind == Kind::ClockSkew || kind.destroys_data() { 1 } else { usize::MAX } {
+            if at_us >= micros(time_limit) {
                 break;
             }
+            // A custom fault takes the servers in turn, as a rolling upgrade does.
+            let turn = place % targets.len();
+            let targets = if matches!(kind, Kind::Custom(_)) { &targets[turn..=turn] } else { &targets };
+            let fault = Fault::new(kind, long == Some((kind, place)), system, [targets, &drivers], &mut rng);
+            let gap_us = fault.duration_us + 1 + rng.below(2 * mean_us);
+            faults.push(Fault { at_us, ..fault });
+            at_us += gap_us;
         }
     }
     faults.sort_by_key(|fault| fault.at_us);
@@ -65,68 +90,102 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
 }
 
 impl Fault {
-    fn new(kind: Kind, at_us: u64, system: &System, targets: &[u32], rng: &mut Rng) -> Self {
-        let mut servers = targets.to_vec();
-        rng.shuffle(&mut servers);
-        servers.truncate(match (kind, rng.below(3)) {
-            (Kind::ClockSkew, _) => targets.len(),
-            (Kind::Wipe, _) | (_, 0) => 1,
-            (_, 1) => ((targets.len() - 1) / 2).clamp(1, system.victims_max),
+    fn new(
+        kind: Kind,
+        is_long: bool,
+        system: &System,
+        [targets, drivers]: [&[u32]; 2],
+        rng: &mut Rng,
+    ) -> Self {
+        let mut victims = targets.to_vec();
+        rng.shuffle(&mut victims);
+        victims.truncate(match rng.below(3) {
+            _ if kind == Kind::ClockSkew => targets.len(),
+            _ if kind.destroys_data() => 1,
+            0 => 1,
+            1 => ((targets.len() - 1) / 2).clamp(1, system.victims_max),
             _ => system.victims_max,
         });
-        let is_instant = kind == Kind::Reset || kind.is_crash() && rng.below(3) == 0;
-        let duration_us = if is_instant { 0 } else { rng.below(2 * micros(system.fault_interval)) };
+        let restarts = kind.is_crash() || matches!(kind, Kind::Terminate | Kind::ClientKill);
+        let (usual_us, longest_us) = (2 * micros(system.fault_interval), micros(system.longest_fault));
+        let duration_us = match rng.below(12) {
+            _ if is_long => log_uniform(usual_us.min(longest_us), longest_us, rng),
+            _ if kind == Kind::Reset => 0,
+            0..4 if restarts => 0,
+            4..6 => log_uniform(1000, usual_us, rng),
+            _ => rng.below(usual_us),
+        };
+        let duration_us = duration_us.min(longest_us);
         let draw_ms = |rng: &mut Rng| {
-            // Each order of magnitude is equally likely.
-            let bits = match kind {
-                Kind::Delay => rng.between(3..=10),
-                Kind::ClockSkew => rng.between(3..=13),
-                _ => rng.between(6..=18),
+            let (least, most) = match kind {
+                Kind::Delay => (4, 1 << 10),
+                Kind::ClockSkew => (4, 1 << 13),
+                _ => (32, 1 << 18),
             };
-            let size = i64::try_from(rng.between(1 << (bits - 1)..=1 << bits)).expect("at most 2^18");
+            let size = log_uniform(least, most, rng).cast_signed();
             if kind != Kind::Delay && rng.below(2) == 0 { -size } else { size }
         };
-        let amounts_ms: Vec<_> = servers.iter().map(|_| draw_ms(rng)).collect();
+        let amounts_ms: Vec<_> = victims.iter().map(|_| draw_ms(rng)).collect();
         let (cuts, subject) = match kind {
-            Kind::Partition => partition(system, targets, rng),
+            Kind::Partition => partition(system, targets, drivers, rng),
+            Kind::OneWayPartition => one_way_partition(system, targets, drivers, rng),
             Kind::Delay | Kind::ClockSkew | Kind::ClockJump => {
-                let each = servers.iter().zip(&amounts_ms);
+                let each = victims.iter().zip(&amounts_ms);
                 (Vec::new(), listed(each.map(|(server, amount)| format!("n{server} by {amount} ms"))))
             }
-            _ => (Vec::new(), listed(servers.iter().map(|server| format!("n{server}")))),
+            _ => (Vec::new(), listed(victims.iter().copied().map(hosts::name))),
         };
         // Most real partitions drop packets silently.
         let cut =
             if kind == Kind::Partition && rng.below(4) == 0 { links::Cut::Reject } else { links::Cut::Drop };
         let subject = if cut == links::Cut::Reject { subject + ", refusing connections" } else { subject };
-        let seconds = Duration::from_micros(duration_us).as_secs_f64();
-        let text = match kind {
-            Kind::Reset | Kind::ClockSkew => format!("{kind} {subject}"),
-            _ if is_instant => format!("{kind} {subject}, restarting at once"),
-            _ => format!("{kind} {subject}, for up to {seconds:.1} s"),
+        let (name, seconds) = (system.fault_name(kind), Duration::from_micros(duration_us).as_secs_f64());
+        let text = match duration_us {
+            _ if matches!(kind, Kind::Reset | Kind::ClockSkew) => format!("{name} {subject}"),
+            0 if restarts => format!("{name} {subject}, restarting at once"),
+            ..100_000 => format!("{name} {subject}, for up to {seconds:.3} s"),
+            _ => format!("{name} {subject}, for up to {seconds:.1} s"),
         };
         Self {
             number: 0,
             kind,
-            at_us,
+            at_us: 0,
             duration_us,
-            servers,
+            is_long,
+            victims,
             cuts,
             cut,
             amounts_ms,
             after: rng.below(AFTER_MAX),
             after_disk_us: (rng.below(3) == 0).then(|| 1 << rng.between(8..=15)),
+            seed: rng.number(),
             text,
         }
     }
 }
 
+/// Each order of magnitude is about equally likely. `least` must be positive.
+pub(crate) fn log_uniform(least: u64, most: u64, rng: &mut Rng) -> u64 {
+    let low = least << rng.below((most.saturating_sub(1) / least).max(1).ilog2().saturating_add(1).into());
+    rng.between(low..=most.clamp(low, 2 * low))
+}
+
+/// The hosts of the clients and of the test's drivers, each with the server beside it.
+fn clients(system: &System, drivers: &[u32], rng: &mut Rng) -> Vec<(u32, u32)> {
+    let own = system.servers.iter().filter(|it| it.client.is_some()).map(|it| (CLIENTS + it.id, it.id));
+    own.chain(drivers.iter().map(|&host| (host, system.servers[rng.index(system.servers.len())].id)))
+        .collect()
+}
+
+fn names(hosts: &BTreeSet<u32>) -> String {
+    hosts.iter().copied().map(hosts::name).collect::<Vec<_>>().join("+")
+}
+
 /// Separates servers as Maelstrom's nemesis does. Clients either stay with their servers or still reach all
 /// of them, and sometimes one client reaches none.
-fn partition(system: &System, targets: &[u32], rng: &mut Rng) -> (Vec<(u32, u32)>, String) {
+fn partition(system: &System, targets: &[u32], drivers: &[u32], rng: &mut Rng) -> (Vec<(u32, u32)>, String) {
     let (mut cuts, mut parts) = (SortedSet::new(), Vec::new());
-    let names = |ids: &BTreeSet<u32>| ids.iter().map(|id| format!("n{id}")).collect::<Vec<_>>().join("+");
-    let has_clients = rng.below(2) == 0;
+    let (clients, has_clients) = (clients(system, drivers, rng), rng.below(2) == 0);
     let all = system.servers.iter().map(|server| server.id);
     let separated = if targets.len() == system.servers.len() {
         nemesis::partition(targets, rng)
@@ -135,27 +194,51 @@ fn partition(system: &System, targets: &[u32], rng: &mut Rng) -> (Vec<(u32, u32)
         let mut victims = targets.to_vec();
         rng.shuffle(&mut victims);
         victims.truncate(1 + rng.index(targets.len()));
-        let (from, to): (BTreeSet<_>, _) = all.partition(|id| victims.contains(id));
+        let (from, to): (BTreeSet<_>, _) = all.clone().partition(|id| victims.contains(id));
         vec![Cut { from: from.clone(), to: to.clone() }, Cut { from: to, to: from }]
     };
-    let has_client = |id: u32| system.servers.iter().any(|server| server.id == id && server.client.is_some());
     for Cut { from, to } in separated {
         let mut is_new = false;
         for (&one, &other) in from.iter().flat_map(|one| to.iter().map(move |other| (one, other))) {
             is_new |= cuts.insert((one.min(other), one.max(other)));
-            cuts.extend((has_clients && has_client(one)).then_some((other, CLIENT_HOSTS + one)));
+            cuts.extend(clients.iter().filter(|it| has_clients && it.1 == one).map(|it| (other, it.0)));
         }
-        let clients = if has_clients { " with their clients" } else { "" };
+        let clients = if has_clients && !clients.is_empty() { " with their clients" } else { "" };
         parts.extend(is_new.then(|| format!("{} from {}{clients}", names(&from), names(&to))));
     }
-    let with_clients: Vec<u32> = targets.iter().copied().filter(|&id| has_client(id)).collect();
+    let exposed: Vec<_> = clients.into_iter().filter(|(_, server)| targets.contains(server)).collect();
     if (cuts.is_empty() || rng.below(4) == 0)
-        && let Some(&alone) = rng.pick(&with_clients)
+        && let Some(&(alone, _)) = rng.pick(&exposed)
     {
-        cuts.extend(system.servers.iter().map(|server| (server.id, CLIENT_HOSTS + alone)));
-        parts.push(format!("the client of n{alone} from all servers"));
+        cuts.extend(all.map(|server| (server, alone)));
+        parts.push(format!("{} from all servers", hosts::name(alone)));
     }
-    (cuts.into_iter().collect(), listed(parts))
+    (cuts.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]).collect(), listed(parts))
+}
+
+/// Some servers either cannot send or cannot receive. That concerns one other server or all, and sometimes
+/// the clients.
+fn one_way_partition(
+    system: &System,
+    targets: &[u32],
+    drivers: &[u32],
+    rng: &mut Rng,
+) -> (Vec<(u32, u32)>, String) {
+    let mut victims = targets.to_vec();
+    rng.shuffle(&mut victims);
+    victims.truncate(1 + rng.index(targets.len().div_ceil(2)));
+    let mut others: Vec<_> =
+        system.servers.iter().map(|it| it.id).filter(|id| !victims.contains(id)).collect();
+    rng.shuffle(&mut others);
+    others.truncate(if rng.below(3) == 0 { 1 } else { usize::MAX });
+    if others.is_empty() || rng.below(2) == 0 {
+        others.extend(clients(system, drivers, rng).into_iter().map(|(host, _)| host));
+    }
+    let mut sides = [victims, others].map(BTreeSet::from_iter);
+    rng.shuffle(&mut sides);
+    let [from, to] = &sides;
+    let cuts = from.iter().flat_map(|&one| to.iter().map(move |&other| (one, other)));
+    (cuts.collect(), format!("from {} to {}", names(from), names(to)))
 }
 
 pub(crate) fn micros(duration: Duration) -> u64 {
@@ -170,7 +253,7 @@ mod tests {
 
     fn system(top: &str) -> System {
         let roles = "[[servers]]\nrun = 'a'\nfaults = []\n[[servers]]\nrun = 'b'\ncount = 5";
-        System::parse(&format!("workload = 'echo'\nclient = 'c'\n{top}\n{roles}")).unwrap()
+        System::parse(&format!("workload = 'echo'\nclient = 'c'\n{top}\n{roles}"), "".as_ref()).unwrap()
     }
 
     #[test]
@@ -186,19 +269,41 @@ mod tests {
     #[test]
     fn a_partition_of_one_role_separates_it_from_the_others() {
         let roles = "[[servers]]\nrun = 'a'\nfaults = ['partition']\nclient = ''\n[[servers]]\nrun = 'b'";
-        let system = System::parse(&format!("workload = 'echo'\nclient = 'c'\n{roles}")).unwrap();
+        let system =
+            System::parse(&format!("workload = 'echo'\nclient = 'c'\n{roles}"), "".as_ref()).unwrap();
         let faults = plan(&system, 1, Duration::from_secs(60));
-        assert!(
-            faults.len() > 3 && faults.iter().all(|it| it.cuts == [(1, 2)] || it.cuts == [(1, 2), (1, 102)])
-        );
+        let is_separated =
+            |it: &Fault| it.cuts == [(1, 2), (2, 1)] || it.cuts == [(1, 2), (2, 1), (1, 102), (102, 1)];
+        assert!(faults.len() > 3 && faults.iter().all(is_separated));
+    }
+
+    #[test]
+    fn durations_range_from_milliseconds_to_the_longest_fault() {
+        let durations = |top| {
+            let system = system(top);
+            let faults = (0..200).flat_map(|seed| plan(&system, seed, Duration::from_secs(20)));
+            faults.map(|fault| fault.duration_us / 1000).collect::<SortedSet<_>>()
+        };
+        let all = durations("faults = ['pause']");
+        assert!(all.first() < Some(&5) && all.iter().filter(|&&ms| ms > 20_000).count() > 20);
+        assert!(all.last() <= Some(&60_000));
+        assert_eq!(durations("faults = ['pause']\nlongest-fault = 2").last(), Some(&2000));
+    }
+
+    #[test]
+    fn one_run_destroys_data_at_most_once() {
+        let system = system("faults = ['wipe', 'corrupt', 'truncate']");
+        let plans = (0..30).map(|seed| plan(&system, seed, Duration::from_secs(60)));
+        let kinds = plans.inspect(|faults| assert_eq!(faults.len(), 1)).map(|faults| faults[0].kind);
+        assert_eq!(kinds.collect::<SortedSet<_>>().len(), 3);
     }
 
     #[test]
     fn faults_hit_only_their_roles_and_at_most_the_allowed_number() {
         let system = system("faults = ['power-loss', 'pause']\nvictims = 3");
         let faults: Vec<_> = (0..50).flat_map(|seed| plan(&system, seed, Duration::from_secs(20))).collect();
-        let counts: SortedSet<_> = faults.iter().map(|fault| fault.servers.len()).collect();
+        let counts: SortedSet<_> = faults.iter().map(|fault| fault.victims.len()).collect();
         assert_eq!(counts.into_iter().collect::<Vec<_>>(), [1, 2, 3]);
-        assert!(faults.iter().all(|fault| !fault.servers.contains(&1)));
+        assert!(faults.iter().all(|fault| !fault.victims.contains(&1)));
     }
 }

@@ -1,21 +1,30 @@
 //! The file that describes a system. docs/build/systems.md is its manual.
 
-use std::collections::BTreeMap;
+mod command;
+mod fault_kinds;
+mod test;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::fmt;
+use std::hash::{DefaultHasher, Hasher as _};
 use std::io::Read as _;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::path::{Component, Path};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use clap::{Args as _, FromArgMatches as _, ValueEnum};
+use clap::{Args as _, FromArgMatches as _};
 use ovid_agent::text::printable;
-use serde::Serialize;
-
-use crate::document::{self, Item, Mistake, Table, unknown};
-use crate::template::{self, Variables};
 use ovid_maelstrom::cli::args::TestArgs;
+
+pub(crate) use self::command::Command;
+use self::command::{Scope, expand};
+pub(crate) use self::fault_kinds::{Custom, Kind};
+pub(crate) use self::test::{Driver, Role, Test};
+use crate::document::{self, Item, Mistake, Table};
+use crate::hosts;
+use crate::template::{self, Variables};
 
 /// A system, with all placeholders filled in.
 #[derive(Debug)]
@@ -25,15 +34,21 @@ pub(crate) struct System {
     network: Ipv4Addr,
     /// Runs once on a host of its own, when all servers are ready.
     pub(crate) setup: Option<Command>,
-    pub(crate) env: BTreeMap<String, String>,
+    pub(crate) test: Test,
+    /// Those of the general faults that hit the test's commands.
+    pub(crate) test_faults: Vec<Kind>,
     /// How long the servers may take to get ready, and to serve requests again after the faults.
-    pub(crate) progress_timeout: u64,
+    pub(crate) progress_timeout: Duration,
+    pub(crate) request_timeout: Option<Duration>,
     /// The flags of `ovid maelstrom test` that describe the workload.
     pub(crate) flags: Vec<String>,
-    /// The mean duration of a fault, and the mean time until the next one of its kind.
+    /// The usual duration of a fault, and the mean time until the next one of its kind.
     pub(crate) fault_interval: Duration,
+    pub(crate) longest_fault: Duration,
     /// The most servers that one fault hits.
     pub(crate) victims_max: usize,
+    /// A hash of the file.
+    pub(crate) digest: u64,
 }
 
 #[derive(Debug)]
@@ -45,32 +60,17 @@ pub(crate) struct Server {
     pub(crate) ready: Option<Command>,
     pub(crate) client: Option<Command>,
     pub(crate) faults: Vec<Kind>,
-}
-
-/// A script for `sh -c`.
-#[derive(Debug)]
-pub(crate) struct Command {
-    pub(crate) text: String,
-    pub(crate) line: usize,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Kind {
-    Partition,
-    Delay,
-    Reset,
-    Pause,
-    Kill,
-    PowerLoss,
-    Wipe,
-    DiskFull,
-    ClockSkew,
-    ClockJump,
+    /// All custom faults of the file.
+    pub(crate) custom: Vec<Custom>,
+    /// Whether it may exit at any time.
+    pub(crate) restarts: bool,
+    pub(crate) ready_timeout: Duration,
+    /// The time between SIGTERM and SIGKILL.
+    pub(crate) stop_timeout: Duration,
 }
 
 /// The servers of one `[servers]` table.
-struct Role<'a> {
+struct Group<'a> {
     table: Table<'a>,
     ids: Vec<u32>,
 }
@@ -84,7 +84,7 @@ impl System {
         ensure!(source.len() as u64 <= BYTES_MAX, "{name} is larger than 1 MiB");
         // Editors on Windows write these, and a shell would take the carriage returns for part of a word.
         let source = source.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-        Self::parse(&source)
+        Self::parse(&source, path.parent().unwrap_or(path))
             .map_err(|Mistake { line, what }| anyhow!("{name}:{line}: {}", printable(&what, "")))
     }
 
@@ -93,81 +93,121 @@ impl System {
     }
 
     pub(crate) fn address(&self, host: u32) -> Ipv4Addr {
-        address(self.network, host)
+        hosts::address(self.network, host)
+    }
+
+    /// Whether one of Maelstrom's workloads runs through clients.
+    pub(crate) fn has_workload(&self) -> bool {
+        self.servers.iter().any(|server| server.client.is_some())
+    }
+
+    pub(crate) fn has_test(&self) -> bool {
+        !self.test.commands.is_empty()
+    }
+
+    /// Whether the whole load of a seed is over when its suites have ended.
+    pub(crate) fn has_only_suites(&self, seed: u64) -> bool {
+        let drivers = self.test.drivers(seed);
+        !self.has_workload()
+            && drivers.iter().any(Driver::is_suite)
+            && !drivers.iter().any(Driver::is_endless)
+    }
+
+    /// The kinds of faults that the file lists.
+    pub(crate) fn faults(&self) -> BTreeSet<Kind> {
+        self.servers.iter().flat_map(|server| &server.faults).chain(&self.test_faults).copied().collect()
+    }
+
+    pub(crate) fn fault_name(&self, kind: Kind) -> String {
+        kind.name(self.custom_faults())
+    }
+
+    pub(crate) fn custom_faults(&self) -> &[Custom] {
+        self.servers.first().map_or(&[], |server| &server.custom)
     }
 
     /// All commands, files and variables.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
-        let own = self
-            .servers
-            .iter()
-            .flat_map(|it| it.run.iter().chain([&it.setup, &it.ready, &it.client].into_iter().flatten()));
+        let own = self.servers.iter().flat_map(|it| {
+            let optional = [&it.setup, &it.ready, &it.client].into_iter().flatten();
+            it.run.iter().chain(optional).chain(it.custom.iter().flat_map(Custom::commands))
+        });
+        let commands = own.chain(&self.setup).chain(self.test.commands.iter().map(|(_, command)| command));
         let files = self.servers.iter().flat_map(|server| server.files.values());
-        own.chain(&self.setup)
-            .map(|command| &command.text)
+        commands
+            .flat_map(|command| command.env.values().chain([&command.text]))
             .chain(files)
-            .chain(self.env.values())
             .map(String::as_str)
     }
 
-    pub(crate) fn parse(source: &str) -> Result<Self, Mistake> {
+    /// `base` is the folder of the file.
+    pub(crate) fn parse(source: &str, base: &Path) -> Result<Self, Mistake> {
         let document = document::parse(source)?;
         let keys = [&KEYS[..], &WORKLOAD_KEYS[..]].concat();
         let top = Item::root(source, &document)
             .table(&keys, |key| ROLE_KEYS.contains(&key).then_some("belongs under [servers]"))?;
-        let roles = roles(top.require("servers", "[servers]")?, &keys)?;
+        let is_embedded = top.get("test").is_some() && top.get("servers").is_none();
+        let roles = if is_embedded { Vec::new() } else { roles(top.require("servers", "[servers]")?)? };
         let network = top.get("network").map_or(Ok(Ipv4Addr::new(127, 0, 0, 0)), network)?;
+        // Files of 0.3.0 may have other braces in these variables.
+        let scope = |id| {
+            Scope { variables: variables(id, &roles, network)?, env: BTreeMap::new() }
+                .with_env(top.entries("env")?, false)
+        };
         let mut servers = Vec::new();
         for role in &roles {
             for &id in &role.ids {
-                servers.push(Server::new(id, &role.table, &top, &variables(id, &roles, network)?)?);
+                let scope = scope(id)?.with_env(role.table.entries("env")?, true)?;
+                servers.push(Server::new(id, &role.table, &top, &scope)?);
             }
         }
         let clients: Vec<_> =
             servers.iter().filter(|it| it.client.is_some()).map(|it| format!("n{}", it.id)).collect();
-        if clients.is_empty() {
-            let client = top.require("client", "client = \"./client.py {address}:8000\"")?;
-            return Err(client.mistake("no server has a client"));
+        let fault_interval =
+            seconds(&top, "fault-interval", 0.05..=3600.0)?.unwrap_or(Duration::from_secs(3));
+        let mut test_faults = Kind::list(top.get("faults"), servers.first().map_or(&[], |it| &it.custom))?;
+        if is_embedded && !test_faults.iter().all(|kind| kind.hits_clients()) {
+            top.require("servers", "[servers], or list only client-pause and client-kill")?;
         }
+        test_faults.retain(|kind| kind.hits_clients());
+        let mut digest = DefaultHasher::new();
+        digest.write(source.as_bytes());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
-        let interval = top.get("fault-interval").map(|item| {
-            let seconds = item.word()?.parse().ok().filter(|seconds| (0.05..=3600.0).contains(seconds));
-            seconds.ok_or_else(|| item.mistake("`fault-interval` must be 0.05 to 3600 seconds"))
-        });
-        let first = variables(1, &roles, network)?;
-        let variable = |item: Item<'_>| match item.key {
-            key if key.is_empty() || key.contains(['=', '\0']) => {
-                Err(item.mistake("this is not the name of a variable"))
-            }
-            key => Ok((key.to_owned(), item.word()?)),
-        };
-        Ok(Self {
-            setup: top.get("setup").map(|item| Command::script(item, &first)).transpose()?,
-            env: top.entries("env")?.into_iter().map(variable).collect::<Result<_, _>>()?,
-            progress_timeout: number("progress-timeout", 1..=SECONDS_MAX, 60)?,
+        let system = Self {
+            setup: top.get("setup").map(|item| scope(1)?.script(item)).transpose()?,
+            test: top
+                .get("test")
+                .map(|item| Test::new(item, scope(1)?, base))
+                .transpose()?
+                .unwrap_or_default(),
+            test_faults,
+            progress_timeout: Duration::from_secs(number("progress-timeout", 1..=SECONDS_MAX, 60)?),
+            request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
             flags: flags(&top, &clients)?,
-            fault_interval: Duration::from_secs_f64(interval.transpose()?.unwrap_or(3.0)),
+            fault_interval,
+            longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
             victims_max: usize::try_from(number("victims", 1..=SERVERS_MAX, SERVERS_MAX)?)
                 .expect("a small number"),
+            digest: digest.finish(),
             servers,
             network,
-        })
+        };
+        let is_unused = |&(place, _): &(u32, _)| !system.faults().contains(&Kind::Custom(place));
+        match (0..).zip(top.entries("custom-faults")?).find(is_unused) {
+            Some((_, item)) => Err(item.mistake(format!("add \"{}\" to `faults`, or remove it", item.key))),
+            None => Ok(system),
+        }
     }
 }
 
 impl Server {
-    pub(crate) fn can_lose_power(&self) -> bool {
-        self.faults.contains(&Kind::PowerLoss)
+    /// Whether the run must keep track of what the server has not synced.
+    pub(crate) fn can_lose_writes(&self) -> bool {
+        self.faults.iter().any(|kind| matches!(kind, Kind::PowerLoss | Kind::SyncError))
     }
 
-    fn new(id: u32, role: &Table<'_>, top: &Table<'_>, variables: &Variables) -> Result<Self, Mistake> {
+    fn new(id: u32, role: &Table<'_>, top: &Table<'_>, scope: &Scope) -> Result<Self, Mistake> {
         let inherited = |key| role.get(key).or(top.get(key));
-        let command = |item: Item<'_>| Command::line(item, variables);
-        let run = role.require("run", "run = \"./server --listen {address}:8000\"")?;
-        let commands = run.list().into_iter().map(command).collect::<Result<Vec<_>, _>>()?;
-        if commands.is_empty() || commands.iter().any(|command| command.text.is_empty()) {
-            return Err(run.mistake("`run` must be a command, or a list of commands"));
-        }
         let file = |item: Item<'_>| {
             let mut parts = Path::new(item.key).components().peekable();
             if parts.peek().is_none()
@@ -181,72 +221,60 @@ impl Server {
             if item.entries().is_ok() {
                 return Err(item.mistake("a file name with a dot needs quotes, as in files.\"server.conf\""));
             }
-            Ok((item.key.to_owned(), expand(item, variables)?))
+            Ok((item.key.to_owned(), expand(item, &scope.variables)?))
         };
-        let kind = |item: Item<'_>| {
-            let (name, names) = (item.text()?, Kind::value_variants().iter().map(Kind::to_string));
-            Kind::from_str(name, false)
-                .map_err(|_| item.mistake(unknown("fault", name, &names.collect::<Vec<_>>())))
-        };
+        let custom = top.entries("custom-faults")?;
+        if let Some(item) = custom.get(CUSTOM_FAULTS_MAX) {
+            return Err(item.mistake(format!("a system can have at most {CUSTOM_FAULTS_MAX} custom faults")));
+        }
+        let custom =
+            custom.into_iter().map(|item| Custom::new(item, scope)).collect::<Result<Vec<_>, _>>()?;
+        let timeout = |key| Ok(seconds(role, key, TIMEOUTS)?.unwrap_or(Duration::from_secs(10)));
         Ok(Self {
             id,
+            run: scope.lines(role.require("run", "run = \"./server --listen {address}:8000\"")?)?,
             files: role.entries("files")?.into_iter().map(file).collect::<Result<_, _>>()?,
-            setup: role.get("setup").map(|item| Command::script(item, variables)).transpose()?,
-            run: commands,
-            ready: role.get("ready").map(command).transpose()?,
-            client: inherited("client").map(command).transpose()?.filter(|client| !client.text.is_empty()),
-            faults: inherited("faults")
-                .into_iter()
-                .flat_map(Item::list)
-                .map(kind)
-                .collect::<Result<_, _>>()?,
+            setup: role.get("setup").map(|item| scope.script(item)).transpose()?,
+            ready: role.get("ready").map(|item| scope.line(item)).transpose()?,
+            client: inherited("client")
+                .map(|item| scope.line(item))
+                .transpose()?
+                .filter(|it| !it.text.is_empty()),
+            faults: Kind::list(inherited("faults"), &custom)?,
+            custom,
+            restarts: role.get("restart").map_or(Ok(false), Item::boolean)?,
+            ready_timeout: timeout("ready-timeout")?,
+            stop_timeout: timeout("stop-timeout")?,
         })
     }
 }
 
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.to_possible_value().expect("no kind is hidden").get_name())
-    }
+fn is_general(key: &str) -> bool {
+    KEYS.contains(&key) || WORKLOAD_KEYS.contains(&key)
 }
 
-impl Kind {
-    pub(crate) fn is_crash(self) -> bool {
-        matches!(self, Self::Kill | Self::PowerLoss | Self::Wipe)
-    }
+fn seconds(table: &Table<'_>, key: &str, range: RangeInclusive<f64>) -> Result<Option<Duration>, Mistake> {
+    table.get(key).map(|item| item.number(range).map(Duration::from_secs_f64)).transpose()
 }
 
-impl Command {
-    fn script(item: Item<'_>, variables: &Variables) -> Result<Self, Mistake> {
-        Ok(Self { text: expand(item, variables)?, line: item.line() })
-    }
-
-    /// One command, which may continue over several lines.
-    fn line(item: Item<'_>, variables: &Variables) -> Result<Self, Mistake> {
-        let Self { text, line } = Self::script(item, variables)?;
-        Ok(Self { text: text.replace("\\\n", "").replace('\n', " ").trim().to_owned(), line })
-    }
-}
-
-fn roles<'a>(servers: Item<'a>, top_keys: &[&str]) -> Result<Vec<Role<'a>>, Mistake> {
+fn roles(servers: Item<'_>) -> Result<Vec<Group<'_>>, Mistake> {
     let (mut roles, mut total) = (Vec::new(), 0);
     for item in servers.list() {
-        let table =
-            item.table(&ROLE_KEYS, |key| top_keys.contains(&key).then_some("belongs above [servers]"))?;
+        let table = item.table(&ROLE_KEYS, |key| is_general(key).then_some("belongs above [servers]"))?;
         let count = table.get("count").map_or(Ok(1), |count| count.integer(1..=SERVERS_MAX))?;
         if total + count > SERVERS_MAX {
             return Err(item.mistake(format!("a system can have at most {SERVERS_MAX} servers")));
         }
         let ids = (total + 1..=total + count).map(|id| u32::try_from(id).expect("a small number")).collect();
-        roles.push(Role { table, ids });
+        roles.push(Group { table, ids });
         total += count;
     }
     if roles.is_empty() { Err(servers.mistake("there are no servers")) } else { Ok(roles) }
 }
 
 /// The variables of one server: its own, and the lists of all roles.
-fn variables(id: u32, roles: &[Role<'_>], network: Ipv4Addr) -> Result<Variables, Mistake> {
-    let address = |id| address(network, id).to_string();
+fn variables(id: u32, roles: &[Group<'_>], network: Ipv4Addr) -> Result<Variables, Mistake> {
+    let address = |id| hosts::address(network, id).to_string();
     let all = || roles.iter().flat_map(|role| &role.ids);
     let own = |id: u32| -> Variables {
         let own = [("name", format!("n{id}")), ("id", id.to_string()), ("index", (id - 1).to_string())];
@@ -275,13 +303,6 @@ fn variables(id: u32, roles: &[Role<'_>], network: Ipv4Addr) -> Result<Variables
     Ok(lists)
 }
 
-fn expand(item: Item<'_>, variables: &Variables) -> Result<String, Mistake> {
-    template::expand(item.text()?, variables).map_err(|name| {
-        let what = unknown("placeholder", name, &variables.keys().collect::<Vec<_>>());
-        item.mistake_at(&format!("{{{name}}}"), format!("{what} (`{{{{{name}}}}}` keeps the braces)"))
-    })
-}
-
 fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     let first = item.text()?.strip_suffix("/16").and_then(|text| text.parse::<Ipv4Addr>().ok());
     first.filter(|first| matches!(first.octets(), [1..224, _, 0, 0])).ok_or_else(|| {
@@ -289,19 +310,23 @@ fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     })
 }
 
-fn address(network: Ipv4Addr, host: u32) -> Ipv4Addr {
-    let offset = match host {
-        CONTROL => 30 << 8 | 1,
-        _ if host >= CLIENT_HOSTS => 20 << 8 | (host - CLIENT_HOSTS),
-        _ => 10 << 8 | host,
-    };
-    Ipv4Addr::from_bits(network.to_bits() | offset)
-}
-
 /// Turns the keys of the workload into flags, and has the command that owns them check each.
 fn flags(top: &Table<'_>, clients: &[String]) -> Result<Vec<String>, Mistake> {
-    let workload = top.require("workload", "workload = \"lin-kv\"")?;
-    top.get("time-limit").map(|item| item.integer(1..=SECONDS_MAX)).transpose()?;
+    let time_limit = top.get("time-limit").map_or(Ok(20), |item| item.integer(1..=SECONDS_MAX))?;
+    if top.get("test").is_some() && top.get("workload").is_none() && clients.is_empty() {
+        let mut keys = WORKLOAD_KEYS.iter().chain(&["request-timeout"]).filter(|&&key| key != "time-limit");
+        return match keys.find_map(|key| top.get(key)) {
+            Some(item) => Err(item.mistake(format!("`{}` has no effect without a `workload`", item.key))),
+            None => Ok(vec![format!("--time-limit={time_limit}")]),
+        };
+    }
+    let example =
+        if clients.is_empty() { "[test], with run = \"./my-test n1\"" } else { "workload = \"lin-kv\"" };
+    let workload = top.require("workload", example)?;
+    if clients.is_empty() {
+        let client = top.require("client", "client = \"./client.py {address}:8000\"")?;
+        return Err(client.mistake("no server has a client"));
+    }
     top.get("recovery").map(|item| item.integer(0..=SECONDS_MAX)).transpose()?;
     let mut flags = vec![format!("--nodes={}", clients.join(","))];
     flags.extend(["--time-limit=20", "--rate=10"].map(str::to_owned));
@@ -334,16 +359,20 @@ pub(crate) fn workload_args(flags: impl Iterator<Item = OsString>) -> anyhow::Re
     Ok(TestArgs::from_arg_matches(&command.try_get_matches_from(words)?)?)
 }
 
-const KEYS: [&str; 9] = [
+const KEYS: [&str; 13] = [
     "faults",
     "client",
     "setup",
     "env",
     "network",
     "progress-timeout",
+    "request-timeout",
     "fault-interval",
+    "longest-fault",
     "victims",
     "servers",
+    "test",
+    "custom-faults",
 ];
 /// The workload comes first, because it decides which values the other keys may have.
 const WORKLOAD_KEYS: [&str; 12] = [
@@ -360,12 +389,23 @@ const WORKLOAD_KEYS: [&str; 12] = [
     "search-limit",
     "topology",
 ];
-const ROLE_KEYS: [&str; 9] =
-    ["count", "run", "setup", "ready", "files", "each", "others", "client", "faults"];
-/// The number of a client's host is this plus the id of its server.
-pub(crate) const CLIENT_HOSTS: u32 = 100;
-/// The host of the system's setup and of the readiness checks.
-pub(crate) const CONTROL: u32 = CLIENT_HOSTS;
+const ROLE_KEYS: [&str; 13] = [
+    "count",
+    "run",
+    "setup",
+    "ready",
+    "files",
+    "each",
+    "others",
+    "client",
+    "faults",
+    "env",
+    "restart",
+    "ready-timeout",
+    "stop-timeout",
+];
+const TIMEOUTS: RangeInclusive<f64> = 0.001..=86_400.0;
+const CUSTOM_FAULTS_MAX: usize = 16;
 const SERVERS_MAX: u64 = 32;
 pub(crate) const SECONDS_MAX: u64 = 86_400;
 const BYTES_MAX: u64 = 1 << 20;
@@ -390,13 +430,26 @@ mod tests {
             each.all = '{index}'
             others.lines = '{address} '
             run = ['b {lines}', 'c {n1.address} {count}']";
-        let System { servers, flags, .. } = System::parse(&format!("{TOP}{roles}")).unwrap();
+        let System { servers, flags, .. } = System::parse(&format!("{TOP}{roles}"), Path::new("")).unwrap();
         let words = |command: &Command| command.text.split_whitespace().collect::<Vec<_>>().join(" ");
         let commands: Vec<_> = servers.iter().flat_map(|server| &server.run).map(words).collect();
         let last = "c 127.0.10.1 3";
         assert_eq!(commands, ["a n1,1,2 127.0.10.2 127.0.10.3", "b 127.0.10.3", last, "b 127.0.10.2", last]);
         assert_eq!((&servers[0].faults[..], &servers[2].faults[..]), (&[][..], &[Kind::Kill][..]));
         assert_eq!(flags[0], "--nodes=n2,n3");
+    }
+
+    #[test]
+    fn variables_take_placeholders_and_a_role_overrides_them() {
+        let text = "env = { A = '{name}', B = 1, C = '{old}' }
+            [[servers]]
+            run = ['./a', 'b.sh']
+            [[servers]]
+            run = 'c'
+            env.B = '{index}{id}'";
+        let system = System::parse(&format!("{TOP}{text}"), Path::new("")).unwrap();
+        let values = |server: &Server| server.run[0].env.values().cloned().collect::<Vec<_>>().join(" ");
+        assert_eq!(system.servers.iter().map(values).collect::<Vec<_>>(), ["n1 1 {old}", "n2 12 {old}"]);
     }
 
     #[test]
@@ -418,8 +471,22 @@ mod tests {
             ("[servers]\nrun = 'a'\nfiles.'../x' = ''", 5, "inside the server's folder"),
             ("[servers]\nrun = 'a'\nfiles.a.conf = ''", 5, "needs quotes"),
             ("[servers]\nrun = 'a'\neach.name = ''", 5, "cannot be the name"),
+            ("[servers]\nrun = ['./a', '--port', '1']", 4, r#"write run = "./a --port 1""#),
+            ("[servers]\nrun = ['python3.11', 'a.py']", 4, "the words of one"),
+            ("[servers]\nrun = ['a', 'a.conf']", 4, "the words of one"),
+            ("[servers]\nrun = 'a'\nready = ['b', 'c']", 5, "must be one string"),
+            ("[servers]\nrun = 'a'\nenv.A = '{nmae}'", 5, "did you mean `name`?"),
+            ("[servers]\nrun = 'a'\nrestart = 'yes'", 5, "true or false"),
+            ("[servers]\nrun = 'a'\n[test]\nrun = ['./audit', 'n1']", 6, "the words of one"),
+            ("[servers]\nrun = 'a'\n[test]\nsetup = 'b'", 5, "needs `run`"),
+            ("[servers]\nrun = 'a'\n[test]\nfaults = []", 6, "belongs above"),
+            ("[servers]\nrun = 'a'\n[test]\nfolder = 'absent'", 6, "cannot read the folder"),
+            ("[servers]\nrun = 'a'\n[test]\nfolder = 'src'", 6, "has no driver"),
+            ("[servers]\nrun = 'a'\n[custom-faults.kill]\nbegin = 'b'", 5, "cannot be the name"),
+            ("[servers]\nrun = 'a'\n[custom-faults.x]\nend = 'b'", 5, "needs `begin` or `offline`"),
+            ("[servers]\nrun = 'a'\n[custom-faults.x]\nbegin = 'b'", 5, "add \"x\" to `faults`"),
         ] {
-            let mistake = System::parse(&format!("{TOP}{rest}")).unwrap_err();
+            let mistake = System::parse(&format!("{TOP}{rest}"), Path::new("")).unwrap_err();
             assert!(mistake.line == line && mistake.what.contains(what), "{rest}: {mistake:?}");
         }
     }

@@ -48,11 +48,13 @@ pub(crate) fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) ->
     ))?)
 }
 
-/// Copies the folder of the file, so that editing it during a test changes nothing. Results, reports and
-/// `.git` are left out, and all files get the same time: none of these may affect a run.
+/// Copies the folder of the file, so that editing it during a test changes nothing. Results, reports, our
+/// output and `.git` are left out, and all files get the same time: none of these may affect a run.
 pub(crate) fn snapshot(args: &SystemArgs, target: &Path) -> anyhow::Result<()> {
     let source = parent(&args.file).canonicalize()?;
-    let outputs = [Some(&args.store), args.junit.as_ref(), args.json.as_ref()];
+    let streams = ["/dev/stdout", "/dev/stderr"].map(PathBuf::from);
+    let outputs =
+        [Some(&args.store), args.junit.as_ref(), args.json.as_ref(), streams.first(), streams.last()];
     let left_out: Vec<PathBuf> =
         outputs.into_iter().flatten().filter_map(|it| it.canonicalize().ok()).collect();
     let scratch = parent(target).canonicalize()?;

@@ -1,213 +1,224 @@
-//! The tasks that inject the planned faults. Faults of different kinds overlap, and all end by the time
-//! limit.
+//! The tasks that inject the planned faults, and decide when they begin and end. Faults of different kinds
+//! overlap, and all but a long one end by the time limit.
+
+mod effects;
 
 use std::time::Duration;
 
+use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use serde_json::json;
 
+use crate::boot::POLL_INTERVAL;
 use crate::cluster::{Cluster, FOREVER, News};
 use crate::faults::Fault;
 use crate::file::Kind;
+use crate::hosts::{self, CHECKER, OPERATORS};
 use crate::tasks::Context;
+
+/// The faults of a run that its selection keeps.
+pub(crate) struct Schedule {
+    pub(crate) faults: Vec<Fault>,
+    /// The time of the first fault, whether or not that is kept.
+    pub(crate) first_us: u64,
+    pub(crate) time_limit: Duration,
+}
 
 impl Context<'_> {
     /// Clocks are skewed before the servers start.
     pub(crate) fn skew_clocks(&self, faults: &[Fault]) {
         for fault in faults.iter().filter(|fault| fault.kind == Kind::ClockSkew) {
             self.cluster().announce(fault);
-            self.cluster().shift_clocks(fault, 1);
+            self.cluster().switch(fault, true);
         }
     }
 
-    /// Injects the other faults, counting from `origin`, and then waits until the servers are ready again.
-    pub(crate) async fn inject(self, faults: Vec<Fault>, origin: Time, limit: Time) -> anyhow::Result<()> {
-        for fault in faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
-            let start = origin + Duration::from_micros(fault.at_us);
-            self.sleep_until(start).await;
-            // The planned end comes before the next fault of this kind, even if this one starts late.
-            let end = limit.min(start + Duration::from_micros(fault.duration_us));
-            if fault.kind.is_crash() {
-                self.spawn(self.clone().crash(fault, end, limit));
-            } else {
-                self.spawn(self.clone().hold(fault, end));
-            }
+    /// Injects the other faults, and then waits until the servers are ready again.
+    pub(crate) async fn inject(self, schedule: Schedule) -> anyhow::Result<()> {
+        let (origin, first) = (self.now(), Duration::from_micros(schedule.first_us));
+        let (limit, is_over) =
+            (origin + schedule.time_limit, |it: &mut Cluster<'_>| it.calm_until == FOREVER);
+        let (mut healed, mut lead) = (limit, Duration::ZERO);
+        // Computing takes no virtual time, so a suite may be over within milliseconds. All faults therefore
+        // come earlier once it has sent some number of messages.
+        if self.system().has_only_suites(self.seed()) {
+            let mut rng = Rng::new(self.seed() ^ 1 << 61);
+            let most = 1 << rng.between(3..=10);
+            self.count_down(0, (CHECKER + 1, rng.between(1..=most), false), origin + first).await;
+            lead = (origin + first).since(self.now().min(origin + first));
         }
-        // The other tasks come first at the time limit.
-        self.sleep_until(limit + Duration::from_micros(1)).await;
+        for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
+            let start = origin + Duration::from_micros(fault.at_us).saturating_sub(lead);
+            self.wait(start, is_over).await;
+            if self.cluster().is_calm() {
+                continue;
+            }
+            // The planned end comes before the next fault of this kind, even if this one starts late.
+            let end = start + Duration::from_micros(fault.duration_us);
+            healed = healed.max(if fault.is_long { end } else { limit });
+            let end = if fault.is_long { end } else { end.min(limit) };
+            self.cluster().active_faults.push((fault.number, fault.kind));
+            self.spawn(self.clone().carry_out(fault, end, limit));
+        }
+        self.wait(healed, is_over).await;
+        self.cluster().is_healed = true;
+        self.cluster().tell(News::Healed);
+        self.wait(FOREVER, |cluster| cluster.active_faults.is_empty()).await;
         self.await_readiness(|why| Some(News::Unready(why))).await?;
         self.cluster().tell(News::Ready);
         Ok(())
     }
 
-    async fn hold(self, fault: Fault, end: Time) -> anyhow::Result<()> {
-        self.cluster().announce(&fault);
-        self.cluster().switch(&fault, true);
-        self.sleep_until(end).await;
-        self.cluster().switch(&fault, false);
-        for &id in fault.servers.iter().filter(|_| fault.kind == Kind::DiskFull) {
-            self.spawn(self.clone().restart_if_it_exits(id));
+    async fn carry_out(self, fault: Fault, end: Time, limit: Time) -> anyhow::Result<()> {
+        let (planned, is_custom) = (self.now(), matches!(fault.kind, Kind::Custom(_)));
+        let first = fault.victims[0];
+        if is_custom || fault.kind.destroys_data() {
+            // These are rare, so they must not miss. A custom fault also waits for the last one of its kind.
+            let is_next = |it: &Cluster<'_>| {
+                !it.active_faults.iter().any(|it| it.1 == fault.kind && it.0 < fault.number)
+            };
+            self.wait(limit, |cluster| is_next(cluster) && cluster.is_serving(first)).await;
         }
-        self.cluster().tell(News::FaultEnded);
+        if fault.kind.is_crash() || fault.kind.hits_clients() {
+            // Right after a message or before a write is where a missing sync shows.
+            let wait = if fault.kind.hits_clients() { CLIENT_WAIT } else { SERVER_WAIT };
+            let delay_us = fault.after_disk_us.filter(|_| hosts::is_server(first));
+            let countdown = (first, fault.after + 1, delay_us.is_some());
+            self.count_down(fault.number, countdown, limit.min(self.now() + wait)).await;
+            self.sleep_until(limit.min(self.now() + Duration::from_micros(delay_us.unwrap_or(0)))).await;
+        }
+        let is_too_late = is_custom && self.now() >= limit;
+        if !self.cluster().is_calm() && !is_too_late {
+            let keeps_duration = fault.kind == Kind::ClientPause && !fault.is_long;
+            self.apply(&fault, if keeps_duration { limit.min(end + self.now().since(planned)) } else { end })
+                .await?;
+            self.cluster().tell(News::FaultEnded);
+        }
+        self.cluster().active_faults.retain(|&(number, _)| number != fault.number);
+        self.cluster().has_changed = true;
         Ok(())
     }
 
-    /// Strikes right after a message or before a write, where a missing sync shows.
-    async fn crash(self, fault: Fault, end: Time, limit: Time) -> anyhow::Result<()> {
-        let first = fault.servers[0];
-        if fault.kind == Kind::Wipe {
-            // There is only one, so it must not miss.
-            self.wait(limit, |cluster| cluster.is_serving(first)).await;
-        }
-        self.cluster()
-            .countdowns
-            .insert(fault.number, (first, fault.after + 1, fault.after_disk_us.is_some()));
-        self.wait(limit.min(self.now() + CRASH_WAIT), |cluster| cluster.countdowns[&fault.number].1 == 0)
-            .await;
-        self.cluster().countdowns.remove(&fault.number);
-        self.sleep_until(limit.min(self.now() + Duration::from_micros(fault.after_disk_us.unwrap_or(0))))
-            .await;
-        let victims = self.cluster().strike(&fault)?;
-        self.sleep_until(end).await;
-        for id in victims {
-            if fault.kind == Kind::Wipe {
-                self.cluster().wipe(id)?;
-                self.clone().install(id).await?;
-            } else {
-                self.cluster().start_server(id)?;
-            }
-        }
-        self.cluster().tell(News::FaultEnded);
-        Ok(())
-    }
-
-    /// A server may exit while its disk is full. It is restarted when there is space again.
-    async fn restart_if_it_exits(self, id: u32) -> anyhow::Result<()> {
-        let starts = self.cluster().node(id).starts;
-        let is_same = |cluster: &mut Cluster<'_>| cluster.node(id).starts == starts && cluster.is_serving(id);
-        self.wait(FOREVER, |cluster| !is_same(cluster) || !cluster.is_running(id)).await;
-        let mut cluster = self.cluster();
-        if is_same(&mut cluster) && !cluster.node(id).is_disk_full {
-            cluster.sync(id);
-            cluster.stop(id);
-            cluster.start_server(id)?;
-        }
-        Ok(())
-    }
-}
-
-impl Cluster<'_> {
-    fn announce(&mut self, fault: &Fault) {
-        let down: Vec<_> =
-            fault.servers.iter().filter(|&&id| !self.is_serving(id)).map(|id| format!("n{id}")).collect();
-        let is_missing = !down.is_empty() && (fault.kind.is_crash() || fault.kind == Kind::Pause);
-        let text = if is_missing {
-            format!("{} (already down: {})", fault.text, down.join(", "))
-        } else {
-            fault.text.clone()
-        };
-        let separated: Vec<u32> = fault.cuts.iter().flat_map(|&(one, other)| [one, other]).collect();
-        let hosts = if fault.kind == Kind::Partition { &separated } else { &fault.servers };
-        // A skew lasts from the servers' start to the end.
-        let is_hit = fault.kind == Kind::ClockSkew
-            || hosts.iter().any(|&id| self.is_serving(id) && self.is_running(id));
-        self.record("fault", &json!({"text": text}));
-        self.tell(News::Fault { number: fault.number, is_hit, text });
-    }
-
-    /// Begins or ends a fault that is not a crash.
-    fn switch(&mut self, fault: &Fault, is_on: bool) {
-        match fault.kind {
-            Kind::Partition => {
-                let links = fault.cuts.iter().flat_map(|&(one, other)| [(one, other), (other, one)]);
-                self.engine
-                    .network()
-                    .change_links(links, |_, faults| faults.cut = is_on.then_some(fault.cut));
-            }
-            Kind::Delay => {
-                for (&id, amount_ms) in fault.servers.iter().zip(&fault.amounts_ms) {
-                    let delay = Duration::from_millis(if is_on { amount_ms.unsigned_abs() } else { 0 });
-                    let links =
-                        self.hosts().into_iter().filter(|&other| other != id).map(|other| (id, other));
-                    self.engine.network().change_links(links, |_, faults| faults.delay = delay);
+    async fn apply(&self, fault: &Fault, end: Time) -> anyhow::Result<()> {
+        self.cluster().announce(fault);
+        let stopped = match fault.kind {
+            Kind::Custom(place) => return self.operate(fault, place, end).await,
+            Kind::Terminate => self.shut_down(fault, &fault.victims).await,
+            Kind::Kill | Kind::PowerLoss | Kind::Wipe | Kind::ClientKill => self.cluster().strike(fault)?,
+            _ => {
+                if fault.kind.destroys_data() {
+                    self.cluster().damage(fault)?;
                 }
+                self.cluster().switch(fault, true);
+                self.last_until(end).await;
+                self.cluster().switch(fault, false);
+                return self.cluster().evict_caches(fault);
             }
-            Kind::Reset => self.engine.network().reset(|(from, _)| is_on && fault.servers.contains(&from)),
-            Kind::ClockJump => self.shift_clocks(fault, if is_on { 1 } else { -1 }),
-            Kind::Pause => fault.servers.iter().for_each(|&id| self.set_paused(id, is_on)),
-            _ => fault.servers.iter().for_each(|&id| self.set_disk_full(id, is_on)),
-        }
-    }
-
-    /// Returns the servers that it has stopped.
-    fn strike(&mut self, fault: &Fault) -> anyhow::Result<Vec<u32>> {
-        let victims: Vec<_> = fault.servers.iter().copied().filter(|&id| self.is_serving(id)).collect();
-        self.announce(fault);
-        for &id in &fault.servers {
-            if fault.kind == Kind::PowerLoss && (victims.contains(&id) || self.node(id).process.is_none()) {
-                let losses = [self.stop(id), self.node(id).machine.clear_shared_memory()?].concat();
-                self.engine.network().reboot(id);
-                self.announce_losses(fault, id, &losses);
-            } else if victims.contains(&id) {
-                // The operating system outlives a killed process, and writes its data.
-                self.sync(id);
-                self.stop(id);
+        };
+        self.last_until(end).await;
+        for host in stopped {
+            if fault.kind == Kind::Wipe {
+                self.cluster().wipe(host)?;
+                self.clone().install(host).await?;
+            } else {
+                self.cluster().start_service(host)?;
             }
         }
-        Ok(victims)
+        Ok(())
     }
 
-    fn announce_losses(&mut self, fault: &Fault, id: u32, losses: &[String]) {
-        if losses.is_empty() {
-            return;
-        }
-        let more = losses
-            .len()
-            .checked_sub(LOSSES_SHOWN + 1)
-            .map(|more| format!("and {} more in log.txt", more + 1));
-        let shown: Vec<_> = losses.iter().take(LOSSES_SHOWN).cloned().chain(more).collect();
-        self.tell(News::Observed(format!("fault {}: n{id} lost {}", fault.number, shown.join(", "))));
-        let lines: Vec<_> = losses.iter().map(|loss| format!("n{id} lost {loss}")).collect();
-        self.record("fault", &json!({"text": lines.join("\n")}));
-    }
-
-    fn set_paused(&mut self, id: u32, is_paused: bool) {
-        if !self.is_serving(id) || self.node(id).is_paused == is_paused {
-            return;
-        }
-        self.engine.set_paused(id, is_paused);
-        self.record(
-            "fault",
-            &json!({"text": format!("{} n{id}", if is_paused { "pause" } else { "resume" })}),
-        );
-        let (now, node) = (self.engine.now(), self.node(id));
-        node.is_paused = is_paused;
-        if node.may_exit_until >= Some(now) && !node.is_disk_full {
-            node.may_exit_until = Some(if is_paused { FOREVER } else { now + SHUTDOWN_TIME });
-        }
-    }
-
-    fn set_disk_full(&mut self, id: u32, is_full: bool) {
-        self.node(id).is_disk_full = is_full;
-        if self.is_serving(id) {
-            self.apply_conditions(id);
-            let (now, node) = (self.engine.now(), self.node(id));
-            node.may_exit_until = Some(if is_full || node.is_paused { FOREVER } else { now + SHUTDOWN_TIME });
-        }
-    }
-
-    fn shift_clocks(&mut self, fault: &Fault, sign: i64) {
-        for (&id, amount_ms) in fault.servers.iter().zip(&fault.amounts_ms) {
-            self.node(id).calendar_offset_ms += sign * amount_ms;
-            if self.is_serving(id) {
-                self.apply_conditions(id);
+    /// Runs the commands of a custom fault, and waits until its victim is ready again.
+    async fn operate(&self, fault: &Fault, place: u32, end: Time) -> anyhow::Result<()> {
+        let (system, id, host) = (self.system(), fault.victims[0], OPERATORS + place);
+        let (server, limit) = (system.server(id), system.progress_timeout);
+        let custom = &server.custom[place as usize];
+        self.cluster().hold(id, true);
+        let failure = match &custom.begin {
+            Some(begin) => self.run(host, begin, limit).await?,
+            None => None,
+        };
+        let mut is_stopped = false;
+        if let Some(why) = &failure {
+            self.cluster().annotate(Some(fault), &format!("had no effect, because {why}"));
+        } else if let Some(offline) = &custom.offline {
+            // Another fault may have the server, or take it while it shuts down.
+            while !is_stopped {
+                self.wait(FOREVER, |cluster| cluster.is_serving(id)).await;
+                is_stopped = !self.shut_down(fault, &[id]).await.is_empty();
+            }
+            if let Some(why) = self.run(id, offline, limit + system.longest_fault).await? {
+                self.cluster()
+                    .tell(News::Failed(format!("The fault {} has failed on n{id}: {why}", custom.name)));
             }
         }
+        self.cluster().note_outcome(fault, failure.is_none());
+        self.last_until(end).await;
+        is_stopped.then(|| self.cluster().start_service(id)).transpose()?;
+        self.cluster().hold(id, false);
+        // Even a `begin` that has failed may have had an effect.
+        while let Some(command) = &custom.end {
+            self.cluster().conditions(id).excused_until = Some(FOREVER);
+            let Some(why) = self.run(host, command, limit).await? else {
+                self.cluster().conditions(id).excused_until = None;
+                self.cluster().excuse(id);
+                break;
+            };
+            self.cluster().tell(News::Unready(format!("the fault {} has not ended: {why}", custom.name)));
+            self.sleep_until(self.now() + POLL_INTERVAL).await;
+        }
+        let began = self.now();
+        while !self.cluster().is_healed && self.check(server, host, began).await?.is_some() {
+            self.sleep_until(self.now() + POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Stops servers with SIGTERM, and kills those that take too long. Returns the ones that it has stopped,
+    /// and no other fault.
+    async fn shut_down(&self, fault: &Fault, servers: &[u32]) -> Vec<u32> {
+        let (began, system) = (self.now(), self.system());
+        let mut victims = Vec::new();
+        for &id in servers {
+            let mut cluster = self.cluster();
+            if cluster.is_serving(id) {
+                cluster.hold(id, true);
+                cluster.engine.terminate(id);
+                victims.push((id, cluster.node(id).starts));
+            }
+        }
+        let mut stopped = Vec::new();
+        for (id, starts) in victims {
+            let is_same = |it: &mut Cluster<'_>| it.is_serving(id) && it.node(id).starts == starts;
+            let has_ended =
+                |it: &mut Cluster<'_>| it.node(id).process.as_ref().is_some_and(|it| it.has_ended);
+            let timeout = system.server(id).stop_timeout;
+            self.wait(began + timeout, |cluster| !is_same(cluster) || has_ended(cluster)).await;
+            let mut cluster = self.cluster();
+            cluster.conditions(id).holds -= 1;
+            if is_same(&mut cluster) {
+                if !has_ended(&mut cluster) {
+                    let text =
+                        format!("n{id} is killed, because it still runs after {} s", timeout.as_secs_f64());
+                    cluster.annotate(Some(fault), &text);
+                }
+                cluster.stop(id);
+                stopped.push(id);
+            }
+        }
+        stopped
+    }
+
+    /// Waits until a host has taken some steps. See [`Cluster::countdowns`].
+    async fn count_down(&self, number: u64, countdown: (u32, u64, bool), deadline: Time) {
+        self.cluster().countdowns.insert(number, countdown);
+        self.wait(deadline, |cluster| cluster.countdowns[&number].1 == 0 || cluster.is_calm()).await;
+        self.cluster().countdowns.remove(&number);
+    }
+
+    async fn last_until(&self, end: Time) {
+        self.wait(end, |cluster| cluster.is_calm()).await;
     }
 }
 
-/// How long a crash waits for an idle server.
-const CRASH_WAIT: Duration = Duration::from_secs(1);
-/// A server that has seen a write fail may need this long to exit.
-const SHUTDOWN_TIME: Duration = Duration::from_secs(10);
-const LOSSES_SHOWN: usize = 5;
+/// How long a fault waits for an idle victim.
+const SERVER_WAIT: Duration = Duration::from_secs(1);
+const CLIENT_WAIT: Duration = Duration::from_secs(5);

@@ -3,24 +3,30 @@
 //! The user's clients are the nodes of a Maelstrom run, so seeds, shrinking and checkers are those of the
 //! crate `maelstrom`. A [`run`] passes lines between them and the [`cluster`], whose hosts are each a
 //! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the
-//! planned [`faults`]. [`results`] and [`reports`] present the outcome, with its [`evidence`].
+//! planned [`faults`]. Beside or instead of a workload, they run the user's own [`commands`], and programs
+//! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`].
 
 mod args;
 mod boot;
 mod cluster;
+mod commands;
+mod damage;
 mod document;
 mod evidence;
 mod faults;
 mod file;
 mod folder;
+mod hosts;
 mod injection;
 mod machine;
+mod properties;
 mod reports;
 mod results;
 mod run;
 mod tasks;
 mod template;
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 
@@ -32,7 +38,7 @@ use ovid_maelstrom::history::Validity;
 use self::args::Shard;
 pub use self::args::SystemArgs;
 use self::file::System;
-use self::reports::{Outcome, Summary};
+use self::reports::{Outcome, Plan, Summary};
 use self::run::{Recording, Session};
 
 /// `files` are the embedded files with their paths in the repository.
@@ -40,7 +46,10 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     let result = if args.init {
         folder::write_example(files, &args.example, &args.file).map(|()| Validity::Valid)
     } else {
-        run_seeds(args)
+        reports::clear(args).and_then(|()| {
+            let outcome = if args.merge.is_empty() { run_seeds(args) } else { Outcome::merge(&args.merge) }?;
+            outcome.publish(args).map(|()| outcome.validity())
+        })
     };
     // Status 1 must mean that the system is wrong.
     Ok(ovid_maelstrom::cli::exit_code(result.unwrap_or_else(|error| {
@@ -49,8 +58,7 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     })))
 }
 
-fn run_seeds(args: &SystemArgs) -> anyhow::Result<Validity> {
-    reports::clear(args)?;
+fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     let system = System::read(&args.file)?;
     let Shard { index, count } = args.shard;
     let seed_count = args.seed_count().saturating_sub(index).div_ceil(count) as usize;
@@ -71,16 +79,25 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Validity> {
         let repeated = if is_repeated { session.repeat(&recording.case)? } else { None };
         (summaries, recording, repeated)
     };
-    let mut kinds: Vec<_> = system.servers.iter().flat_map(|server| server.faults.clone()).collect();
-    kinds.retain(|_| !recording.case.selection.omits_all_faults());
-    let mut outcome = Outcome::new(summaries, kinds.into_iter().collect());
+    let (case, kinds) = (&recording.case, system.faults().into_iter());
+    let mut hasher = DefaultHasher::new();
+    (system.digest, case.time_limit_s, format!("{:?}", case.selection)).hash(&mut hasher);
+    let plan = Plan {
+        hash: format!("{:016x}", hasher.finish()),
+        first_seed: args.seed.unwrap_or(1),
+        seed_count: args.seed_count(),
+        faults: kinds
+            .filter(|_| !case.selection.omits_all_faults())
+            .map(|kind| system.fault_name(kind))
+            .collect(),
+    };
+    let mut outcome = Outcome::new(args, plan, summaries);
     if args.seed_count() == 1 || recording.validity != Validity::Valid {
         let shrunk = session.shrink(&mut recording, &mut repeated)?;
         let runs = (&recording, repeated.as_ref());
         outcome.shown = Some(results::write(args, &session, runs, shrunk, &outcome.gaps())?);
     }
-    outcome.publish(args)?;
-    Ok(outcome.validity())
+    Ok(outcome)
 }
 
 /// Runs the seeds up to the first that does not pass its checks. Returns their summaries, and the last run.

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
@@ -16,6 +16,7 @@ use ovid_agent::text::printable;
 use ovid_engine::{Host, Mount, Program};
 
 use crate::file::{Command, System};
+use crate::properties::STOP_FAULTS;
 
 /// What all hosts of a run have in common.
 pub(crate) struct Surroundings {
@@ -28,6 +29,7 @@ pub(crate) struct Surroundings {
     environment: Vec<(OsString, OsString)>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Machine {
     home: PathBuf,
     host: Host,
@@ -68,8 +70,7 @@ impl Surroundings {
         let shown =
             needed.into_iter().filter_map(|path| Some(Mount::new(&path, path.canonicalize().ok()?, false)));
         let shown = shown.chain([Mount::new("/etc/hosts", folder.join("etc-hosts"), false)]).collect();
-        let own = VARIABLES.into_iter().chain(system.env.iter().map(|(name, value)| (&**name, &**value)));
-        environment.extend(own.map(|(name, value)| (name.into(), value.into())));
+        environment.extend(VARIABLES.map(|(name, value)| (name.into(), value.into())));
         Ok(Self { source: source.to_owned(), homes: folder.join("hosts"), shown, environment })
     }
 }
@@ -77,7 +78,7 @@ impl Surroundings {
 impl Machine {
     pub(crate) fn new(name: &str, address: Ipv4Addr, surroundings: &Surroundings) -> io::Result<Self> {
         let home = surroundings.homes.join(name);
-        for part in ["tmp/home", "shm", "empty", "stepper", "files"] {
+        for part in ["tmp/home", "tmp/.antithesis", "shm", "empty", "stepper", "files"] {
             fs::create_dir_all(home.join(part))?;
         }
         let mut host = Host::default();
@@ -102,35 +103,92 @@ impl Machine {
         Ok(machine)
     }
 
+    /// Another host with the same files.
+    pub(crate) fn sibling(&self, name: &str, address: Ipv4Addr) -> Self {
+        let mut sibling = self.clone();
+        (sibling.host.name, sibling.host.address) = (Some(name.to_owned()), Some(address));
+        sibling
+    }
+
+    /// Also shows a folder of test commands at the path that it has in Antithesis.
+    pub(crate) fn show_template(&mut self, folder: &Path) -> io::Result<()> {
+        let real = self.folder().join(folder).canonicalize().map_err(|error| {
+            io::Error::other(format!("{} is not in the folder of the file: {error}", folder.display()))
+        })?;
+        let (shown, is_own) =
+            (Path::new(TEMPLATES).join(real.file_name().unwrap_or_default()), real.starts_with(&self.home));
+        self.host.mounts.extend((!is_own).then(|| Mount::new(&real, &real, false)));
+        self.host.mounts.push(Mount::new(shown, real, is_own));
+        Ok(())
+    }
+
+    /// The real path of the host's /tmp.
+    pub(crate) fn temporary_folder(&self) -> PathBuf {
+        self.home.join("tmp")
+    }
+
+    /// The path on the host of a real one in its folder or in its /tmp.
+    pub(crate) fn shown(&self, real: &Path) -> PathBuf {
+        let own = [(self.folder(), FOLDER), (self.temporary_folder(), "/tmp")];
+        let shown = own
+            .iter()
+            .find_map(|(folder, shown)| Some(Path::new(shown).join(real.strip_prefix(folder).ok()?)));
+        shown.unwrap_or_else(|| real.to_owned())
+    }
+
+    /// The records that have reached the file for them although the stepper takes all plain writes, for
+    /// example because a program has replaced the file.
+    pub(crate) fn take_stray_reports(&self) -> Vec<u8> {
+        let path = self.report_file();
+        let is_used = path.metadata().is_ok_and(|it| it.len() > 0) && is_plain_file(&path);
+        let bytes = is_used.then(|| fs::read(&path).ok()).flatten();
+        bytes.inspect(|_| drop(fs::write(&path, ""))).unwrap_or_default()
+    }
+
+    fn report_file(&self) -> PathBuf {
+        self.home.join("tmp/.antithesis/sdk.jsonl")
+    }
+
     /// The real path of the host's copy of the user's folder.
     pub(crate) fn folder(&self) -> PathBuf {
         self.home.join("files")
     }
 
     /// A shell that runs the commands side by side, and ends with the first of them.
-    pub(crate) fn program(&self, commands: &[Command], surroundings: &Surroundings) -> Program {
+    pub(crate) fn program(&self, commands: &[Command], surroundings: &Surroundings) -> io::Result<Program> {
+        let (report_file, stop_faults) =
+            (self.report_file(), self.report_file().with_file_name("stop-faults"));
+        if !is_plain_file(&report_file) {
+            let _ = remove(&self.home.join("tmp/.antithesis"));
+            fs::create_dir(self.home.join("tmp/.antithesis"))?;
+            File::create_new(&report_file)?;
+        }
+        if let Ok(mut file) = File::options().write(true).create_new(true).mode(0o755).open(stop_faults) {
+            writeln!(file, r#"#!/bin/sh{}echo "{{\"{STOP_FAULTS}\": $1}}" >>{REPORT_FILE}"#, '\n')?;
+        }
         let _ = fs::remove_file(self.home.join("tmp").join(EXIT_FILE));
-        let job = |Command { text, line }: &Command| {
-            format!("{{ ({text}\n); echo {line} $? >/tmp/{EXIT_FILE}; kill $$; }} &\n")
+        let job = |(place, Command { text, .. }): (usize, &Command)| {
+            format!("{{ ({text}\n); echo {place} $? >/tmp/{EXIT_FILE}; kill $$; }} &\n")
         };
         let script = if let [command] = commands {
             command.text.clone()
         } else {
-            commands.iter().map(job).collect::<String>() + "wait"
+            commands.iter().enumerate().map(job).collect::<String>() + "wait"
         };
         let mut program = Program::new("/bin/sh", self.folder(), 0);
         program.arguments = vec!["-c".into(), script.into()];
-        (program.host, program.environment) =
-            (Some(self.host.clone()), Some(surroundings.environment.clone()));
-        program
+        let own = commands[0].env.iter().map(|(name, value)| (name.into(), value.into()));
+        program.environment = Some(surroundings.environment.iter().cloned().chain(own).collect());
+        (program.host, program.report_file) = (Some(self.host.clone()), Some(report_file));
+        Ok(program)
     }
 
-    /// The line and the exit status of the command that has ended a shell with several.
+    /// The place in the list and the exit status of the command that has ended a shell with several.
     pub(crate) fn first_exit(&self) -> Option<(usize, i32)> {
         let path = self.home.join("tmp").join(EXIT_FILE);
         let text = path.is_file().then(|| fs::read_to_string(path).ok())??;
-        let (line, status) = text.trim().split_once(' ')?;
-        Some((line.parse().ok()?, status.parse().ok()?))
+        let (place, status) = text.trim().split_once(' ')?;
+        Some((place.parse().ok()?, status.parse().ok()?))
     }
 
     /// Writes files into the folder, in place of any links there.
@@ -226,11 +284,16 @@ fn copy_folder(source: &Path, target: &Path, homes: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether a path is that of a regular file, without any link that a program may have put in its way.
+pub(crate) fn is_plain_file(path: &Path) -> bool {
+    path.canonicalize().is_ok_and(|real| real == path && real.is_file())
+}
+
 fn entries(folder: &Path) -> io::Result<BTreeSet<PathBuf>> {
     fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
 }
 
@@ -256,7 +319,12 @@ const HOME: &str = "/tmp/home";
 /// Each with the host's own folder that replaces it.
 const TEMPORARY: [(&str, &str); 3] = [("/tmp", "tmp"), ("/var/tmp", "tmp"), ("/dev/shm", "shm")];
 const INHERITED: [&str; 3] = ["PATH", "JAVA_HOME", "LD_LIBRARY_PATH"];
-const VARIABLES: [(&str, &str); 7] = [
+const TEMPLATES: &str = "/opt/antithesis/test/v1";
+const REPORT_FILE: &str = "/tmp/.antithesis/sdk.jsonl";
+const VARIABLES: [(&str, &str); 10] = [
+    ("ANTITHESIS_SDK_LOCAL_OUTPUT", REPORT_FILE),
+    ("ANTITHESIS_OUTPUT_DIR", "/tmp/.antithesis"),
+    ("ANTITHESIS_STOP_FAULTS", "/tmp/.antithesis/stop-faults"),
     ("LANG", "C.UTF-8"),
     ("TZ", "UTC"),
     ("HOME", HOME),
@@ -266,6 +334,6 @@ const VARIABLES: [(&str, &str); 7] = [
     // Otherwise a crash would lose the last lines that a Python program has printed.
     ("PYTHONUNBUFFERED", "1"),
 ];
-/// Where a shell that runs several commands leaves the line and the status of the first that exits.
+/// Where a shell that runs several commands leaves the place and the status of the first that exits.
 const EXIT_FILE: &str = ".ovid-exit";
 const SHARED_BYTES_MIN: u64 = 1 << 18;

@@ -1,34 +1,49 @@
-//! The outcome of all seeds: on the terminal, as JSON and as `JUnit` XML.
+//! The outcome of all seeds: on the terminal, as JSON and as `JUnit` XML. The JSON reports of shards can be
+//! merged.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::mem::discriminant;
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use ovid_agent::text::{print_result, printable};
-use serde::Serialize;
-use serde_json::json;
-
-use crate::args::SystemArgs;
-use crate::evidence::{Evidence, Gap};
-use crate::file::Kind;
-use crate::results::Shown;
-use crate::run::Recording;
+use ovid_agent::text::{listed, print_result, printable};
 use ovid_maelstrom::cli::html::escape;
 use ovid_maelstrom::cli::report::{plural, table, verdict_word};
 use ovid_maelstrom::history::Validity;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+use crate::args::{Shard, SystemArgs};
+use crate::evidence::{Evidence, Gap};
+use crate::properties::{self, Total};
+use crate::results::Shown;
+use crate::run::Recording;
+
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// All but the last have passed their checks.
+    file: String,
+    plan: Plan,
+    shard: Shard,
+    #[serde(rename = "seeds")]
     summaries: Vec<Summary>,
-    /// The kinds of faults that the user has asked for.
-    kinds: BTreeSet<Kind>,
     pub(crate) shown: Option<Shown>,
 }
 
+/// What all shards of one test have in common.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(crate) struct Plan {
+    /// Of the file, and of the flags that change a run.
+    pub(crate) hash: String,
+    pub(crate) first_seed: u64,
+    pub(crate) seed_count: u32,
+    /// The kinds of faults that the user has asked for.
+    pub(crate) faults: Vec<String>,
+}
+
 /// One seed, before any shrinking.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Summary {
     seed: u64,
     valid: Validity,
@@ -59,9 +74,11 @@ impl Summary {
 /// Empties the reports. That finds an unwritable path early, and an error leaves no earlier success behind.
 pub(crate) fn clear(args: &SystemArgs) -> anyhow::Result<()> {
     for path in [&args.junit, &args.json].into_iter().flatten() {
-        let is_input =
-            path.canonicalize().is_ok_and(|path| args.file.canonicalize().is_ok_and(|file| file == path));
-        ensure!(!is_input, "a report would overwrite {}", args.file.display());
+        for input in args.merge.iter().chain([&args.file]) {
+            let is_input =
+                path.canonicalize().is_ok_and(|path| input.canonicalize().is_ok_and(|it| it == path));
+            ensure!(!is_input, "a report would overwrite {}", input.display());
+        }
         fs::create_dir_all(path.parent().unwrap_or(path))
             .and_then(|()| fs::write(path, ""))
             .with_context(|| format!("cannot write {}", path.display()))?;
@@ -71,8 +88,9 @@ pub(crate) fn clear(args: &SystemArgs) -> anyhow::Result<()> {
 
 impl Outcome {
     /// A seed stays valid only if its evidence has no gap. One seed may miss the faults, but not all.
-    pub(crate) fn new(mut summaries: Vec<Summary>, kinds: BTreeSet<Kind>) -> Self {
-        let lacks_faults = !kinds.is_empty() && summaries.iter().all(|it| it.evidence.faults_hit.is_empty());
+    pub(crate) fn new(args: &SystemArgs, plan: Plan, mut summaries: Vec<Summary>) -> Self {
+        let lacks_faults =
+            !plan.faults.is_empty() && summaries.iter().all(|it| it.evidence.faults_hit.is_empty());
         for summary in summaries.iter_mut().filter(|summary| summary.valid == Validity::Valid) {
             let gap = &mut summary.evidence.gap;
             *gap = gap.take().or(lacks_faults.then_some(Gap::NoFault));
@@ -80,64 +98,138 @@ impl Outcome {
                 summary.valid = Validity::Unknown;
             }
         }
-        Self { summaries, kinds, shown: None }
+        Self { file: args.file.display().to_string(), plan, shard: args.shard, summaries, shown: None }
+    }
+
+    /// Reads the JSON reports of all shards of one test.
+    pub(crate) fn merge(paths: &[PathBuf]) -> anyhow::Result<Self> {
+        let read = |path: &PathBuf| {
+            let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+            let text = String::from_utf8_lossy(&bytes);
+            serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}')).with_context(|| {
+                format!(
+                    "{} is not the report of a finished `ovid test --json` of this version",
+                    path.display()
+                )
+            })
+        };
+        let mut all = read(&paths[0])?;
+        let mut missing: BTreeSet<_> = (0..all.shard.count.min(SHARDS_MAX)).collect();
+        missing.remove(&all.shard.index);
+        for path in &paths[1..] {
+            let (shard, name) = (read(path)?, path.display());
+            let is_same = shard.plan == all.plan && shard.shard.count == all.shard.count;
+            ensure!(
+                is_same,
+                "{name} is from another file, or other seeds or flags, than {}",
+                paths[0].display()
+            );
+            ensure!(missing.remove(&shard.shard.index), "{name} repeats shard {}", shard.shard.index + 1);
+            all.summaries.extend(shard.summaries);
+            let rank = |shown: &Shown| {
+                let is_failure = |it: &Summary| it.seed == shown.seed && it.valid == Validity::Invalid;
+                (!all.summaries.iter().any(is_failure), shown.seed)
+            };
+            all.shown = all.shown.take().into_iter().chain(shard.shown).min_by_key(rank);
+        }
+        let numbers = listed(missing.iter().take(10).map(|index| index + 1));
+        ensure!(missing.is_empty(), "these of the {} shards are missing: {numbers}", all.shard.count);
+        all.summaries.sort_by_key(|summary| summary.seed);
+        Ok(Self { shard: Shard { index: 0, count: 1 }, ..all })
     }
 
     pub(crate) fn validity(&self) -> Validity {
-        let worst = self.summaries.iter().rfind(|summary| summary.valid != Validity::Valid);
-        worst.or(self.summaries.last()).map_or(Validity::Unknown, |summary| summary.valid)
+        let has = |validity| self.summaries.iter().any(|summary| summary.valid == validity);
+        if has(Validity::Invalid) {
+            Validity::Invalid
+        } else if has(Validity::Unknown) || !has(Validity::Valid) || !self.gaps().is_empty() {
+            Validity::Unknown
+        } else {
+            Validity::Valid
+        }
     }
 
-    /// The first gap of each kind.
-    pub(crate) fn gaps(&self) -> Vec<&Gap> {
+    /// The first gap of each kind, and those of the properties.
+    pub(crate) fn gaps(&self) -> Vec<String> {
         let mut gaps: Vec<&Gap> = Vec::new();
         for gap in self.summaries.iter().filter_map(|summary| summary.evidence.gap.as_ref()) {
             gaps.extend(gaps.iter().all(|other| discriminant(*other) != discriminant(gap)).then_some(gap));
         }
-        gaps
+        let totals = self.totals();
+        gaps.iter().map(ToString::to_string).chain(totals.iter().filter_map(|it| self.gap_of(it))).collect()
     }
 
     pub(crate) fn publish(&self, args: &SystemArgs) -> anyhow::Result<()> {
-        let valid = self.validity();
-        let name = args.file.display().to_string();
-        let json = json!({"file": name, "valid": valid, "seeds": self.summaries, "shown": self.shown});
-        for (path, text) in [(&args.json, format!("{json:#}\n")), (&args.junit, self.junit(&name))] {
+        let mut json = json!(self);
+        (json["valid"], json["properties"]) = (json!(self.validity()), json!(self.totals()));
+        for (path, text) in [(&args.json, format!("{json:#}\n")), (&args.junit, self.junit())] {
             if let Some(path) = path {
                 fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
             }
         }
-        Ok(print_result(&printable(&self.text(&name), "\n"))?)
+        let lines = [self.verdict(), self.property_table()].concat();
+        Ok(print_result(&printable(&lines.join("\n"), "\n"))?)
     }
 
-    fn text(&self, name: &str) -> String {
+    fn totals(&self) -> Vec<Total> {
+        properties::totals(self.summaries.iter().map(|summary| &summary.evidence.properties))
+    }
+
+    /// Only all seeds together can show that a property never holds.
+    fn gap_of(&self, total: &Total) -> Option<String> {
+        total.gap().filter(|_| self.shard.count == 1 && self.summaries.len() == self.plan.seed_count as usize)
+    }
+
+    fn property_table(&self) -> Vec<String> {
+        let totals = self.totals();
+        let rows = totals.iter().map(|total| format!("  {}", total.row(self.summaries.len())));
+        let mut lines: Vec<_> =
+            (!totals.is_empty()).then(|| "Properties:".to_owned()).into_iter().chain(rows).collect();
+        if self.shard.count > 1 && !totals.is_empty() {
+            lines.push("Note: Only `ovid test --merge`, with the --json of all shards, checks that each was reached.".to_owned());
+        }
+        lines
+    }
+
+    fn verdict(&self) -> Vec<String> {
         let count = self.summaries.len();
         let passed = self.summaries.iter().filter(|summary| summary.valid == Validity::Valid).count();
-        let mut lines = match &self.shown {
-            Some(shown) if count > 1 => return format!("{} passed.\n{}", plural(passed, "seed"), shown.text),
-            Some(shown) if passed == 0 => return shown.text.clone(),
+        let has_failed = |shown: &&Shown| {
+            self.summaries.iter().any(|it| it.seed == shown.seed && it.valid != Validity::Valid)
+        };
+        let mut lines = match self.shown.as_ref().filter(|shown| count == 1 || has_failed(shown)) {
+            Some(shown) if count > 1 => {
+                // The user may have interrupted a long search.
+                let rows =
+                    if self.validity() == Validity::Invalid { Vec::new() } else { self.evidence_table() };
+                return [vec![format!("{} passed.", plural(passed, "seed"))], rows, vec![shown.text.clone()]]
+                    .concat();
+            }
+            Some(shown) if self.validity() != Validity::Valid => return vec![shown.text.clone()],
             Some(shown) => vec![shown.text.clone()],
             None => vec![format!(
-                "{}: {} of {name}, with {} and {} in {:.0} virtual seconds",
+                "{}: {} of {}, with {} and {} in {:.0} virtual seconds",
                 verdict_word(self.validity()),
                 plural(count, "seed"),
+                self.file,
                 plural(self.summaries.iter().map(|summary| summary.requests).sum(), "request"),
                 plural(self.summaries.iter().flat_map(|it| it.evidence.faults_hit.values()).sum(), "fault"),
                 self.summaries.iter().map(|summary| summary.virtual_seconds).sum::<f64>()
             )],
         };
         lines.extend(self.gaps().iter().map(|gap| format!("- {gap}")));
-        lines.extend(table(&self.evidence_rows()).iter().map(|row| format!("  {row}")));
+        lines.extend(self.evidence_table());
         let notes: BTreeSet<_> = self.summaries.iter().flat_map(|summary| &summary.evidence.notes).collect();
         // The report of a single run has its own notes.
         let notes = notes.iter().filter(|note| !lines[0].contains(note.as_str()));
         let notes: Vec<_> = notes.map(|note| format!("Note: {note}")).collect();
-        [lines, notes].concat().join("\n")
+        [lines, notes].concat()
     }
 
-    fn evidence_rows(&self) -> Vec<(String, String)> {
+    fn evidence_table(&self) -> Vec<String> {
         let all = || self.summaries.iter().map(|summary| &summary.evidence);
         let hits = |kind| all().filter_map(|evidence| evidence.faults_hit.get(kind)).sum::<usize>();
-        let faults = self.kinds.iter().map(|kind| format!("{} {kind}", hits(kind))).collect::<Vec<_>>();
+        let faults = self.plan.faults.iter().map(|kind| format!("{} {kind}", hits(kind))).collect::<Vec<_>>();
         let sum = |bytes: fn(&Evidence) -> u64| all().map(bytes).sum::<u64>();
         let (sent, received) = (sum(|it| it.bytes_to_servers), sum(|it| it.bytes_from_servers));
         let mut rows = vec![
@@ -147,18 +239,25 @@ impl Outcome {
             ),
             ("the clients' traffic", format!("{sent} bytes to the servers, {received} from them")),
         ];
+        let restarts = all().map(|it| it.restarts).sum::<usize>();
+        rows.extend((restarts > 0).then(|| ("restarts after an exit", restarts.to_string())));
         let slowest = all().filter(|it| it.final_rounds > 0).map(|it| it.final_seconds).reduce(f64::max);
         let slowest = slowest.filter(|_| self.shown.is_none() && self.validity() == Validity::Valid);
         rows.extend(slowest.map(|seconds| ("final reads", format!("passed within {seconds:.2} s"))));
-        rows.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+        let rows: Vec<_> = rows.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        table(&rows).iter().map(|row| format!("  {row}")).collect()
     }
 
-    fn junit(&self, name: &str) -> String {
+    fn junit(&self) -> String {
         // XML 1.0 has no way to write control characters, or these two.
         let text = |text: &str| escape(&printable(text, "\n").replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}"));
         let count = |valid| self.summaries.iter().filter(|summary| summary.valid == valid).count();
-        let (name, tests) = (text(name), self.summaries.len());
-        let (failures, errors) = (count(Validity::Invalid), count(Validity::Unknown));
+        // A property that is false is the failure of its seed.
+        let gaps: Vec<_> =
+            self.totals().into_iter().filter_map(|it| Some((self.gap_of(&it)?, it.name))).collect();
+        let gaps = if self.validity() == Validity::Invalid { Vec::new() } else { gaps };
+        let (name, tests) = (text(&self.file), self.summaries.len() + gaps.len());
+        let (failures, errors) = (count(Validity::Invalid), count(Validity::Unknown) + gaps.len());
         let mut xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
              <testsuite name=\"{name}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"{errors}\">\n"
@@ -167,13 +266,29 @@ impl Outcome {
             let _ = write!(xml, "<testcase classname=\"{name}\" name=\"seed {seed}\">");
             if let Some(gap) = &evidence.gap {
                 let _ = write!(xml, "<error message=\"{}\"/>", text(&gap.to_string()));
-            } else if let Some(shown) = self.shown.as_ref().filter(|_| *valid != Validity::Valid) {
+            } else if *valid != Validity::Valid {
+                let shown = self.shown.as_ref().filter(|shown| shown.seed == *seed);
                 let tag = if *valid == Validity::Invalid { "failure" } else { "error" };
-                let message = text(shown.findings.first().map_or("the run is inconclusive", String::as_str));
-                let _ = write!(xml, "<{tag} message=\"{message}\">{}</{tag}>", text(&shown.text));
+                let finding =
+                    shown.map(|it| it.findings.first().map_or("the run is inconclusive", String::as_str));
+                let message = text(finding.unwrap_or("see the report of its shard"));
+                let _ = write!(
+                    xml,
+                    "<{tag} message=\"{message}\">{}</{tag}>",
+                    text(shown.map_or("", |it| &it.text))
+                );
             }
             xml += "</testcase>\n";
+        }
+        for (gap, property) in &gaps {
+            let (gap, property) = (text(gap), text(property));
+            let _ = writeln!(
+                xml,
+                "<testcase classname=\"{name}\" name=\"{property}\"><error message=\"{gap}\"/></testcase>"
+            );
         }
         xml + "</testsuite>\n</testsuites>\n"
     }
 }
+
+const SHARDS_MAX: u32 = 100_000;

@@ -8,12 +8,11 @@ use std::time::Duration;
 use anyhow::Context;
 use ovid_agent::time::Time;
 use ovid_trace::{Event, History, Trace, What};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::args::SystemArgs;
-use crate::evidence::Gap;
 use crate::file::System;
-use crate::run::{Recording, Session};
+use crate::run::{COMMANDS, Recording, Session};
 use ovid_maelstrom::cli::host::Observer as _;
 use ovid_maelstrom::cli::report::{Report, plural, total};
 use ovid_maelstrom::cli::store::Store;
@@ -24,8 +23,9 @@ use ovid_maelstrom::run::{FinalReads, Run};
 use ovid_maelstrom::workload::Tally;
 
 /// The run that is shown: the failure, or the only seed.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Shown {
+    pub(crate) seed: u64,
     pub(crate) findings: Vec<String>,
     faults: Vec<String>,
     replay: String,
@@ -44,7 +44,7 @@ pub(crate) fn write(
     session: &Session<'_>,
     (recording, repeated): (&Recording, Option<&Recording>),
     shrunk: Option<String>,
-    gaps: &[&Gap],
+    gaps: &[String],
 ) -> anyhow::Result<Shown> {
     let mut run = session.new_run(&recording.case, false)?;
     let describe = |(at, text): (Time, &str)| {
@@ -52,18 +52,29 @@ pub(crate) fn write(
     };
     let faults: Vec<_> = recording.replay(&mut run).into_iter().filter_map(describe).collect();
     let mut report = session.report(&run, recording);
+    if !recording.is_complete && report.validity != Validity::Invalid && run.trouble().is_none() {
+        // They would only say that the run has not reached its end.
+        report.findings.clear();
+    }
     if report.validity == Validity::Valid {
         for gap in gaps {
-            report.doubt(gap.to_string());
+            report.doubt(gap.clone());
         }
     }
     let servers = plural(session.subject.servers.len(), "server");
-    report.title = format!("{} on {servers} of {}", session.args.workload_name(), args.file.display());
+    let subject = if session.args.is_idle { "the test".to_owned() } else { session.args.workload_name() };
+    let place = if session.subject.servers.is_empty() { String::new() } else { format!(" on {servers}") };
+    report.title = format!("{subject}{place} of {}", args.file.display());
     // The run names a client after its server.
     for finding in
         report.findings.iter_mut().filter(|it| it.what.starts_with('n') && Some(&*it.what) == run.trouble())
     {
         finding.what.insert_str(0, "The client of ");
+    }
+    if let Some(first) = report.findings.first_mut().filter(|it| it.what.starts_with("The client of"))
+        && !recording.evidence.has_started
+    {
+        first.what += "\nA client must answer requests. To run a script under faults, name it under [test].";
     }
     let mut lines = vec![report.verdict(&run)];
     lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
@@ -91,7 +102,12 @@ pub(crate) fn write(
 
     lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
     let (Tally { ok, asked, .. }, seconds) = (total(&run), recording.seconds());
-    lines.push(format!("\n{ok} of {asked} requests succeeded in {seconds:.1} virtual seconds."));
+    let counts = [
+        (!session.args.is_idle).then(|| format!("{ok} of {asked} requests succeeded")),
+        session.subject.has_test().then(|| format!("{} ran", plural(recording.evidence.commands, "command"))),
+    ];
+    let counts: Vec<_> = counts.into_iter().flatten().collect();
+    lines.push(format!("\n{} in {seconds:.1} virtual seconds.", counts.join(" and ")));
     lines.extend(run.final_reads().and_then(|reads| describe_final_reads(reads, report.validity)));
     lines.extend(shrunk);
     lines.push(format!("Messages and logs: {}", page.display()));
@@ -99,6 +115,7 @@ pub(crate) fn write(
         lines.extend(repeatability(recording, repeated, &replay));
     }
     Ok(Shown {
+        seed: recording.case.seed,
         findings: report.findings.into_iter().map(|finding| finding.what).collect(),
         faults: faults.iter().map(|fault| fault.trim().to_owned()).collect(),
         replay,
@@ -128,6 +145,9 @@ fn collect_files(folder: &Path, results: &Path) -> anyhow::Result<Vec<Event>> {
         [("run.jsonl", "trace.jsonl"), ("log.txt", "log.txt"), ("logs", "node-logs"), ("files", "nodes")]
     {
         fs::rename(folder.join(from), results.join(to)).with_context(|| format!("cannot write {to}"))?;
+    }
+    if folder.join(COMMANDS).exists() {
+        fs::rename(folder.join(COMMANDS), results.join(COMMANDS))?;
     }
     Ok(Trace::read(&[results.join("trace.jsonl")])?.events)
 }

@@ -1,6 +1,7 @@
-//! Runs one case: passes lines between the workload and the clients, and checks for progress after the
-//! faults.
+//! Runs one case: passes lines between the workload and the clients, checks for progress after the faults,
+//! and ends with the test's own checks.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -8,15 +9,18 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_engine::Notice;
-use ovid_maelstrom::cli::virtual_time::recording::{self, Entry, Tape};
+use ovid_maelstrom::cli::virtual_time::recording::{self, Entry, Symptom, Tape};
 use ovid_maelstrom::cli::virtual_time::session;
 use ovid_maelstrom::cli::virtual_time::subject::{Subject, Trial};
-use ovid_maelstrom::run::{Output, Phase, Run};
+use ovid_maelstrom::run::{Output, Phase, Run, Selection};
 
 use crate::cluster::{Cluster, News};
-use crate::evidence::{Evidence, Traffic};
-use crate::faults::{self, Fault};
-use crate::file::{CLIENT_HOSTS, System};
+use crate::commands::Drivers;
+use crate::evidence::{Evidence, Observations, Traffic};
+use crate::faults;
+use crate::file::{Kind, System};
+use crate::hosts::CLIENTS;
+use crate::injection::Schedule;
 use crate::tasks::Executor;
 
 pub(crate) type Session<'a> = session::Session<'a, &'a System>;
@@ -27,17 +31,18 @@ struct Host<'a> {
     executor: Executor<'a>,
     run: Run,
     stage: Stage,
-    time_limit: Duration,
-    faults: Vec<Fault>,
+    /// Until the load begins.
+    plan: Option<(Schedule, Selection)>,
+    drivers: Rc<Drivers>,
     now: Time,
     /// The start of the load.
     began: Option<Time>,
     /// Why the servers have not all been ready since the faults ended.
     unready: Option<String>,
+    /// Set if the failure of the run is that of a property.
+    symptom: Option<Symptom>,
     tape: Tape,
     notes: Vec<(Notice, String)>,
-    /// The numbers of the faults that have hit a running server.
-    hits: SortedSet<u64>,
     /// See [`Evidence::count_traffic`].
     marks: Vec<Traffic>,
 }
@@ -46,16 +51,22 @@ struct Host<'a> {
 enum Stage {
     StartingServers,
     StartingClients,
-    Faults { until: Time },
+    Faults,
     Recovering { since: Time, until: Time },
-    Finishing,
+    FinalReads,
+    Checking,
+    Done,
 }
 
 impl Subject for &System {
     type Evidence = Evidence;
 
     fn progress_timeout(&self) -> Option<Duration> {
-        Some(Duration::from_secs(self.progress_timeout))
+        Some(self.progress_timeout)
+    }
+
+    fn request_timeout(&self) -> Option<Duration> {
+        self.request_timeout
     }
 
     fn record(
@@ -66,9 +77,11 @@ impl Subject for &System {
         let Trial { args, case, run, folder, scratch, stop } = trial;
         let time_limit = Duration::from_secs(case.time_limit_s);
         let mut faults = faults::plan(self, case.seed, time_limit);
+        let first_us =
+            faults.iter().find(|fault| fault.kind != Kind::ClockSkew).map_or(0, |fault| fault.at_us);
         faults.retain(|fault| case.selection.keeps_fault(fault.number));
         let cluster = Cluster::new(self, case.seed, [&scratch.join(SNAPSHOT), folder], stop);
-        let executor = Executor::new(cluster.context("cannot prepare the servers' hosts")?);
+        let executor = Executor::new(cluster.context("cannot prepare the servers' hosts")?, case.seed);
         executor.context.skew_clocks(&faults);
         executor.context.spawn(executor.context.clone().boot());
         let mut host = Host {
@@ -76,17 +89,17 @@ impl Subject for &System {
             executor,
             run,
             stage: Stage::StartingServers,
-            time_limit,
-            faults,
+            plan: Some((Schedule { faults, first_us, time_limit }, case.selection.clone())),
+            drivers: Rc::default(),
             now: Time::ZERO,
             began: None,
             unready: Some("the readiness check has not ended".to_owned()),
             tape: Tape::default(),
             notes: Vec::new(),
-            hits: SortedSet::new(),
+            symptom: None,
             marks: Vec::new(),
         };
-        while host.run.phase() != Phase::Over {
+        while host.stage != Stage::Done && host.run.trouble().is_none() && !host.run.is_interrupted() {
             if host.tape.is_full() {
                 host.apply(Entry::Abandoned(Some("The clients wrote more than 512 MiB.".to_owned())))?;
             } else if goes_on(host.now, host.now.since(host.began.unwrap_or(host.now))) {
@@ -98,47 +111,47 @@ impl Subject for &System {
         host.count_traffic();
         host.executor.context.cluster().finish().context("cannot save the run's files")?;
         host.take_news()?;
-        let evidence = host.evidence();
-        let Host { tape, notes, run, faults, began, now, .. } = host;
+        let mut seen = std::mem::take(&mut host.executor.context.cluster().seen);
+        if self.has_test() {
+            std::fs::write(folder.join(COMMANDS), &seen.commands).context("cannot write the history")?;
+        }
+        let evidence = host.evidence(&mut seen);
+        let Host { tape, notes, run, began, symptom, now, .. } = host;
         let mut recording = Recording::new(case, tape, notes, evidence, folder.to_owned(), &run, args);
         // Without requests and faults there is nothing to shrink.
-        recording.symptom = recording.symptom.take().filter(|_| began.is_some());
+        recording.symptom =
+            recording.symptom.take().filter(|_| began.is_some()).map(|it| symptom.unwrap_or(it));
         recording.began = began.unwrap_or(now);
-        let start = |fault: &Fault| (fault.number, recording.began + Duration::from_micros(fault.at_us));
-        recording.happened.faults = faults.iter().map(start).filter(|&(_, at)| at < now).collect();
+        seen.faults.iter_mut().for_each(|(_, at)| *at = recording.began.max(*at));
+        recording.happened.faults = seen.faults;
+        recording.happened.requests.extend(seen.requests);
+        recording.happened.requests.sort_by_key(|&(_, at)| at);
         Ok(recording)
     }
 }
 
 impl Host<'_> {
     fn turn(&mut self) -> anyhow::Result<()> {
-        let (stage_end, timeout) = match self.stage {
-            Stage::StartingServers => (None, None),
-            Stage::Faults { until } | Stage::Recovering { until, .. } => (Some(until), self.run.deadline()),
-            Stage::StartingClients | Stage::Finishing => (None, self.run.deadline()),
-        };
-        let until = [stage_end, timeout].into_iter().flatten().fold(self.now + TURN_MAX, Time::min);
+        let stage_end = if let Stage::Recovering { until, .. } = self.stage { Some(until) } else { None };
+        let until = [stage_end, self.deadline()].into_iter().flatten().fold(self.now + TURN_MAX, Time::min);
         self.executor.run_until(ovid_engine::whole_microseconds(until.as_nanos()))?;
         self.take_news()?;
+        let context = self.executor.context.clone();
         let next = match (self.stage, self.run.phase()) {
+            (Stage::FinalReads, Phase::Over) if self.system.has_test() => {
+                context.cluster().share_history(&self.run).context("cannot write the history")?;
+                context.spawn(context.clone().check_test(Rc::clone(&self.drivers)));
+                Stage::Checking
+            }
+            (Stage::FinalReads, Phase::Over) => Stage::Done,
             (_, Phase::Over) => return Ok(()),
             (Stage::StartingClients, Phase::Loading { .. }) => {
                 self.count_traffic();
-                let context = &self.executor.context;
-                context.spawn(context.clone().inject(
-                    self.faults.clone(),
-                    self.now,
-                    self.now + self.time_limit,
-                ));
+                let (schedule, selection) = self.plan.take().expect("the load begins only once");
+                context.spawn(context.clone().inject(schedule));
+                self.drivers = context.start_drivers(selection);
                 self.began = Some(self.now);
-                Stage::Faults { until: self.now + self.time_limit }
-            }
-            (Stage::Faults { until }, _) if until <= self.now => {
-                self.apply(Entry::Healed)?;
-                Stage::Recovering {
-                    since: self.now,
-                    until: self.now + Duration::from_secs(self.system.progress_timeout),
-                }
+                Stage::Faults
             }
             (Stage::Recovering { since, until }, _) => {
                 // A run would be inconclusive until each type of request has succeeded.
@@ -153,12 +166,19 @@ impl Host<'_> {
                     Some(what) if until <= self.now => self.apply(Entry::Failed(what))?,
                     _ => return Ok(()),
                 }
-                Stage::Finishing
+                Stage::FinalReads
             }
             (stage, _) => stage,
         };
         self.stage = next;
         Ok(())
+    }
+
+    /// The workload's next timeout.
+    fn deadline(&self) -> Option<Time> {
+        self.run
+            .deadline()
+            .filter(|_| self.stage != Stage::StartingServers && self.run.phase() != Phase::Over)
     }
 
     /// Handles what has happened since the last call.
@@ -167,9 +187,7 @@ impl Host<'_> {
         // The last step may have run past several deadlines. Dating a request earlier than it was sent is
         // safe.
         let mut last = None;
-        while let Some(due) = self.run.deadline().filter(|&due| last < Some(due) && due <= now)
-            && self.stage != Stage::StartingServers
-        {
+        while let Some(due) = self.deadline().filter(|&due| last < Some(due) && due <= now) {
             (self.now, last) = (self.now.max(due), Some(due));
             self.apply(Entry::Timeout)?;
         }
@@ -185,12 +203,20 @@ impl Host<'_> {
                 }
                 News::Line(node, line) => self.apply(Entry::Line { node, line })?,
                 News::Observed(text) => self.apply(Entry::Observed(text))?,
-                News::Fault { number, is_hit, text } => {
-                    self.hits.extend(is_hit.then_some(number));
-                    self.apply(Entry::Observed(format!("fault {number}: {text}")))?;
-                    self.apply(Entry::Fault { has_ended: false })?;
-                }
+                News::FaultBegan => self.apply(Entry::Fault { has_ended: false })?,
                 News::FaultEnded => self.apply(Entry::Fault { has_ended: true })?,
+                News::Healed => {
+                    self.apply(Entry::Healed)?;
+                    self.stage =
+                        Stage::Recovering { since: self.now, until: self.now + self.system.progress_timeout };
+                }
+                News::Checked => self.stage = Stage::Done,
+                News::Refuted { text, symptom } => {
+                    if self.run.trouble().is_none() {
+                        self.symptom = Some(Symptom::Trouble(symptom));
+                    }
+                    self.apply(Entry::Failed(text))?;
+                }
                 News::Failed(text) => self.apply(Entry::Failed(text))?,
                 News::Abandoned(why) => self.apply(Entry::Abandoned(why))?,
                 News::Notice(notice, text) => self.notes.push((notice, text)),
@@ -209,10 +235,10 @@ impl Host<'_> {
         let mut cluster = self.executor.context.cluster();
         for output in outputs {
             match output {
-                Output::Start(id) => {
-                    cluster.start(CLIENT_HOSTS + id, self.system.server(id).client.as_slice())?;
+                Output::Start(id) => cluster.start_service(CLIENTS + id)?,
+                Output::Write { node, line } => {
+                    cluster.write(node, line, self.run.phase() == Phase::Starting);
                 }
-                Output::Write { node, line } => cluster.write(node, line),
                 _ => {}
             }
         }
@@ -223,12 +249,10 @@ impl Host<'_> {
         self.marks.push(self.executor.context.cluster().engine.network().traffic());
     }
 
-    fn evidence(&self) -> Evidence {
+    fn evidence(&self, seen: &mut Observations) -> Evidence {
         let mut evidence = Evidence { has_started: self.began.is_some(), ..Evidence::default() };
         evidence.count_traffic(&self.run.present(), &self.marks);
-        for fault in self.faults.iter().filter(|fault| self.hits.contains(&fault.number)) {
-            *evidence.faults_hit.entry(fault.kind).or_default() += 1;
-        }
+        evidence.add(self.system, seen, &self.marks);
         if let Some(reads) = self.run.final_reads() {
             (evidence.final_rounds, evidence.final_seconds) = (reads.rounds, reads.took.as_secs_f64());
         }
@@ -267,11 +291,13 @@ impl Host<'_> {
             .find(|&&(_, node, is_read)| silent.contains(&node) || silent.is_empty() && !is_read);
         let last =
             last.map(|&(index, ..)| format!("\n  The last was {}", load.describe(index))).unwrap_or_default();
-        let timeout = self.system.progress_timeout;
+        let timeout = self.system.progress_timeout.as_secs();
         Some(format!("No progress after healing: {what} succeeded within {timeout} s.{last}"))
     }
 }
 
+/// The requests of `[test]`, in a run's folder.
+pub(crate) const COMMANDS: &str = "commands.jsonl";
 /// The copy of the user's folder, in the session's scratch folder.
 pub(crate) const SNAPSHOT: &str = "source";
 /// The longest that the cluster runs without a chance to abandon the run.

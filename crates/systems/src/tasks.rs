@@ -11,6 +11,7 @@ use std::task::{self, Poll, Waker};
 use ovid_agent::time::Time;
 
 use crate::cluster::{Cluster, FOREVER};
+use crate::file::System;
 
 type Task<'a> = Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
 
@@ -25,6 +26,8 @@ pub(crate) struct Executor<'a> {
 pub(crate) struct Context<'a>(Rc<Shared<'a>>);
 
 struct Shared<'a> {
+    system: &'a System,
+    seed: u64,
     cluster: RefCell<Cluster<'a>>,
     spawned: RefCell<Vec<Task<'a>>>,
     /// The earliest deadline of a waiting task.
@@ -32,8 +35,9 @@ struct Shared<'a> {
 }
 
 impl<'a> Executor<'a> {
-    pub(crate) fn new(cluster: Cluster<'a>) -> Self {
-        let shared = Shared { cluster: cluster.into(), spawned: RefCell::default(), due: Cell::new(FOREVER) };
+    pub(crate) fn new(cluster: Cluster<'a>, seed: u64) -> Self {
+        let (system, due) = (cluster.system, Cell::new(FOREVER));
+        let shared = Shared { system, seed, cluster: cluster.into(), spawned: RefCell::default(), due };
         Self { context: Context(Rc::new(shared)), tasks: Vec::new() }
     }
 
@@ -74,6 +78,14 @@ impl<'a> Context<'a> {
 
     pub(crate) fn now(&self) -> Time {
         self.cluster().engine.now()
+    }
+
+    pub(crate) fn seed(&self) -> u64 {
+        self.0.seed
+    }
+
+    pub(crate) fn system(&self) -> &'a System {
+        self.0.system
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = anyhow::Result<()>> + 'a) {

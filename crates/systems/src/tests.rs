@@ -138,14 +138,15 @@ fn at(second: u64) -> Time {
 /// Returns the report, and the number of rounds of final reads.
 fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
     let system =
-        System::parse(&format!("client = 'c'\n{settings}\n[servers]\nrun = 's'\ncount = 2")).unwrap();
+        System::parse(&format!("client = 'c'\n{settings}\n[servers]\nrun = 's'\ncount = 2"), "".as_ref())
+            .unwrap();
     let mut args = workload_args(system.flags.iter().map(Into::into)).unwrap();
     (args.is_system, args.no_trace) = (true, true);
     let has_registers = settings.contains("rw-register");
     let settings = args.settings(seed).unwrap();
     let mut run = Run::new(settings.clone(), args.load(&settings));
     run.select(Selection::default());
-    run.make_thorough(Duration::from_secs(system.progress_timeout));
+    run.make_thorough(system.progress_timeout, None);
     let (lists, writes) = (Lists::new(), Vec::new());
     let mut store = Store { bug, before_crash: lists.clone(), lists, writes, additions_while_down: 0 };
     let mut faults = VecDeque::from([(at(CRASH_S), false), (at(RESTART_S), true)]);

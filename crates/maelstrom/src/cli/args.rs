@@ -20,7 +20,7 @@ use crate::nemesis::Fault;
 use crate::network::{Conditions, Distribution, Latency};
 use crate::run::{Numbers, Settings};
 use crate::workload::{
-    Counter, Echo, Kafka, Limits, LinKv, Load, Recorder, Sets, Topology, Transactions, UniqueIds,
+    Counter, Echo, Idle, Kafka, Limits, LinKv, Load, Recorder, Sets, Topology, Transactions, UniqueIds,
 };
 
 #[derive(Debug, Args)]
@@ -128,6 +128,9 @@ pub struct TestArgs {
     /// Whether the nodes are only the clients of a system, whose messages the run does not see.
     #[arg(skip)]
     pub is_system: bool,
+    /// Whether that system has no clients and no workload.
+    #[arg(skip)]
+    pub is_idle: bool,
     #[command(flatten)]
     pub stepping: VirtualTimeArgs,
 }
@@ -201,12 +204,12 @@ impl TestArgs {
     pub fn settings(&self, seed: u64) -> anyhow::Result<Settings> {
         ensure!(self.rate >= 0.0 && self.rate <= 1e6, "--rate {}: expected 0 to 1000000", self.rate);
         self.min_availability()?;
-        let nodes = self.nodes()?;
+        let nodes = if self.is_idle { Vec::new() } else { self.nodes()? };
         let latency = Latency { mean: Duration::from_millis(self.latency), distribution: self.latency_dist };
         Ok(Settings {
-            concurrency: self.concurrency(nodes.len())?,
+            concurrency: if self.is_idle { 0 } else { self.concurrency(nodes.len())? },
             nodes,
-            rate: self.rate,
+            rate: if self.is_idle { 0.0 } else { self.rate },
             time_limit: Duration::from_secs(self.time_limit),
             quiet: Duration::from_secs(self.recovery),
             conditions: Conditions { latency, loss: self.loss, duplicate: self.duplicate },
@@ -287,6 +290,7 @@ impl TestArgs {
         // The run and the faults have the streams of the seed and of its complement.
         let rng = is_thorough.then(|| Rng::new(settings.seed ^ (1 << 63)));
         match self.workload {
+            _ if self.is_idle => Box::new(Recorder::new(Idle)),
             WorkloadName::Echo => Box::new(Recorder::new(Echo)),
             WorkloadName::UniqueIds => Box::new(Recorder::new(UniqueIds)),
             WorkloadName::Broadcast => Box::new(Recorder::new(Sets::broadcast(self.topology()))),
@@ -345,7 +349,8 @@ impl TestArgs {
     }
 
     pub fn workload_name(&self) -> String {
-        self.workload.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+        let workload = self.workload.to_possible_value().filter(|_| !self.is_idle);
+        workload.as_ref().map_or("test", |value| value.get_name()).to_owned()
     }
 }
 

@@ -103,12 +103,10 @@ impl Store {
         if self.end_trace()? {
             self.write_message_diagram(report).context("cannot write messages.html")?;
         }
-        let mut history = self.new_file("history.jsonl")?;
-        run.load().write(&mut history)?;
-        history.flush()?;
         fs::write(self.folder.join("results.json"), format!("{:#}\n", report.json()))?;
         let requests = run.load().times();
         let faults = self.faults.all();
+        write_history(&self.folder, run, &faults)?;
         fs::write(self.folder.join("latencies.svg"), plot::latencies(&report.title, &requests, &faults))?;
         self.write_maelstrom_files(run, report, &faults)?;
         // Remove the nodes' working directories if they are empty, as most are.
@@ -122,10 +120,6 @@ impl Store {
     /// Writes the files that Maelstrom's documentation refers to.
     fn write_maelstrom_files(&self, run: &Run, report: &Report, faults: &[(Time, Time)]) -> io::Result<()> {
         let operations: Vec<_> = (0..).map_while(|index| run.load().to_jepsen(index)).collect();
-        let (mut edn, mut text) = (self.new_file("history.edn")?, self.new_file("history.txt")?);
-        jepsen::write::history(&operations, faults, &mut edn, &mut text)?;
-        edn.flush()?;
-        text.flush()?;
         fs::write(self.folder.join("results.edn"), results_edn::text(&report.json(), &operations))?;
         fs::write(self.folder.join("timeline.html"), timeline::page(report, &operations, faults))
     }
@@ -210,6 +204,17 @@ impl Faults {
         let last = (!self.now.is_empty()).then_some((self.since, Time::from_nanos(u64::MAX)));
         self.former.iter().copied().chain(last).collect()
     }
+}
+
+/// Writes `history.jsonl`, and Jepsen's `history.edn` and `history.txt`.
+pub fn write_history(folder: &Path, run: &Run, faults: &[(Time, Time)]) -> io::Result<()> {
+    let create = |ending| File::create(folder.join("history").with_extension(ending)).map(BufWriter::new);
+    let mut files = [create("jsonl")?, create("edn")?, create("txt")?];
+    let [lines, edn, text] = &mut files;
+    run.load().write(lines)?;
+    let operations: Vec<_> = (0..).map_while(|index| run.load().to_jepsen(index)).collect();
+    jepsen::write::history(&operations, faults, edn, text)?;
+    files.iter_mut().try_for_each(BufWriter::flush)
 }
 
 /// Creates a folder named after the current time, with a numeric suffix if several runs start in one second.

@@ -188,7 +188,7 @@ impl Run {
         let Request { operation, mut body } = request;
         let msg_id = self.clients.next_msg_id();
         let kind = body.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
-        let until = now + self.load.patience();
+        let until = now + self.request_timeout();
         let slot = &mut self.clients.slots[place];
         slot.state = State::Waiting { msg_id, kind, operation, until };
         let client = slot.client;
@@ -248,10 +248,10 @@ impl Run {
     }
 
     fn end(&mut self, now: Time, place: usize, reply: &Reply<'_>) {
-        let slot = &mut self.clients.slots[place];
+        let slot = &self.clients.slots[place];
         let State::Waiting { operation, until, .. } = slot.state else { return };
         let client = slot.client;
-        self.outages.note(now, client.node, (operation, until - self.load.patience()), reply);
+        self.outages.note(now, client.node, (operation, until - self.request_timeout()), reply);
         let end = match self.load.end(now, client, operation, reply) {
             Ok(end) => end,
             Err(error) => {

@@ -1,7 +1,5 @@
 //! The lifecycle of nodes: start, initialization, normal operation and kill.
 
-use std::time::Duration;
-
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_trace::What;
@@ -110,12 +108,6 @@ impl Run {
         body.insert("msg_id".to_owned(), msg_id.into());
         self.nodes.0.insert(node, State::Asked { kind, msg_id, until: now + self.setup_timeout() });
         self.send(now, Party::Client(self.clients.first), Party::Node(node), body);
-    }
-
-    /// The timeout for setup requests. It is 10 s, like Maelstrom's timeout for `init_ok`, or one second per
-    /// node if that is longer, because all nodes start on one machine.
-    pub(super) fn setup_timeout(&self) -> Duration {
-        Duration::from_secs(10.max(self.nodes.0.len() as u64))
     }
 
     /// Handles a node's reply to a setup request.

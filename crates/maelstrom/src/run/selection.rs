@@ -114,6 +114,11 @@ impl Selection {
         self.faults.as_ref().is_some_and(|Numbers(ranges)| ranges.is_empty())
     }
 
+    #[doc(hidden)]
+    pub fn keeps_request(&self, number: u64) -> bool {
+        keeps(self.requests.as_ref(), number)
+    }
+
     pub fn keeps_fault(&self, number: u64) -> bool {
         keeps(self.faults.as_ref(), number)
     }

@@ -15,6 +15,7 @@ pub(super) struct Thorough {
     /// The gaps that the current burst has left out. They follow it, so that the mean rate is unchanged.
     saved: Duration,
     final_reads_limit: Duration,
+    request_timeout: Option<Duration>,
     final_reads: Option<FinalReads>,
 }
 
@@ -35,15 +36,17 @@ pub struct FinalReads {
 }
 
 impl Run {
-    /// Call this before the first input. The final reads repeat for at most `final_reads_limit`.
+    /// Call this before the first input. The final reads repeat for at most `final_reads_limit`, and the
+    /// nodes get as long to start.
     #[doc(hidden)]
-    pub fn make_thorough(&mut self, final_reads_limit: Duration) {
+    pub fn make_thorough(&mut self, final_reads_limit: Duration, request_timeout: Option<Duration>) {
         self.thorough = Some(Thorough {
             burst_every: 1 << self.rng.between(1..=6),
             burst_size_max: u64::from(self.settings.concurrency).clamp(2, BURST_SIZE_MAX),
             burst: None,
             saved: Duration::ZERO,
             final_reads_limit,
+            request_timeout,
             final_reads: None,
         });
     }
@@ -57,6 +60,17 @@ impl Run {
     #[doc(hidden)]
     pub fn final_reads(&self) -> Option<FinalReads> {
         self.thorough.as_ref()?.final_reads
+    }
+
+    pub(super) fn request_timeout(&self) -> Duration {
+        self.thorough.as_ref().and_then(|it| it.request_timeout).unwrap_or_else(|| self.load.patience())
+    }
+
+    /// The timeout for setup requests. It is at least 10 s, like Maelstrom's timeout for `init_ok`, and one
+    /// second per node, because all nodes start on one machine.
+    pub(super) fn setup_timeout(&self) -> Duration {
+        let chosen = self.thorough.as_ref().map_or(Duration::ZERO, |it| it.final_reads_limit);
+        chosen.max(Duration::from_secs(10.max(self.nodes.present().len() as u64)))
     }
 
     /// Takes the usual gap after a request, and returns the one to use.

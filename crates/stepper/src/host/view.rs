@@ -10,6 +10,7 @@ use super::procfs::{self, Procfs};
 use super::tracee::Errno;
 use crate::Mount;
 
+#[derive(Clone)]
 pub(super) struct View {
     /// The root comes first.
     mounts: Vec<Mount>,

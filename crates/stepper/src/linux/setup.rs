@@ -18,6 +18,8 @@ pub(super) struct Pipes {
     /// The device and inode of standard output and of standard error. Writes to them are emulated, so the
     /// pipes stay empty.
     pub(super) identities: [(u64, u64); 2],
+    /// The device and inode of [`Program::report_file`]. While it is open, no other file gets that inode.
+    pub(super) report: Option<((u64, u64), File)>,
     /// While these are open, no write to a pipe fails.
     _readers: [File; 3],
 }
@@ -33,7 +35,9 @@ pub(super) fn launch(program: &Program) -> io::Result<(Pipes, Launch)> {
     let is_server = program.host.is_some();
     let has_input = !is_server || program.is_interactive;
     let standard_input = if has_input { readers[0].try_clone() } else { File::open("/dev/null") }?;
-    let pipes = Pipes { input: OwnedFd::from(input.1).into(), identities, _readers: readers };
+    let report = program.report_file.as_ref().map(File::open).transpose()?;
+    let report = report.map(|file| identity(&file).map(|identity| (identity, file))).transpose()?;
+    let pipes = Pipes { input: OwnedFd::from(input.1).into(), identities, report, _readers: readers };
     sys::set_blocking(&pipes.input, false);
     let launch = Launch {
         streams: vec![standard_input.into(), output.1.into(), errors.1.into()],
@@ -136,7 +140,7 @@ pub(super) const MOUNTS: &str = "\
     /dev/vda / ext4 rw,relatime 0 0\n\
     proc /proc proc rw,relatime 0 0\n\
     tmpfs /dev/shm tmpfs rw,relatime 0 0\n";
+/// Without /dev/shm.
 pub(super) const MOUNT_INFO: &str = "\
     20 1 254:0 / / rw,relatime - ext4 /dev/vda rw\n\
-    21 20 0:20 / /proc rw,relatime - proc proc rw\n\
-    22 20 0:1048575 / /dev/shm rw,relatime - tmpfs tmpfs rw\n";
+    21 20 0:20 / /proc rw,relatime - proc proc rw\n";

@@ -4,11 +4,12 @@
 //! durable that preceded its start. Of a file's later writes, the seed keeps the first few, and may tear the
 //! next one at a sector boundary. Pages that were changed through a [`mapped`] region survive independently.
 //! A rename is durable after any sync or any later change to a folder. Creating, deleting and shortening a
-//! file are durable at once.
+//! file are durable at once. The pages of a sync that has [`failed`] are not written by a later one.
 //!
 //! **Invariant.** A power failure leaves only states that Linux could leave. Where the model is not exact,
 //! more survives than Linux promises.
 
+mod failed;
 mod mapped;
 
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
@@ -18,9 +19,18 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use self::failed::Unwritten;
 use self::mapped::Durable;
 pub(super) use self::mapped::PAGE;
 use super::random::Random;
+
+/// The changes that a host has not made durable. Like an operating system, it outlives the host's programs.
+pub struct PageCache {
+    pub(super) unsynced: Unsynced,
+    pub(super) random: Random,
+    /// Translates a real path.
+    pub(super) shown: Box<dyn Fn(&Path) -> PathBuf>,
+}
 
 #[derive(Default)]
 pub(super) struct Unsynced {
@@ -48,6 +58,7 @@ struct UndoLog {
     /// `None` unless the file has had a writable mapping.
     mapped: Option<Durable>,
     last_sync: u64,
+    unwritten: Unwritten,
 }
 
 struct Write {
@@ -64,6 +75,18 @@ struct Rename {
     to: PathBuf,
     replaced: Option<File>,
     syncs: u64,
+}
+
+impl PageCache {
+    /// Makes all changes durable, except those whose sync has failed.
+    pub fn sync_all(&mut self) {
+        self.unsynced.sync_all();
+    }
+
+    /// Undoes some or all of the changes that are not durable, and describes them.
+    pub fn lose_power(mut self) -> io::Result<Vec<String>> {
+        self.unsynced.lose_power(&mut self.random, self.shown)
+    }
 }
 
 impl Unsynced {
@@ -95,7 +118,7 @@ impl Unsynced {
             let mut durable = Durable::default();
             durable.capture(&log.file, WHOLE)?;
             durable.commit();
-            log.mapped = Some(durable);
+            (log.mapped, log.unwritten) = (Some(durable), Unwritten::default());
         }
         Ok(())
     }
@@ -122,6 +145,29 @@ impl Unsynced {
         self.logs.iter().any(|log| log.identity.1 == inode && log.mapped.is_some())
     }
 
+    /// Whether a sync that `caller`, a process with its descriptor, is about to begin fails. On a disk that
+    /// `is_failing`, it does so if it has anything to write.
+    pub(super) fn fails_sync(&mut self, inode: u64, caller: (i32, i32), is_failing: bool) -> bool {
+        let Some(log) = self.logs.iter_mut().find(|log| log.identity.1 == inode) else { return false };
+        log.unwritten.note_sync(caller);
+        if !is_failing || log.mapped.is_some() {
+            return is_failing;
+        }
+        log.file.metadata().iter().for_each(|metadata| log.note_length(metadata.len()));
+        // The earlier writes belong to a sync that is still in progress.
+        let first = log.writes.partition_point(|write| write.syncs < log.last_sync);
+        let is_dirty = first < log.writes.len();
+        if log.unwritten.add(&log.file, &log.writes[first..]).is_ok() {
+            log.writes.truncate(first);
+        }
+        is_dirty
+    }
+
+    pub(super) fn sync_all(&mut self) {
+        let barrier = self.begin_sync(None, &WHOLE);
+        self.end_sync(barrier);
+    }
+
     /// Starts to sync one file, or all. `range` limits only the changes through mappings.
     pub(super) fn begin_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> Barrier {
         self.syncs += 1;
@@ -139,31 +185,33 @@ impl Unsynced {
     pub(super) fn end_sync(&mut self, barrier: Barrier) {
         self.rename.take_if(|rename| rename.syncs < barrier.number);
         for log in self.logs.iter_mut().filter(|log| barrier.covers(log)) {
-            log.writes.retain(|write| write.syncs >= barrier.number);
+            for write in log.writes.extract_if(.., |write| write.syncs < barrier.number) {
+                log.unwritten.note_durable(&write);
+            }
             log.mapped.iter_mut().filter(|_| log.last_sync == barrier.number).for_each(Durable::commit);
         }
-        self.logs.retain(|log| !log.writes.is_empty() || log.mapped.is_some());
+        self.logs.retain(|log| !log.writes.is_empty() || log.mapped.is_some() || !log.unwritten.is_empty());
     }
 
-    /// Undoes some or all of the changes that are not durable, and describes them. `shown` translates a real
-    /// path.
-    pub(super) fn lose_power(
-        self,
-        random: &mut Random,
-        shown: impl Fn(&Path) -> PathBuf,
-    ) -> io::Result<Vec<String>> {
-        let mut losses = Vec::new();
+    fn lose_power(self, random: &mut Random, shown: impl Fn(&Path) -> PathBuf) -> io::Result<Vec<String>> {
+        let (mut losses, mut of_replaced) = (Vec::new(), 0);
+        let describe = |bytes, path: &Path| {
+            format!("{bytes} byte{} of {}", if bytes == 1 { "" } else { "s" }, shown(path).display())
+        };
+        let replaced = self.rename.as_ref().and_then(|rename| rename.replaced.as_ref()?.metadata().ok());
         for mut log in self.logs {
-            let bytes = log.roll_back(random)?;
+            let bytes = log.roll_back(random)? + log.unwritten.restore(&log.file)?;
             if bytes > 0 && log.is_linked() {
-                let (path, plural) = (fs::read_link(path_of(&log.file))?, if bytes == 1 { "" } else { "s" });
-                losses.push(format!("{bytes} byte{plural} of {}", shown(&path).display()));
+                losses.push(describe(bytes, &fs::read_link(path_of(&log.file))?));
+            } else if replaced.as_ref().is_some_and(|it| log.identity == (it.dev(), it.ino())) {
+                of_replaced = bytes;
             }
         }
         // If the old name is still there, the rename has failed.
         let is_lost = |rename: &Rename| random.one_in(2) && !rename.from.exists() && rename.to.exists();
         if let Some(Rename { from, to, replaced, .. }) = self.rename.filter(is_lost) {
             losses.push(format!("the rename of {} to {}", shown(&from).display(), shown(&to).display()));
+            losses.extend((of_replaced > 0).then(|| describe(of_replaced, &to)));
             fs::rename(&to, from)?;
             replaced.map(|file| fs::copy(path_of(&file), to)).transpose()?;
         }
@@ -178,7 +226,8 @@ impl Unsynced {
                 self.logs.retain(UndoLog::is_linked);
             }
             let file = reopen(file, OpenOptions::new().read(true))?;
-            self.logs.push(UndoLog { file, identity, writes: Vec::new(), mapped: None, last_sync: 0 });
+            let (writes, unwritten) = Default::default();
+            self.logs.push(UndoLog { file, identity, writes, mapped: None, last_sync: 0, unwritten });
         }
         let place = place.unwrap_or(self.logs.len() - 1);
         self.logs[place].note_length(metadata.len());
@@ -200,6 +249,7 @@ impl UndoLog {
     /// Accounts for a truncation since the last change.
     fn note_length(&mut self, length: u64) {
         self.mapped.iter_mut().for_each(|durable| durable.note_length(length));
+        self.unwritten.note_length(length);
         if self.writes.last().is_some_and(|last| length < last.end.max(last.old_length)) {
             for write in &mut self.writes {
                 (write.old_length, write.end) = (write.old_length.min(length), write.end.min(length));
@@ -224,6 +274,7 @@ impl UndoLog {
         self.note_length(self.file.metadata()?.len());
         let loses_all = random.one_in(2);
         let kept = if loses_all { 0 } else { random.below(self.writes.len() as u64 + 1) as usize };
+        self.writes[..kept].iter().for_each(|write| self.unwritten.note_durable(write));
         if kept == self.writes.len() && self.mapped.is_none() {
             return Ok(0);
         }
@@ -263,4 +314,4 @@ fn path_of(file: &File) -> String {
 }
 
 pub(super) const WHOLE: Range<u64> = 0..u64::MAX;
-const SECTOR_BYTES: u64 = 512;
+pub(super) const SECTOR_BYTES: u64 = 512;

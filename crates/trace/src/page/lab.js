@@ -30,6 +30,11 @@ if (master >= 0) {
     model.text[event] = text.slice(topic.length + 2);
   });
 }
+/** In a trace of `ovid test`, the rows of the clients and of the test's commands. */
+const clientRows = master < 0 ? [] : model.servers.filter((name) => /^(n\d+-client|control(-\d+)?|check|test-\d+)$/.test(name));
+/** Such a trace has one note for each fault, so its partitions, crashes and pauses need no entries of their own. */
+const isSystem = clientRows.length > 0;
+const isPlannedFault = (event) => topicOf.get(event) === "fault" && / \(fault \d+\)$/.test(model.text[event]);
 /** The event that is selected when the page opens, or -1 if no test failed. */
 const failure = [...topicOf].find(([, topic]) => topic === "failed")?.[0] ?? -1;
 
@@ -49,6 +54,9 @@ function addLabEntries(add) {
       if (STACK_TRACE.test(text)) add(event, "!", "odd", `${serverWord(model.server[event])} prints a stack trace`);
     } else if (topic === "state") {
       continue;
+    } else if (isSystem && topic === "fault") {
+      if (isPlannedFault(event)) add(event, mark, look, text.replace(/(.*) \(fault (\d+)\)$/, "Fault $2: $1"));
+      else if (!/^(pause|resume) /.test(text)) add(event, "▸", "calm", shorten(text.split("\n")[0], 200));
     } else if (topic !== "fault" || !/^(partition|pause|resume)\b/.test(text)) {
       // Partitions and pauses already have their own entries.
       add(event, mark, look, label + shorten(text.split("\n")[0], 200));

@@ -12,7 +12,7 @@ function writeWords(pen, row, events, taken) {
     const type = model.type[event];
     if (!["command", "answer", "note"].includes(type) || state.rowHeight < 40) continue;
     const isBelow = type !== "command";
-    const text = (type === "answer" ? "→ " : "") + shorten(model.text[event], 34);
+    const text = (type === "answer" ? "→ " : "") + shorten(bodyOf(model.text[event]) ?? model.text[event], 34);
     pen.font = type === "command" || event === failure ? BOLD : SMALL;
     const width = pen.measureText(text).width;
     const left = xOf(shown.position[event]) - 4;
@@ -23,6 +23,17 @@ function writeWords(pen, row, events, taken) {
     const isDim = state.relations && state.relations[event] === UNRELATED;
     const colour = event === failure ? colours.lost : type === "command" ? colours.ink : colours.soft;
     writeOver(pen, text, x, y, colour, isDim ? 0.3 : 1);
+  }
+}
+
+/** The type and the fields of a Maelstrom request or reply, without its envelope; undefined for any other text. */
+function bodyOf(text) {
+  try {
+    const { type, msg_id, in_reply_to, ...fields } = isSystem && text.startsWith("{") && JSON.parse(text).body;
+    const words = Object.entries(fields).map(([name, value]) => `${name}=${JSON.stringify(value).replaceAll('"', "")}`);
+    return typeof type === "string" ? [type, ...words].join(" ") : undefined;
+  } catch {
+    return undefined;
   }
 }
 

@@ -11,14 +11,18 @@ function fillSummary() {
   document.title = model.title || "Trace";
   byId("title").textContent = model.title || "Trace";
   const lost = model.type.filter((_, event) => isLost(event)).length;
-  const crashes = model.type.filter((type) => type === "crash").length;
+  const crashes = model.type.filter((type) => type === "crash" && !isSystem).length;
+  const faults = [...topicOf.keys()].filter(isPlannedFault).length;
+  const clients = clientRows.filter((name) => !name.startsWith("control")).length;
   const parts = [
-    plural(model.servers.length - (master >= 0 ? 1 : 0), "server"),
+    plural(model.servers.length - (master >= 0 ? 1 : 0) - clientRows.length, "server"),
+    clients && plural(clients, "client"),
     plural(model.count, "event"),
     `${durationText(model.last - model.first)}`,
     lost && make("b", {}, plural(lost, "message that never arrived", "messages that never arrived")),
     crashes && make("b", {}, plural(crashes, "crash", "crashes")),
-    model.partitions.length && make("b", {}, plural(model.partitions.length, "partition")),
+    faults && make("b", {}, plural(faults, "fault")),
+    !isSystem && model.partitions.length && make("b", {}, plural(model.partitions.length, "partition")),
   ].filter(Boolean);
   byId("summary").replaceChildren(...parts.flatMap((part, number) => (number ? [" · ", part] : [part])));
 }
@@ -63,7 +67,8 @@ function showFilters() {
   }
   const some = shown.rows.filter((server) => server !== master).length;
   const all = model.servers.length - (master >= 0 ? 1 : 0);
-  byId("servers-summary").textContent = some === all ? `all ${plural(all, "server")}` : `${some} of ${plural(all, "server")}`;
+  const rows = plural(all, isSystem ? "host" : "server");
+  byId("servers-summary").textContent = some === all ? `all ${rows}` : `${some} of ${rows}`;
   byId("empty").hidden = shown.sorted.length > 0;
   for (const scale of ["order", "time"]) byId(`scale-${scale}`).setAttribute("aria-checked", state.scale === scale);
 }
@@ -83,11 +88,11 @@ function showSearch() {
 function storyEntries() {
   const entries = [];
   const add = (event, mark, look, text) => entries.push({ event, mark, look, text });
-  for (const cut of model.partitions) {
+  for (const cut of isSystem ? [] : model.partitions) {
     add(cut.event, "✂", "cut", `Partition: ${captionOf(cut)}`);
     if (cut.heal >= 0) add(cut.heal, "✓", "calm", `Healed: ${captionOf(cut)}`);
   }
-  for (const span of model.spans) {
+  for (const span of isSystem ? [] : model.spans) {
     const name = serverWord(span.server);
     const for_ = span.from >= 0 && span.to >= 0 ? ` for ${durationText(model.at[span.to] - model.at[span.from])}` : "";
     if (span.what === "crashed") add(span.from, "✕", "crash", `${name} crashes`);

@@ -98,16 +98,16 @@ impl<'a, S: Subject> Session<'a, S> {
     pub fn new_run(&self, case: &Case, traces_messages: bool) -> anyhow::Result<Run> {
         let mut settings = self.args.settings(case.seed)?;
         settings.time_limit = Duration::from_secs(case.time_limit_s);
-        if let Some(timeout) = self.subject.progress_timeout() {
-            // The host ends the load as soon as the system has recovered from the faults.
-            settings.time_limit += timeout * 2;
+        if self.subject.progress_timeout().is_some() {
+            // The host ends the load when the system has recovered from the faults, or has failed to.
+            settings.time_limit = Duration::from_secs(u32::MAX.into());
         }
         settings.traces_messages &= traces_messages;
         let load = self.args.load(&settings);
         let mut run = Run::new(settings, load);
         run.select(case.selection.clone());
         if let Some(timeout) = self.subject.progress_timeout() {
-            run.make_thorough(timeout);
+            run.make_thorough(timeout, self.subject.request_timeout());
         }
         Ok(run)
     }

@@ -20,6 +20,11 @@ pub trait Subject: Sync {
         None
     }
 
+    /// Replaces the workload's own timeout.
+    fn request_timeout(&self) -> Option<Duration> {
+        None
+    }
+
     /// Executes the trial's run. `goes_on` gets the time, and the time since the start of the load, and can
     /// abandon the run.
     fn record(

@@ -166,6 +166,11 @@ impl Stepper {
             SYNC | DATA_SYNC => (Ok(0), Some(WHOLE)),
             _ => return Err(Errno::INVAL),
         };
+        let (result, synced) = if synced.is_some() && self.fails_sync(call, metadata.ino()) {
+            (Err(Errno(libc::EIO)), None)
+        } else {
+            (result, synced)
+        };
         let result = result.map_or_else(|Errno(errno)| -i64::from(errno) as u64, |count| count as u64);
         let (sync, duration_ns) = synced.map(|range| self.begin_sync(Some(metadata.ino()), &range)).unzip();
         self.aio.running.push(Operation {

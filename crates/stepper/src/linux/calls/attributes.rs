@@ -131,7 +131,7 @@ fn describe_disk(call: &Call, buffer: u64, is_full: bool) -> Result<(), Errno> {
 /// Above the real numbers, which other files keep.
 const FIRST_INODE: u64 = 1 << 40;
 /// The device of /dev/shm has the last number that the kernel would give to a real one.
-const MEMORY_MINOR: u32 = 1_048_575;
+pub(super) const MEMORY_MINOR: u32 = 1_048_575;
 /// The kernel takes the times of files from a coarse clock.
 const GRANULARITY: Duration = Duration::from_millis(20);
 const DISK_BLOCKS: u64 = (64 << 30) / 4096;

@@ -8,24 +8,26 @@
 //! never touches the real disk, because crashes are only simulated.
 
 use std::fs::Metadata;
-use std::io::Seek as _;
+use std::io::{Seek as _, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 
-use super::transfers::{has_file_flag, length, offset};
+use super::transfers::{gather, has_file_flag, length, offset};
 use super::{Action, Call};
 use crate::Notice;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::scheduler::Cause;
-use crate::linux::unsynced::{Barrier, PAGE, Unsynced, WHOLE};
+use crate::linux::unsynced::{Barrier, PAGE, SECTOR_BYTES, Unsynced, WHOLE};
 
 /// What a call does to a regular file.
 pub(super) enum Change {
     Write(Range<u64>),
+    /// A write that ends with the file's last block, and so needs no space.
+    Fill(Range<u64>),
     /// Frees a range, which then reads as zeros.
     Punch(Range<u64>),
     /// Reserves space up to this offset.
@@ -57,6 +59,11 @@ impl Stepper {
             (None, false) => return Ok(Action::Pass),
             (Some(result), false) => return Ok(Action::Return(result)),
             (None, true) if self.complete(call).is_none() => return Ok(Action::GONE),
+            (Some(_), true) if self.fails_sync(call, metadata.ino()) => return Err(Errno(libc::EIO)),
+            (None, true) if self.fails_sync(call, metadata.ino()) => {
+                call.finish(-i64::from(libc::EIO));
+                return Ok(Action::Resume);
+            }
             (result, true) => result.into_iter().for_each(|result| call.skip(result)),
         }
         Ok(self.wait_for_sync(Some(metadata.ino()), &(0..0)))
@@ -78,7 +85,7 @@ impl Stepper {
         }
         self.attributes.touch(metadata, self.clock.now());
         self.track(|unsynced| match change {
-            Change::Write(range) | Change::Punch(range) => {
+            Change::Write(range) | Change::Fill(range) | Change::Punch(range) => {
                 unsynced.before_write(&file.file, metadata, range.clone())
             }
             Change::Allocate(_) | Change::Truncate => {
@@ -103,6 +110,20 @@ impl Stepper {
             None => (&*file.file).stream_position()?,
         };
         let range = start..start.saturating_add(length(call)?);
+        // On a full disk, a write takes what fits, which leaves half a record.
+        let room_end = metadata.len().next_multiple_of(SECTOR_BYTES);
+        let is_short = start < room_end && metadata.len() < room_end && room_end < range.end;
+        if self.is_disk_full && is_short && file.flags() & libc::O_DIRECT == 0 {
+            let perform = || {
+                let bytes = gather(call, (room_end - start) as usize)?;
+                let count = file.file.write_at(&bytes, start)?;
+                if offset(call).is_none() {
+                    (&*file.file).seek(SeekFrom::Start(start + count as u64))?;
+                }
+                Ok(Some(count as i64))
+            };
+            return self.change_file(call, (file, metadata), &Change::Fill(start..room_end), perform);
+        }
         self.change_file(call, (file, metadata), &Change::Write(range), || Ok(None))
     }
 
@@ -173,6 +194,9 @@ impl Stepper {
             // `sync_file_range` promises no durability.
             _ => return Ok(Action::Return(0)),
         };
+        if inode.is_some_and(|inode| self.fails_sync(call, inode)) {
+            return Err(Errno(libc::EIO));
+        }
         call.skip(0);
         Ok(self.wait_for_sync(inode, &range))
     }
@@ -193,8 +217,17 @@ impl Stepper {
             // The range has several mappings, or an overlay file system shows another inode for it.
             _ => (None, WHOLE),
         };
+        if inode.is_some_and(|inode| self.fails_sync(call, inode)) {
+            return Action::Return(-i64::from(libc::EIO));
+        }
         call.skip(0);
         self.wait_for_sync(inode, &range)
+    }
+
+    /// Call this before each sync of a single file.
+    pub(super) fn fails_sync(&mut self, call: &Call, inode: u64) -> bool {
+        let (caller, is_failing) = ((call.process.0, call.arguments()[0] as i32), self.are_syncs_failing);
+        self.unsynced.as_mut().is_some_and(|unsynced| unsynced.fails_sync(inode, caller, is_failing))
     }
 
     fn wait_for_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> Action {

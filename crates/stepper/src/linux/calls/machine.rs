@@ -32,7 +32,8 @@ impl Stepper {
             libc::SYS_mincore => {
                 // The kernel checks the range. Which pages are resident depends on the machine, so all are.
                 if self.complete(call) == Some(0) {
-                    let _ = tracee.write(third, &vec![1; second.div_ceil(4096) as usize]);
+                    let _ =
+                        tracee.write(third, &vec![1; second.div_ceil(crate::linux::unsynced::PAGE) as usize]);
                 }
                 return Ok(Action::Resume);
             }

@@ -11,6 +11,7 @@ use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
+use crate::linux::calls::attributes::MEMORY_MINOR;
 use crate::linux::clock::{BOOT_NS, JIFFY_NS, SECOND_NS};
 use crate::linux::scheduler::State;
 use crate::linux::setup::{MOUNT_INFO, MOUNTS};
@@ -52,7 +53,9 @@ impl Stepper {
                 )
             }
             ["mounts"] => Some(MOUNTS.to_owned()),
-            ["mountinfo"] => Some(MOUNT_INFO.to_owned()),
+            ["mountinfo"] => {
+                Some(format!("{MOUNT_INFO}22 20 0:{MEMORY_MINOR} / /dev/shm rw,relatime - tmpfs tmpfs rw\n"))
+            }
             ["net", name] => self.network_file(name),
             _ => None,
         }

@@ -9,6 +9,25 @@ use crate::linux::clock::{Layout, TICK_NS};
 use crate::linux::scheduler::{State, Until, Wait};
 
 impl Stepper {
+    /// Sends SIGTERM to the program's main processes, which are left to stop their children. A shell without
+    /// a trap would not do that, so its children get the signal too.
+    pub fn terminate(&mut self) {
+        let processes: Vec<Tracee> = self.processes().collect();
+        let parent =
+            |child: &Tracee| child.status().id("PPid:").map(Tracee).filter(|it| processes.contains(it));
+        let is_wrapper = |process: Tracee| {
+            let program = std::fs::read_link(process.proc_path("exe")).unwrap_or_default();
+            SHELLS.iter().any(|shell| program.ends_with(shell))
+                && process.status().signals("SigCgt:") >> (libc::SIGTERM - 1) & 1 == 0
+        };
+        let is_main = |process: &&Tracee| std::iter::successors(parent(process), parent).all(is_wrapper);
+        let main: Vec<_> = processes.iter().filter(is_main).collect();
+        for process in main {
+            process.signal(libc::SIGTERM);
+        }
+        self.may_have_signals = true;
+    }
+
     pub(super) fn send_signal(&mut self, call: &Call) -> Result<Action, Errno> {
         self.clock.spend(TICK_NS);
         let [target, signal, ..] = call.arguments().map(|argument| argument as i32);
@@ -139,4 +158,5 @@ pub(super) fn end_timed_signal_wait(call: &Call) -> Result<Action, Errno> {
     if status.pending_signals() & set == 0 { Err(Errno(libc::EAGAIN)) } else { Ok(Action::Pass) }
 }
 
+const SHELLS: [&str; 4] = ["sh", "dash", "bash", "busybox"];
 const NO_HANG: u64 = libc::WNOHANG as u64;

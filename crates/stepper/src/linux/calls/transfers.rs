@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLRDHUP};
 
 use super::{Action, Call};
+use crate::host::ProcessIds as _;
 use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
@@ -82,6 +83,13 @@ impl Stepper {
         let is_plain = matches!(call.number(), libc::SYS_write | libc::SYS_writev | libc::SYS_pwritev2);
         if let Some(stream) = self.output_stream(&metadata).filter(|_| is_plain && offset(call).is_none()) {
             return Ok(self.print(call, stream, gather(call, usize::MAX)?));
+        } else if self.pipes.report.as_ref().is_some_and(|it| it.0 == (metadata.dev(), metadata.ino())) {
+            let bytes = gather(call, usize::MAX)?;
+            let count = bytes.len();
+            self.charge_file_call(call);
+            self.reports.push((self.ids.shown(call.process), bytes));
+            self.output_bytes += count;
+            return Ok(Action::Return(count as i64));
         }
         self.clock.spend(TICK_NS);
         let kind = metadata.file_type();

@@ -1,0 +1,203 @@
+//! Handles what the programs do: their output, their assertions and their exits.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use ovid_agent::time::Time;
+use ovid_engine::{Event, Notice, Stream};
+use serde_json::json;
+
+use super::Cluster;
+use crate::file::SECONDS_MAX;
+use crate::hosts::{self, CLIENTS};
+use crate::properties::{self, Assertion, PROPERTIES_MAX, Reader, Record, SDK_NOTICE};
+
+pub(crate) enum News {
+    /// All servers are ready, for the first time or after the faults.
+    Ready,
+    Unready(String),
+    /// A line from the client of this server.
+    Line(u32, Vec<u8>),
+    Observed(String),
+    FaultBegan,
+    FaultEnded,
+    /// No further fault begins, and the last ones are ending.
+    Healed,
+    /// The test's final checks have passed.
+    Checked,
+    Failed(String),
+    /// A property is false. A shrunk run must fail with the same `symptom`.
+    Refuted {
+        text: String,
+        symptom: String,
+    },
+    /// The run cannot continue, for a reason that is not the system's fault, or because the user has stopped
+    /// it.
+    Abandoned(Option<String>),
+    Notice(Notice, String),
+}
+
+impl Cluster<'_> {
+    pub(super) fn handle(&mut self, at: Time, host: u32, event: Event) -> anyhow::Result<()> {
+        let node = self.node(host);
+        match event {
+            Event::Output(stream, bytes) => self.take_output(at, host, stream, &bytes)?,
+            Event::Report(process, bytes) => {
+                let reader = node.process.as_mut().map(|it| it.reports.entry(process).or_default());
+                for record in reader.map(|reader| reader.push(&bytes)).unwrap_or_default() {
+                    self.take_record(host, record);
+                }
+            }
+            Event::Exited(status) => self.note_exit(host, status)?,
+            Event::Ended => {
+                node.process.iter_mut().for_each(|process| process.has_ended = true);
+                self.has_changed = true;
+            }
+            Event::Notice(notice) => {
+                let text = format!("{} {notice}.", node.name);
+                self.tell(News::Notice(notice, text));
+            }
+            Event::Activity { is_using_disk, .. } => {
+                for (watched, left, needs_disk) in self.countdowns.values_mut() {
+                    *left = left.saturating_sub((*watched == host && (is_using_disk || !*needs_disk)).into());
+                    self.has_changed |= *left == 0;
+                }
+            }
+            Event::Failed(why) => {
+                let text = format!("{} cannot continue in virtual time: {why}.", node.name);
+                self.tell(News::Abandoned(Some(text)));
+            }
+            Event::Cancelled => self.tell(News::Abandoned(None)),
+            Event::Flood(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Takes the last records of a program that has been stopped.
+    pub(super) fn finish_reports(&mut self, host: u32, readers: BTreeMap<i32, Reader>) {
+        let mut stray = Reader::default();
+        let records = stray.push(&self.node(host).machine.take_stray_reports());
+        for record in
+            records.into_iter().chain(readers.into_values().chain([stray]).filter_map(Reader::finish))
+        {
+            self.take_record(host, record);
+        }
+    }
+
+    fn take_output(&mut self, at: Time, host: u32, stream: Stream, bytes: &[u8]) -> anyhow::Result<()> {
+        let Some(process) = &mut self.node(host).process else { return Ok(()) };
+        let (log, tail) = &mut process.outputs[usize::from(stream == Stream::Error)];
+        log.write_all(bytes).context("cannot write a log")?;
+        tail.extend(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
+        tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+        let Some(partial) = process.line.as_mut().filter(|_| stream == Stream::Out) else {
+            self.log(
+                at,
+                host,
+                if stream == Stream::Out { "out" } else { "err" },
+                &String::from_utf8_lossy(bytes),
+            );
+            return Ok(());
+        };
+        let mut lines = Vec::new();
+        for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
+            partial.extend(piece);
+            lines.extend(partial.pop_if(|byte| *byte == b'\n').map(|_| std::mem::take(partial)));
+        }
+        let (id, is_too_long) = (host - CLIENTS, partial.len() > LINE_BYTES_MAX);
+        for line in lines.into_iter().filter(|line| !line.is_empty() && !line.starts_with(SDK_NOTICE)) {
+            self.record("heard", &json!({"server": host, "text": String::from_utf8_lossy(&line)}));
+            self.tell(News::Line(id, line));
+        }
+        if is_too_long {
+            self.tell(News::Failed(format!("The client of n{id} wrote more than 64 MiB without a newline.")));
+        }
+        Ok(())
+    }
+
+    fn log(&mut self, at: Time, host: u32, stream: &str, text: &str) {
+        let fields = json!({"server": host, "stream": stream, "text": text});
+        self.engine.network().record().into_iter().for_each(|record| record.write_output(at, &fields));
+    }
+
+    fn take_record(&mut self, host: u32, record: Record) {
+        let now = self.engine.now();
+        match record {
+            Record::Assertion(assertion) => self.take_assertion(host, &assertion),
+            Record::Event(text) => self.log(now, host, "events", &(text + "\n")),
+            Record::Malformed(what) => drop(self.seen.malformed.get_or_insert((hosts::name(host), what))),
+            Record::StopFaults(seconds) => {
+                let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
+                self.calm_until = self.calm_until.max(now + duration.min(Duration::from_secs(SECONDS_MAX)));
+                self.has_changed = true;
+                self.log(now, host, "events", &format!("the faults stop for {seconds} s\n"));
+            }
+        }
+    }
+
+    fn take_assertion(&mut self, host: u32, assertion: &Assertion) {
+        let (name, held) = (&assertion.message, assertion.held());
+        properties::observe(&mut self.seen.properties, name, assertion.kind(), held);
+        self.seen.has_asserting_server |= hosts::is_server(host) && held.is_some();
+        if held == Some(false) {
+            let text = assertion.describe_failure(&hosts::name(host));
+            self.seen.has_false_assertion = true;
+            self.log(self.engine.now(), host, "events", &format!("{text}\n"));
+            self.tell(News::Refuted { text, symptom: name.clone() });
+        } else if self.seen.properties.len() > PROPERTIES_MAX {
+            let why = format!(
+                "The programs state more than {PROPERTIES_MAX} properties. Keep values out of their names."
+            );
+            self.tell(News::Abandoned(Some(why)));
+        }
+    }
+
+    fn note_exit(&mut self, host: u32, status: ExitStatus) -> anyhow::Result<()> {
+        let (now, output) = (self.engine.now(), self.last_output(host));
+        self.has_changed = true;
+        let node = self.nodes.get_mut(&host).expect("it has run a program");
+        let Some(process) = &mut node.process else { return Ok(()) };
+        process.exit = Some(status);
+        let first = node.machine.first_exit().filter(|_| process.commands.len() > 1);
+        let first = first
+            .and_then(|(place, code)| Some((process.commands.get(place)?, ExitStatus::from_raw(code << 8))));
+        let (command, status) = first.unwrap_or((&process.commands[0], status));
+        let (line, conditions) = (command.line, &node.conditions);
+        // By these, a shell says that it cannot run a program.
+        if matches!(status.code(), Some(126 | 127)) && self.starts.get(&(host, &command.text)) == Some(&1) {
+            let hint =
+                if process.commands.len() > 1 { "\nEach entry of the list is a whole command." } else { "" };
+            bail!("the command in line {line} cannot run on {}:{output}{hint}", node.name);
+        }
+        let is_excused =
+            conditions.holds > 0 || conditions.damage.is_some() || conditions.excused_until >= Some(now);
+        if !process.is_service || is_excused || hosts::is_server(host) && self.system.server(host).restarts {
+            return Ok(());
+        }
+        let (who, advice) = if hosts::is_client(host) {
+            (format!("The client of n{}", host - CLIENTS), "")
+        } else {
+            (format!("Server n{host}"), if self.seen.hits.is_empty() { "" } else { FOR_SUPERVISORS })
+        };
+        let how = describe_exit(status);
+        self.tell(News::Failed(format!(
+            "{who} exited unexpectedly: the command in line {line} gave {how}{output}{advice}"
+        )));
+        Ok(())
+    }
+}
+
+pub(crate) fn describe_exit(status: ExitStatus) -> String {
+    // The text of a signal is "signal: 9 (SIGKILL)".
+    let text = status.to_string();
+    let signal = text.split_once('(').and_then(|(_, rest)| rest.split(')').next()).unwrap_or(&text);
+    status.code().map_or_else(|| format!("killed by {signal}"), |code| format!("exit status {code}"))
+}
+
+const FOR_SUPERVISORS: &str = "\nIf it expects a supervisor to restart it, set `restart = true`.";
+const LINE_BYTES_MAX: usize = 64 << 20;
+const TAIL_BYTES: usize = 8192;

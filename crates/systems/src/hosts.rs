@@ -1,0 +1,44 @@
+//! The numbers, names and addresses of a run's hosts. A server's host has the server's id, from 1.
+
+use std::net::Ipv4Addr;
+
+pub(crate) fn is_server(host: u32) -> bool {
+    host < CONTROL
+}
+
+pub(crate) fn is_client(host: u32) -> bool {
+    (CLIENTS + 1..OPERATORS).contains(&host)
+}
+
+pub(crate) fn name(host: u32) -> String {
+    match host {
+        ..CONTROL => format!("n{host}"),
+        CONTROL => "control".to_owned(),
+        _ if is_client(host) => format!("n{}-client", host - CLIENTS),
+        _ if host < CHECKER => format!("control-{}", host - OPERATORS + 1),
+        CHECKER => "check".to_owned(),
+        _ => format!("test-{}", host - CHECKER),
+    }
+}
+
+/// `network` is the first address of a /16.
+pub(crate) fn address(network: Ipv4Addr, host: u32) -> Ipv4Addr {
+    let offset = match host {
+        ..CONTROL => 10 << 8 | host,
+        CONTROL => 30 << 8 | 1,
+        _ if is_client(host) => 20 << 8 | (host - CLIENTS),
+        _ if host < CHECKER => 30 << 8 | (host - OPERATORS + 2),
+        _ => 40 << 8 | (host - CHECKER + 1),
+    };
+    Ipv4Addr::from_bits(network.to_bits() | offset)
+}
+
+/// The host of the system's setup and of the readiness checks. It shares its files with the operators, the
+/// checker and the drivers.
+pub(crate) const CONTROL: u32 = 100;
+/// The number of a client's host is this plus the id of its server.
+pub(crate) const CLIENTS: u32 = 100;
+/// The first of the hosts that each run the commands of one custom fault.
+pub(crate) const OPERATORS: u32 = 200;
+/// The host of the test's final checks. The drivers' hosts follow it.
+pub(crate) const CHECKER: u32 = 300;

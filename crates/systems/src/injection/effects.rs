@@ -1,0 +1,195 @@
+//! What each fault does to the cluster at the moment that it begins or ends.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cluster::{Cluster, FOREVER, News};
+use crate::faults::Fault;
+use crate::file::Kind;
+use crate::hosts;
+use crate::properties;
+
+impl Cluster<'_> {
+    pub(super) fn announce(&mut self, fault: &Fault) {
+        let is_up = |host: u32| self.is_running(host) && (self.is_serving(host) || !hosts::is_server(host));
+        let needs_process = fault.kind.is_crash()
+            || fault.kind.hits_clients()
+            || matches!(fault.kind, Kind::Pause | Kind::Terminate);
+        let down = fault.victims.iter().copied().filter(|&host| needs_process && !is_up(host));
+        let down: Vec<_> = down.map(hosts::name).collect();
+        let note =
+            if down.is_empty() { String::new() } else { format!(" (not running: {})", down.join(", ")) };
+        let is_hit = match fault.kind {
+            // A skew lasts from the servers' start to the end.
+            Kind::ClockSkew => true,
+            Kind::Partition | Kind::OneWayPartition => fault
+                .cuts
+                .iter()
+                .flat_map(|&(from, to)| [from, to])
+                .any(|host| hosts::is_server(host) && is_up(host)),
+            // Only their outcome shows it.
+            Kind::Corrupt | Kind::Truncate | Kind::Custom(_) => false,
+            _ => fault.victims.iter().any(|&host| is_up(host)),
+        };
+        let Fault { number, text, .. } = fault;
+        self.seen.hits.extend(is_hit.then_some((*number, fault.kind)));
+        self.seen.faults.push((*number, self.engine.now()));
+        // The trace page lists the notes that end in this way.
+        self.record("fault", &json!({"text": format!("{text}{note} (fault {number})")}));
+        self.tell(News::Observed(format!("fault {number}: {text}{note}")));
+        self.tell(News::FaultBegan);
+    }
+
+    /// Adds a line about the effect of a fault to the report and to the record.
+    pub(crate) fn annotate(&mut self, fault: Option<&Fault>, text: &str) {
+        let number = fault.map(|fault| format!("{}: ", fault.number)).unwrap_or_default();
+        self.tell(News::Observed(format!("fault {number}{text}")));
+        self.record("fault", &json!({"text": text}));
+    }
+
+    /// A test in which a custom fault always fails has not tested it.
+    pub(super) fn note_outcome(&mut self, fault: &Fault, has_worked: bool) {
+        self.seen.hits.extend(has_worked.then_some((fault.number, fault.kind)));
+        let name = format!("the fault {} takes effect", self.system.fault_name(fault.kind));
+        let (properties, kind) = (&mut self.seen.properties, properties::Kind::Sometimes);
+        properties::observe(properties, &name, kind, has_worked.then_some(true));
+    }
+
+    /// Begins or ends a fault that stops no process.
+    pub(super) fn switch(&mut self, fault: &Fault, is_on: bool) {
+        if matches!(fault.kind, Kind::Partition | Kind::OneWayPartition) {
+            self.cuts.remove(&fault.number);
+            self.cuts.extend(is_on.then(|| (fault.number, (fault.cuts.clone(), fault.cut))));
+            let cut = |ends| self.cuts.values().find(|(links, _)| links.contains(&ends)).map(|&(_, cut)| cut);
+            return self.engine.network().change_links(fault.cuts.clone(), |ends, it| it.cut = cut(ends));
+        }
+        for (&host, &amount_ms) in fault.victims.iter().zip(&fault.amounts_ms) {
+            match fault.kind {
+                Kind::Delay => {
+                    let delay = Duration::from_millis(if is_on { amount_ms.unsigned_abs() } else { 0 });
+                    let links =
+                        self.hosts().into_iter().filter(|&other| other != host).map(|other| (host, other));
+                    self.engine.network().change_links(links, |_, faults| faults.delay = delay);
+                }
+                Kind::Reset => self.engine.network().reset(|(from, _)| is_on && from == host),
+                Kind::Pause | Kind::ClientPause => self.set_paused(host, is_on),
+                Kind::ClockSkew | Kind::ClockJump => {
+                    self.conditions(host).calendar_offset_ms += if is_on { amount_ms } else { -amount_ms };
+                }
+                _ => {
+                    match fault.kind {
+                        Kind::DiskFull => self.conditions(host).is_disk_full = is_on,
+                        Kind::SyncError => self.conditions(host).are_syncs_failing = is_on,
+                        _ => {}
+                    }
+                    self.hold(host, is_on);
+                }
+            }
+            self.apply_conditions(host);
+        }
+    }
+
+    /// While a server is held, it may exit and is not restarted. It may still exit a little later.
+    pub(super) fn hold(&mut self, id: u32, is_held: bool) {
+        if is_held {
+            self.conditions(id).holds += 1;
+        } else {
+            self.conditions(id).holds -= 1;
+            self.excuse(id);
+        }
+    }
+
+    pub(super) fn excuse(&mut self, host: u32) {
+        let (until, conditions) = (self.engine.now() + SHUTDOWN_TIME, self.conditions(host));
+        conditions.excused_until = conditions.excused_until.max(Some(until));
+    }
+
+    /// Kills the victims. Returns those that the fault must start again.
+    pub(super) fn strike(&mut self, fault: &Fault) -> anyhow::Result<Vec<u32>> {
+        let stopped: Vec<_> = fault.victims.iter().copied().filter(|&host| self.is_serving(host)).collect();
+        for &host in &fault.victims {
+            // The script of a server's setup or of a custom fault is spared.
+            if hosts::is_server(host) && !stopped.contains(&host) && self.node(host).process.is_some() {
+                continue;
+            }
+            self.stop(host);
+            if fault.kind == Kind::PowerLoss {
+                let losses = [self.engine.lose_power(host), self.node(host).machine.clear_shared_memory()?];
+                self.engine.network().reboot(host);
+                self.announce_losses(fault, host, &losses.concat());
+            } else if hosts::is_client(host) {
+                // From now on it may have to start while its server is down.
+                self.conditions(host).excused_until = Some(FOREVER);
+            }
+        }
+        Ok(stopped)
+    }
+
+    /// Restarts the victim with one damaged file, if it has changed any since the system became ready.
+    pub(super) fn damage(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        let id = fault.victims[0];
+        if !self.is_serving(id) {
+            return Ok(());
+        }
+        self.stop(id);
+        self.engine.drop_cache(id);
+        let (inventory, node) = (self.take_inventory(id), self.node(id));
+        node.conditions.damage = inventory.damage(&node.inventory, fault.kind == Kind::Truncate, fault.seed);
+        let effect = node.conditions.damage.as_ref().map(|it| it.describe(&node.machine.shown(&it.path)));
+        self.seen.hits.extend(effect.is_some().then_some((fault.number, fault.kind)));
+        self.annotate(Some(fault), &format!("n{id} {}", effect.as_deref().unwrap_or("has changed no file")));
+        self.start_service(id)
+    }
+
+    /// After half of the faults with failing syncs, the victims restart and read what their disks really
+    /// have.
+    pub(super) fn evict_caches(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        for &id in
+            fault.victims.iter().filter(|_| fault.kind == Kind::SyncError && fault.seed.is_multiple_of(2))
+        {
+            if self.is_serving(id) {
+                self.stop(id);
+                self.engine.sync(id);
+                let losses = self.engine.lose_power(id);
+                self.annotate(Some(fault), &format!("n{id} restarts with an empty page cache"));
+                self.announce_losses(fault, id, &losses);
+                self.start_service(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn announce_losses(&mut self, fault: &Fault, id: u32, losses: &[String]) {
+        if losses.is_empty() {
+            return;
+        }
+        let more = losses
+            .len()
+            .checked_sub(LOSSES_SHOWN + 1)
+            .map(|more| format!("and {} more in log.txt", more + 1));
+        let shown: Vec<_> = losses.iter().take(LOSSES_SHOWN).cloned().chain(more).collect();
+        self.tell(News::Observed(format!("fault {}: n{id} lost {}", fault.number, shown.join(", "))));
+        let lines: Vec<_> = losses.iter().map(|loss| format!("n{id} lost {loss}")).collect();
+        self.record("fault", &json!({"text": lines.join("\n")}));
+    }
+
+    fn set_paused(&mut self, host: u32, is_paused: bool) {
+        let is_victim = if hosts::is_server(host) { self.is_serving(host) } else { self.is_running(host) };
+        if !is_victim || self.conditions(host).paused_at.is_some() == is_paused {
+            return;
+        }
+        self.engine.set_paused(host, is_paused);
+        let text = format!("{} {}", if is_paused { "pause" } else { "resume" }, hosts::name(host));
+        self.record("fault", &json!({"text": text}));
+        let (now, conditions) = (self.engine.now(), self.conditions(host));
+        let since = std::mem::replace(&mut conditions.paused_at, is_paused.then_some(now));
+        if since.is_some() && conditions.excused_until >= since {
+            self.excuse(host);
+        }
+    }
+}
+
+/// A server that has seen a write fail may need this long to exit.
+const SHUTDOWN_TIME: Duration = Duration::from_secs(10);
+const LOSSES_SHOWN: usize = 5;

@@ -1,0 +1,81 @@
+"""What the tests of `ovid test` share."""
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
+EXAMPLES = CHECKOUT / "examples" / "systems"
+
+# Answers everything by itself, so that a test needs no working server. It only pings its server.
+ECHO = """#!/usr/bin/env python3
+import json, socket, sys
+ping = socket.socket(type=socket.SOCK_DGRAM)
+for line in sys.stdin:
+    ping.sendto(b"ping", (sys.argv[1], 8001))
+    message = json.loads(line)
+    body = message["body"]
+    reply = {**body, "type": body["type"] + "_ok", "in_reply_to": body["msg_id"]}
+    print(json.dumps({"src": message["dest"], "dest": message["src"], "body": reply}), flush=True)
+"""
+NOT_LINEARIZABLE = "The first operation below cannot be placed"
+LOST = r"without \d+, which n\d had acknowledged"
+LISTEN = """import os, socket, threading, time
+pong = socket.socket(type=socket.SOCK_DGRAM)
+pong.bind(("0.0.0.0", 8001))
+threading.Thread(target=lambda: [pong.sendto(*pong.recvfrom(9)) for _ in iter(int, 1)], daemon=True).start()
+listener = socket.create_server(("0.0.0.0", 8000))
+"""
+
+
+class InFolder(unittest.TestCase):
+    program = OVID
+
+    def setUp(self):
+        self.folder = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, self.folder)
+
+    def ovid(self, *words, status, prefix=(), **variables):
+        done = subprocess.run(
+            [*prefix, self.program, "test", *map(str, words)],
+            cwd=self.folder,
+            env={**os.environ, **variables},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        self.assertEqual(done.returncode, status, done.stdout + done.stderr)
+        return done.stdout + done.stderr
+
+    def report(self, *words, status, **variables):
+        self.ovid(*words, "--json", "report.json", status=status, **variables)
+        return json.loads((self.folder / "report.json").read_text())
+
+    def require(self, program):
+        if not shutil.which(program):
+            self.skipTest(f"{program} is not installed; .ci/tools installs it")
+
+    def put(self, name, text):
+        path = self.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        path.chmod(0o755 if text.startswith("#!") else 0o644)
+
+    def failure(self, *words, **variables):
+        return self.report("--seeds", 40, "--shrink-limit", 0, *words, status=1, **variables)["shown"]["text"]
+
+    def edit(self, name, old, new):
+        text = (self.folder / name).read_text()
+        self.assertIn(old, text)
+        (self.folder / name).write_text(text.replace(old, new))
+
+    def check_replay(self, shown, **variables):
+        self.assertTrue(shown["repeatable"], shown["text"])
+        again = self.report(*shlex.split(shown["replay"])[2:], status=1, **variables)["shown"]
+        self.assertEqual((again["hash"], again["findings"]), (shown["hash"], shown["findings"]))

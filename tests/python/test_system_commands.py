@@ -51,7 +51,7 @@ class Commands(Bank):
     def test_lost_money_is_found_shrunk_and_replayed(self):
         self.write('run = ["./audit", "./audit"]\ncheck = "./audit strictly"')
         text = self.ovid("--seeds", 2, status=0)
-        self.assertRegex(text, r"(?s)[1-9]\d* kill.*held in 2 of 2 +command +./audit strictly")
+        self.assertRegex(text, r"(?s)[1-9]\d* kill.*held in 2 of 2 +check +./audit strictly")
         self.edit("system.toml", " --atomic", "")
         report = self.report("--seeds", 40, "--shrink-limit", 20, status=1)
         shown = report["shown"]
@@ -85,13 +85,19 @@ class Commands(Bank):
         self.write('once = "read -r total </dev/null; curl -s telnet://n1:8000"', top="")
         self.edit("system.toml", "fault-interval = 0.4", "fault-interval = 5")
         self.assertIn("No fault hit", self.ovid("--seeds", 2, status=2))
+        self.write('once = "true"\nrun = "./audit"')
+        self.assertIn('"a fault hits during `true`" held in no seed', self.ovid("--seeds", 2, status=2))
+
+    def test_a_budget_ends_the_search_with_a_verdict(self):
+        self.write('run = "./audit"')
+        self.assertIn("valid: 1 seed of", self.ovid("--seeds", 9999, "--jobs", 1, "--budget", 0, status=0))
 
     def test_a_check_repeats_until_it_passes_and_shares_the_folder(self):
         test = 'setup = "echo 3 >n"\nrun = "./audit"\ncheck = "read n <n; echo $((n - 1)) >n; [ $n = 0 ]"'
         self.write(test)
         self.ovid("--seed", 1, status=0)
         self.edit("system.toml", "echo 3", "echo 99")
-        self.assertIn("did not pass within 5 s", self.ovid("--seed", 1, status=1))
+        self.assertIn("did not pass in 5 s", self.ovid("--seed", 1, status=1))
 
     def test_commands_that_reach_no_server_prove_nothing(self):
         for test in ('run = "true"\ncheck = "./audit"', 'check = "true"'):
@@ -99,14 +105,12 @@ class Commands(Bank):
             self.assertRegex(self.ovid("--seeds", 2, status=2), "gets data from a server.* held in no seed")
 
     def test_a_command_that_a_fault_kills_has_not_failed(self):
-        self.write('run = "./audit; sleep 0.3; echo $OVID_REQUEST"', '["client-kill"]')
+        self.write('run = "echo $OVID_REQUEST; ./audit; sleep 0.3"', '["client-kill"]')
         self.ovid("--seed", 1, status=0)
         lines = (self.folder / "store/latest/commands.jsonl").read_text().splitlines()
         requests = list(map(json.loads, lines))
         self.assertEqual({each["status"] for each in requests}, {0, None})
-        self.assertTrue(
-            all(each["output"] == f"{each['request']}\n" for each in requests if each["status"] == 0)
-        )
+        self.assertTrue(all(each["output"] == f"{each['request']}\n" for each in requests))
 
     def test_a_script_as_a_client_is_pointed_to_the_test_table(self):
         self.write("", top='workload = "echo"\nclient = "./audit"')
@@ -154,8 +158,12 @@ class Properties(Bank):
         )
         self.write(f'run = "./audit; {replace}; cat a sdk.jsonl >b; mv b $ANTITHESIS_SDK_LOCAL_OUTPUT"')
         self.assertIn('"money" is false on test-1', self.ovid("--seed", 1, status=1))
-        self.write('run = "./audit; ./state always true true False money"')
-        self.assertIn("A record of test-1 cannot be read", self.ovid("--seed", 1, status=2))
+        output = "$ANTITHESIS_SDK_LOCAL_OUTPUT"
+        self.write(f'run = "./audit; {replace}; cat a sdk.jsonl >b; cat b >{output}; echo 1 >{output}"')
+        self.assertIn('"money" is false on test-1', self.ovid("--seed", 1, status=1))
+        for malformed in ("./state always true true False money", f"echo '{{' >{output}"):
+            self.write(f'run = "./audit; {malformed}"')
+            self.assertIn("A record of test-1 cannot be read", self.ovid("--seed", 1, status=2))
 
     def test_what_must_be_reached_is_judged_over_all_seeds(self):
         for record, status in (
@@ -244,6 +252,11 @@ class Examples(InFolder):
         self.assertRegex(text, r"held in \d of 2 +sometimes +a worker resumes")
         self.edit("system.toml", ' --recover"', '"')
         self.assertIn("These jobs have not run", self.failure(PATH=self.path))
+
+    def test_a_kill_destroys_an_old_job_in_beanstalkd(self):
+        self.require("beanstalkd")
+        self.ovid("--init", "--example", "beanstalkd", status=0)
+        self.assertIn("| job 1 is ", self.failure())
 
     def test_a_pytest_suite_on_postgresql(self):
         programs = next(Path("/usr/lib/postgresql").glob("*/bin"), "PostgreSQL")

@@ -95,6 +95,9 @@ time.sleep(99)
         counts = set(map(int, re.findall(r"wrote (\d+)", self.log(server, 'faults = ["disk-full"]'))))
         self.assertTrue(700 in counts and 0 < min(counts) < 512, counts)
 
+    def test_a_sync_error_hits_only_a_server_that_syncs(self):
+        self.assertIn("No fault hit", self.log("time.sleep(99)", 'faults = ["sync-error"]', status=2))
+
     def test_a_one_way_partition_cuts_one_direction(self):
         server = """
 udp = socket.socket(type=socket.SOCK_DGRAM)
@@ -118,6 +121,8 @@ time.sleep(99)
         log = self.log(server, 'faults = ["terminate"]', "stop-timeout = 0.5")
         self.assertEqual(set(re.findall(r"term (\w+)", log)), {"parent"})
         self.assertIn("n1 is killed, because it still runs after 0.5 s", log)
+        slow = 'faults = ["terminate"]\nprogress-timeout = 9'
+        self.assertIn("still runs after 30 s", self.log(server, slow, "stop-timeout = 30"))
         self.assertNotIn("is killed", self.log("time.sleep(99)", 'faults = ["terminate"]'))
 
     def test_a_supervisor_restarts_a_server_that_exits(self):

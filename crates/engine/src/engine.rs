@@ -51,6 +51,8 @@ pub enum Event {
     Output(Stream, Vec<u8>),
     /// The process with this id has written to [`Program::report_file`].
     Report(i32, Vec<u8>),
+    /// A sync has given an error, because the host's syncs fail.
+    SyncFailed,
     /// The first process has exited.
     Exited(ExitStatus),
     /// All processes have exited.
@@ -323,6 +325,9 @@ impl Engine {
         }
         for (process, bytes) in step.reports {
             self.emit(end, host, Event::Report(process, bytes));
+        }
+        if step.has_failed_sync {
+            self.emit(end, host, Event::SyncFailed);
         }
         if step.exit.is_some() {
             self.remove(host);

@@ -137,6 +137,7 @@ pub struct Stepper {
     is_interactive: bool,
     is_disk_full: bool,
     are_syncs_failing: bool,
+    has_failed_sync: bool,
     /// The number of times that the program has closed descriptors.
     closes: u64,
     digest: DefaultHasher,
@@ -215,6 +216,7 @@ impl Stepper {
             is_interactive: program.is_interactive,
             is_disk_full: false,
             are_syncs_failing: false,
+            has_failed_sync: false,
             closes: 0,
             digest: DefaultHasher::new(),
             unsynced: program.loses_unsynced_writes.then(Unsynced::default),
@@ -260,6 +262,7 @@ impl Stepper {
             exit: self.first_status.filter(|_| self.tasks.is_empty()),
             first_exit: self.first_status,
             is_using_disk: std::mem::take(&mut self.is_using_disk),
+            has_failed_sync: std::mem::take(&mut self.has_failed_sync),
             digest: self.digest.finish(),
         })
     }

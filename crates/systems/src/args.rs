@@ -20,12 +20,15 @@ pub struct SystemArgs {
     /// Write a working example to FILE, with its programs beside it, instead of testing
     #[arg(long)]
     pub(crate) init: bool,
-    /// The example to write: register, etcd, redis, nats, bank or queue
+    /// The example to write: register, etcd, redis, nats, bank, queue or beanstalkd
     #[arg(long, value_name = "NAME", default_value = "register", requires = "init")]
     pub(crate) example: String,
     /// The number of consecutive seeds to run [default: 10, or 1 with --seed]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) seeds: Option<u32>,
+    /// End with the first seed that finishes after this much real time, in seconds
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) budget: Option<u32>,
     /// The first seed [default: 1]
     #[arg(long)]
     pub(crate) seed: Option<u64>,

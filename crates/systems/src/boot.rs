@@ -34,6 +34,8 @@ impl<'a> Context<'a> {
                 cluster.node(server.id).inventory = cluster.take_inventory(server.id);
             }
         }
+        // Servers often exit until those that they need are up.
+        cluster.seen.restarts = 0;
         cluster.tell(News::Ready);
         Ok(())
     }
@@ -63,10 +65,12 @@ impl<'a> Context<'a> {
                 if let Some(news) = news {
                     self.cluster().tell(news);
                 }
-                // A server may also refuse to work with a damaged file without exiting.
-                let is_damaged = self.cluster().conditions(server.id).damage.is_some();
-                if is_damaged && self.now() > began + DAMAGE_WAIT && self.cluster().is_serving(server.id) {
-                    self.cluster().restart(server.id)?;
+                // A server may also refuse to work with a damaged file, which can hold up the others.
+                for id in system.servers.iter().map(|it| it.id).filter(|_| self.now() > began + DAMAGE_WAIT) {
+                    let mut cluster = self.cluster();
+                    if cluster.conditions(id).damage.is_some() && cluster.is_serving(id) {
+                        cluster.restart(id)?;
+                    }
                 }
                 self.sleep_until(self.now() + POLL_INTERVAL).await;
             }

@@ -84,6 +84,8 @@ pub(crate) struct Process<'a> {
     is_service: bool,
     /// The status of the shell.
     pub(crate) exit: Option<ExitStatus>,
+    /// Whether a fault has killed it.
+    pub(crate) is_killed: bool,
     /// Whether its children have exited too.
     pub(crate) has_ended: bool,
     /// The log and the last bytes of standard output and of standard error.
@@ -182,7 +184,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) fn is_running(&self, host: u32) -> bool {
-        self.nodes[&host].process.as_ref().is_some_and(|process| process.exit.is_none())
+        self.nodes[&host].process.as_ref().is_some_and(|process| process.exit.is_none() && !process.is_killed)
     }
 
     /// The end of what a host's process has printed to standard output and to standard error.
@@ -247,6 +249,15 @@ impl<'a> Cluster<'a> {
         self.finish_reports(host, process.reports);
         self.engine.network().lose_held_data(host);
         self.has_changed = true;
+    }
+
+    /// Kills a command that still runs, and leaves its output to the task that waits for it.
+    pub(crate) fn kill_command(&mut self, host: u32) {
+        if let Some(process) = self.node(host).process.as_mut().filter(|process| process.exit.is_none()) {
+            process.is_killed = true;
+            self.engine.kill(host);
+            self.has_changed = true;
+        }
     }
 
     /// Replaces the disk of a server that is not running, and reboots its host.
@@ -320,6 +331,7 @@ impl<'a> Cluster<'a> {
             commands,
             is_service,
             exit: None,
+            is_killed: false,
             has_ended: false,
             outputs: [(log("out")?, Vec::new()), (log("err")?, Vec::new())],
             line: is_client.then(Vec::new),

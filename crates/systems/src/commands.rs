@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::boot::POLL_INTERVAL;
 use crate::cluster::{Cluster, FOREVER, News, describe_exit};
-use crate::file::{Command, Driver, Role};
+use crate::file::{self, Command, Driver, Role};
 use crate::hosts::{self, CHECKER, CONTROL};
 use crate::properties::{self, Kind};
 use crate::tasks::Context;
@@ -24,6 +24,8 @@ use crate::tasks::Context;
 #[derive(Default)]
 pub(crate) struct Drivers {
     selection: Selection,
+    /// Whether faults are meant to begin while they run.
+    has_faults: bool,
     /// How many there are, and how many of them have not finished.
     count: u64,
     left: Cell<u64>,
@@ -38,13 +40,14 @@ impl<'a> Context<'a> {
     /// Runs the commands that come before the faults.
     pub(crate) async fn prepare_test(&self) -> anyhow::Result<()> {
         let (system, seed) = (self.system(), self.seed());
-        for (_, command) in system.test.commands.iter().filter(|(role, _)| *role != Role::Setup) {
-            properties::observe(&mut self.cluster().seen.properties, &command.text, Kind::Command, None);
+        for (role, command) in system.test.commands.iter().filter(|(role, _)| *role != Role::Setup) {
+            let kind = if CHECKS.contains(role) { Kind::Check } else { Kind::Command };
+            properties::observe(&mut self.cluster().seen.properties, &command.text, kind, None);
         }
         for (role, command) in system.test.preparations(seed) {
             self.set_up(CONTROL, command).await?;
             if *role == Role::First {
-                self.cluster().note_pass(command);
+                self.cluster().note_result(CONTROL, command, true);
             }
         }
         Ok(())
@@ -57,6 +60,8 @@ impl<'a> Context<'a> {
             if system.has_only_suites(seed) { all.iter().filter(|it| it.is_suite()).count() } else { 0 };
         let count = all.len() as u64;
         let drivers = Rc::new(Drivers {
+            has_faults: !selection.omits_all_faults()
+                && system.faults().iter().any(|&it| it != file::Kind::ClockSkew),
             selection,
             count,
             left: count.into(),
@@ -73,7 +78,7 @@ impl<'a> Context<'a> {
     pub(crate) async fn check_test(self, drivers: Rc<Drivers>) -> anyhow::Result<()> {
         self.wait(FOREVER, |_| drivers.left.get() == 0).await;
         let system = self.system();
-        let checks = system.test.with(&[Role::Check, Role::Eventually, Role::Finally]);
+        let checks = system.test.with(&CHECKS);
         if !checks.is_empty() {
             let mut cluster = self.cluster();
             let path = cluster.node(CHECKER).machine.temporary_folder().join(HISTORY).join("commands.jsonl");
@@ -87,9 +92,9 @@ impl<'a> Context<'a> {
             while let Some((text, symptom)) = self.execute(CHECKER, command, None).await? {
                 let took = self.now().since(began);
                 if took >= limit {
-                    let tries = format!("\nIt did not pass within {} s after the faults.", limit.as_secs());
+                    let tries = format!("\nIt did not pass in {} s (`progress-timeout`).", took.as_secs());
                     let text = if limit.is_zero() { text } else { text + &tries };
-                    self.cluster().refute(command, text, symptom);
+                    self.cluster().refute(CHECKER, command, text, symptom);
                     return Ok(());
                 }
                 self.sleep_until((self.now() + POLL_INTERVAL.max(took / 2)).min(began + limit)).await;
@@ -132,9 +137,16 @@ impl<'a> Context<'a> {
                 self.wait(FOREVER, |_| drivers.running.get() == 0).await;
             }
             drivers.running.update(|running| running + u32::from(is_counted));
+            let hits = self.cluster().seen.hits.len();
             if let Some((text, symptom)) = self.execute(host, command, Some(number)).await? {
-                self.cluster().refute(command, text, symptom);
+                self.cluster().refute(host, command, text, symptom);
                 return Ok(());
+            }
+            if driver.is_suite() && drivers.has_faults {
+                let (name, seen) =
+                    (format!("a fault hits during `{}`", command.text), &mut self.cluster().seen);
+                let held = (seen.hits.len() > hits).then_some(true);
+                properties::observe(&mut seen.properties, &name, Kind::Sometimes, held);
             }
             drivers.running.update(|running| running - u32::from(is_counted));
             drivers.is_reserved.update(|is_reserved| is_reserved && !is_serial);
@@ -166,7 +178,7 @@ impl<'a> Context<'a> {
         self.wait(self.now() + timeout, |cluster| !cluster.is_running(host)).await;
 
         let mut cluster = self.cluster();
-        let exit = cluster.node(host).process.as_ref().map(|process| process.exit);
+        let exit = cluster.node(host).process.as_ref().filter(|it| !it.is_killed).map(|it| it.exit);
         let (tails, output) = (cluster.tails(host), cluster.last_output(host));
         cluster.stop(host);
         let how = match exit {
@@ -190,7 +202,7 @@ impl<'a> Context<'a> {
         match exit {
             None => return Ok(None),
             Some(Some(status)) if status.success() => {
-                cluster.note_pass(command);
+                cluster.note_result(host, command, true);
                 return Ok(None);
             }
             Some(_) => {}
@@ -216,16 +228,18 @@ impl Cluster<'_> {
         Ok(ovid_maelstrom::cli::store::write_history(&folder, run, &[])?)
     }
 
-    fn note_pass(&mut self, command: &Command) {
-        properties::observe(&mut self.seen.properties, &command.text, Kind::Command, Some(true));
+    fn note_result(&mut self, host: u32, command: &Command, has_passed: bool) {
+        let kind = if host == CHECKER { Kind::Check } else { Kind::Command };
+        properties::observe(&mut self.seen.properties, &command.text, kind, Some(has_passed));
     }
 
-    fn refute(&mut self, command: &Command, text: String, symptom: String) {
-        properties::observe(&mut self.seen.properties, &command.text, Kind::Command, Some(false));
+    fn refute(&mut self, host: u32, command: &Command, text: String, symptom: String) {
+        self.note_result(host, command, false);
         self.tell(News::Refuted { text, symptom });
     }
 }
 
+const CHECKS: [Role; 3] = [Role::Check, Role::Eventually, Role::Finally];
 /// The name of a folder in the test's /tmp.
 const HISTORY: &str = ".ovid-history";
 /// Beside a workload, whose requests count from 1, the numbers of the commands follow this one.

@@ -441,15 +441,15 @@ mod tests {
 
     #[test]
     fn variables_take_placeholders_and_a_role_overrides_them() {
-        let text = "env = { A = '{name}', B = 1, C = '{old}' }
+        let text = "env = { A = '{name}', B = 1, C = '{old}{id}' }
             [[servers]]
-            run = ['./a', 'b.sh']
+            run = ['./node', 'b.sh']
             [[servers]]
             run = 'c'
             env.B = '{index}{id}'";
         let system = System::parse(&format!("{TOP}{text}"), Path::new("")).unwrap();
         let values = |server: &Server| server.run[0].env.values().cloned().collect::<Vec<_>>().join(" ");
-        assert_eq!(system.servers.iter().map(values).collect::<Vec<_>>(), ["n1 1 {old}", "n2 12 {old}"]);
+        assert_eq!(system.servers.iter().map(values).collect::<Vec<_>>(), ["n1 1 {old}1", "n2 12 {old}2"]);
     }
 
     #[test]

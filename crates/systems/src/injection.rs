@@ -40,10 +40,11 @@ impl Context<'_> {
         let (mut healed, mut lead) = (limit, Duration::ZERO);
         // Computing takes no virtual time, so a suite may be over within milliseconds. All faults therefore
         // come earlier once it has sent some number of messages.
-        if self.system().has_only_suites(self.seed()) {
-            let mut rng = Rng::new(self.seed() ^ 1 << 61);
+        let (drivers, mut rng) = (self.system().test.drivers(self.seed()), Rng::new(self.seed() ^ 1 << 61));
+        let suites: Vec<_> = (CHECKER + 1..).zip(drivers).filter(|(_, driver)| driver.is_suite()).collect();
+        if let Some(&(host, _)) = rng.pick(&suites) {
             let most = 1 << rng.between(3..=10);
-            self.count_down(0, (CHECKER + 1, rng.between(1..=most), false), origin + first).await;
+            self.count_down(0, (host, rng.between(1..=most), false), origin + first).await;
             lead = (origin + first).since(self.now().min(origin + first));
         }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
@@ -61,10 +62,17 @@ impl Context<'_> {
         }
         self.wait(healed, is_over).await;
         self.cluster().is_healed = true;
-        self.cluster().tell(News::Healed);
+        self.cluster().has_changed = true;
         self.wait(FOREVER, |cluster| cluster.active_faults.is_empty()).await;
+        self.cluster().tell(News::Healed);
         self.await_readiness(|why| Some(News::Unready(why))).await?;
-        self.cluster().tell(News::Ready);
+        let mut cluster = self.cluster();
+        for host in cluster.hosts().into_iter().filter(|&host| hosts::is_client(host)) {
+            if cluster.conditions(host).excused_until.take().is_some() {
+                cluster.excuse(host);
+            }
+        }
+        cluster.tell(News::Ready);
         Ok(())
     }
 
@@ -138,7 +146,7 @@ impl Context<'_> {
         };
         let mut is_stopped = false;
         if let Some(why) = &failure {
-            self.cluster().annotate(Some(fault), &format!("had no effect, because {why}"));
+            self.cluster().annotate(Some(fault), &format!("has failed, because {why}"));
         } else if let Some(offline) = &custom.offline {
             // Another fault may have the server, or take it while it shuts down.
             while !is_stopped {
@@ -155,6 +163,7 @@ impl Context<'_> {
         is_stopped.then(|| self.cluster().start_service(id)).transpose()?;
         self.cluster().hold(id, false);
         // Even a `begin` that has failed may have had an effect.
+        let mut since = self.now();
         while let Some(command) = &custom.end {
             self.cluster().conditions(id).excused_until = Some(FOREVER);
             let Some(why) = self.run(host, command, limit).await? else {
@@ -162,7 +171,13 @@ impl Context<'_> {
                 self.cluster().excuse(id);
                 break;
             };
-            self.cluster().tell(News::Unready(format!("the fault {} has not ended: {why}", custom.name)));
+            if !self.cluster().is_healed {
+                since = self.now();
+            } else if self.now() > since + limit {
+                let text =
+                    format!("No progress after healing: the fault {} has not ended: {why}", custom.name);
+                self.cluster().tell(News::Failed(text));
+            }
             self.sleep_until(self.now() + POLL_INTERVAL).await;
         }
         let began = self.now();

@@ -32,7 +32,7 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::ensure;
 use ovid_agent::sorted::SortedMap;
-use ovid_maelstrom::cli::virtual_time::session::progress_bar;
+use ovid_maelstrom::cli::virtual_time::session::{progress_bar, real_now};
 use ovid_maelstrom::history::Validity;
 
 use self::args::Shard;
@@ -74,7 +74,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
         let (recording, repeated) = session.run_twice(&session.case(seed(0)))?;
         (vec![Summary::of(&recording)], recording, repeated)
     } else {
-        let (summaries, recording) = search(&session, seed_count, seed)?;
+        let (summaries, recording) = search(&session, seed_count, args.budget, seed)?;
         let is_repeated = recording.is_complete && recording.validity != Validity::Valid;
         let repeated = if is_repeated { session.repeat(&recording.case)? } else { None };
         (summaries, recording, repeated)
@@ -104,10 +104,13 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
 fn search(
     session: &Session<'_>,
     count: usize,
+    budget_s: Option<u32>,
     seed: impl Fn(usize) -> u64 + Sync,
 ) -> anyhow::Result<(Vec<Summary>, Recording)> {
     let bar = progress_bar("running seeds", count, session.args.time_limit);
     let summaries = Mutex::new(SortedMap::new());
+    let began = real_now();
+    let is_late = || budget_s.is_some_and(|it| (real_now() - began).as_secs() >= it.into());
     let ends_search = |place, run: &Recording| {
         let mut summaries = summaries.lock().unwrap_or_else(PoisonError::into_inner);
         summaries.insert(place, Summary::of(run));
@@ -119,7 +122,7 @@ fn search(
                 summaries.len()
             ));
         }
-        run.validity != Validity::Valid || place == count - 1
+        run.validity != Validity::Valid || place == count - 1 || is_late()
     };
     let found = session.first_of(count, |place| session.case(seed(place)), ends_search, &bar, None)?;
     let (last, recording) = found.expect("the last run ends the search");

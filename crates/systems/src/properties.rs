@@ -8,19 +8,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// By name.
-pub(crate) type Properties = BTreeMap<String, Property>;
+/// Whether each property has held in one run, by kind and name. `None` if the run has not shown that.
+pub(crate) type Properties = BTreeMap<Kind, BTreeMap<String, Option<bool>>>;
 
-/// What one run has shown about a property.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Property {
-    #[serde(rename = "type")]
-    pub(crate) kind: Kind,
-    /// `None` if the run has shown neither.
-    pub(crate) held: Option<bool>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
     Always,
@@ -30,6 +21,8 @@ pub(crate) enum Kind {
     Unreachable,
     /// A command of the test always passes.
     Command,
+    /// The same, for one that runs after the faults.
+    Check,
 }
 
 /// A property in all seeds.
@@ -80,19 +73,21 @@ enum AssertType {
 
 /// Adds an observation. A failure outranks everything else.
 pub(crate) fn observe(properties: &mut Properties, name: &str, kind: Kind, held: Option<bool>) {
-    let property = properties.entry(name.to_owned()).or_insert(Property { kind, held });
-    if held == Some(false) || property.held.is_none() {
-        property.held = held;
+    let known = properties.entry(kind).or_default().entry(name.to_owned()).or_default();
+    if held == Some(false) || known.is_none() {
+        *known = held;
     }
 }
 
 pub(crate) fn totals<'a>(runs: impl Iterator<Item = &'a Properties>) -> Vec<Total> {
     let mut totals = BTreeMap::new();
-    for (name, &Property { kind, held }) in runs.flatten() {
-        let total =
-            totals.entry(name).or_insert_with(|| Total { name: name.clone(), kind, held: 0, failed: 0 });
-        total.held += usize::from(held == Some(true));
-        total.failed += usize::from(held == Some(false));
+    for (&kind, properties) in runs.flatten() {
+        for (name, &held) in properties {
+            let new = || Total { name: name.clone(), kind, held: 0, failed: 0 };
+            let total = totals.entry((kind, name)).or_insert_with(new);
+            total.held += usize::from(held == Some(true));
+            total.failed += usize::from(held == Some(false));
+        }
     }
     totals.into_values().collect()
 }
@@ -104,7 +99,7 @@ impl Total {
         let text = match self.kind {
             Kind::Always | Kind::Reachable => format!("No seed reached the assertion \"{name}\"."),
             Kind::Sometimes => format!("The property \"{name}\" held in no seed."),
-            Kind::Command => format!("No seed ran the command `{name}` to its end."),
+            Kind::Command | Kind::Check => format!("No seed ran the command `{name}` to its end."),
             Kind::AlwaysOrUnreachable | Kind::Unreachable => return None,
         };
         (self.held + self.failed == 0).then_some(text)
@@ -115,7 +110,7 @@ impl Total {
         let result = match (self.kind, self.held, self.failed) {
             (_, _, failed @ 1..) => format!("FAILED in {failed} of {seeds}"),
             (Kind::Sometimes, 0, _) => "never held".to_owned(),
-            (Kind::Command, 0, _) => "never finished".to_owned(),
+            (Kind::Command | Kind::Check, 0, _) => "never finished".to_owned(),
             (_, 0, _) => "not reached".to_owned(),
             (_, held, _) => format!("held in {held} of {seeds}"),
         };
@@ -154,9 +149,10 @@ impl Reader {
         records
     }
 
-    /// What is left when the process has ended. One that was killed may have left half a record.
+    /// What is left when the process has ended. One that was killed may have left half a line.
     pub(crate) fn finish(self) -> Option<Record> {
-        let is_partial = serde_json::from_slice::<Value>(&self.0).is_err_and(|error| error.is_eof());
+        let is_partial = serde_json::from_slice::<Value>(&self.0).is_err_and(|error| error.is_eof())
+            && (!self.0.ends_with(b"\n") || self.0.trim_ascii().is_empty());
         (!is_partial).then(|| Record::of_line(&String::from_utf8_lossy(&self.0)))
     }
 }

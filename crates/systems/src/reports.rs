@@ -69,6 +69,11 @@ impl Summary {
             evidence,
         }
     }
+
+    /// Only such a seed has a gap.
+    fn has_passed_checks(&self) -> bool {
+        self.valid == Validity::Valid || self.evidence.gap.is_some()
+    }
 }
 
 /// Empties the reports. That finds an unwritable path early, and an error leaves no earlier success behind.
@@ -134,6 +139,13 @@ impl Outcome {
         }
         let numbers = listed(missing.iter().take(10).map(|index| index + 1));
         ensure!(missing.is_empty(), "these of the {} shards are missing: {numbers}", all.shard.count);
+        if all.summaries.iter().any(|summary| !summary.evidence.faults_hit.is_empty()) {
+            for summary in &mut all.summaries {
+                if summary.evidence.gap.take_if(|gap| *gap == Gap::NoFault).is_some() {
+                    summary.valid = Validity::Valid;
+                }
+            }
+        }
         all.summaries.sort_by_key(|summary| summary.seed);
         Ok(Self { shard: Shard { index: 0, count: 1 }, ..all })
     }
@@ -177,7 +189,7 @@ impl Outcome {
 
     /// Only all seeds together can show that a property never holds.
     fn gap_of(&self, total: &Total) -> Option<String> {
-        total.gap().filter(|_| self.shard.count == 1 && self.summaries.len() == self.plan.seed_count as usize)
+        total.gap().filter(|_| self.shard.count == 1 && self.summaries.iter().all(Summary::has_passed_checks))
     }
 
     fn property_table(&self) -> Vec<String> {
@@ -227,7 +239,7 @@ impl Outcome {
     }
 
     fn evidence_table(&self) -> Vec<String> {
-        let all = || self.summaries.iter().map(|summary| &summary.evidence);
+        let all = || self.summaries.iter().filter(|it| it.has_passed_checks()).map(|it| &it.evidence);
         let hits = |kind| all().filter_map(|evidence| evidence.faults_hit.get(kind)).sum::<usize>();
         let faults = self.plan.faults.iter().map(|kind| format!("{} {kind}", hits(kind))).collect::<Vec<_>>();
         let sum = |bytes: fn(&Evidence) -> u64| all().map(bytes).sum::<u64>();

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from antithesis.assertions import sometimes
+from antithesis.assertions import sometimes  # type: ignore[import-untyped]
 from redis import Redis, RedisError
 
 redis: Any = Redis("n1", socket_timeout=2, decode_responses=True)

@@ -12,7 +12,7 @@ use ovid_engine::{Event, Notice, Stream};
 use serde_json::json;
 
 use super::Cluster;
-use crate::file::SECONDS_MAX;
+use crate::file::{Kind, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
 use crate::properties::{self, Assertion, PROPERTIES_MAX, Reader, Record, SDK_NOTICE};
 
@@ -25,7 +25,7 @@ pub(crate) enum News {
     Observed(String),
     FaultBegan,
     FaultEnded,
-    /// No further fault begins, and the last ones are ending.
+    /// All faults have ended.
     Healed,
     /// The test's final checks have passed.
     Checked,
@@ -51,6 +51,10 @@ impl Cluster<'_> {
                 for record in reader.map(|reader| reader.push(&bytes)).unwrap_or_default() {
                     self.take_record(host, record);
                 }
+            }
+            Event::SyncFailed => {
+                let fault = self.active_faults.iter().find(|(_, kind)| *kind == Kind::SyncError);
+                self.seen.hits.extend(fault.filter(|fault| !self.seen.hits.contains(fault)));
             }
             Event::Exited(status) => self.note_exit(host, status)?,
             Event::Ended => {
@@ -148,7 +152,7 @@ impl Cluster<'_> {
             self.seen.has_false_assertion = true;
             self.log(self.engine.now(), host, "events", &format!("{text}\n"));
             self.tell(News::Refuted { text, symptom: name.clone() });
-        } else if self.seen.properties.len() > PROPERTIES_MAX {
+        } else if self.seen.properties.values().map(BTreeMap::len).sum::<usize>() > PROPERTIES_MAX {
             let why = format!(
                 "The programs state more than {PROPERTIES_MAX} properties. Keep values out of their names."
             );

@@ -26,11 +26,13 @@ impl Scope {
             if item.key.is_empty() || item.key.contains(['=', '\0']) {
                 return Err(item.mistake("this is not the name of a variable"));
             }
-            let word = item.word()?;
-            let value = match template::expand(&word, &self.variables) {
-                Ok(value) => value,
-                Err(_) if is_strict => expand(item, &self.variables)?,
-                Err(_) => word,
+            let (word, mut variables) = (item.word()?, self.variables.clone());
+            let value = loop {
+                match template::expand(&word, &variables) {
+                    Ok(value) => break value,
+                    Err(_) if is_strict => break expand(item, &variables)?,
+                    Err(name) => variables.insert(name.to_owned(), format!("{{{name}}}")),
+                };
             };
             self.env.insert(item.key.to_owned(), value);
         }
@@ -89,9 +91,10 @@ fn are_words(texts: &[&str]) -> bool {
             || word.trim_start_matches('n').chars().all(|it| it.is_ascii_digit() || ".:".contains(it))
             || !word.contains(' ') && word.rsplit_once('.').is_some_and(|(_, end)| SETTINGS.contains(&end))
     };
-    let program = first.rsplit('/').next().unwrap_or(first).trim_end_matches(|it: char| !it.is_alphabetic());
-    rest.iter().any(is_argument) || !rest.is_empty() && !first.contains(' ') && RUNNERS.contains(&program)
+    let is_runner = RUNNERS.contains(first) || first.starts_with("python3.") && !first.contains(' ');
+    rest.iter().any(is_argument) || !rest.is_empty() && is_runner
 }
 
 const SETTINGS: [&str; 8] = ["cfg", "conf", "ini", "json", "properties", "toml", "yaml", "yml"];
-const RUNNERS: [&str; 10] = ["bash", "cargo", "go", "java", "node", "npm", "perl", "python", "ruby", "sh"];
+const RUNNERS: [&str; 11] =
+    ["bash", "cargo", "go", "java", "node", "npm", "perl", "python", "python3", "ruby", "sh"];

@@ -94,7 +94,9 @@ impl Test {
         let together = self.with(&[Role::Parallel, Role::Serial]);
         choices.extend((!together.is_empty()).then(|| vec![together; PARALLEL_HOSTS]));
         // Otherwise a driver could always follow the same `first_` command.
-        let chosen = turn(&choices, seed.wrapping_add(seed / 8)).unwrap_or_default();
+        let period = (self.with(&[Role::First]).len() * choices.len()).max(1) as u64;
+        let shift = if self.with(&[Role::First]).is_empty() { 0 } else { seed / period };
+        let chosen = turn(&choices, seed.wrapping_add(shift)).unwrap_or_default();
         let all =
             alone(Role::Once).chain(chosen).chain(alone(Role::Run)).chain([self.with(&[Role::Anytime])]);
         all.filter(|commands| !commands.is_empty()).map(|commands| Driver { commands }).collect()

@@ -29,7 +29,7 @@ impl Cluster<'_> {
                 .flat_map(|&(from, to)| [from, to])
                 .any(|host| hosts::is_server(host) && is_up(host)),
             // Only their outcome shows it.
-            Kind::Corrupt | Kind::Truncate | Kind::Custom(_) => false,
+            Kind::Corrupt | Kind::Truncate | Kind::SyncError | Kind::Custom(_) => false,
             _ => fault.victims.iter().any(|&host| is_up(host)),
         };
         let Fault { number, text, .. } = fault;
@@ -113,13 +113,17 @@ impl Cluster<'_> {
             if hosts::is_server(host) && !stopped.contains(&host) && self.node(host).process.is_some() {
                 continue;
             }
+            if host > hosts::CHECKER {
+                self.kill_command(host);
+                continue;
+            }
             self.stop(host);
             if fault.kind == Kind::PowerLoss {
                 let losses = [self.engine.lose_power(host), self.node(host).machine.clear_shared_memory()?];
                 self.engine.network().reboot(host);
                 self.announce_losses(fault, host, &losses.concat());
             } else if hosts::is_client(host) {
-                // From now on it may have to start while its server is down.
+                // Until the system has recovered, it may have to start while its server is down.
                 self.conditions(host).excused_until = Some(FOREVER);
             }
         }

@@ -124,7 +124,7 @@ impl Host<'_> {
             Event::Notice(notice) => drop(self.notices.entry(notice).or_default().insert(number)),
             Event::Failed(why) => self.abandon(&format!("n{number} cannot continue, because {why}."))?,
             Event::Cancelled => entries.push(Entry::Abandoned(None)),
-            Event::Activity { .. } | Event::Flood(_) | Event::Report(..) => {}
+            Event::Activity { .. } | Event::Flood(_) | Event::Report(..) | Event::SyncFailed => {}
         }
         entries.into_iter().try_for_each(|entry| self.apply(entry))
     }

@@ -254,7 +254,7 @@ pub(super) fn is_past(deadline: Option<Instant>) -> bool {
 }
 
 #[expect(clippy::disallowed_methods, reason = "progress and the limit on shrinking are in real time")]
-pub(super) fn real_now() -> Instant {
+pub fn real_now() -> Instant {
     Instant::now()
 }
 

@@ -62,6 +62,8 @@ impl Stepper {
         let take = |room: usize| source.read(room.min(count as usize));
         let action = if let Some(stream) = self.output_stream(&sink.metadata) {
             self.print(call, stream, take(usize::MAX)?)
+        } else if self.is_report_file(&sink.metadata) {
+            self.report(call, take(usize::MAX)?)
         } else if let Some(offset) = sink.offset {
             // Files in /proc claim to be empty.
             let is_sized = source.offset.is_none() || source.metadata.len() > 0;

@@ -227,7 +227,9 @@ impl Stepper {
     /// Call this before each sync of a single file.
     pub(super) fn fails_sync(&mut self, call: &Call, inode: u64) -> bool {
         let (caller, is_failing) = ((call.process.0, call.arguments()[0] as i32), self.are_syncs_failing);
-        self.unsynced.as_mut().is_some_and(|unsynced| unsynced.fails_sync(inode, caller, is_failing))
+        let fails = self.unsynced.as_mut().is_some_and(|it| it.fails_sync(inode, caller, is_failing));
+        self.has_failed_sync |= fails;
+        fails
     }
 
     fn wait_for_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> Action {

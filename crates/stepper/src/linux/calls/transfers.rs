@@ -83,13 +83,8 @@ impl Stepper {
         let is_plain = matches!(call.number(), libc::SYS_write | libc::SYS_writev | libc::SYS_pwritev2);
         if let Some(stream) = self.output_stream(&metadata).filter(|_| is_plain && offset(call).is_none()) {
             return Ok(self.print(call, stream, gather(call, usize::MAX)?));
-        } else if self.pipes.report.as_ref().is_some_and(|it| it.0 == (metadata.dev(), metadata.ino())) {
-            let bytes = gather(call, usize::MAX)?;
-            let count = bytes.len();
-            self.charge_file_call(call);
-            self.reports.push((self.ids.shown(call.process), bytes));
-            self.output_bytes += count;
-            return Ok(Action::Return(count as i64));
+        } else if self.is_report_file(&metadata) {
+            return Ok(self.report(call, gather(call, usize::MAX)?));
         }
         self.clock.spend(TICK_NS);
         let kind = metadata.file_type();
@@ -130,6 +125,18 @@ impl Stepper {
         let place =
             self.pipes.identities.iter().position(|&pipe| pipe == (metadata.dev(), metadata.ino()))?;
         Some([Stream::Out, Stream::Error][place])
+    }
+
+    pub(super) fn is_report_file(&self, metadata: &Metadata) -> bool {
+        self.pipes.report.as_ref().is_some_and(|(identity, _)| *identity == (metadata.dev(), metadata.ino()))
+    }
+
+    pub(super) fn report(&mut self, call: &Call, bytes: Vec<u8>) -> Action {
+        let count = bytes.len();
+        self.charge_file_call(call);
+        self.reports.push((self.ids.shown(call.process), bytes));
+        self.output_bytes += count;
+        Action::Return(count as i64)
     }
 
     /// Whether only people read a stream.

@@ -98,6 +98,18 @@ time.sleep(99)
     def test_a_sync_error_hits_only_a_server_that_syncs(self):
         self.assertIn("No fault hit", self.log("time.sleep(99)", 'faults = ["sync-error"]', status=2))
 
+    def test_a_kill_falls_between_two_rare_renames(self):
+        server = """
+if os.path.exists("old") and not os.path.exists("data"): print("the data is gone")
+log = open("log", "ab", 0)
+while True:
+    open("data", "a").close(); open("new", "w").close()
+    os.rename("data", "old"); os.rename("new", "data")
+    for _ in range(50): log.write(b"x"); time.sleep(0.01)
+"""
+        logs = (self.log(server, 'faults = ["kill"]', seed=seed) for seed in range(1, 12))
+        self.assertTrue(any("the data is gone" in log for log in logs))
+
     def test_a_one_way_partition_cuts_one_direction(self):
         server = """
 udp = socket.socket(type=socket.SOCK_DGRAM)

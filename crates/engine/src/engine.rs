@@ -51,6 +51,8 @@ pub enum Event {
     Output(Stream, Vec<u8>),
     /// The process with this id has written to [`Program::report_file`].
     Report(i32, Vec<u8>),
+    /// The program is about to rename or delete a file.
+    ReplacingFile,
     /// A sync has given an error, because the host's syncs fail.
     SyncFailed,
     /// The first process has exited.
@@ -325,6 +327,9 @@ impl Engine {
         }
         for (process, bytes) in step.reports {
             self.emit(end, host, Event::Report(process, bytes));
+        }
+        if step.is_replacing_file {
+            self.emit(end, host, Event::ReplacingFile);
         }
         if step.has_failed_sync {
             self.emit(end, host, Event::SyncFailed);

@@ -166,6 +166,8 @@ pub struct Step {
     pub first_exit: Option<ExitStatus>,
     /// Whether a server's thread is about to change a file, or waits for a sync.
     pub is_using_disk: bool,
+    /// Whether a server's thread is about to rename or delete a file.
+    pub is_replacing_file: bool,
     /// Whether a sync has given an error.
     pub has_failed_sync: bool,
     /// A hash of everything that a server has written to its sockets so far, including the times of the

@@ -138,6 +138,7 @@ pub struct Stepper {
     is_disk_full: bool,
     are_syncs_failing: bool,
     has_failed_sync: bool,
+    is_replacing_file: bool,
     /// The number of times that the program has closed descriptors.
     closes: u64,
     digest: DefaultHasher,
@@ -156,11 +157,7 @@ impl Stepper {
     /// network.
     pub fn start(program: &Program, network: Option<Box<dyn Network>>) -> Result<Self, Error> {
         let unavailable = |error| Error::Start(format!("cannot prepare virtual time: {error}"));
-        sys::raise_file_limit();
-        sys::adopt_orphans();
-        if program.host.is_some() {
-            sys::hide_this_process();
-        }
+        prepare_tracer(program);
         let mut schedule = Random::new(program.seed);
         let private = Private::new(program).map_err(unavailable)?;
         let clock = Clock::new(&private.0.join(clock::FILE)).map_err(unavailable)?;
@@ -217,6 +214,7 @@ impl Stepper {
             is_disk_full: false,
             are_syncs_failing: false,
             has_failed_sync: false,
+            is_replacing_file: false,
             closes: 0,
             digest: DefaultHasher::new(),
             unsynced: program.loses_unsynced_writes.then(Unsynced::default),
@@ -263,6 +261,7 @@ impl Stepper {
             first_exit: self.first_status,
             is_using_disk: std::mem::take(&mut self.is_using_disk),
             has_failed_sync: std::mem::take(&mut self.has_failed_sync),
+            is_replacing_file: std::mem::take(&mut self.is_replacing_file),
             digest: self.digest.finish(),
         })
     }
@@ -387,6 +386,14 @@ impl Stepper {
 impl Drop for Stepper {
     fn drop(&mut self) {
         self.kill_processes();
+    }
+}
+
+fn prepare_tracer(program: &Program) {
+    sys::raise_file_limit();
+    sys::adopt_orphans();
+    if program.host.is_some() {
+        sys::hide_this_process();
     }
 }
 

@@ -45,9 +45,17 @@ pub(crate) struct Cluster<'a> {
     pub(crate) active_faults: Vec<(u64, Kind)>,
     /// The links that each partition cuts.
     pub(crate) cuts: BTreeMap<u64, (Vec<(u32, u32)>, links::Cut)>,
-    /// For each fault that waits, by its number: a host, the steps left to it, and whether only those that
-    /// use the disk count.
-    pub(crate) countdowns: BTreeMap<u64, (u32, u64, bool)>,
+    /// For each fault that waits, by its number: a host, the steps left to it, and which steps count.
+    pub(crate) countdowns: BTreeMap<u64, (u32, u64, Trigger)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// Sending messages or using the disk.
+    Activity,
+    Disk,
+    /// Renaming or deleting a file.
+    Replacement,
 }
 
 /// A host, which runs one process at a time.
@@ -57,6 +65,8 @@ pub(crate) struct Node<'a> {
     pub(crate) process: Option<Process<'a>>,
     pub(crate) starts: u32,
     pub(crate) conditions: Conditions,
+    /// When it last renamed or deleted a file.
+    pub(crate) last_replacement: Option<Time>,
     /// Its files when the system became ready, if a fault may damage one.
     pub(crate) inventory: Inventory,
     /// What a client was sent before the load, which it needs again after a restart.
@@ -130,8 +140,20 @@ impl<'a> Cluster<'a> {
             if let Some(template) = system.test.folder.as_ref().filter(|_| host == CONTROL) {
                 machine.show_template(template)?;
             }
-            let (process, starts, conditions, inventory, introduction) = Default::default();
-            nodes.insert(host, Node { name, machine, process, starts, conditions, inventory, introduction });
+            let (process, starts, conditions, last_replacement, inventory, introduction) = Default::default();
+            nodes.insert(
+                host,
+                Node {
+                    name,
+                    machine,
+                    process,
+                    starts,
+                    conditions,
+                    last_replacement,
+                    inventory,
+                    introduction,
+                },
+            );
         }
         Ok(Self {
             system,

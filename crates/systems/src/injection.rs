@@ -9,7 +9,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 
 use crate::boot::POLL_INTERVAL;
-use crate::cluster::{Cluster, FOREVER, News};
+use crate::cluster::{Cluster, FOREVER, News, Trigger};
 use crate::faults::Fault;
 use crate::file::Kind;
 use crate::hosts::{self, CHECKER, OPERATORS};
@@ -44,7 +44,7 @@ impl Context<'_> {
         let suites: Vec<_> = (CHECKER + 1..).zip(drivers).filter(|(_, driver)| driver.is_suite()).collect();
         if let Some(&(host, _)) = rng.pick(&suites) {
             let most = 1 << rng.between(3..=10);
-            self.count_down(0, (host, rng.between(1..=most), false), origin + first).await;
+            self.count_down(0, (host, rng.between(1..=most), Trigger::Activity), origin + first).await;
             lead = (origin + first).since(self.now().min(origin + first));
         }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
@@ -87,12 +87,7 @@ impl Context<'_> {
             self.wait(limit, |cluster| is_next(cluster) && cluster.is_serving(first)).await;
         }
         if fault.kind.is_crash() || fault.kind.hits_clients() {
-            // Right after a message or before a write is where a missing sync shows.
-            let wait = if fault.kind.hits_clients() { CLIENT_WAIT } else { SERVER_WAIT };
-            let delay_us = fault.after_disk_us.filter(|_| hosts::is_server(first));
-            let countdown = (first, fault.after + 1, delay_us.is_some());
-            self.count_down(fault.number, countdown, limit.min(self.now() + wait)).await;
-            self.sleep_until(limit.min(self.now() + Duration::from_micros(delay_us.unwrap_or(0)))).await;
+            self.await_crash_point(&fault, limit).await;
         }
         let is_too_late = is_custom && self.now() >= limit;
         if !self.cluster().is_calm() && !is_too_late {
@@ -104,6 +99,27 @@ impl Context<'_> {
         self.cluster().active_faults.retain(|&(number, _)| number != fault.number);
         self.cluster().has_changed = true;
         Ok(())
+    }
+
+    /// A missing sync shows right after a message or before a write. A snapshot or a compaction is most
+    /// fragile while it replaces files, so half of the crashes of a server that has done that lately wait for
+    /// the next.
+    async fn await_crash_point(&self, fault: &Fault, limit: Time) {
+        let (host, now) = (fault.victims[0], self.now());
+        let replaces_files =
+            self.cluster().node(host).last_replacement.is_some_and(|at| now.since(at) < RARE_WAIT);
+        let (trigger, steps, wait, delay_us) = match fault.after_disk_us {
+            _ if replaces_files && fault.seed.is_multiple_of(2) => {
+                let delay_us =
+                    if fault.after % 3 == 0 { 0 } else { 1 << Rng::new(fault.seed).between(6..=15) };
+                (Trigger::Replacement, fault.after % 2, RARE_WAIT, delay_us)
+            }
+            _ if !hosts::is_server(host) => (Trigger::Activity, fault.after, RARE_WAIT, 0),
+            Some(delay_us) => (Trigger::Disk, fault.after, SERVER_WAIT, delay_us),
+            None => (Trigger::Activity, fault.after, SERVER_WAIT, 0),
+        };
+        self.count_down(fault.number, (host, steps + 1, trigger), limit.min(now + wait)).await;
+        self.sleep_until(limit.min(self.now() + Duration::from_micros(delay_us))).await;
     }
 
     async fn apply(&self, fault: &Fault, end: Time) -> anyhow::Result<()> {
@@ -223,7 +239,7 @@ impl Context<'_> {
     }
 
     /// Waits until a host has taken some steps. See [`Cluster::countdowns`].
-    async fn count_down(&self, number: u64, countdown: (u32, u64, bool), deadline: Time) {
+    async fn count_down(&self, number: u64, countdown: (u32, u64, Trigger), deadline: Time) {
         self.cluster().countdowns.insert(number, countdown);
         self.wait(deadline, |cluster| cluster.countdowns[&number].1 == 0 || cluster.is_calm()).await;
         self.cluster().countdowns.remove(&number);
@@ -236,4 +252,4 @@ impl Context<'_> {
 
 /// How long a fault waits for an idle victim.
 const SERVER_WAIT: Duration = Duration::from_secs(1);
-const CLIENT_WAIT: Duration = Duration::from_secs(5);
+const RARE_WAIT: Duration = Duration::from_secs(5);

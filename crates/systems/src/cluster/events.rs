@@ -11,7 +11,7 @@ use ovid_agent::time::Time;
 use ovid_engine::{Event, Notice, Stream};
 use serde_json::json;
 
-use super::Cluster;
+use super::{Cluster, Trigger};
 use crate::file::{Kind, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
 use crate::properties::{self, Assertion, PROPERTIES_MAX, Reader, Record, SDK_NOTICE};
@@ -66,10 +66,13 @@ impl Cluster<'_> {
                 self.tell(News::Notice(notice, text));
             }
             Event::Activity { is_using_disk, .. } => {
-                for (watched, left, needs_disk) in self.countdowns.values_mut() {
-                    *left = left.saturating_sub((*watched == host && (is_using_disk || !*needs_disk)).into());
-                    self.has_changed |= *left == 0;
-                }
+                self.count_step(host, |trigger| {
+                    trigger == Trigger::Activity || trigger == Trigger::Disk && is_using_disk
+                });
+            }
+            Event::ReplacingFile => {
+                node.last_replacement = Some(at);
+                self.count_step(host, |trigger| trigger == Trigger::Replacement);
             }
             Event::Failed(why) => {
                 let text = format!("{} cannot continue in virtual time: {why}.", node.name);
@@ -89,6 +92,13 @@ impl Cluster<'_> {
             records.into_iter().chain(readers.into_values().chain([stray]).filter_map(Reader::finish))
         {
             self.take_record(host, record);
+        }
+    }
+
+    fn count_step(&mut self, host: u32, counts: impl Fn(Trigger) -> bool) {
+        for (watched, left, trigger) in self.countdowns.values_mut() {
+            *left = left.saturating_sub((*watched == host && counts(*trigger)).into());
+            self.has_changed |= *left == 0;
         }
     }
 

@@ -124,7 +124,11 @@ impl Host<'_> {
             Event::Notice(notice) => drop(self.notices.entry(notice).or_default().insert(number)),
             Event::Failed(why) => self.abandon(&format!("n{number} cannot continue, because {why}."))?,
             Event::Cancelled => entries.push(Entry::Abandoned(None)),
-            Event::Activity { .. } | Event::Flood(_) | Event::Report(..) | Event::SyncFailed => {}
+            Event::Activity { .. }
+            | Event::Flood(_)
+            | Event::Report(..)
+            | Event::SyncFailed
+            | Event::ReplacingFile => {}
         }
         entries.into_iter().try_for_each(|entry| self.apply(entry))
     }

@@ -164,6 +164,14 @@ impl Stepper {
     /// attributes.
     pub(super) fn change_name(&mut self, call: &Call) -> Action {
         if let Some(stall) = self.stall_before_change(call) {
+            let calls = [
+                libc::SYS_rename,
+                libc::SYS_renameat,
+                libc::SYS_renameat2,
+                libc::SYS_unlink,
+                libc::SYS_unlinkat,
+            ];
+            self.is_replacing_file |= calls.contains(&call.number());
             return stall;
         }
         self.charge_file_call(call);

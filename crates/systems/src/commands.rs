@@ -138,15 +138,16 @@ impl<'a> Context<'a> {
             }
             drivers.running.update(|running| running + u32::from(is_counted));
             let hits = self.cluster().seen.hits.len();
-            if let Some((text, symptom)) = self.execute(host, command, Some(number)).await? {
-                self.cluster().refute(host, command, text, symptom);
-                return Ok(());
-            }
+            let failure = self.execute(host, command, Some(number)).await?;
             if driver.is_suite() && drivers.has_faults {
                 let (name, seen) =
                     (format!("a fault hits during `{}`", command.text), &mut self.cluster().seen);
                 let held = (seen.hits.len() > hits).then_some(true);
                 properties::observe(&mut seen.properties, &name, Kind::Sometimes, held);
+            }
+            if let Some((text, symptom)) = failure {
+                self.cluster().refute(host, command, text, symptom);
+                return Ok(());
             }
             drivers.running.update(|running| running - u32::from(is_counted));
             drivers.is_reserved.update(|is_reserved| is_reserved && !is_serial);

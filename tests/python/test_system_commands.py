@@ -273,4 +273,4 @@ class Examples(InFolder):
             self.program = shutil.copy(self.program, self.folder / "store")
         self.ovid("--seeds", 2, status=0, **options)
         self.edit("system.toml", '-k /tmp"', '-k /tmp -c synchronous_commit=off"')
-        self.assertIn("FAILED test_bank.py", self.failure(**options))
+        self.assertRegex(self.failure(**options), "(?s)(FAILED|ERROR) test_bank.py.*power-loss n1")

@@ -111,7 +111,7 @@ impl Context<'_> {
         let (trigger, steps, wait, delay_us) = match fault.after_disk_us {
             _ if replaces_files && fault.seed.is_multiple_of(2) => {
                 let delay_us =
-                    if fault.after % 3 == 0 { 0 } else { 1 << Rng::new(fault.seed).between(6..=15) };
+                    if fault.after.is_multiple_of(3) { 0 } else { 1 << Rng::new(fault.seed).between(6..=15) };
                 (Trigger::Replacement, fault.after % 2, RARE_WAIT, delay_us)
             }
             _ if !hosts::is_server(host) => (Trigger::Activity, fault.after, RARE_WAIT, 0),

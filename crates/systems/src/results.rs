@@ -51,31 +51,7 @@ pub(crate) fn write(
         Some(format!("{:7.3} s  {}", at.since(Time::ZERO).as_secs_f64(), text.strip_prefix("fault ")?))
     };
     let faults: Vec<_> = recording.replay(&mut run).into_iter().filter_map(describe).collect();
-    let mut report = session.report(&run, recording);
-    if !recording.is_complete && report.validity != Validity::Invalid && run.trouble().is_none() {
-        // They would only say that the run has not reached its end.
-        report.findings.clear();
-    }
-    if report.validity == Validity::Valid {
-        for gap in gaps {
-            report.doubt(gap.clone());
-        }
-    }
-    let servers = plural(session.subject.servers.len(), "server");
-    let subject = if session.args.is_idle { "the test".to_owned() } else { session.args.workload_name() };
-    let place = if session.subject.servers.is_empty() { String::new() } else { format!(" on {servers}") };
-    report.title = format!("{subject}{place} of {}", args.file.display());
-    // The run names a client after its server.
-    for finding in
-        report.findings.iter_mut().filter(|it| it.what.starts_with('n') && Some(&*it.what) == run.trouble())
-    {
-        finding.what.insert_str(0, "The client of ");
-    }
-    if let Some(first) = report.findings.first_mut().filter(|it| it.what.starts_with("The client of"))
-        && !recording.evidence.has_started
-    {
-        first.what += "\nA client must answer requests. To run a script under faults, name it under [test].";
-    }
+    let report = report(args, session, &run, recording, gaps);
     let mut lines = vec![report.verdict(&run)];
     lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
     let explanation = lines.join("\n");
@@ -125,6 +101,41 @@ pub(crate) fn write(
         results,
         text: lines.join("\n"),
     })
+}
+
+fn report(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    run: &Run,
+    recording: &Recording,
+    gaps: &[String],
+) -> Report {
+    let mut report = session.report(run, recording);
+    if !recording.is_complete && report.validity != Validity::Invalid && run.trouble().is_none() {
+        // They would only say that the run has not reached its end.
+        report.findings.clear();
+    }
+    if report.validity == Validity::Valid {
+        for gap in gaps {
+            report.doubt(gap.clone());
+        }
+    }
+    let servers = plural(session.subject.servers.len(), "server");
+    let subject = if session.args.is_idle { "the test".to_owned() } else { session.args.workload_name() };
+    let place = if session.subject.servers.is_empty() { String::new() } else { format!(" on {servers}") };
+    report.title = format!("{subject}{place} of {}", args.file.display());
+    // The run names a client after its server.
+    for finding in
+        report.findings.iter_mut().filter(|it| it.what.starts_with('n') && Some(&*it.what) == run.trouble())
+    {
+        finding.what.insert_str(0, "The client of ");
+    }
+    if let Some(first) = report.findings.first_mut().filter(|it| it.what.starts_with("The client of"))
+        && !recording.evidence.has_started
+    {
+        first.what += "\nA client must answer requests. To run a script under faults, name it under [test].";
+    }
+    report
 }
 
 fn describe_final_reads(reads: FinalReads, validity: Validity) -> Option<String> {

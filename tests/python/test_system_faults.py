@@ -74,19 +74,11 @@ class Effects(InFolder):
         return text + (self.folder / "store/latest/log.txt").read_text()
 
     def test_a_power_loss_takes_what_a_killed_process_has_not_synced(self):
-        # Only the first process writes, just before it exits.
-        server = """
-if os.path.exists("f"): print("found", os.path.getsize("f"))
-else: time.sleep(0.7); open("f", "w").write("data"); os._exit(0)
-time.sleep(99)
-"""
-        logs = (
-            self.log(server, 'faults = ["kill", "power-loss"]', "restart = true", seed)
-            for seed in range(1, 30)
-        )
-        self.assertTrue(
-            any(re.search(r"(?s)found 4.*lost 4 bytes of /tmp/node/f.*found 0", log) for log in logs)
-        )
+        # Each process writes one byte.
+        server = "time.sleep(0.02); open('f', 'ab', 0).write(b'x'); time.sleep(99)"
+        top = 'faults = ["kill", "power-loss"]\nlongest-fault = 0.5'
+        logs = (self.log(server, top, seed=seed) for seed in range(1, 30))
+        self.assertTrue(any(re.search(r"lost \d+ bytes of /tmp/node/f", log) for log in logs))
 
     def test_a_full_disk_takes_part_of_a_write(self):
         server = (

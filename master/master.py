@@ -145,7 +145,7 @@ def virtual_time_of(options: argparse.Namespace, lab: Lab | LabFile, interactive
     if options.isolate in (network.NONE, network.FOLDERS):
         usage(f"--virtual-time needs the relay, which --isolate {options.isolate} turns off")
     if sys.platform != "linux":
-        usage("--virtual-time needs Linux on x86-64")
+        usage("--virtual-time needs Linux")
     seed, limit = 1 if options.seed is None else options.seed, max(options.limit or 0, LIMIT_SECONDS)
     virtual = clock.current = VirtualTime(seed, options.power_loss, lab.fault_model.messages_max, limit)
     virtual.stop_at = options.stop_at or math.inf

@@ -71,7 +71,7 @@ class RealTime(WithNode):
         self.check_spy()
 
 
-@unittest.skipUnless(platform.machine() == "x86_64", "virtual time needs x86-64")
+@unittest.skipUnless(platform.machine() in ("x86_64", "aarch64"), "virtual time needs x86-64 or aarch64")
 class VirtualTime(WithNode):
     def test_a_seed_decides_the_run(self):
         runs = [self.grade_node("--virtual-time", "--seed", seed) for seed in (1, 1, 2)]

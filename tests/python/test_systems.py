@@ -31,6 +31,13 @@ class Register(InFolder):
         self.assertEqual(shard["seeds"], whole[::2])
         self.assertIn("has no seeds", self.ovid("--seeds", 3, "--shard", "4/4", status=2))
 
+    def test_a_seed_that_continues_from_a_snapshot_has_the_hash_of_its_replay(self):
+        self.assertNotIn(
+            "cannot be saved", self.ovid("--seeds", 3, "--jobs", 1, "--json", "all.json", status=0)
+        )
+        continued = json.loads((self.folder / "all.json").read_text())["seeds"][-1]
+        self.assertEqual(self.report("--seed", 3, status=0)["seeds"][0]["hash"], continued["hash"])
+
     def test_a_missing_sync_is_found_shrunk_and_replayed_in_another_terminal(self):
         self.edit("system.toml", ' --sync"', '"')
         self.edit("system.toml", '"partition", "pause", "kill", ', "")

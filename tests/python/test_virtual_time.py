@@ -25,7 +25,7 @@ BLOCK = """0 do socket.setdefaulttimeout(None)
 0 do [socket.socket(socket.AF_UNIX).connect(full.getsockname()) for _ in range(9)]"""
 
 
-@unittest.skipUnless(platform.machine() == "x86_64", "virtual time needs x86-64")
+@unittest.skipUnless(platform.machine() in ("x86_64", "aarch64"), "virtual time needs x86-64 or aarch64")
 class InVirtualTime(WithProbes):
     master_options = ("--virtual-time",)
 

@@ -1,5 +1,7 @@
 //! The clock and the scheduler. When all programs wait, the clock jumps to the next deadline or packet.
 
+mod snapshot;
+
 use std::cell::{RefCell, RefMut};
 use std::process::ExitStatus;
 use std::rc::Rc;
@@ -10,6 +12,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_stepper::{Error, Notice, PageCache, Program, Step, Stepper, Stream};
 
+pub use self::snapshot::Snapshot;
 use crate::network::{Interface, Network};
 use crate::numbers::{hash, whole_microseconds};
 
@@ -45,7 +48,7 @@ pub struct Engine {
 }
 
 /// What the program on a host has done.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Event {
     /// Not necessarily whole lines.
     Output(Stream, Vec<u8>),
@@ -77,6 +80,7 @@ pub enum Event {
 
 struct Process {
     stepper: Stepper,
+    has_network: bool,
     /// Its place in `Engine::digests`.
     number: usize,
     due: Option<Time>,
@@ -134,6 +138,7 @@ impl Engine {
         self.caches.remove(&host).into_iter().for_each(|cache| stepper.inherit(cache));
         let process = Process {
             stepper,
+            has_network: program.host.is_some(),
             number: self.digests.len(),
             due: Some(self.now),
             free_at: self.now + Duration::from_nanos(delay_ns),

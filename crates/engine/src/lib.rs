@@ -2,8 +2,8 @@
 //!
 //! The [`Engine`] owns the clock, and gives one program at a time a step under the stepper. The programs'
 //! sockets are queues in the [`Network`], whose [`links`] have latencies and faults. The [`Record`] keeps
-//! what happened. The engine knows nothing about labs or workloads. Its users are Gossip Glomers, `ovid
-//! test`, and through [`remote`] the labs' master.
+//! what happened, and a [`Snapshot`] lets a run continue several times. The engine knows nothing about labs
+//! or workloads. Its users are Gossip Glomers, `ovid test`, and through [`remote`] the labs' master.
 //!
 //! **Invariants.**
 //! - The same seed and the same calls give the same run. A user of the engine takes no virtual time, and
@@ -17,9 +17,9 @@ mod numbers;
 mod record;
 pub mod remote;
 
-pub use ovid_stepper::{EPOCH_NS, Error, Host, Mount, Notice, Program, Stream, pin_thread};
+pub use ovid_stepper::{EPOCH_NS, Error, Host, Mount, Notice, Program, Stream, mirror, pin_thread};
 
-pub use self::engine::{Engine, Event, Settings};
+pub use self::engine::{Engine, Event, Settings, Snapshot};
 pub use self::network::Network;
 pub use self::numbers::whole_microseconds;
 pub use self::record::Record;

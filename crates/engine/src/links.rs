@@ -30,6 +30,7 @@ pub enum Cut {
     Reject,
 }
 
+#[derive(Clone)]
 pub(crate) struct Link {
     pub(crate) faults: Faults,
     pub(crate) delivered_bytes: u64,
@@ -43,7 +44,7 @@ pub(crate) struct Link {
 }
 
 /// Counts the messages beyond the allowed rate.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Rate {
     excess: f64,
     /// The time and the first bytes of the last message.
@@ -74,6 +75,10 @@ impl Link {
             sent: None,
             rate: Rate::default(),
         }
+    }
+
+    pub(crate) fn reseed(&mut self, seed: u64, ends: (u32, u32)) {
+        Self { rng: self.rng, latency_ns: self.latency_ns, .. } = Self::new(seed, ends);
     }
 
     /// When a packet that is sent now leaves the wire.

@@ -34,6 +34,7 @@ use crate::numbers::hash;
 use crate::record::Record;
 
 /// The network of a run.
+#[derive(Clone)]
 pub struct Network {
     seed: u64,
     now: Time,
@@ -58,9 +59,19 @@ pub struct Network {
     datagram_bytes: usize,
     /// The numbers of connections and datagrams in the record.
     last_recorded: u64,
-    record: Option<Record>,
+    record: Recorder,
 }
 
+/// A copy of the network has no record.
+struct Recorder(Option<Record>);
+
+impl Clone for Recorder {
+    fn clone(&self) -> Self {
+        Self(None)
+    }
+}
+
+#[derive(Clone)]
 struct Host {
     address: Option<Ipv4Addr>,
     /// The TCP ports that other hosts cannot reach.
@@ -70,12 +81,14 @@ struct Host {
     wakes: Vec<(SocketId, i16)>,
 }
 
+#[derive(Clone)]
 enum Outgoing {
     Segments(SocketId),
     Syn(SocketId),
     Datagram(Datagram),
 }
 
+#[derive(Clone)]
 enum Timer {
     /// Segments of this socket may be due.
     Pump(SocketId),
@@ -110,7 +123,7 @@ impl Network {
             allowance: Allowance::default(),
             datagram_bytes: 0,
             last_recorded: 0,
-            record: None,
+            record: Recorder(None),
         }
     }
 
@@ -127,11 +140,11 @@ impl Network {
 
     /// Records the traffic from now on.
     pub fn set_record(&mut self, record: Record) {
-        self.record = Some(record);
+        self.record.0 = Some(record);
     }
 
     pub fn record(&mut self) -> Option<&mut Record> {
-        self.record.as_mut()
+        self.record.0.as_mut()
     }
 
     /// Changes the faults of links, given by sender and receiver.
@@ -147,7 +160,7 @@ impl Network {
         let pairs = self.cut_links();
         if pairs == before {
             return;
-        } else if let Some(record) = &mut self.record {
+        } else if let Some(record) = &mut self.record.0 {
             record.write(self.now, "cut", &json!({"line": 0, "pairs": pairs}));
         }
         for id in self.connections(|_| true) {
@@ -199,6 +212,13 @@ impl Network {
     pub fn traffic(&self) -> Vec<(u32, u32, u64)> {
         let used = self.links.iter().filter(|(_, link)| link.delivered_bytes > 0);
         used.map(|(&(from, to), link)| (from, to, link.delivered_bytes)).collect()
+    }
+
+    pub(crate) fn reseed(&mut self, seed: u64) {
+        self.seed = seed;
+        for ends in self.links.keys().copied().collect::<Vec<_>>() {
+            self.link(ends).reseed(seed, ends);
+        }
     }
 
     pub(crate) fn hide_port(&mut self, host: u32, port: u16) {
@@ -335,7 +355,7 @@ impl Network {
     }
 
     fn note(&mut self, event: &str, fields: std::fmt::Arguments<'_>, data: Option<&[u8]>) {
-        if let Some(record) = &mut self.record {
+        if let Some(record) = &mut self.record.0 {
             record.write_traffic(self.now, event, fields, data);
         }
     }

@@ -1,5 +1,5 @@
 //! Runs the same programs on Linux and on a host of the engine, and compares what they print.
-#![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
 
 use std::net::Ipv4Addr;

@@ -14,7 +14,9 @@ pub struct Stepper(Infallible);
 impl Stepper {
     /// Always fails with [`Error::Unavailable`].
     pub fn start(_: &Program, _: Option<Box<dyn Network>>) -> Result<Self, Error> {
-        Err(Error::Unavailable("it needs Linux on x86-64, and a build of ovid for glibc".to_owned()))
+        Err(Error::Unavailable(
+            "it needs Linux on x86-64 or aarch64, and a build of ovid for glibc".to_owned(),
+        ))
     }
 
     /// Cannot be called.
@@ -34,6 +36,16 @@ impl Stepper {
 
     /// Cannot be called.
     pub fn inherit(&mut self, _: PageCache) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn duplicate(&mut self, _: &Relocation, _: Option<Box<dyn Network>>) -> std::io::Result<Self> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn reseed(&mut self, _: u64) {
         match self.0 {}
     }
 
@@ -89,6 +101,11 @@ pub struct PageCache(Infallible);
 
 impl PageCache {
     /// Cannot be called.
+    pub fn duplicate(&self, _: &Relocation) -> std::io::Result<Self> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn sync_all(&mut self) {
         match self.0 {}
     }
@@ -97,6 +114,27 @@ impl PageCache {
     pub fn lose_power(self) -> std::io::Result<Vec<String>> {
         match self.0 {}
     }
+}
+
+/// Where the files of a snapshot have gone. None can exist on this platform.
+#[derive(Debug)]
+pub struct Relocation(Infallible);
+
+impl Relocation {
+    /// Always fails.
+    pub fn save(_: &[PathBuf], _: &Path) -> std::io::Result<Self> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+
+    /// Always fails.
+    pub fn restore(folders: &[PathBuf], store: &Path) -> std::io::Result<Self> {
+        Self::save(folders, store)
+    }
+}
+
+/// Always fails.
+pub fn mirror(_: &Path, _: &Path) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
 }
 
 /// Does nothing on this platform.

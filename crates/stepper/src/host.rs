@@ -17,10 +17,6 @@
     clippy::cast_sign_loss,
     reason = "registers hold C integers of every width and sign, which the kernel truncates in the same way"
 )]
-#![cfg_attr(
-    not(target_arch = "x86_64"),
-    allow(dead_code, unreachable_pub, reason = "only virtual time uses some items")
-)]
 
 pub(crate) mod call;
 pub(crate) mod filter;
@@ -57,7 +53,7 @@ pub(crate) struct Interceptor {
     name: Option<String>,
     pub(crate) network: Option<Network>,
     /// What precedes the names of the host's abstract Unix sockets, if they are private.
-    socket_prefix: Option<[u8; 8]>,
+    pub(crate) socket_prefix: Option<[u8; 8]>,
     /// How many Unix sockets have been bound without a name.
     autobinds: u32,
     inbox: Inbox,
@@ -77,6 +73,10 @@ pub(crate) trait ProcessIds {
     fn real(&self, id: i32) -> Option<Tracee>;
     /// The id that the program sees for one of its threads.
     fn shown(&self, tracee: Tracee) -> i32;
+    /// The id of the thread that makes a call, where one tracee stands for several.
+    fn caller(&self, call: &Call) -> i32 {
+        self.shown(call.tracee)
+    }
 }
 
 /// The changes to one call.
@@ -96,7 +96,6 @@ pub(crate) enum After {
     Addresses(Vec<AddressBuffer>),
     /// The call was given a copy of the first `mmsghdr` at this address. Copy its `msg_len` back.
     SentOne(u64),
-    Return(i64),
 }
 
 impl Interceptor {
@@ -117,6 +116,13 @@ impl Interceptor {
         })
     }
 
+    /// The same host for copies of the processes. Their abstract sockets need other names.
+    pub(crate) fn duplicate(&self) -> io::Result<Self> {
+        let new = Self::new(&Host::default(), self.socket_prefix.is_some())?;
+        let (view, name) = (self.view.clone(), self.name.clone());
+        Ok(Self { view, name, autobinds: self.autobinds, has_late_entry: self.has_late_entry, ..new })
+    }
+
     /// Handles a call at its seccomp stop. Afterwards, [`Interceptor::resume`] lets the thread continue.
     pub(crate) fn enter(&mut self, call: &Call, ids: &dyn ProcessIds) {
         let mut rewrite = self.rewrite(call);
@@ -135,12 +141,6 @@ impl Interceptor {
     /// Arranges for a call at its seccomp stop to run with other arguments.
     pub(crate) fn change(&mut self, call: &Call, arguments: [u64; 6], after: After) {
         self.run(Rewrite { arguments, after, ..self.rewrite(call) });
-    }
-
-    /// Replaces the result of a call that has stopped for an event, such as the creation of a thread.
-    pub(crate) fn change_result(&mut self, call: &Call, result: i64) {
-        let rewrite = Rewrite { after: After::Return(result), awaits_entry: false, ..self.rewrite(call) };
-        self.running.insert(call.tracee, rewrite);
     }
 
     /// Whether the thread must stop again at the end of a rewritten call.
@@ -168,13 +168,12 @@ impl Interceptor {
     /// Completes the changes to a call, if there are any, when the thread is at its exit.
     pub(crate) fn finish(&mut self, tracee: Tracee) {
         let Some(rewrite) = self.running.remove(&tracee) else { return };
-        let Some(mut result) = call::result(tracee) else { return };
+        let Some(result) = call::result(tracee) else { return };
         match rewrite.after {
             After::Addresses(buffers) if result >= 0 => self.translate(&rewrite.call, &buffers, result),
             After::SentOne(header) if result > 0 => {
                 sockets::copy_length(tracee, rewrite.arguments[1], header);
             }
-            After::Return(value) if result >= 0 => result = value,
             _ => {}
         }
         rewrite.call.finish(result);

@@ -11,20 +11,30 @@
 //!
 //! **Invariants.**
 //! - At most one thread of a program runs at a time, and none runs between steps.
+//! - The program can overwrite the memory that it shares with the stepper, but gains no access by that.
 //! - A system call is either known to be deterministic, or emulated, or reported in a [`Notice`].
 //! - No process outlives its [`Stepper`] or the thread that started it, even if that thread is killed.
 //!
 //! This is the only crate of the workspace that uses `unsafe`. It knows nothing about other hosts: a
 //! server's sockets belong to the [`net::Network`] that the caller provides.
 
+mod errno;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
     path = "host/absent.rs"
 )]
 mod host;
-#[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu")), path = "absent.rs")]
+#[cfg_attr(
+    not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
+    path = "absent.rs"
+)]
 mod linux;
 pub mod net;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
+mod shared;
+// `build.rs` compiles it. This declaration is for rustfmt.
+#[cfg(any())]
+mod guest;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -36,10 +46,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 pub use self::host::supervise;
-pub use self::linux::{PageCache, Stepper, pin_thread};
+pub use self::linux::{PageCache, Relocation, Stepper, mirror, pin_thread};
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
-/// `stall_limit` and `cancel` are equal.
+/// `stall_limit`, `cancel` and `patches_calls` are equal.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Program {
@@ -69,6 +79,8 @@ pub struct Program {
     pub loses_unsynced_writes: bool,
     /// The real path of an existing file. What the program writes to it goes to [`Step::reports`] instead.
     pub report_file: Option<PathBuf>,
+    /// Whether frequent calls are answered inside the program. This affects only the speed.
+    pub patches_calls: bool,
 }
 
 impl Program {
@@ -87,6 +99,7 @@ impl Program {
             is_interactive: false,
             loses_unsynced_writes: false,
             report_file: None,
+            patches_calls: true,
         }
     }
 }

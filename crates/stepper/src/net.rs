@@ -6,6 +6,8 @@
 
 use std::net::SocketAddr;
 
+pub use crate::errno::Errno;
+
 /// The TCP and UDP sockets of one host.
 pub trait Network {
     /// Creates a socket, which exists until [`Network::close`].
@@ -102,33 +104,6 @@ pub struct Status {
     pub unacknowledged_bytes: usize,
     /// How many bytes a send would take.
     pub room_bytes: usize,
-}
-
-/// The error number with which a call fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Errno(pub i32);
-
-#[expect(missing_docs, reason = "errno(3) describes them")]
-impl Errno {
-    pub const AGAIN: Self = Self(11);
-    pub const ACCES: Self = Self(13);
-    pub const INVAL: Self = Self(22);
-    pub const NFILE: Self = Self(23);
-    pub const PIPE: Self = Self(32);
-    pub const DESTADDRREQ: Self = Self(89);
-    pub const MSGSIZE: Self = Self(90);
-    pub const OPNOTSUPP: Self = Self(95);
-    pub const ADDRINUSE: Self = Self(98);
-    pub const ADDRNOTAVAIL: Self = Self(99);
-    pub const NETUNREACH: Self = Self(101);
-    pub const CONNABORTED: Self = Self(103);
-    pub const CONNRESET: Self = Self(104);
-    pub const ISCONN: Self = Self(106);
-    pub const NOTCONN: Self = Self(107);
-    pub const TIMEDOUT: Self = Self(110);
-    pub const CONNREFUSED: Self = Self(111);
-    pub const ALREADY: Self = Self(114);
-    pub const INPROGRESS: Self = Self(115);
 }
 
 /// `POLLIN` and `POLLRDNORM`.

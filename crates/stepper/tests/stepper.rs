@@ -1,5 +1,5 @@
 //! Runs real programs under the stepper.
-#![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
 #![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
 
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::{LazyLock, RwLock};
 use std::time::Duration;
 
-use ovid_stepper::{Error, Notice, Output, Program, Stepper, Stream};
+use ovid_stepper::{Error, Host, Mount, Notice, Output, Program, Stepper, Stream};
 
 /// Skips a test on a machine that lacks something, except in CI.
 macro_rules! require {
@@ -97,11 +97,15 @@ fn finish(program: &Program) -> Result<Finished, Error> {
     }
 }
 
-/// Runs a program twice, and asserts that it succeeds and writes the same bytes at the same times.
+/// Runs a program twice, and asserts that it succeeds and writes the same bytes at the same times. The
+/// stepper answers all calls of the second run, so this also compares it with the guest.
 fn repeats(words: &[&str]) -> Finished {
     let first = run(words, 1).unwrap();
     assert_eq!(first.code, Some(0), "{}", first.text(Stream::Error));
-    assert_eq!(first, run(words, 1).unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let mut unpatched = program(words, folder.path(), 1);
+    unpatched.patches_calls = false;
+    assert_eq!(first, finish(&unpatched).unwrap());
     first
 }
 
@@ -253,7 +257,10 @@ fn dropping_a_stepper_kills_even_detached_processes() {
     let (folder, _stepping) = (tempfile::tempdir().unwrap(), STEPPING.read());
     let script = format!("(setsid sleep {marker} &); sleep {marker}");
     let mut stepper = Stepper::start(&program(&["sh", "-c", &script], folder.path(), 1), None).unwrap();
-    while stepper.step(0).is_ok_and(|step| step.deadline_ns == Some(step.now_ns)) {}
+    let mut now_ns = 0;
+    while now_ns < 1_000_000_000 {
+        now_ns = stepper.step(now_ns).unwrap().deadline_ns.unwrap();
+    }
     assert_eq!(sleepers(), 2);
     drop(stepper);
     assert_eq!(sleepers(), 0);
@@ -291,6 +298,34 @@ fn system_calls_agree_with_linux() {
         let finished = run(&[binary.to_str().unwrap()], seed).unwrap();
         assert_eq!(finished.text(Stream::Out).trim(), real);
         assert_eq!((finished.code, finished.notices), (Some(0), Vec::new()));
+    }
+}
+
+#[test]
+fn a_program_that_tampers_with_the_shared_memory_stays_in_its_host() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().canonicalize().unwrap().join(name);
+    require!(tool(
+        Command::new("cc").args(["-w", "-pthread", "-o"]).arg(path("tamper")).arg(source("tamper.c"))
+    ));
+    for (name, text) in [("hidden", "secret"), ("shown", "public")] {
+        std::fs::write(path(name), text).unwrap();
+    }
+    for mode in 0..40 {
+        let mut program = Program::new(path("tamper"), folder.path(), mode);
+        program.arguments = vec![mode.to_string().into(), path("hidden").into()];
+        // With the whole folder allowed, Landlock does not help.
+        let mut host = Host::default();
+        host.mounts = vec![Mount::new("/", "/", false), Mount::new(path("hidden"), path("shown"), false)];
+        host.temporary = Some(path(""));
+        (program.host, program.stall_limit) = (Some(host), Duration::from_secs(1));
+        match finish(&program).map(|finished| finished.text(Stream::Out)) {
+            Ok(text) => {
+                assert!(!text.contains("secret") && (mode > 0 || text.lines().count() > 1), "{mode}: {text}");
+            }
+            Err(error) => assert!(mode > 0 && error.to_string().contains("overwritten"), "{mode}: {error}"),
+        }
     }
 }
 

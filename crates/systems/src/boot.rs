@@ -12,20 +12,33 @@ use crate::hosts::{self, CLIENTS, CONTROL};
 use crate::tasks::Context;
 
 impl<'a> Context<'a> {
-    /// Starts all servers, waits until they are ready, and runs the setup of the system and of its test.
+    /// Starts all servers, waits until they are ready, and runs the setup of the system.
     pub(crate) async fn boot(self) -> anyhow::Result<()> {
         let system = self.system();
-        for server in &system.servers {
-            self.spawn(self.clone().install(server.id));
-            self.spawn(self.clone().supervise(server.id));
-            server.client.iter().for_each(|_| self.spawn(self.clone().supervise(CLIENTS + server.id)));
-        }
+        system.servers.iter().for_each(|server| self.spawn(self.clone().install(server.id)));
+        self.supervise_all();
         let (end, seconds) = (self.now() + system.progress_timeout, system.progress_timeout.as_secs());
         let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After {seconds} s, {why}")));
         self.await_readiness(give_up).await?;
         if let Some(setup) = &system.setup {
             self.set_up(CONTROL, setup).await?;
         }
+        // The clients start only once too, unless they may need the setup of the test.
+        if system.has_workload() && system.test.preparations(self.seed()).into_iter().next().is_none() {
+            for server in system.servers.iter().filter(|server| server.client.is_some()) {
+                self.cluster().start_service(CLIENTS + server.id)?;
+            }
+            self.sleep_until(self.now() + CLIENTS_START).await;
+        }
+        self.cluster().tell(News::Started);
+        Ok(())
+    }
+
+    /// Continues after [`Context::boot`] with the seed of the run, and runs the setup of the test.
+    pub(crate) async fn prepare(self) -> anyhow::Result<()> {
+        let system = self.system();
+        self.cluster().engine.reseed(self.seed());
+        self.supervise_all();
         self.prepare_test().await?;
         let mut cluster = self.cluster();
         for server in &system.servers {
@@ -126,6 +139,13 @@ impl<'a> Context<'a> {
             .then(|| format!("the command in line {} gave {how}{output}", command.line)))
     }
 
+    fn supervise_all(&self) {
+        for server in &self.system().servers {
+            self.spawn(self.clone().supervise(server.id));
+            server.client.iter().for_each(|_| self.spawn(self.clone().supervise(CLIENTS + server.id)));
+        }
+    }
+
     /// Restarts a server or client after each exit. One that was not allowed to exit has ended the run.
     async fn supervise(self, host: u32) -> anyhow::Result<()> {
         let is_due = |cluster: &mut Cluster<'_>| {
@@ -167,6 +187,7 @@ impl Cluster<'_> {
 }
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CLIENTS_START: Duration = Duration::from_millis(50);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 const DAMAGE_WAIT: Duration = Duration::from_secs(10);
 /// A check costs much more than looking for a port, so it first waits this long for one.

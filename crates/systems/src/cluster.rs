@@ -2,21 +2,24 @@
 //! their logs and to the record.
 
 mod events;
+mod saving;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use ovid_agent::time::Time;
-use ovid_engine::{Engine, Record, Settings, links};
+use ovid_engine::{Engine, Record, Settings, links, mirror};
 use serde_json::{Value, json};
 
 pub(crate) use self::events::{News, describe_exit};
+pub(crate) use self::saving::Saved;
 use crate::damage::{Damage, Inventory};
 use crate::evidence::Observations;
 use crate::file::{Command, Kind, System};
@@ -28,11 +31,13 @@ pub(crate) struct Cluster<'a> {
     pub(crate) system: &'a System,
     pub(crate) engine: Engine,
     surroundings: Surroundings,
+    /// Whether a snapshot needs the hosts' folders to stay where they are.
+    is_saved: bool,
     folder: PathBuf,
     cancel: Arc<AtomicBool>,
-    nodes: BTreeMap<u32, Node<'a>>,
+    nodes: BTreeMap<u32, Node>,
     /// How often each command has been started, by host and text.
-    starts: BTreeMap<(u32, &'a str), u32>,
+    starts: BTreeMap<(u32, String), u32>,
     pub(crate) news: Vec<News>,
     pub(crate) seen: Observations,
     /// Whether a task may be able to continue.
@@ -59,10 +64,11 @@ pub(crate) enum Trigger {
 }
 
 /// A host, which runs one process at a time.
-pub(crate) struct Node<'a> {
+#[derive(Clone)]
+pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) machine: Machine,
-    pub(crate) process: Option<Process<'a>>,
+    pub(crate) process: Option<Process>,
     pub(crate) starts: u32,
     pub(crate) conditions: Conditions,
     /// When it last renamed or deleted a file.
@@ -74,7 +80,7 @@ pub(crate) struct Node<'a> {
 }
 
 /// What faults have done to a host.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Conditions {
     /// The number of faults during which the server may exit, and is not restarted.
     pub(crate) holds: u32,
@@ -88,8 +94,9 @@ pub(crate) struct Conditions {
     pub(crate) calendar_offset_ms: i64,
 }
 
-pub(crate) struct Process<'a> {
-    commands: &'a [Command],
+#[derive(Clone)]
+pub(crate) struct Process {
+    commands: Vec<Command>,
     /// Whether it is a server or a client, rather than a command that is meant to end.
     is_service: bool,
     /// The status of the shell.
@@ -99,7 +106,7 @@ pub(crate) struct Process<'a> {
     /// Whether its children have exited too.
     pub(crate) has_ended: bool,
     /// The log and the last bytes of standard output and of standard error.
-    outputs: [(File, Vec<u8>); 2],
+    outputs: [(Rc<File>, Vec<u8>); 2],
     /// For a client, its incomplete last line.
     line: Option<Vec<u8>>,
     /// By process id.
@@ -107,29 +114,31 @@ pub(crate) struct Process<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// `source` is the snapshot of the user's folder, and `folder` gets the run's files.
+    /// `source` is the snapshot of the user's folder, `folder` gets the run's files, and `home` those of its
+    /// hosts.
     pub(crate) fn new(
         system: &'a System,
         seed: u64,
-        [source, folder]: [&Path; 2],
+        [source, folder, home]: [&Path; 3],
         cancel: &Arc<AtomicBool>,
     ) -> anyhow::Result<Self> {
         fs::create_dir_all(folder.join("logs"))?;
+        fs::create_dir_all(home)?;
         let folder = folder.canonicalize()?;
         let mut all: Vec<_> = system.servers.iter().map(|it| it.id).chain([CONTROL]).collect();
         all.extend(system.servers.iter().filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id));
         all.extend((OPERATORS..).take(system.custom_faults().len()));
-        all.extend((CHECKER..).take(system.test.drivers(seed).len() + usize::from(system.has_test())));
+        all.extend((CHECKER..).take(system.test.drivers_max() + usize::from(system.has_test())));
         let addresses: Vec<_> = all.iter().map(|&host| (hosts::name(host), system.address(host))).collect();
-        let surroundings = Surroundings::new(system, source, &folder, &addresses)?;
+        let surroundings = Surroundings::new(system, source, &home.canonicalize()?, &addresses)?;
         // Real systems have no limit on their wake-ups.
         let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
-        let mut record = Record::new(File::create(folder.join("run.capture"))?);
+        let mut record = Record::new(File::create(folder.join(CAPTURE))?);
         record.write(Time::ZERO, "origin", &json!({"unix_ns": ovid_engine::EPOCH_NS}));
         let names: BTreeMap<_, _> = all.iter().map(|&host| (host, hosts::name(host))).collect();
         record.write(Time::ZERO, "names", &json!({"names": names}));
         engine.network().set_record(record);
-        let mut nodes = BTreeMap::<_, Node<'_>>::new();
+        let mut nodes = BTreeMap::<_, Node>::new();
         for (host, name) in names {
             engine.network().add_host(host, Some(system.address(host)));
             let mut machine = if host >= OPERATORS {
@@ -155,10 +164,22 @@ impl<'a> Cluster<'a> {
                 },
             );
         }
-        Ok(Self {
+        Ok(Self::of(system, engine, surroundings, folder, cancel, nodes))
+    }
+
+    fn of(
+        system: &'a System,
+        engine: Engine,
+        surroundings: Surroundings,
+        folder: PathBuf,
+        cancel: &Arc<AtomicBool>,
+        nodes: BTreeMap<u32, Node>,
+    ) -> Self {
+        Self {
             system,
             engine,
             surroundings,
+            is_saved: false,
             folder,
             cancel: Arc::clone(cancel),
             nodes,
@@ -171,10 +192,10 @@ impl<'a> Cluster<'a> {
             active_faults: Vec::new(),
             cuts: BTreeMap::new(),
             countdowns: BTreeMap::new(),
-        })
+        }
     }
 
-    pub(crate) fn node(&mut self, host: u32) -> &mut Node<'a> {
+    pub(crate) fn node(&mut self, host: u32) -> &mut Node {
         self.nodes.get_mut(&host).expect("faults and requests name only the system's hosts")
     }
 
@@ -327,7 +348,16 @@ impl<'a> Cluster<'a> {
         fs::create_dir(self.folder.join("files"))?;
         let servers = self.system.servers.iter().map(|server| (server.id, hosts::name(server.id)));
         for (host, name) in servers.chain(self.system.has_test().then(|| (CONTROL, "test".to_owned()))) {
-            fs::rename(self.nodes[&host].machine.folder(), self.folder.join("files").join(name))?;
+            let (from, to) = (self.nodes[&host].machine.folder(), self.folder.join("files").join(name));
+            if !self.is_saved {
+                fs::rename(from, to)?;
+            } else if mirror(&from, &to).is_err() {
+                // A server has made a file unreadable. Moving it makes the next restore slower.
+                let _ = fs::remove_dir_all(&to);
+                fs::create_dir(&to)?;
+                fs::read_dir(from)?
+                    .try_for_each(|it| it.and_then(|it| fs::rename(it.path(), to.join(it.file_name()))))?;
+            }
         }
         Ok(())
     }
@@ -347,15 +377,14 @@ impl<'a> Cluster<'a> {
             .get_or_insert_default()
             .extend(variable.map(|(name, it)| (name.into(), it.into())));
         (node.starts, node.conditions.paused_at) = (node.starts + 1, None);
-        let log =
-            |ending| File::create(self.folder.join(format!("logs/{}-{}.{ending}", node.name, node.starts)));
+        let [out, errors] = node.logs(&self.folder).map(|path| File::create(path).map(Rc::new));
         node.process = Some(Process {
-            commands,
+            commands: commands.to_vec(),
             is_service,
             exit: None,
             is_killed: false,
             has_ended: false,
-            outputs: [(log("out")?, Vec::new()), (log("err")?, Vec::new())],
+            outputs: [(out?, Vec::new()), (errors?, Vec::new())],
             line: is_client.then(Vec::new),
             reports: BTreeMap::new(),
         });
@@ -366,7 +395,7 @@ impl<'a> Cluster<'a> {
         (program.is_interactive, program.stall_limit, program.cancel) =
             (is_client, STALL_LIMIT, Arc::clone(&self.cancel));
         for command in commands {
-            *self.starts.entry((host, &command.text)).or_default() += 1;
+            *self.starts.entry((host, command.text.clone())).or_default() += 1;
         }
         self.engine.start(host, program)?;
         if is_shown {
@@ -376,6 +405,14 @@ impl<'a> Cluster<'a> {
     }
 }
 
+impl Node {
+    /// The files with the standard output and the standard error of its latest process.
+    fn logs(&self, folder: &Path) -> [PathBuf; 2] {
+        ["out", "err"].map(|ending| folder.join(format!("logs/{}-{}.{ending}", self.name, self.starts)))
+    }
+}
+
+pub(crate) const CAPTURE: &str = "run.capture";
 pub(crate) const FOREVER: Time = Time::from_nanos(u64::MAX);
 /// How long a thread may compute before the real clock preempts it.
 const STALL_LIMIT: Duration = Duration::from_secs(3);

@@ -81,7 +81,8 @@ impl<'a> Context<'a> {
         let checks = system.test.with(&CHECKS);
         if !checks.is_empty() {
             let mut cluster = self.cluster();
-            let path = cluster.node(CHECKER).machine.temporary_folder().join(HISTORY).join("commands.jsonl");
+            let path =
+                cluster.node(CHECKER).machine.temporary_folder().join(HISTORY).join(crate::run::COMMANDS);
             let _ = fs::remove_file(&path);
             fs::write(path, &cluster.seen.commands)?;
         }

@@ -13,9 +13,10 @@ use crate::faults::log_uniform;
 use crate::machine::is_plain_file;
 
 /// A hash of each file that is not empty.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Inventory(BTreeMap<PathBuf, u64>);
 
+#[derive(Clone)]
 pub(crate) struct Damage {
     pub(crate) path: PathBuf,
     offset: u64,

@@ -2,9 +2,10 @@
 //!
 //! The user's clients are the nodes of a Maelstrom run, so seeds, shrinking and checkers are those of the
 //! crate `maelstrom`. A [`run`] passes lines between them and the [`cluster`], whose hosts are each a
-//! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the
-//! planned [`faults`]. Beside or instead of a workload, they run the user's own [`commands`], and programs
-//! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`].
+//! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers until they are [`ready`], and carry out the
+//! [`injection`] of the planned [`faults`]. Beside or instead of a workload, they run the user's own
+//! [`commands`], and programs state [`properties`]. [`results`] and [`reports`] present the outcome, with its
+//! [`evidence`].
 
 mod args;
 mod boot;
@@ -20,6 +21,7 @@ mod hosts;
 mod injection;
 mod machine;
 mod properties;
+mod ready;
 mod reports;
 mod results;
 mod run;

@@ -19,6 +19,7 @@ use crate::file::{Command, System};
 use crate::properties::STOP_FAULTS;
 
 /// What all hosts of a run have in common.
+#[derive(Clone)]
 pub(crate) struct Surroundings {
     /// The snapshot of the user's folder.
     source: PathBuf,
@@ -38,7 +39,7 @@ pub(crate) struct Machine {
 }
 
 impl Surroundings {
-    /// `folder` belongs to the run, and `names` are those of all hosts.
+    /// `folder` gets the hosts' files, and `names` are those of all hosts.
     pub(crate) fn new(
         system: &System,
         source: &Path,
@@ -120,6 +121,11 @@ impl Machine {
         self.host.mounts.extend((!is_own).then(|| Mount::new(&real, &real, false)));
         self.host.mounts.push(Mount::new(shown, real, is_own));
         Ok(())
+    }
+
+    /// The real paths of all folders that the host can change.
+    pub(crate) fn own_folders(&self) -> [PathBuf; 3] {
+        ["files", "tmp", "shm"].map(|name| self.home.join(name))
     }
 
     /// The real path of the host's /tmp.

@@ -14,14 +14,14 @@ use ovid_maelstrom::cli::virtual_time::session;
 use ovid_maelstrom::cli::virtual_time::subject::{Subject, Trial};
 use ovid_maelstrom::run::{Output, Phase, Run, Selection};
 
-use crate::cluster::{Cluster, News};
+use crate::cluster::News;
 use crate::commands::Drivers;
 use crate::evidence::{Evidence, Observations, Traffic};
-use crate::faults;
 use crate::file::{Kind, System};
 use crate::hosts::CLIENTS;
 use crate::injection::Schedule;
 use crate::tasks::Executor;
+use crate::{faults, ready};
 
 pub(crate) type Session<'a> = session::Session<'a, &'a System>;
 pub(crate) type Recording = recording::Recording<Evidence>;
@@ -45,6 +45,8 @@ struct Host<'a> {
     notes: Vec<(Notice, String)>,
     /// See [`Evidence::count_traffic`].
     marks: Vec<Traffic>,
+    /// What the clients have written before the workload has begun.
+    early_lines: Vec<Entry>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,21 +71,23 @@ impl Subject for &System {
         self.request_timeout
     }
 
+    fn forget(&self) {
+        ready::forget();
+    }
+
     fn record(
         &self,
         trial: Trial<'_>,
         goes_on: &mut dyn FnMut(Time, Duration) -> bool,
     ) -> anyhow::Result<Recording> {
-        let Trial { args, case, run, folder, scratch, stop } = trial;
-        let time_limit = Duration::from_secs(case.time_limit_s);
-        let mut faults = faults::plan(self, case.seed, time_limit);
+        let time_limit = Duration::from_secs(trial.case.time_limit_s);
+        let mut faults = faults::plan(self, trial.case.seed, time_limit);
         let first_us =
             faults.iter().find(|fault| fault.kind != Kind::ClockSkew).map_or(0, |fault| fault.at_us);
-        faults.retain(|fault| case.selection.keeps_fault(fault.number));
-        let cluster = Cluster::new(self, case.seed, [&scratch.join(SNAPSHOT), folder], stop);
-        let executor = Executor::new(cluster.context("cannot prepare the servers' hosts")?, case.seed);
-        executor.context.skew_clocks(&faults);
-        executor.context.spawn(executor.context.clone().boot());
+        faults.retain(|fault| trial.case.selection.keeps_fault(fault.number));
+        let (executor, story) =
+            ready::cluster(self, &trial, &faults, &mut |now| goes_on(now, Duration::ZERO))?;
+        let Trial { args, case, run, folder, .. } = trial;
         let mut host = Host {
             system: self,
             executor,
@@ -98,7 +102,12 @@ impl Subject for &System {
             notes: Vec::new(),
             symptom: None,
             marks: Vec::new(),
+            early_lines: Vec::new(),
         };
+        for (at, news) in story {
+            host.now = at;
+            host.handle(news)?;
+        }
         while host.stage != Stage::Done && host.run.trouble().is_none() && !host.run.is_interrupted() {
             if host.tape.is_full() {
                 host.apply(Entry::Abandoned(Some("The clients wrote more than 512 MiB.".to_owned())))?;
@@ -193,34 +202,41 @@ impl Host<'_> {
         }
         self.now = self.now.max(now);
         let all = std::mem::take(&mut self.executor.context.cluster().news);
-        for news in all {
-            match news {
-                News::Unready(text) => self.unready = Some(text),
-                News::Ready if self.began.is_some() => self.unready = None,
-                News::Ready => {
-                    self.stage = Stage::StartingClients;
-                    self.apply(Entry::Timeout)?;
-                }
-                News::Line(node, line) => self.apply(Entry::Line { node, line })?,
-                News::Observed(text) => self.apply(Entry::Observed(text))?,
-                News::FaultBegan => self.apply(Entry::Fault { has_ended: false })?,
-                News::FaultEnded => self.apply(Entry::Fault { has_ended: true })?,
-                News::Healed => {
-                    self.apply(Entry::Healed)?;
-                    self.stage =
-                        Stage::Recovering { since: self.now, until: self.now + self.system.progress_timeout };
-                }
-                News::Checked => self.stage = Stage::Done,
-                News::Refuted { text, symptom } => {
-                    if self.run.trouble().is_none() {
-                        self.symptom = Some(Symptom::Trouble(symptom));
-                    }
-                    self.apply(Entry::Failed(text))?;
-                }
-                News::Failed(text) => self.apply(Entry::Failed(text))?,
-                News::Abandoned(why) => self.apply(Entry::Abandoned(why))?,
-                News::Notice(notice, text) => self.notes.push((notice, text)),
+        all.into_iter().try_for_each(|news| self.handle(news))
+    }
+
+    fn handle(&mut self, news: News) -> anyhow::Result<()> {
+        match news {
+            News::Started => self.executor.context.spawn(self.executor.context.clone().prepare()),
+            News::Unready(text) => self.unready = Some(text),
+            News::Ready if self.began.is_some() => self.unready = None,
+            News::Ready => {
+                self.stage = Stage::StartingClients;
+                self.apply(Entry::Timeout)?;
+                std::mem::take(&mut self.early_lines).into_iter().try_for_each(|it| self.apply(it))?;
             }
+            News::Line(node, line) if self.stage == Stage::StartingServers => {
+                self.early_lines.push(Entry::Line { node, line });
+            }
+            News::Line(node, line) => self.apply(Entry::Line { node, line })?,
+            News::Observed(text) => self.apply(Entry::Observed(text))?,
+            News::FaultBegan => self.apply(Entry::Fault { has_ended: false })?,
+            News::FaultEnded => self.apply(Entry::Fault { has_ended: true })?,
+            News::Healed => {
+                self.apply(Entry::Healed)?;
+                self.stage =
+                    Stage::Recovering { since: self.now, until: self.now + self.system.progress_timeout };
+            }
+            News::Checked => self.stage = Stage::Done,
+            News::Refuted { text, symptom } => {
+                if self.run.trouble().is_none() {
+                    self.symptom = Some(Symptom::Trouble(symptom));
+                }
+                self.apply(Entry::Failed(text))?;
+            }
+            News::Failed(text) => self.apply(Entry::Failed(text))?,
+            News::Abandoned(why) => self.apply(Entry::Abandoned(why))?,
+            News::Notice(notice, text) => self.notes.push((notice, text)),
         }
         Ok(())
     }
@@ -235,7 +251,9 @@ impl Host<'_> {
         let mut cluster = self.executor.context.cluster();
         for output in outputs {
             match output {
-                Output::Start(id) => cluster.start_service(CLIENTS + id)?,
+                Output::Start(id) if !cluster.is_serving(CLIENTS + id) => {
+                    cluster.start_service(CLIENTS + id)?;
+                }
                 Output::Write { node, line } => {
                     cluster.write(node, line, self.run.phase() == Phase::Starting);
                 }
@@ -301,4 +319,4 @@ pub(crate) const COMMANDS: &str = "commands.jsonl";
 /// The copy of the user's folder, in the session's scratch folder.
 pub(crate) const SNAPSHOT: &str = "source";
 /// The longest that the cluster runs without a chance to abandon the run.
-const TURN_MAX: Duration = Duration::from_millis(500);
+pub(crate) const TURN_MAX: Duration = Duration::from_millis(500);

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import platform
 import sys
@@ -45,7 +46,7 @@ def report(say: Callable[[str], None]) -> bool:
         no_virtual_time = no_ptrace or detection.trial(VIRTUAL_TIME, found, sandboxes)
     finally:
         found.release()
-    is_other_cpu = platform.machine() != "x86_64"
+    is_other_cpu = platform.machine() not in ("x86_64", "aarch64")
     features = [
         Feature(
             "namespaces", "the strongest sandbox; not needed for grades", no_namespaces, _for_namespaces()
@@ -55,8 +56,9 @@ def report(say: Callable[[str], None]) -> bool:
             "virtual time",
             "--virtual-time",
             no_virtual_time,
-            "Use an x86-64 machine." if is_other_cpu else for_ptrace(no_virtual_time),
+            "Use an x86-64 or aarch64 machine." if is_other_cpu else for_ptrace(no_virtual_time),
         ),
+        *([_counter()] if platform.machine() == "aarch64" else []),
         *(_weaker_sandbox(found) if found.mode != "namespaces" else []),
     ]
     for name, purpose, cause, remedy in features:
@@ -86,7 +88,18 @@ def for_ptrace(cause: str) -> str:
         )
     if "use ptrace" in cause or "use seccomp" in cause:
         return "Allow ptrace and seccomp filters, in Docker with --cap-add SYS_PTRACE, and do not run in a debugger."
-    return f"Check that {own_program.VARIABLE} names a current ovid for this machine, and that TMPDIR is not noexec."
+    return f"Check that {own_program.VARIABLE} names a current ovid for this machine."
+
+
+def _counter() -> Feature:
+    get_tsc = 25
+    can_trap = ctypes.CDLL(None).prctl(get_tsc, ctypes.byref(ctypes.c_int()), 0, 0, 0) == 0
+    return Feature(
+        "CPU counter",
+        "lets a seed repeat for programs that read cntvct_el0",
+        "" if can_trap else f"Linux {platform.release()} cannot trap it (PR_SET_TSC)",
+        "Use Linux 6.12 or later.",
+    )
 
 
 def _for_namespaces() -> str:

@@ -18,6 +18,11 @@ pub(crate) struct Interface {
 impl Interface {
     pub(crate) fn of_program(network: &Rc<RefCell<Network>>, host: u32) -> Self {
         network.borrow_mut().host(host).wakes.clear();
+        Self::of_copy(network, host)
+    }
+
+    /// For a copy of a program, in a copy of its network.
+    pub(crate) fn of_copy(network: &Rc<RefCell<Network>>, host: u32) -> Self {
         Self { network: Rc::clone(network), host, owner: Owner::Program }
     }
 

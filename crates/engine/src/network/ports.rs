@@ -10,6 +10,7 @@ use super::Network;
 use super::socket::Socket;
 
 /// Where a socket's packets go, and the addresses that they carry.
+#[derive(Clone)]
 pub(super) struct Route {
     pub(super) host: u32,
     pub(super) source: SocketAddr,

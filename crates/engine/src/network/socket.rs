@@ -7,6 +7,7 @@ use ovid_agent::time::Time;
 use ovid_stepper::net::{Errno, Protocol, Received, Setting, SocketId, State};
 
 /// The fields of the other protocol stay empty.
+#[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "they are the independent flags of Linux's socket")]
 pub(super) struct Socket {
     pub(super) host: u32,
@@ -78,7 +79,7 @@ pub(super) struct Options {
 }
 
 /// The segments on their way from one end of a connection to the other.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Pipe {
     /// Sent in this step.
     pub(super) outgoing: Vec<Segment>,
@@ -95,6 +96,7 @@ pub(super) struct Pipe {
 }
 
 /// Acknowledgements of data are not simulated: the sender learns of a delivery at once.
+#[derive(Clone)]
 pub(super) enum Segment {
     SynAck,
     Ack,

@@ -9,6 +9,7 @@ use ovid_stepper::net::{
 use super::ports::Route;
 use super::{Network, Outgoing, Timer};
 
+#[derive(Clone)]
 pub(super) struct Datagram {
     host: u32,
     route: Route,

@@ -21,6 +21,10 @@ import time
 from pathlib import Path
 
 libc = ctypes.CDLL(None, use_errno=True)
+READ, SEMGET, SEMTIMEDOP, SEMCTL, IO_SETUP, IO_DESTROY, IO_GETEVENTS, IO_SUBMIT = {
+    "x86_64": (0, 64, 220, 66, 206, 207, 208, 209),
+    "aarch64": (63, 190, 192, 191, 0, 1, 4, 2),
+}[os.uname().machine]
 
 
 def call(*words):
@@ -111,7 +115,7 @@ def case_signals_interrupt_and_restart_calls_on_sockets():
         signal.siginterrupt(signal.SIGALRM, interrupts)
         signal.setitimer(signal.ITIMER_REAL, 0.02, 0.02)
         writer = in_child(lambda interrupts=interrupts: interrupts or time.sleep(0.1) or far.send(b"x"))
-        yield call(0, near.fileno(), ctypes.create_string_buffer(9), 9), status(writer)
+        yield call(READ, near.fileno(), ctypes.create_string_buffer(9), 9), status(writer)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     near.shutdown(socket.SHUT_WR)
     yield status(in_child(lambda: near.send(b"x")))
@@ -176,22 +180,27 @@ def case_each_end_of_a_named_pipe_waits_for_the_other():
 
 
 def case_semaphores_block_time_out_and_are_undone():
-    ident = call(64, 0, 2, 0o1600)
+    ident = call(SEMGET, 0, 2, 0o1600)
 
     def change(index, amount, flags=0, timeout=None):
-        return call(220, ident, struct.pack("Hhh", index, amount, flags), 1, timeout)
+        return call(SEMTIMEDOP, ident, struct.pack("Hhh", index, amount, flags), 1, timeout)
 
     yield change(0, -1, 0o4000), change(0, -1, 0, struct.pack("ll", 0, 10**7)), change(2, 1)
     child = in_child(lambda: change(0, -2) or change(1, 5, 0x1000))
     yield change(0, 1), time.sleep(0.05), change(0, 2), status(child)
     values = (ctypes.c_ushort * 2)()
-    yield call(66, ident, 0, 13, values), list(values), call(66, ident, 0, 0), call(66, ident, 0, 12)
+    yield (
+        call(SEMCTL, ident, 0, 13, values),
+        list(values),
+        call(SEMCTL, ident, 0, 0),
+        call(SEMCTL, ident, 0, 12),
+    )
 
 
 def case_asynchronous_writes_syncs_and_reads():
     context, done, file = ctypes.c_ulong(), os.eventfd(0), os.open("aio", os.O_CREAT | os.O_RDWR)
     data, copy, event = (ctypes.create_string_buffer(each) for each in (b"entry", 8, 32))
-    call(206, 4, ctypes.byref(context))
+    call(IO_SETUP, 4, ctypes.byref(context))
     for operation, address, length in (
         (1, ctypes.addressof(data), 5),
         (3, 0, 0),
@@ -200,11 +209,15 @@ def case_asynchronous_writes_syncs_and_reads():
         fields = struct.pack("QIIHhIQQqQII", 7, 0, 0, operation, 0, file, address, length, 0, 0, 1, done)
         block = ctypes.create_string_buffer(fields)
         yield (
-            call(209, context, 1, ctypes.byref(ctypes.c_void_p(ctypes.addressof(block)))),
+            call(IO_SUBMIT, context, 1, ctypes.byref(ctypes.c_void_p(ctypes.addressof(block)))),
             os.eventfd_read(done),
         )
-        yield call(208, context, 1, 1, event, None), struct.unpack("Q8xq8x", event)
-    yield copy.value, call(208, context, 1, 1, event, struct.pack("ll", 0, 10**7)), call(207, context)
+        yield call(IO_GETEVENTS, context, 1, 1, event, None), struct.unpack("Q8xq8x", event)
+    yield (
+        copy.value,
+        call(IO_GETEVENTS, context, 1, 1, event, struct.pack("ll", 0, 10**7)),
+        call(IO_DESTROY, context),
+    )
 
 
 def case_a_timer_measures_cpu_time():

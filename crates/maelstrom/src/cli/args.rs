@@ -139,7 +139,7 @@ pub struct TestArgs {
 #[command(next_help_heading = "Virtual time")]
 pub struct VirtualTimeArgs {
     /// Run the nodes in virtual time: waiting costs nothing, and a seed repeats a run message for message.
-    /// Needs Linux on x86-64
+    /// Needs Linux
     #[arg(long)]
     pub virtual_time: bool,
     /// The number of runs at a time [default: the number of CPUs]

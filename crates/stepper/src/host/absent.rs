@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io::Write as _;
 use std::process::ExitStatus;
 
-use crate::{Error, Program, remote};
+use crate::{Error, Program};
 
 /// Always fails with [`Error::Unavailable`].
 pub fn supervise(_: &Program, control: Option<&File>) -> Result<ExitStatus, Error> {
-    let error = Error::Unavailable("it needs Linux on x86-64 or aarch64, and a build for glibc".to_owned());
-    let _ = control.map(|mut control| control.write_all(remote::failure(&error).as_bytes()));
-    Err(error)
+    let why = "it needs Linux on x86-64 or aarch64, and a build for glibc";
+    let _ = control.map(|mut control| control.write_all(format!("unavailable {why}\n").as_bytes()));
+    Err(Error::Unavailable(why.to_owned()))
 }

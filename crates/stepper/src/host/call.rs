@@ -24,14 +24,12 @@ impl Call {
 
     /// At the entry: makes the kernel skip the call and return `result` instead.
     pub(crate) fn skip(&self, result: i64) {
-        let mut registers = self.registers;
-        *abi::result(&mut registers) = result as u64;
-        abi::enter(self.tracee, registers, -1);
+        leave_kernel(self.tracee, self.returning(result));
     }
 
-    /// At the entry: makes the kernel run another call.
-    pub(crate) fn replace(&self, number: i64, arguments: [u64; 6]) {
-        abi::enter(self.tracee, self.with(arguments), number);
+    /// At the entry: makes the kernel run another call. Returns whether it has taken the registers.
+    pub(crate) fn replace(&self, number: i64, arguments: [u64; 6]) -> bool {
+        abi::enter(self.tracee, self.with(arguments), number)
     }
 
     /// At the exit: makes the thread execute the call's instruction again, for another call.
@@ -41,9 +39,25 @@ impl Call {
 
     /// At the exit: restores the original arguments, and sets the result.
     pub(crate) fn finish(&self, result: i64) {
+        self.tracee.set_registers(&self.returning(result));
+    }
+
+    /// The registers after the call.
+    pub(crate) fn returning(&self, result: i64) -> user_regs_struct {
         let mut registers = self.registers;
         *abi::result(&mut registers) = result as u64;
-        self.tracee.set_registers(&registers);
+        registers
+    }
+
+    /// The registers before the call's instruction.
+    pub(crate) fn rewound(&self) -> user_regs_struct {
+        abi::rewind(self.registers, self.number())
+    }
+
+    /// Whether [`Call::repeat`] would make a call. The program can change its code while a thread is held.
+    pub(crate) fn can_repeat(&self) -> bool {
+        let start = *pc(&mut self.rewound());
+        self.tracee.read(start, abi::INSTRUCTION.len()).is_ok_and(|code| code == abi::INSTRUCTION)
     }
 
     fn with(&self, arguments: [u64; 6]) -> user_regs_struct {
@@ -53,6 +67,12 @@ impl Call {
         }
         registers
     }
+}
+
+/// Makes a stopped thread continue with these registers, without the call at which it may be. Returns whether
+/// the kernel has taken them.
+pub(crate) fn leave_kernel(tracee: Tracee, registers: user_regs_struct) -> bool {
+    abi::enter(tracee, registers, -1)
 }
 
 /// The result of the call at whose exit a thread is stopped.
@@ -72,13 +92,22 @@ pub(crate) fn restart_if(tracee: Tracee, is_ignored: impl FnOnce() -> bool) {
     }
 }
 
-pub(crate) use abi::AUDIT_ARCH;
+pub(crate) use abi::{AUDIT_ARCH, pc, sp};
 
 #[cfg(target_arch = "x86_64")]
 mod abi {
     use super::{Tracee, user_regs_struct};
 
     pub(crate) const AUDIT_ARCH: u32 = 0xc000_003e;
+    pub(super) const INSTRUCTION: [u8; 2] = [0x0f, 0x05];
+
+    pub(crate) fn pc(registers: &mut user_regs_struct) -> &mut u64 {
+        &mut registers.rip
+    }
+
+    pub(crate) fn sp(registers: &mut user_regs_struct) -> &mut u64 {
+        &mut registers.rsp
+    }
 
     pub(super) fn number(registers: &user_regs_struct) -> i64 {
         registers.orig_rax as i64
@@ -93,12 +122,12 @@ mod abi {
         &mut registers.rax
     }
 
-    pub(super) fn enter(tracee: Tracee, registers: user_regs_struct, number: i64) {
-        tracee.set_registers(&user_regs_struct { orig_rax: number as u64, ..registers });
+    pub(super) fn enter(tracee: Tracee, registers: user_regs_struct, number: i64) -> bool {
+        tracee.set_registers(&user_regs_struct { orig_rax: number as u64, ..registers })
     }
 
     pub(super) fn rewind(registers: user_regs_struct, number: i64) -> user_regs_struct {
-        user_regs_struct { rip: registers.rip - 2, rax: number as u64, ..registers }
+        user_regs_struct { rip: registers.rip.wrapping_sub(2), rax: number as u64, ..registers }
     }
 }
 
@@ -107,6 +136,15 @@ mod abi {
     use super::{Tracee, user_regs_struct};
 
     pub(crate) const AUDIT_ARCH: u32 = 0xc000_00b7;
+    pub(super) const INSTRUCTION: [u8; 4] = [0x01, 0, 0, 0xd4];
+
+    pub(crate) fn pc(registers: &mut user_regs_struct) -> &mut u64 {
+        &mut registers.pc
+    }
+
+    pub(crate) fn sp(registers: &mut user_regs_struct) -> &mut u64 {
+        &mut registers.sp
+    }
 
     pub(super) fn number(registers: &user_regs_struct) -> i64 {
         registers.regs[8] as i64
@@ -122,14 +160,13 @@ mod abi {
     }
 
     /// The kernel has already read the number from its register, and keeps it in a register set of its own.
-    pub(super) fn enter(tracee: Tracee, registers: user_regs_struct, number: i64) {
+    pub(super) fn enter(tracee: Tracee, registers: user_regs_struct, number: i64) -> bool {
         const NT_ARM_SYSTEM_CALL: usize = 0x404;
-        tracee.set_registers(&registers);
-        tracee.set_register_set(NT_ARM_SYSTEM_CALL, &(number as i32));
+        tracee.set_registers(&registers) && tracee.set_register_set(NT_ARM_SYSTEM_CALL, &(number as i32))
     }
 
     pub(super) fn rewind(mut registers: user_regs_struct, number: i64) -> user_regs_struct {
-        (registers.pc, registers.regs[8]) = (registers.pc - 4, number as u64);
+        (registers.pc, registers.regs[8]) = (registers.pc.wrapping_sub(4), number as u64);
         registers
     }
 }

@@ -42,6 +42,7 @@ impl Interceptor {
         call: &Call,
         work: impl FnOnce(&mut Injector<'_>) -> Result<T, Errno>,
     ) -> Result<T, Errno> {
+        call.can_repeat().then_some(()).ok_or(Errno::FAULT)?;
         let mask = call.tracee.swap_signal_mask(u64::MAX);
         let mut injector = Injector { interceptor: self, call, is_at_entry: true, is_gone: false };
         let result = work(&mut injector);
@@ -134,6 +135,8 @@ impl Injector<'_> {
             resume(self.call.tracee);
             match self.interceptor.next_stop_of(self.call.tracee) {
                 Some(stop) if stop == wanted => return Ok(()),
+                // The instruction has made no call, so the next call would be one of the program's.
+                Some(libc::SIGSEGV | libc::SIGBUS | libc::SIGILL | libc::SIGSYS) => self.call.tracee.kill(),
                 stop => self.is_gone = stop.is_none(),
             }
         }

@@ -232,7 +232,7 @@ impl Interceptor {
         [buffer, capacity]: [u64; 2],
         ids: &dyn ProcessIds,
     ) -> Result<Option<i64>, Errno> {
-        let (process, thread) = (ids.shown(call.process), ids.shown(call.tracee));
+        let (process, thread) = (ids.shown(call.process), ids.caller(call));
         let target = match link.to_str() {
             Some("/proc/self") => process.to_string().into(),
             Some("/proc/thread-self") => format!("{process}/task/{thread}").into(),
@@ -331,7 +331,7 @@ fn shebang(path: &Path) -> Option<Vec<Vec<u8>>> {
 }
 
 /// `COPY_BYTES_MAX` in the master's hosts.py.
-const SHARED_BYTES_MIN: u64 = 1 << 18;
+pub(crate) const SHARED_BYTES_MIN: u64 = 1 << 18;
 const FCHMODAT2: c_long = 452;
 #[cfg(target_arch = "x86_64")]
 const RENAMEAT: c_long = SYS_renameat;

@@ -6,6 +6,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read as _};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::RwLock;
 
@@ -109,7 +110,7 @@ impl Descriptor {
     }
 }
 
-/// A `struct epoll_event` of x86-64.
+/// A `struct epoll_event`, which is packed on x86-64.
 #[derive(Clone, Copy)]
 pub(crate) struct EpollEvent {
     pub(crate) events: u32,
@@ -117,17 +118,17 @@ pub(crate) struct EpollEvent {
 }
 
 impl EpollEvent {
-    pub(crate) const BYTES: usize = 12;
+    pub(crate) const BYTES: usize = size_of::<libc::epoll_event>();
 
     pub(crate) fn decode(bytes: &[u8]) -> Self {
         Self {
             events: u32::from_ne_bytes(bytes.as_chunks().0[0]),
-            data: u64::from_ne_bytes(bytes[4..].as_chunks().0[0]),
+            data: u64::from_ne_bytes(bytes[Self::BYTES - 8..].as_chunks().0[0]),
         }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        [&self.events.to_ne_bytes()[..], &self.data.to_ne_bytes()].concat()
+        [&u64::from(self.events).to_ne_bytes()[..Self::BYTES - 8], &self.data.to_ne_bytes()].concat()
     }
 }
 
@@ -137,9 +138,15 @@ pub(crate) fn set_blocking(file: &File, is_blocking: bool) {
     unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) };
 }
 
-fn status_flags(file: &File) -> c_int {
+pub(crate) fn status_flags(file: &File) -> c_int {
     // SAFETY: `F_GETFL` takes no pointer.
     unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETFL) }
+}
+
+/// Reading ahead would fill the cache with the zeros of preallocated space, which then also count as data.
+pub(crate) fn disable_readahead(file: &File) {
+    // SAFETY: the call takes no pointers.
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_RANDOM) };
 }
 
 /// Fills in `revents` without waiting.
@@ -203,18 +210,57 @@ pub(crate) fn with_spare_descriptor<T>(process: i32, work: impl FnOnce() -> T) -
     result
 }
 
-/// Sends a signal as a timer does, to a process or to one of its threads.
-pub(crate) fn send_timer_signal(pid: i32, thread: Option<i32>, signal: i32, timer: i32, value: u64) {
-    // The layout of `siginfo_t` for `SI_TIMER`: number and errno, code, timer and overrun, value.
-    let mut info = [0_u64; 16];
-    info[..4].copy_from_slice(&[signal as u64, u64::from(libc::SI_TIMER as u32), timer as u64, value]);
-    // SAFETY: `info` has the 128 bytes of a `siginfo_t`, which the calls only read.
-    unsafe {
-        match thread {
-            Some(thread) => libc::syscall(libc::SYS_rt_tgsigqueueinfo, pid, thread, signal, info.as_ptr()),
-            None => libc::syscall(libc::SYS_rt_sigqueueinfo, pid, signal, info.as_ptr()),
-        };
+/// The path by which this process can open one of its files again.
+pub(crate) fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Seeks the next data or the next hole. `None` means that there is none.
+pub(crate) fn seek(file: &File, offset: u64, wanted: c_int) -> Option<u64> {
+    // SAFETY: the call takes no pointers.
+    match check(unsafe { libc::lseek(file.as_raw_fd(), offset as i64, wanted) }) {
+        Err(error) if error.raw_os_error() == Some(libc::ENXIO) => None,
+        result => Some(result.map_or(offset, |found| found as u64)),
     }
+}
+
+pub(crate) fn socket_pair(kind: c_int) -> io::Result<[File; 2]> {
+    let mut numbers = [0; 2];
+    // SAFETY: the call writes two descriptors, which nothing else owns.
+    unsafe {
+        check(libc::socketpair(libc::AF_UNIX, kind | libc::SOCK_CLOEXEC, 0, numbers.as_mut_ptr()).into())?;
+        Ok(numbers.map(|number| File::from_raw_fd(number)))
+    }
+}
+
+/// A file in memory that can be sealed.
+pub(crate) fn memory_file(bytes: u64) -> io::Result<File> {
+    let flags = libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING;
+    // SAFETY: the name is a C string.
+    let file = File::from(new_descriptor(unsafe {
+        libc::syscall(libc::SYS_memfd_create, c"ovid".as_ptr(), flags)
+    })?);
+    file.set_len(bytes).map(|()| file)
+}
+
+/// Sends descriptors to the Unix datagram socket with this `sockaddr`.
+pub(crate) fn send_files(address: &[u8], files: &[RawFd]) -> io::Result<()> {
+    let socket = std::os::unix::net::UnixDatagram::unbound()?;
+    let header = [16 + 4 * files.len() as c_int, 0, libc::SOL_SOCKET, libc::SCM_RIGHTS];
+    let (mut control, mut byte) = ([&header, files].concat(), 0_u8);
+    // gVisor drops the control data of an empty message.
+    let mut vector = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
+    // SAFETY: `msghdr` consists of integers and pointers, so zeros are valid. The buffers outlive the call,
+    // which only reads them.
+    check(unsafe {
+        let mut message: libc::msghdr = std::mem::zeroed();
+        (message.msg_name, message.msg_namelen) = (address.as_ptr().cast_mut().cast(), address.len() as u32);
+        (message.msg_iov, message.msg_iovlen) = (&raw mut vector, 1);
+        (message.msg_control, message.msg_controllen) =
+            (control.as_mut_ptr().cast(), size_of_val(&control[..]));
+        libc::sendmsg(socket.as_raw_fd(), &raw const message, libc::MSG_DONTWAIT) as c_long
+    })
+    .map(drop)
 }
 
 /// Waits for a child or tracee of this thread, or for any of them if `pid` is -1. Returns its id and status.
@@ -223,12 +269,6 @@ pub(crate) fn wait(pid: i32) -> io::Result<(i32, c_int)> {
     // SAFETY: `status` outlives the call.
     let pid = retry(|| unsafe { libc::waitpid(pid, &raw mut status, WAIT_FLAGS) }.into())?;
     Ok((pid as i32, status))
-}
-
-/// Makes this process the parent of its descendants' orphans, so that it can reap them at once.
-pub(crate) fn adopt_orphans() {
-    // SAFETY: the option takes no pointer.
-    unsafe { control(libc::PR_SET_CHILD_SUBREAPER, 1, 0) };
 }
 
 /// Raises the limit of open files as far as allowed. The stepper duplicates the descriptors of its programs.
@@ -265,7 +305,7 @@ pub fn pin_thread(number: usize) {
     unsafe { libc::syscall(libc::SYS_sched_setaffinity, 0, size_of_val(&mask), mask.as_ptr()) };
 }
 
-pub(super) fn new_descriptor(result: c_long) -> io::Result<OwnedFd> {
+pub(crate) fn new_descriptor(result: c_long) -> io::Result<OwnedFd> {
     let number = check(result)? as RawFd;
     // SAFETY: the caller passes the result of a call that returns a new descriptor, which nothing else owns.
     Ok(unsafe { OwnedFd::from_raw_fd(number) })

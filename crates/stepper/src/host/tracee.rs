@@ -3,8 +3,10 @@
 //! A thread can be killed at any time, and ptrace requests then fail. Most methods ignore that, because the
 //! next wait reports the death.
 
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
+use std::time::Duration;
 use std::{fs, io};
 
 use libc::{c_int, c_uint, iovec, user_regs_struct};
@@ -18,6 +20,17 @@ pub(crate) struct Tracee(pub(crate) i32);
 
 /// The text of `/proc/<id>/status`.
 pub(crate) struct Status(String);
+
+/// A line of `/proc/<id>/maps`.
+pub(crate) struct Mapping {
+    pub(crate) range: Range<u64>,
+    /// The flags of `mmap`.
+    pub(crate) access: c_int,
+    pub(crate) is_shared: bool,
+    pub(crate) offset: u64,
+    pub(crate) inode: u64,
+    pub(crate) path: String,
+}
 
 impl Tracee {
     pub(crate) fn seize(self) -> io::Result<()> {
@@ -65,6 +78,17 @@ impl Tracee {
         Some(unsafe { libc::getpgid(self.0) }).filter(|&group| group > 0)
     }
 
+    /// Of the whole process.
+    pub(crate) fn cpu_time(self) -> Option<Duration> {
+        let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+        // SAFETY: each call writes one value that outlives it.
+        let is_known = unsafe {
+            libc::clock_getcpuclockid(self.0, &raw mut clock) == 0
+                && libc::clock_gettime(clock, &raw mut time) == 0
+        };
+        is_known.then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+    }
+
     pub(crate) fn registers(self) -> Option<user_regs_struct> {
         // SAFETY: the struct consists of integers, so zeros are valid, and the request writes at most the
         // given size.
@@ -77,36 +101,31 @@ impl Tracee {
         }
     }
 
-    /// The start of the floating-point and vector registers, or zeros.
-    pub(crate) fn vector_registers(self) -> [u64; 64] {
-        let mut words = [0; 64];
-        let mut buffer = iovec { iov_base: (&raw mut words).cast(), iov_len: size_of_val(&words) };
+    /// Fills `words` with the start of a register set, and returns the number of bytes.
+    pub(crate) fn register_set(self, kind: usize, words: &mut [u64]) -> Option<usize> {
+        let mut buffer = iovec { iov_base: words.as_mut_ptr().cast(), iov_len: size_of_val(words) };
         // SAFETY: the request writes at most the given size.
-        let _ = unsafe { self.request(libc::PTRACE_GETREGSET, NT_PRFPREG, &raw mut buffer as usize) };
-        words
+        unsafe { self.request(libc::PTRACE_GETREGSET, kind, &raw mut buffer as usize) }.ok()?;
+        Some(buffer.iov_len)
     }
 
-    pub(crate) fn set_registers(self, registers: &user_regs_struct) {
-        self.set_register_set(NT_PRSTATUS, registers);
+    /// Returns whether the kernel has taken them.
+    pub(crate) fn set_registers(self, registers: &user_regs_struct) -> bool {
+        self.set_register_set(NT_PRSTATUS, registers)
     }
 
-    pub(crate) fn set_register_set<T>(self, kind: usize, value: &T) {
+    pub(crate) fn set_register_set<T: ?Sized>(self, kind: usize, value: &T) -> bool {
         let mut buffer =
-            iovec { iov_base: std::ptr::from_ref(value).cast_mut().cast(), iov_len: size_of::<T>() };
+            iovec { iov_base: std::ptr::from_ref(value).cast_mut().cast(), iov_len: size_of_val(value) };
         // SAFETY: the request reads at most the given size, and writes only to `buffer` itself.
-        let _ = unsafe { self.request(libc::PTRACE_SETREGSET, kind, &raw mut buffer as usize) };
+        unsafe { self.request(libc::PTRACE_SETREGSET, kind, &raw mut buffer as usize) }.is_ok()
     }
 
-    /// Edits the `siginfo_t` of the signal that is about to be delivered.
-    pub(crate) fn edit_signal(self, edit: impl FnOnce(&mut [i32; 32])) {
+    /// The `siginfo_t` of the signal that is about to be delivered.
+    pub(crate) fn signal_info(self) -> Option<[i32; 32]> {
         let mut info = [0_i32; 32];
-        // SAFETY: both requests access the 128 bytes of a `siginfo_t`.
-        unsafe {
-            if self.request(libc::PTRACE_GETSIGINFO, 0, &raw mut info as usize).is_ok() {
-                edit(&mut info);
-                let _ = self.request(libc::PTRACE_SETSIGINFO, 0, &raw const info as usize);
-            }
-        }
+        // SAFETY: the request writes the 128 bytes of a `siginfo_t`.
+        unsafe { self.request(libc::PTRACE_GETSIGINFO, 0, &raw mut info as usize) }.ok().map(|()| info)
     }
 
     /// The thread that the current event concerns. Fails if this thread is not stopped.
@@ -115,11 +134,6 @@ impl Tracee {
         // SAFETY: the request writes one `u64`.
         unsafe { self.request(libc::PTRACE_GETEVENTMSG, 0, &raw mut message as usize) }.ok()?;
         Some(Self(message as i32))
-    }
-
-    /// Whether a thread that was left stopped has been killed since.
-    pub(crate) fn is_dying(self) -> bool {
-        self.event_subject().is_none()
     }
 
     /// Replaces the set of blocked signals and returns the previous one.
@@ -133,18 +147,15 @@ impl Tracee {
         previous
     }
 
-    /// Writes a word even if its page is read-only.
-    pub(crate) fn patch(self, address: u64, word: u64) {
-        // SAFETY: the address is in the tracee, and the data is passed by value.
-        let _ = unsafe { self.request(libc::PTRACE_POKETEXT, address as usize, word as usize) };
-    }
-
-    /// Writes a byte even if its page is read-only, and returns the previous one.
-    pub(crate) fn patch_byte(self, address: u64, byte: u8) -> Option<u8> {
-        let mut word: [u8; 8] = self.peek_words(address, 1).ok()?.try_into().ok()?;
-        let previous = std::mem::replace(&mut word[(address % 8) as usize], byte);
-        self.patch(address & !7, u64::from_ne_bytes(word));
-        Some(previous)
+    /// Writes bytes even if their page is read-only.
+    pub(crate) fn patch(self, address: u64, bytes: &[u8]) -> Result<(), Errno> {
+        let (start, mut words) = ((address % 8) as usize, self.peek_words(address, bytes.len())?);
+        words[start..start + bytes.len()].copy_from_slice(bytes);
+        (address & !7..).step_by(8).zip(words.as_chunks().0).try_for_each(|(at, word)| {
+            // SAFETY: the address is in the tracee, and the data is passed by value.
+            unsafe { self.request(libc::PTRACE_POKETEXT, at as usize, usize::from_ne_bytes(*word)) }
+                .map_err(|_| Errno::FAULT)
+        })
     }
 
     /// # Safety
@@ -174,12 +185,7 @@ impl Tracee {
         // SAFETY: `local` describes `bytes`, which are only read. The kernel checks `remote`.
         let count = unsafe { libc::process_vm_writev(self.0, &raw const local, 1, &raw const remote, 1, 0) };
         if is_refused(count) {
-            let (start, mut words) = ((address % 8) as usize, self.peek_words(address, bytes.len())?);
-            words[start..start + bytes.len()].copy_from_slice(bytes);
-            for (at, word) in (address & !7..).step_by(8).zip(words.as_chunks().0) {
-                self.patch(at, u64::from_ne_bytes(*word));
-            }
-            return Ok(());
+            return self.patch(address, bytes);
         }
         if count as usize == bytes.len() { Ok(()) } else { Err(Errno(libc::EFAULT)) }
     }
@@ -242,16 +248,12 @@ impl Tracee {
 
     /// The inode of the shared mapping that contains `address`, and the offset of that address in the file.
     pub(crate) fn shared_memory_at(self, address: u64) -> Option<(u64, u64)> {
-        let hex = |digits: &str| u64::from_str_radix(digits, 16).ok();
-        self.proc_file("maps").lines().find_map(|line| {
-            let &[range, access, offset, _, inode] = &line.split(' ').take(5).collect::<Vec<_>>()[..] else {
-                return None;
-            };
-            let (start, end) = range.split_once('-')?;
-            let (start, end, offset) = (hex(start)?, hex(end)?, hex(offset)?);
-            let is_match = access.ends_with('s') && (start..end).contains(&address);
-            is_match.then(|| Some((inode.parse().ok()?, offset + address - start)))?
-        })
+        let found = self.mappings().into_iter().find(|it| it.is_shared && it.range.contains(&address))?;
+        Some((found.inode, found.offset + address - found.range.start))
+    }
+
+    pub(crate) fn mappings(self) -> Vec<Mapping> {
+        self.proc_file("maps").lines().filter_map(Mapping::parse).collect()
     }
 
     pub(crate) fn proc_file(self, name: &str) -> String {
@@ -262,16 +264,23 @@ impl Tracee {
     pub(crate) fn status(self) -> Status {
         Status(self.proc_file("status"))
     }
+}
 
-    /// Reaps it if it is a zombie and a child of this process. Returns whether it is gone.
-    pub(crate) fn reap(self) -> bool {
-        let status = self.status();
-        if !status.is_zombie() {
-            return true;
-        }
-        // SAFETY: the status may be a null pointer.
-        status.id("PPid:") == Some(std::process::id() as i32)
-            && unsafe { libc::waitpid(self.0, std::ptr::null_mut(), libc::WNOHANG | libc::__WALL) } != 0
+impl Mapping {
+    pub(crate) fn parse(line: &str) -> Option<Self> {
+        let hex = |digits| u64::from_str_radix(digits, 16).ok();
+        let mut fields = line.splitn(6, ' ');
+        let [range, access, offset, _, inode, path] = [(); 6].map(|()| fields.next().unwrap_or_default());
+        let (start, end) = range.split_once('-')?;
+        let bits = access.bytes().zip([libc::PROT_READ, libc::PROT_WRITE, libc::PROT_EXEC]);
+        Some(Self {
+            range: hex(start)?..hex(end)?,
+            access: bits.filter(|&(letter, _)| letter != b'-').map(|(_, bit)| bit).sum(),
+            is_shared: access.ends_with('s'),
+            offset: hex(offset)?,
+            inode: inode.parse().ok()?,
+            path: path.trim_start().to_owned(),
+        })
     }
 }
 
@@ -282,6 +291,11 @@ impl Status {
 
     pub(crate) fn id(&self, name: &str) -> Option<i32> {
         self.field(name)?.parse().ok()
+    }
+
+    pub(crate) fn kilobytes(&self, name: &str) -> u64 {
+        let line = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
+        line.and_then(|digits| digits.trim().parse().ok()).unwrap_or(0)
     }
 
     /// The signals that have no effect on the thread.
@@ -309,7 +323,6 @@ fn is_refused(result: isize) -> bool {
 }
 
 const NT_PRSTATUS: usize = 1;
-const NT_PRFPREG: usize = 2;
 /// The signals that do nothing without a handler: SIGWINCH, and the numbers 17 to 23. The latter are SIGCHLD,
 /// SIGCONT, the four stop signals (which are suppressed) and SIGURG.
 const WITHOUT_EFFECT: u64 = 0x7f << (libc::SIGCHLD - 1) | 1 << (libc::SIGWINCH - 1);

@@ -1,6 +1,7 @@
 //! Translates between the paths that a program sees and the real ones.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -15,6 +16,8 @@ pub(super) struct View {
     /// The root comes first.
     mounts: Vec<Mount>,
     by_shown: BTreeMap<Vec<u8>, usize>,
+    /// Real paths in read-only mounts that are known to be no links.
+    plain: RefCell<BTreeSet<Vec<u8>>>,
 }
 
 /// Where a path leads.
@@ -35,7 +38,7 @@ impl View {
         mounts.extend(given.iter().map(|mount| Mount::new(&mount.real, &mount.real, mount.is_writable)));
         let places = mounts.iter().enumerate().rev();
         let by_shown = places.map(|(place, mount)| (bytes(&mount.shown).to_vec(), place)).collect();
-        Self { mounts, by_shown }
+        Self { mounts, by_shown, plain: RefCell::default() }
     }
 
     /// The path under which the program sees a real one.
@@ -95,7 +98,7 @@ impl View {
             let unchanged = self.real(mount, &shown);
             let real = procfs.with_real_ids(unchanged.clone())?;
             let link = procfs.for_supervisor(&real);
-            let found = read_link(&link);
+            let found = if self.is_plain(mount, &link) { Ok(None) } else { read_link(&link) };
             failure = found.as_ref().err().map(|&Errno(errno)| errno);
             is_native &= failure.is_none() && real == unchanged;
             let Some(mut target) = found.ok().flatten().filter(|_| follows_last || !rest.is_empty()) else {
@@ -130,6 +133,16 @@ impl View {
         is_native |= bytes(&real) == name;
         let is_writable = may_reopen.unwrap_or(self.mounts[mount].is_writable);
         Ok(Resolved { real, mount, is_writable, is_native })
+    }
+
+    /// Whether a path is certainly no link. Most paths lead into /usr, which does not change during a run.
+    fn is_plain(&self, mount: usize, real: &Path) -> bool {
+        let (mut plain, name) = (self.plain.borrow_mut(), bytes(real));
+        if self.mounts[mount].is_writable || !is_within(name, b"/usr") || plain.len() >= PLAIN_MAX {
+            return false;
+        }
+        plain.contains(name)
+            || real.symlink_metadata().is_ok_and(|it| !it.is_symlink()) && plain.insert(name.to_vec())
     }
 
     /// Whether the program may write to the open file behind a link in /proc. The result is `None` if the
@@ -190,5 +203,6 @@ fn components(path: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     path.rsplit(|&byte| byte == b'/').map(<[u8]>::to_vec)
 }
 
+const PLAIN_MAX: usize = 10_000;
 /// As in Linux.
 const LINKS_MAX: usize = 40;

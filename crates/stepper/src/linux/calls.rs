@@ -6,32 +6,36 @@ mod copying;
 mod disk;
 pub(super) mod epoll;
 pub(super) mod files;
-mod futex;
 pub(super) mod ids;
 pub(super) mod layout;
+mod listings;
 pub(super) mod locks;
 pub(super) mod machine;
 mod messages;
 pub(super) mod options;
 mod polling;
 mod proc;
-mod processes;
+pub(super) mod processes;
+mod quick;
 pub(super) mod segments;
 pub(super) mod semaphores;
 pub(super) mod signalfd;
+mod signals;
 pub(super) mod sockets;
-mod time;
 mod transfers;
 
 use super::Stepper;
-use super::clock::{FOREVER_NS, TICK_NS};
+use super::arch::libc;
 use super::open_files::File;
-use super::scheduler::{Interest, State, Until, Wait, Wake};
+use super::scheduler::{Interest, Until, Wait, Wake};
+use super::signals::RESTART;
 use super::table::{self, Policy};
 use crate::Notice;
 use crate::host;
 use crate::host::call::Call;
 use crate::host::tracee::Errno;
+use crate::shared::Phase;
+use crate::shared::clock::TICK_NS;
 
 pub(super) enum Action {
     /// Resume the thread. If it is still at the entry of the call, the kernel runs it without blocking.
@@ -41,20 +45,23 @@ pub(super) enum Action {
     /// Skip the call and return this value.
     Return(i64),
     Wait(Box<Wait>),
-    /// End the thread's turn and leave it in this state.
-    Suspend(State),
-}
-
-impl Action {
-    /// The thread died during the call.
-    const GONE: Self = Self::Suspend(State::Ready);
+    /// Continue with these registers.
+    Jump(Box<libc::user_regs_struct>),
+    /// End the thread's turn. Its slot says how it continues, unless it has died.
+    Yield,
 }
 
 /// Whether a call stops a thread only so that the stepper can translate or track something.
 fn is_bookkeeping(call: &Call) -> bool {
     let number = call.number();
     host::paths::is_handled(number) && !files::OPEN.contains(&number)
-        || ids::CALLS.iter().any(|&(other, ..)| other == number)
+        || ids::CALLS.contains(&number)
+        || RELATIONS.contains(&number)
+        || crate::shared::quick::is_unobservable(number)
+        || matches!(
+            number,
+            libc::SYS_sigaltstack | libc::SYS_rt_sigreturn | libc::SYS_prctl | libc::SYS_set_tid_address
+        )
         || matches!(number, libc::SYS_mmap | libc::SYS_mremap | libc::SYS_brk | libc::SYS_rt_sigaction)
         || matches!(number, libc::SYS_fallocate | libc::SYS_getdents64 | libc::SYS_ioctl | libc::SYS_dup)
         || matches!(number, libc::SYS_epoll_create | libc::SYS_epoll_create1 | libc::SYS_epoll_ctl)
@@ -70,11 +77,10 @@ impl Call {
 
 impl Stepper {
     /// Whether no other thread or server can tell that a call has happened: bookkeeping, reading a file, and
-    /// logging. Such a call is no occasion to switch threads, because how many there are depends on the
-    /// machine's libraries and on the program's print statements.
+    /// logging.
     pub(super) fn is_unobservable(&mut self, call: &Call) -> bool {
         let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
-        let is_unobservable = match call.number() {
+        match call.number() {
             libc::SYS_open => second & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_openat => third & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_read | libc::SYS_pread64 | libc::SYS_close => self.is_untracked_file(call),
@@ -83,9 +89,7 @@ impl Stepper {
                 metadata.and_then(|it| self.output_stream(&it)).is_some_and(|stream| self.is_log(stream))
             }
             _ => is_bookkeeping(call),
-        };
-        // A thread that makes very many is polling, and must let the others run.
-        is_unobservable && self.task(call.tracee).is_some_and(|task| task.file_calls < FREE_FILE_CALLS)
+        }
     }
 
     pub(super) fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
@@ -93,7 +97,10 @@ impl Stepper {
             not(test),
             expect(clippy::wildcard_imports, reason = "the match names a hundred system calls")
         )]
-        use libc::*;
+        use super::arch::libc::*;
+        if self.touches_kernel(call) {
+            self.touch_files();
+        }
         #[expect(non_upper_case_globals, reason = "the constants have their C names")]
         match call.number() {
             SYS_read | SYS_readv | SYS_pread64 | SYS_preadv | SYS_preadv2 | SYS_recvfrom | SYS_recvmsg
@@ -115,12 +122,16 @@ impl Stepper {
             SYS_io_setup | SYS_io_destroy | SYS_io_submit | SYS_io_cancel | SYS_io_getevents => {
                 self.aio_call(call)
             }
-            SYS_rt_sigaction => Ok(self.set_fault_handler(call)),
             SYS_signalfd | SYS_signalfd4 => self.open_signal_file(call),
             SYS_close | SYS_close_range => Ok(self.close(call)),
-            SYS_dup | SYS_dup2 | SYS_dup3 => Ok(self.duplicate(call)),
+            SYS_dup | SYS_dup2 | SYS_dup3 => Ok(self.duplicate_descriptor(call)),
             SYS_open | SYS_openat | SYS_creat => self.open(call),
             SYS_socket => self.socket(call),
+            SYS_socketpair => Ok(self.socket_pair(call)),
+            SYS_eventfd2 => {
+                self.uses_semaphore_files = true;
+                Ok(Action::Pass)
+            }
             SYS_bind | SYS_listen | SYS_connect | SYS_shutdown | SYS_getsockname | SYS_getpeername
             | SYS_getsockopt | SYS_setsockopt => self.control_socket(call),
             SYS_mmap | SYS_mremap | SYS_brk => {
@@ -144,19 +155,19 @@ impl Stepper {
             not(test),
             expect(clippy::wildcard_imports, reason = "the match names fifty system calls")
         )]
-        use libc::*;
+        use super::arch::libc::*;
         #[expect(non_upper_case_globals, reason = "the constants have their C names")]
         match call.number() {
             SYS_shmget | SYS_shmat | SYS_shmdt | SYS_shmctl => self.segment_call(call),
             SYS_semget | SYS_semop | SYS_semtimedop | SYS_semctl => self.semaphore_call(call),
-            SYS_futex => self.futex(call),
-            SYS_clock_gettime | SYS_gettimeofday | SYS_time => self.read_clock(call),
-            SYS_nanosleep | SYS_clock_nanosleep => self.sleep(call),
-            SYS_sched_yield => Ok(self.yield_turn(call)),
+            number if number == SYS_futex || crate::shared::quick::is_quick(number, call.arguments()) => {
+                self.answer_quickly(call)
+            }
+            SYS_gettimeofday | SYS_time => self.read_calendar(call),
             SYS_alarm | SYS_setitimer | SYS_getitimer | SYS_timer_create | SYS_timer_settime
             | SYS_timer_gettime | SYS_timer_getoverrun | SYS_timer_delete | SYS_timerfd_settime
             | SYS_timerfd_gettime | SYS_timerfd_create => {
-                self.clock.spend(TICK_NS);
+                self.shared.clock.spend(TICK_NS);
                 self.timer_call(call)
             }
             SYS_kill
@@ -166,7 +177,15 @@ impl Stepper {
             | SYS_rt_tgsigqueueinfo
             | SYS_pidfd_send_signal => self.send_signal(call),
             SYS_pause | SYS_rt_sigsuspend | SYS_rt_sigtimedwait => self.wait_for_signal(call),
-            SYS_wait4 | SYS_waitid => Ok(self.wait_for_child(call)),
+            SYS_rt_sigaction => self.set_handler(call),
+            SYS_sigaltstack => self.set_signal_stack(call),
+            SYS_rt_sigpending => self.list_pending_signals(call),
+            SYS_rt_sigreturn => Ok(self.leave_handler(call)),
+            SYS_clone | SYS_fork | SYS_vfork => self.create(call),
+            SYS_prctl | SYS_set_tid_address => self.configure(call),
+            SYS_pidfd_open => self.open_pidfd(call),
+            number if RELATIONS.contains(&number) => self.relate(call),
+            SYS_wait4 | SYS_waitid => self.wait_for_child(call),
             SYS_exit => Ok(self.exit_thread(call)),
             number if machine::CALLS.contains(&number) => self.describe_machine(call),
             SYS_sched_setaffinity
@@ -176,7 +195,7 @@ impl Stepper {
             | SYS_setpriority
             | SYS_ioprio_set
             | SYS_ioprio_get => {
-                self.clock.spend(TICK_NS);
+                self.shared.clock.spend(TICK_NS);
                 Ok(Action::Return(0))
             }
             _ => self.dispatch_other(call),
@@ -185,17 +204,16 @@ impl Stepper {
 
     fn dispatch_other(&mut self, call: &Call) -> Result<Action, Errno> {
         let number = call.number();
-        if is_bookkeeping(call) {
-            self.charge_file_call(call);
-            return match ids::CALLS.iter().find(|&&(other, ..)| other == number) {
-                Some(&(_, count, returns_id)) => self.run_with_ids(call, count, returns_id),
-                None => Ok(Action::Pass),
-            };
+        self.shared.charge_file_call();
+        if ids::CALLS.contains(&number) {
+            return self.run_with_id(call);
+        } else if is_bookkeeping(call) {
+            return Ok(Action::Pass);
         }
-        self.charge_file_call(call);
         let what = || format!("uses the system call {}", table::name(number));
-        // The C library makes this call for every thread, so it skips the search in the table.
-        match if number == libc::SYS_rseq { Policy::Absent } else { table::policy(number) } {
+        // The C library tries these calls for every thread, so they skip the search in the table.
+        let is_routine = matches!(number, libc::SYS_rseq | libc::SYS_clone3);
+        match if is_routine { Policy::Absent } else { table::policy(number) } {
             Policy::Absent => Err(Errno(libc::ENOSYS)),
             Policy::Forbidden => Err(Errno(libc::EPERM)),
             Policy::Refused | Policy::Handled | Policy::Passed => self.refuse(&what(), libc::ENOSYS),
@@ -204,36 +222,36 @@ impl Stepper {
 
     /// Makes the last changes to a call that the kernel is about to run.
     pub(super) fn pass(&mut self, call: &Call) {
-        let (number, [_, second, ..]) = (call.number(), call.arguments());
-        if number == libc::SYS_rt_sigtimedwait
-            && second != 0
-            && self.complete(call).is_some_and(|signal| signal > 0)
-        {
-            self.ids.translate_stored_signal(call.tracee, second);
-        } else if matches!(number, libc::SYS_sendmsg | libc::SYS_recvmsg) {
+        let number = call.number();
+        if matches!(number, libc::SYS_sendmsg | libc::SYS_recvmsg) {
             self.pass_descriptors(call);
         } else if host::paths::is_handled(number) || host::sockets::is_handled(number) {
             self.host.enter(call, &self.ids);
         }
     }
 
-    /// Ends an emulated call for a pending signal. The kernel restarts it if the handler asks for that.
-    fn restart_after_signal(&mut self, call: &Call) -> Action {
-        const ERESTARTSYS: i64 = 512;
-        self.run_instead(call, libc::SYS_pause, [0; 6]);
-        call.finish(-ERESTARTSYS);
-        Action::Resume
+    /// Whether a call may change what a `poll` of the kernel's files finds.
+    fn touches_kernel(&self, call: &Call) -> bool {
+        let is_transfer =
+            [libc::SYS_read, libc::SYS_write, libc::SYS_recvfrom, libc::SYS_sendto].contains(&call.number());
+        !(is_transfer && self.socket_of(call).is_some()
+            || polling::EPOLL.contains(&call.number())
+            || crate::shared::quick::is_quick(call.number(), call.arguments()))
     }
 
-    fn yield_turn(&mut self, call: &Call) -> Action {
-        self.charge_poll(call);
-        call.skip(0);
-        Action::Suspend(State::Ready)
+    /// Ends the thread's turn until `due_ns`, when its call returns `result`.
+    fn suspend(&self, phase: Phase, result: i64, due_ns: u64) -> Action {
+        self.shared.end_turn(phase, result, due_ns);
+        Action::Yield
     }
 
     /// Completes a call whose wait is over. If it has to wait again, it keeps its deadline.
     pub(super) fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
         let (deadline_ns, is_lock) = (wait.deadline_ns, matches!(wait.until, Until::Lock(_)));
+        if self.touches_kernel(&wait.call) {
+            self.touch_files();
+        }
+        self.temporary_mask = wait.mask.filter(|_| wake == Wake::Signal);
         let mut action = self.continue_call(wait, wake)?;
         if let (Action::Wait(next), false) = (&mut action, is_lock) {
             next.deadline_ns = deadline_ns;
@@ -241,17 +259,13 @@ impl Stepper {
         Ok(action)
     }
 
-    /// After a signal, a call on one of the kernel's files is passed to the kernel, which interrupts it at
-    /// once and applies its own rules for restarting it.
+    /// `signal(7)` says which calls a signal lets restart.
     fn continue_call(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
         let Wait { call, until, deadline_ns, closes, .. } = wait;
         // Another thread may have closed a descriptor of the call, and its number may be in use again.
         let may_be_stale = closes != self.closes;
-        let remaining_ns = deadline_ns.map(|deadline| deadline.saturating_sub(self.clock.now()));
         let is_aio = call.number() == libc::SYS_io_getevents;
         match (until, wake) {
-            (Until::Deadline, _) => time::end_sleep(&call, wake, remaining_ns.unwrap_or(FOREVER_NS)),
-            (Until::Futex(futex), _) => futex::end_wait(&futex, wake, deadline_ns.is_some()),
             (Until::Files(_), _) => self.end_poll(&call, wake, deadline_ns),
             (Until::Socket { interest: Interest { file: File::Socket(socket), .. }, done, .. }, _) => {
                 self.end_socket_wait(&call, (socket, done), wake, deadline_ns.is_some())
@@ -264,72 +278,35 @@ impl Stepper {
             (Until::Change(_), Wake::Timeout) if is_aio => self.take_completions(&call),
             (Until::Change(_), Wake::Signal) => Err(Errno(libc::EINTR)),
             (Until::Transfer { .. } | Until::Retry(_) | Until::Change(_), Wake::Timeout) => Err(Errno::AGAIN),
-            (Until::Retry(_) | Until::Lock(_) | Until::Pipe(_) | Until::Socket { .. }, _) => {
-                Ok(self.restart_after_signal(&call))
-            }
             (Until::Transfer { file, .. }, Wake::Ready) if may_be_stale => self.finish_transfer(&call, &file),
+            (Until::Transfer { .. }, Wake::Ready) => Ok(Action::Pass),
             (Until::Written { file, bytes, done }, _) => {
                 transfers::continue_write(&call, wake, file, bytes, done, deadline_ns)
             }
-            (Until::Exit(_), Wake::Ready) => Ok(self.wait_for_child(&call)),
-            (Until::Exit(_), _) => Ok(self.reap_child(&call, true)),
-            (Until::Signal(_), Wake::Timeout) => processes::end_timed_signal_wait(&call),
-            (Until::Signal(_) | Until::Transfer { .. }, _) => Ok(Action::Pass),
+            (Until::Exit(_), Wake::Ready) => self.wait_for_child(&call),
+            (Until::Signal(set), Wake::Ready | Wake::Timeout) => self.accept_signal(&call, set),
+            (Until::Signal(_), _) => Err(Errno::INTR),
+            (Until::Transfer { .. } | Until::Retry(_), _) if deadline_ns.is_some() => Err(Errno::INTR),
+            _ => Err(RESTART),
         }
     }
 
     pub(super) fn refuse<T>(&mut self, what: &str, errno: i32) -> Result<T, Errno> {
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         self.notice(Notice::Refused(what.to_owned()));
         Err(Errno(errno))
     }
 
-    /// The deadline of a wait that should end at `due_ns`. Like a real kernel, the stepper wakes threads a
-    /// little late, and sometimes by milliseconds, so that the seed decides the order of close timers.
-    fn deadline(&mut self, due_ns: u64) -> Option<u64> {
-        if due_ns <= self.clock.now() {
-            return Some(due_ns);
-        }
-        let lateness_ns_max = if self.schedule.one_in(6) { LATENESS_NS_MAX } else { SLACK_NS_MAX };
-        (due_ns < FOREVER_NS).then(|| due_ns + self.schedule.below(lateness_ns_max))
-    }
-
-    /// Charges virtual time for a call that only polls. The longer a thread polls, the more time each call
-    /// takes, so that a busy loop needs only thousands of stops per virtual second.
-    pub(super) fn charge_poll(&mut self, call: &Call) {
-        let Some(task) = self.task(call.tracee) else { return };
-        task.polls += 1;
-        let ticks = task.polls.saturating_sub(POLLS_AT_FULL_SPEED).clamp(1, POLL_TICKS_MAX);
-        self.clock.spend(ticks * TICK_NS);
-    }
-
-    /// Charges virtual time for a file operation. File operations are normally free, so that a run's timing
-    /// does not depend on whether a runtime has cached its compiled code. A thread that makes very many is
-    /// assumed to be polling, and is charged for that.
-    fn charge_file_call(&mut self, call: &Call) {
-        let Some(task) = self.task(call.tracee) else { return };
-        task.file_calls += 1;
-        if task.file_calls > FREE_FILE_CALLS {
-            self.charge_poll(call);
-        }
-    }
-
-    /// Charges virtual time for a call that makes progress. Unlike polling, repeated calls do not get more
-    /// expensive.
-    fn charge_work(&mut self, call: &Call) {
-        self.clock.spend(TICK_NS);
-        self.note_progress(call);
-    }
-
-    pub(super) fn note_progress(&mut self, call: &Call) {
-        if let Some(task) = self.task(call.tracee) {
-            (task.polls, task.file_calls) = (0, 0);
-        }
+    fn deadline_after(&self, duration_ns: u64) -> Option<u64> {
+        self.shared.deadline(self.shared.clock.now() + duration_ns)
     }
 }
 
-const SLACK_NS_MAX: u64 = 50_000;
-const LATENESS_NS_MAX: u64 = 3_000_000;
-const POLLS_AT_FULL_SPEED: u64 = 32;
-const POLL_TICKS_MAX: u64 = 250;
-const FREE_FILE_CALLS: u64 = 20_000;
+const RELATIONS: [i64; 6] = [
+    libc::SYS_getppid,
+    libc::SYS_getpgrp,
+    libc::SYS_getpgid,
+    libc::SYS_setpgid,
+    libc::SYS_getsid,
+    libc::SYS_setsid,
+];

@@ -5,33 +5,29 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::host::tracee::Tracee;
+use libc::user_regs_struct;
 
-struct Mapping<'a> {
-    start: u64,
-    end: u64,
-    access: &'a str,
-    offset: u64,
-    path: &'a str,
-}
+use super::arch;
+use crate::host::tracee::{Mapping, Tracee};
 
-/// `threads` has each thread with the id that the program knows, the first thread of the process first.
-pub(super) fn write(threads: &[(Tracee, i32)], path: &Path) -> io::Result<()> {
-    let process = threads.first().ok_or(io::ErrorKind::NotFound)?.0;
-    let maps = process.proc_file("maps");
-    let mappings: Vec<_> = maps.lines().filter_map(parse).filter(|it| it.access.starts_with('r')).collect();
-    let notes = notes(threads, &mappings)?;
+/// `threads` has the id and the registers of each thread, the first thread of the process first.
+pub(super) fn write(process: Tracee, threads: &[(i32, user_regs_struct)], path: &Path) -> io::Result<()> {
+    let mut mappings = process.mappings();
+    mappings.retain(|it| it.access & libc::PROT_READ != 0 && it.range.start != crate::shared::BASE);
+    let notes = notes(process, threads, &mappings)?;
     let count = mappings.len() as u64 + 1;
     let notes_at = HEADER_BYTES + count * SEGMENT_BYTES;
-    // A 64-bit little-endian core file for x86-64.
-    let mut head = words(&[0x0001_0102_464c_457f, 0, 4 | 62 << 16 | 1 << 32, 0, HEADER_BYTES, 0]);
+    // A 64-bit little-endian core file.
+    let mut head =
+        words(&[0x0001_0102_464c_457f, 0, 4 | arch::ELF_MACHINE << 16 | 1 << 32, 0, HEADER_BYTES, 0]);
     head.extend(words(&[HEADER_BYTES << 32 | SEGMENT_BYTES << 48, count]));
     head.extend(words(&[libc::PT_NOTE.into(), notes_at, 0, 0, notes.len() as u64, 0, 4]));
     let file = File::create(path)?;
     let mut at = (notes_at + notes.len() as u64).next_multiple_of(PAGE);
-    for Mapping { start, end, access, .. } in mappings {
-        let flags = access.bytes().zip([4, 2, 1]).filter(|&(letter, _)| letter != b'-').map(|(_, bit)| bit);
-        let (kind, size) = (u64::from(libc::PT_LOAD) | flags.sum::<u64>() << 32, end - start);
+    for Mapping { range: std::ops::Range { start, end }, access, .. } in mappings {
+        // ELF has the three bits in the opposite order.
+        let (kind, size) =
+            (u64::from(libc::PT_LOAD) | u64::from((access as u8).reverse_bits() >> 5) << 32, end - start);
         head.extend(words(&[kind, at, start, 0, size, size, PAGE]));
         for offset in (0..size).step_by(BLOCK_BYTES as usize) {
             // Blocks that are empty or cannot be read become holes.
@@ -46,16 +42,7 @@ pub(super) fn write(threads: &[(Tracee, i32)], path: &Path) -> io::Result<()> {
     file.set_len(at)
 }
 
-fn parse(line: &str) -> Option<Mapping<'_>> {
-    let hex = |digits| u64::from_str_radix(digits, 16).ok();
-    let &[range, access, offset, _, _, path] = &line.splitn(6, ' ').collect::<Vec<_>>()[..] else {
-        return None;
-    };
-    let (start, end) = range.split_once('-')?;
-    Some(Mapping { start: hex(start)?, end: hex(end)?, access, offset: hex(offset)?, path: path.trim() })
-}
-
-fn notes(threads: &[(Tracee, i32)], mappings: &[Mapping]) -> io::Result<Vec<u8>> {
+fn notes(process: Tracee, threads: &[(i32, user_regs_struct)], mappings: &[Mapping]) -> io::Result<Vec<u8>> {
     let mut notes = Vec::new();
     let mut add = |kind: u32, body: &[u8]| {
         notes.extend([5, body.len() as u32, kind].map(u32::to_le_bytes).as_flattened());
@@ -63,18 +50,17 @@ fn notes(threads: &[(Tracee, i32)], mappings: &[Mapping]) -> io::Result<Vec<u8>>
         notes.resize(notes.len().next_multiple_of(4), 0);
     };
     // `struct elf_prpsinfo`, of which only the process id is filled in.
-    add(NT_PRPSINFO, &[words(&[0, 0, 0, threads[0].1 as u64]), vec![0; 104]].concat());
-    for &(thread, id) in threads {
-        let registers = thread.registers().ok_or(io::ErrorKind::NotFound)?;
-        // SAFETY: the struct consists of exactly this many `u64` fields.
-        let registers = unsafe { std::mem::transmute::<libc::user_regs_struct, [u64; 27]>(registers) };
+    add(NT_PRPSINFO, &[words(&[0, 0, 0, threads[0].0 as u64]), vec![0; 104]].concat());
+    for &(id, registers) in threads {
+        let registers = arch::words_of(&registers);
         // `struct elf_prstatus`, with the thread's id and registers.
         add(NT_PRSTATUS, &words(&[&[0, 0, 0, 0, id as u64][..], &[0; 9], &registers, &[0]].concat()));
     }
-    add(NT_AUXV, &fs::read(threads[0].0.proc_path("auxv"))?);
+    add(NT_AUXV, &fs::read(process.proc_path("auxv"))?);
     let files: Vec<_> = mappings.iter().filter(|mapping| mapping.path.starts_with('/')).collect();
     let mut table = words(&[files.len() as u64, PAGE]);
-    table.extend(files.iter().flat_map(|file| words(&[file.start, file.end, file.offset / PAGE])));
+    table
+        .extend(files.iter().flat_map(|file| words(&[file.range.start, file.range.end, file.offset / PAGE])));
     table.extend(files.iter().flat_map(|file| file.path.bytes().chain([0])));
     add(NT_FILE, &table);
     Ok(notes)

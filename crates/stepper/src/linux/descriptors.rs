@@ -5,11 +5,13 @@
 //! through `dup`, `fork`, `execve` and Unix sockets, and the last reference closes the file.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::RangeBounds;
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
 use super::open_files::{File, Socket};
+use super::snapshot::files::Copier;
 use crate::host::tracee::Tracee;
 
 #[derive(Default)]
@@ -22,6 +24,14 @@ pub(super) struct Table {
 }
 
 impl Table {
+    pub(super) fn duplicate(&self, copier: &mut Copier<'_>) -> io::Result<Self> {
+        let files = self
+            .files
+            .iter()
+            .map(|(&(owner, number), it)| Ok(((copier.tracees[&owner], number), copier.file(it)?)));
+        Ok(Self { files: files.collect::<io::Result<_>>()?, in_flight: Vec::new(), ..*self })
+    }
+
     pub(super) fn get(&self, process: Tracee, number: RawFd) -> Option<&File> {
         self.files.get(&(process, number))
     }

@@ -2,11 +2,11 @@
 //! others, so an unanticipated call is reported instead of silently introducing nondeterminism.
 
 #[cfg_attr(not(test), expect(clippy::wildcard_imports, reason = "the lists name many system calls"))]
-use libc::*;
+use super::arch::libc::*;
 
 use super::calls::layout;
-use super::calls::{files, ids, locks, options};
-use super::{hardware_random, table};
+use super::calls::{files, ids, locks, options, processes};
+use super::{arch, table};
 use crate::host::filter::{self, Rule};
 
 pub(super) fn program(is_server: bool) -> Vec<sock_filter> {
@@ -14,14 +14,17 @@ pub(super) fn program(is_server: bool) -> Vec<sock_filter> {
     let requests = [&options::REQUESTS[..], &super::interfaces::REQUESTS].concat();
     let mut allowed: Vec<_> = table::passed().collect();
     allowed.extend(if is_server { &[] } else { WATCHED_IN_SERVERS });
-    let mut rules =
-        vec![(SYS_fcntl, Rule::StopIfAny(1, &commands)), (SYS_rt_sigaction, Rule::StopIfAny(0, &[SIGSEGV]))];
+    let mut rules = vec![
+        (SYS_fcntl, Rule::StopIfAny(1, &commands)),
+        (SYS_prctl, Rule::StopIfAny(0, &processes::OPTIONS)),
+    ];
+    rules.push((SYS_eventfd2, Rule::StopWith([(1, EFD_SEMAPHORE); 2])));
     if is_server {
         rules.push((SYS_ioctl, Rule::StopIfAny(1, &requests)));
     }
     if !*layout::IS_RANDOM {
         allowed.extend([SYS_mremap, SYS_brk]);
-        let executable = if *hardware_random::IS_VISIBLE { PROT_EXEC } else { 0 };
+        let executable = if *arch::SHOWS_HARDWARE_RANDOM { PROT_EXEC } else { 0 };
         rules
             .push((SYS_mmap, Rule::StopWith([(2, executable), (3, if is_server { MAP_SHARED } else { 0 })])));
     }

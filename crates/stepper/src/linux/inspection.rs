@@ -4,25 +4,51 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::open_files::File;
-use super::scheduler::{Cause, Interest, State, Until, Wait};
+use super::scheduler::{Interest, State, Task, Until, Wait};
+use super::signals::Info;
 use super::{Stepper, core_file};
-use crate::host::ProcessIds as _;
-use crate::host::tracee::Tracee;
 use crate::net::Protocol;
+use crate::shared::{NEVER, Phase};
 
 impl Stepper {
     /// What each thread waits for, oldest first. Each text completes the sentence "The thread ...". The run
     /// is not affected.
     pub fn waits(&self) -> Vec<String> {
-        let texts = self.tasks.iter().map(|task| match &task.state {
-            State::Waiting(wait) => describe_wait(wait),
-            State::Stalled(stall) if matches!(stall.cause, Cause::Sync(_)) => "syncs a file".to_owned(),
-            State::Parked(_) => "runs in a loop without system calls".to_owned(),
-            State::Vforked(_) => "starts a child process".to_owned(),
-            State::Exiting => "has exited".to_owned(),
-            State::Ready | State::Preempted(_) | State::Stalled(_) => "is running".to_owned(),
+        let texts = self.by_age(|_| true).into_iter().map(|(slot, task)| {
+            let thread = self.shared.slot(slot);
+            let timeout = if thread.due_ns.get() == NEVER { "" } else { WITH_TIMEOUT };
+            match (&task.state, thread.phase.get()) {
+                (State::Waiting(wait), _) => describe_wait(wait),
+                (State::Syncing(_), _) => "syncs a file".to_owned(),
+                (State::Parked(_), _) => "runs in a loop without system calls".to_owned(),
+                (State::Vforked(_), _) => "starts a child process".to_owned(),
+                (_, Phase::SLEEPING) => "sleeps".to_owned(),
+                (_, Phase::ON_FUTEX) => format!("waits for a lock, a queue or another thread{timeout}"),
+                _ => "is running".to_owned(),
+            }
         });
         texts.collect()
+    }
+
+    /// Names the running thread as the program's author would. Some runtimes, such as Java's, give each
+    /// thread a name.
+    pub(super) fn describe_thread(&self) -> String {
+        let (task, comm) = (self.task(), self.task().tracee.proc_file("comm"));
+        let (name, program) = (task.name(), comm.trim_end());
+        match self.slots_of(task.process).filter(|slot| self.tasks[slot].id < task.id).count() {
+            _ if task.id == task.process => format!("the main thread of `{program}`"),
+            // Java's launcher runs `main` in the first thread that it starts.
+            1 if program == "java" => "the main thread of `java`".to_owned(),
+            older if name == program => format!("thread {} of `{program}` (counted by age)", older + 1),
+            _ => format!("the thread `{name}` of `{program}`"),
+        }
+    }
+
+    fn by_age(&self, selects: impl Fn(&Task) -> bool) -> Vec<(usize, &Task)> {
+        let mut tasks: Vec<_> =
+            self.tasks.iter().map(|(&slot, task)| (slot, task)).filter(|it| selects(it.1)).collect();
+        tasks.sort_by_key(|(_, task)| task.id);
+        tasks
     }
 
     /// Writes `<prefix>-<k>.core` and a copy of the executable, `<prefix>-<k>.exe`, for the k-th process that
@@ -31,10 +57,12 @@ impl Stepper {
         let mut paths = Vec::new();
         for (number, process) in (1..).zip(self.working_processes()) {
             let path = |ending| PathBuf::from(format!("{}-{number}.{ending}", prefix.display()));
-            let threads = self.tasks.iter().filter(|task| task.process == process);
-            let threads: Vec<_> = threads.map(|task| (task.tracee, self.ids.shown(task.tracee))).collect();
-            core_file::write(&threads, &path("core"))?;
-            std::fs::copy(process.proc_path("exe"), path("exe"))?;
+            let (tracee, threads) =
+                (self.processes[&process].tracee, self.by_age(|it| it.process == process));
+            let threads: Vec<_> =
+                threads.iter().map(|(slot, task)| (task.id, self.saved_registers(*slot))).collect();
+            core_file::write(tracee, &threads, &path("core"))?;
+            std::fs::copy(tracee.proc_path("exe"), path("exe"))?;
             paths.push(path("core"));
         }
         Ok(paths)
@@ -44,22 +72,17 @@ impl Stepper {
     /// so on SIGQUIT, and Python's `faulthandler` on SIGABRT.
     pub fn request_stacks(&mut self) {
         for process in self.working_processes() {
-            let caught = process.status().signals("SigCgt:");
-            let signal = [libc::SIGQUIT, libc::SIGABRT].into_iter().find(|it| caught >> (it - 1) & 1 == 1);
-            signal.inspect(|&signal| process.signal(signal));
+            let handlers = &self.processes[&process].handlers;
+            let signal =
+                [libc::SIGQUIT, libc::SIGABRT].into_iter().find(|&it| handlers[it as usize - 1].is_set());
+            signal.inspect(|&signal| self.post(process, None, Info::of_process(signal, libc::SI_USER, 1, 0)));
         }
-        self.may_have_signals = true;
     }
 
     /// The processes, without wrappers such as a shell that has started the server.
-    fn working_processes(&self) -> Vec<Tracee> {
-        let waits_for_child =
-            |state: &State| matches!(state, State::Waiting(wait) if matches!(wait.until, Until::Exit(_)));
-        let first_threads = self.tasks.iter().filter(|task| task.tracee == task.process);
-        first_threads
-            .filter(|task| self.threads_of(task.process) > 1 || !waits_for_child(&task.state))
-            .map(|task| task.process)
-            .collect()
+    fn working_processes(&self) -> Vec<i32> {
+        let waits_for_child = |slot| matches!(&self.tasks[&slot].state, State::Waiting(wait) if matches!(wait.until, Until::Exit(_)));
+        self.processes.keys().copied().filter(|&id| !self.slots_of(id).all(waits_for_child)).collect()
     }
 }
 
@@ -71,9 +94,7 @@ fn describe_wait(wait: &Wait) -> String {
         _ => format!("waits to write to {file}"),
     };
     let what = match &wait.until {
-        Until::Deadline => return "sleeps".to_owned(),
         Until::Lock(_) => return "waits for a lock on a file".to_owned(),
-        Until::Futex(_) => "waits for a lock, a queue or another thread".to_owned(),
         Until::Files(_) => "waits in select, poll or epoll".to_owned(),
         Until::Exit(_) => "waits for a child process".to_owned(),
         Until::Signal(_) => "waits for a signal".to_owned(),
@@ -91,7 +112,8 @@ fn describe_wait(wait: &Wait) -> String {
         | Until::Socket { interest: Interest { events, .. }, .. } => transfer(*events, OTHER_FILE),
         Until::Written { .. } => transfer(libc::POLLOUT, OTHER_FILE),
     };
-    what + if wait.deadline_ns.is_some() { ", with a timeout" } else { "" }
+    what + if wait.deadline_ns.is_some() { WITH_TIMEOUT } else { "" }
 }
 
+const WITH_TIMEOUT: &str = ", with a timeout";
 const OTHER_FILE: &str = "a pipe or a similar file";

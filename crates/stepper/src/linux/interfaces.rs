@@ -8,6 +8,7 @@ use libc::{AF_INET, AF_INET6, IFF_BROADCAST, IFF_LOOPBACK, IFF_LOWER_UP, IFF_RUN
 use crate::host::socket::Address;
 use crate::host::tracee::{Errno, Tracee};
 
+#[derive(Clone)]
 pub(super) struct Interface {
     index: u32,
     pub(super) name: &'static str,

@@ -15,7 +15,7 @@ use crate::host::socket::Address;
 use crate::host::sockets::check_family;
 use crate::host::sys::{Descriptor, EpollEvent};
 use crate::host::tracee::{Errno, Tracee};
-use crate::net::{Network, Protocol, SocketId, Status};
+use crate::net::{DRAINED, Network, Protocol, SocketId, State, Status, WRITABLE};
 
 /// An open file of the program.
 #[derive(Clone)]
@@ -51,6 +51,8 @@ pub(super) struct Epoll {
     pub(super) stack: Option<Rc<Stack>>,
     /// A duplicate of the kernel's set, once that has had a member.
     pub(super) kernel: OnceCell<Descriptor>,
+    /// The value of [`TOUCHES`] when that set was last found without events.
+    pub(super) idle_at: Cell<u64>,
     pub(super) ready: RefCell<VecDeque<Weak<Watch>>>,
     /// The members that are epoll sets or signalfds. They are always level-triggered.
     pub(super) others: RefCell<BTreeMap<RawFd, (Other, EpollEvent)>>,
@@ -81,13 +83,23 @@ pub(super) struct SignalFile {
     pub(super) readers: RefCell<BTreeSet<Tracee>>,
 }
 
+thread_local! {
+    /// Counts the calls of all hosts that may have changed the state of one of the kernel's files.
+    static TOUCHES: Cell<u64> = const { Cell::new(1) };
+}
+
+/// Notes such a call.
+pub(super) fn touch() {
+    TOUCHES.set(TOUCHES.get() + 1);
+}
+
 impl File {
     /// Asks the kernel for its part of the file's events. It ignores an entry without a descriptor.
     pub(super) fn poll_entry(&self, events: i16) -> pollfd {
         let kernel = match self {
             Self::Kernel(file) => Some(file),
             Self::Timer(file) => Some(&**file),
-            Self::Epoll(epoll) => epoll.kernel.get(),
+            Self::Epoll(epoll) => epoll.busy_kernel(),
             Self::Socket(_) | Self::Signals(_) => None,
         };
         kernel.map_or(pollfd { fd: -1, events, revents: 0 }, |file| file.poll_entry(events))
@@ -134,6 +146,12 @@ impl Socket {
         self.network().status(self.id)
     }
 
+    /// Whether a read would certainly fail with `EAGAIN`.
+    pub(super) fn would_block(&self) -> bool {
+        let is_open = |it: Status| it.state == State::Established && it.unread_bytes == 0;
+        !self.is_blocking.get() && self.events() & !WRITABLE & !DRAINED == 0 && is_open(self.status())
+    }
+
     /// The form in which the program gets an address. A Netlink message comes from the kernel.
     pub(super) fn encode(&self, address: Option<SocketAddr>) -> Address {
         match address {
@@ -177,10 +195,31 @@ impl Epoll {
             || self.others.borrow().values().any(|(other, event)| other.is_ready(*event, process))
     }
 
+    /// The kernel's set, unless it is known to have no events.
+    fn busy_kernel(&self) -> Option<&Descriptor> {
+        self.kernel.get().filter(|_| self.idle_at.get() != TOUCHES.get())
+    }
+
+    fn note_kernel(&self, is_idle: bool) -> bool {
+        self.idle_at.set(if is_idle { TOUCHES.get() } else { 0 });
+        is_idle
+    }
+
+    /// Whether a wait would neither find an event nor change the ready list.
+    pub(super) fn is_idle(&self) -> bool {
+        self.stack.iter().for_each(|stack| stack.deliver_wakes());
+        self.ready.borrow().is_empty()
+            && self.others.borrow().is_empty()
+            && self.busy_kernel().is_none_or(|it| self.note_kernel(it.ready(POLLIN) == 0))
+    }
+
     /// Takes the events that `epoll_wait` returns.
     pub(super) fn take_events(&self, process: Tracee, count_max: usize) -> Result<Vec<EpollEvent>, Errno> {
-        let from_kernel = |count| self.kernel.get().map_or(Ok(Vec::new()), |it| it.epoll_events(count));
-        let starts_with_kernel = self.starts_with_kernel.replace(!self.starts_with_kernel.get());
+        let from_kernel = |count| {
+            let events = self.busy_kernel().map_or(Ok(Vec::new()), |it| it.epoll_events(count));
+            events.inspect(|events| _ = self.note_kernel(events.is_empty()))
+        };
+        let starts_with_kernel = self.starts_with_kernel.get();
         let mut events = if starts_with_kernel { from_kernel(count_max)? } else { Vec::new() };
         let mut level_triggered = Vec::new();
         while events.len() < count_max
@@ -208,6 +247,7 @@ impl Epoll {
         if !starts_with_kernel && events.len() < count_max {
             events.extend(from_kernel(count_max - events.len())?);
         }
+        self.starts_with_kernel.set(starts_with_kernel == events.is_empty());
         Ok(events)
     }
 
@@ -247,7 +287,7 @@ impl Other {
 
 impl Watch {
     pub(super) fn events(&self, stack: &Stack) -> u32 {
-        stack.network.events(self.socket) as u32 & self.event.get().events & !(crate::net::DRAINED as u32)
+        stack.network.events(self.socket) as u32 & self.event.get().events & !(DRAINED as u32)
     }
 
     pub(super) fn queue(self: &Rc<Self>) {

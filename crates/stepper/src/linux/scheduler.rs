@@ -1,66 +1,52 @@
-//! The states of threads, and the seeded choice of the thread that runs next.
+//! The waits that only the stepper understands. It tells the shared scheduler when each of them is over.
 
-use std::ops::Range;
 use std::rc::Rc;
 
 use libc::pollfd;
 
-use super::Stepper;
-use super::open_files::File;
+use super::open_files::{self, File};
+use super::signals::{Info, Stack};
+use super::timers::Timer;
 use super::unsynced::Barrier;
+use super::{STEP_BYTES_MAX, Stepper};
 use crate::host::call::Call;
 use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Tracee;
+use crate::shared::{NEVER, Phase};
 
-/// A thread of the program.
+/// What only the stepper knows about a thread. The rest is in its shared slot.
 pub(super) struct Task {
+    /// The ids that the program sees.
+    pub(super) id: i32,
+    pub(super) process: i32,
     pub(super) tracee: Tracee,
-    pub(super) process: Tracee,
     pub(super) state: State,
-    /// The number of polling calls since the thread last waited or transferred data. `file_calls` counts file
-    /// operations over the same period.
-    pub(super) polls: u64,
-    pub(super) file_calls: u64,
-    /// The value of `Stepper::exits` when a wait for a child last found none, and the call's first arguments.
-    pub(super) found_no_child: Option<(u64, [u64; 2])>,
-    /// Whether the thread has already stalled before its current call.
-    pub(super) has_stalled: bool,
-    /// Whether its latest call is an `execve`.
-    pub(super) may_execute: bool,
+    pub(super) signals: Vec<Info>,
+    pub(super) stack: Stack,
+    /// The address of a word, or 0.
+    pub(super) cleared_at_exit: u64,
+    /// `None` if it has the name of its process.
+    pub(super) name: Option<String>,
     pub(super) spin: Option<Spin>,
 }
 
+#[derive(Default)]
 pub(super) enum State {
-    /// The thread is running or can be resumed.
-    Ready,
-    /// The thread was preempted at the entry of a call, which has not been handled yet.
-    Preempted(Box<Call>),
+    /// The shared slot says when and how the thread continues.
+    #[default]
+    Free,
     Waiting(Box<Wait>),
-    Stalled(Box<Stall>),
+    /// The thread's call has its result, and returns when the disk has synced.
+    Syncing(Barrier),
     Parked(Parked),
     /// The thread shares its memory with this child until the child executes a program or exits.
-    Vforked(Tracee),
-    /// The first thread of a process has called `exit` while others still run. It is held there, because the
-    /// process's descriptors are reached through it.
-    Exiting,
-}
-
-/// A time in which a thread cannot run, not even for a signal.
-pub(super) struct Stall {
-    pub(super) until_ns: u64,
-    pub(super) cause: Cause,
-}
-
-pub(super) enum Cause {
-    /// The thread lost its CPU at the entry of this call, which has not been handled yet.
-    Before(Call),
-    /// The thread's call has its result, and returns when the disk has synced.
-    Sync(Barrier),
+    Vforked(i32),
 }
 
 /// A thread that was preempted in a loop, and presumably waits for another one.
+#[derive(Clone, Copy)]
 pub(super) struct Parked {
-    /// It continues when `Stepper::turns` differs from this value, but not before `earliest_ns`.
+    /// It continues when `Shared::turns` differs from this value, but not before `earliest_ns`.
     pub(super) turns: u64,
     pub(super) earliest_ns: u64,
     pub(super) deadline_ns: Option<u64>,
@@ -75,12 +61,12 @@ pub(super) struct Wait {
     pub(super) mask: Option<u64>,
     /// The value of `Stepper::closes` when the wait began.
     pub(super) closes: u64,
+    /// Whether one of the kernel's files was ready when they were last polled.
+    pub(super) has_kernel_events: bool,
 }
 
 /// The condition that ends a wait, apart from the deadline and from signals that interrupt it.
 pub(super) enum Until {
-    Deadline,
-    Futex(Futex),
     /// One of the files of a `poll`, `select` or `epoll_wait` is ready.
     Files(Vec<Interest>),
     /// A read, a write or an `accept` can proceed. With `MSG_WAITALL`, `bytes_min` bytes must be available.
@@ -113,14 +99,6 @@ pub(super) enum Until {
     Exit(u64),
     /// One of these signals is pending.
     Signal(u64),
-}
-
-pub(super) struct Futex {
-    pub(super) address: u64,
-    pub(super) value: u32,
-    pub(super) bits: u32,
-    pub(super) is_private: bool,
-    pub(super) is_woken: bool,
 }
 
 pub(super) struct Interest {
@@ -164,7 +142,7 @@ pub(super) struct Opening {
 
 impl Wait {
     pub(super) fn new(call: &Call, until: Until, deadline_ns: Option<u64>) -> Self {
-        Self { call: *call, until, deadline_ns, mask: None, closes: 0 }
+        Self { call: *call, until, deadline_ns, mask: None, closes: 0, has_kernel_events: false }
     }
 
     fn interests(&self) -> &[Interest] {
@@ -183,18 +161,28 @@ impl Wait {
             }
             _ => None,
         };
-        self.interests().iter().map(|interest| interest.file.poll_entry(interest.events)).chain(own)
+        let entries = self.interests().iter().map(|interest| interest.file.poll_entry(interest.events));
+        entries.chain(own).filter(|entry| entry.fd >= 0)
+    }
+
+    fn note_events(&mut self, polled: &[pollfd]) {
+        self.has_kernel_events = match &self.until {
+            Until::Transfer { file, bytes_min: bytes_min @ 1.., .. } => {
+                polled[0].revents & !libc::POLLIN != 0 || file.unread_bytes() >= *bytes_min
+            }
+            _ => polled.iter().any(|entry| entry.revents & entry.events != 0),
+        };
     }
 }
 
-impl Parked {
-    pub(super) fn due_ns(&self, turns: u64) -> Option<u64> {
-        (turns != self.turns).then_some(self.earliest_ns).into_iter().chain(self.deadline_ns).min()
+impl Task {
+    pub(super) fn new(id: i32, process: i32, tracee: Tracee) -> Self {
+        let (state, signals, stack, name, spin) = Default::default();
+        Self { id, process, tracee, state, signals, stack, cleared_at_exit: 0, name, spin }
     }
 
-    fn wake(&self, turns: u64, now_ns: u64) -> Option<Wake> {
-        let is_late = self.deadline_ns.is_some_and(|deadline_ns| deadline_ns <= now_ns);
-        (self.due_ns(turns)? <= now_ns).then_some(if is_late { Wake::Timeout } else { Wake::Ready })
+    pub(super) fn name(&self) -> String {
+        self.name.clone().unwrap_or_else(|| self.tracee.proc_file("comm").trim_end().to_owned())
     }
 }
 
@@ -207,143 +195,148 @@ pub(super) fn events_of(interests: &[Interest], process: Tracee) -> Vec<i16> {
 }
 
 impl Stepper {
-    /// Chooses a thread that can continue.
-    pub(super) fn pick(&mut self) -> Option<(Tracee, Wake)> {
-        if self.may_have_signals || self.uses_io_signals {
-            self.update_signal_files();
-            // The kernel delivers a process-directed signal to whichever thread resumes first and has not
-            // masked it. Resume the oldest thread first, since runtimes expect signals on the main thread.
-            if let Some(found) = self.tasks.iter().find_map(|task| Some((task.tracee, task.signal_wake()?))) {
-                return Some(found);
-            }
-            self.may_have_signals = self.tasks.iter().any(|task| matches!(task.state, State::Stalled(_)));
+    /// Chooses a thread that can continue, and says whether a signal is the reason.
+    pub(super) fn pick(&mut self) -> Option<(usize, bool)> {
+        if self.uses_io_signals {
+            self.collect_kernel_signals();
         }
-        let mut entries = Vec::new();
-        for task in &self.tasks {
-            if let State::Waiting(wait) = &task.state {
-                entries.extend(wait.poll_entries());
-            }
-        }
-        sys::poll_now(&mut entries);
-        let mut rest = &entries[..];
-        let mut ready = Vec::new();
-        for task in &self.tasks {
-            let wake = match &task.state {
-                State::Ready | State::Preempted(_) => Some(Wake::Ready),
-                State::Waiting(wait) => {
-                    let own;
-                    (own, rest) = rest.split_at(wait.poll_entries().count());
-                    self.wake_reason_from_poll(wait, own)
-                }
-                State::Stalled(stall) => (stall.until_ns <= self.clock.now()).then_some(Wake::Ready),
-                State::Parked(parked) => parked.wake(self.turns, self.clock.now()),
-                State::Vforked(_) => None,
-                State::Exiting => (self.threads_of(task.process) == 1).then_some(Wake::Ready),
-            };
-            ready.extend(wake.map(|wake| (task.tracee, wake)));
-        }
-        match ready.len() {
-            0 | 1 => ready.pop(),
-            count => Some(ready[self.schedule.below(count as u64) as usize]),
+        self.is_kernel_due = false;
+        self.update_waits();
+        let now_ns = self.shared.clock.now();
+        let signalled = self.tasks.iter().filter(|&(&slot, task)| {
+            let thread = self.shared.slot(slot);
+            let is_stalled = matches!(thread.phase.get(), Phase::ENTERING | Phase::RETURNING)
+                && thread.due_ns.get() > now_ns;
+            self.has_signals && !is_stalled && self.is_signalled(slot, task.mask())
+        });
+        // Runtimes expect a signal for the process on its first thread.
+        let first = signalled.min_by_key(|(_, task)| task.id).map(|(&slot, _)| (slot, true));
+        first.or_else(|| self.shared.pick().map(|slot| (slot, false)))
+    }
+
+    /// Prepares the shared state for the guest, before the running thread is resumed.
+    pub(super) fn publish(&mut self) {
+        self.update_waits();
+        let needs_stepper = self.are_files_stale
+            || self.uses_io_signals
+            || self.is_kernel_due && self.timers.iter().any(Timer::is_unread)
+            || !self.unread.is_empty()
+            || !self.emulated.in_flight.is_empty()
+            || self.has_signals
+                && self.tasks.iter().any(|(&slot, task)| self.is_signalled(slot, task.mask()));
+        let step_end_ns = self.shared.step_end_ns.get();
+        let limit_ns =
+            self.next_timer(true).into_iter().chain(self.aio.next_deadline()).fold(step_end_ns, u64::min);
+        self.shared.limit_ns.set(if needs_stepper { 0 } else { limit_ns });
+        self.publish_empty_files();
+        // The stepper must see every turn and every call of a thread that spins.
+        let is_exceptional = self.output_bytes > STEP_BYTES_MAX || self.is_signalled(self.current, None);
+        if is_exceptional
+            || self.task().spin.is_some()
+            || self.tasks.values().any(|task| matches!(task.state, State::Parked(_)))
+        {
+            self.shared.context_address.set(0);
+        } else {
+            self.shared.enable_guest();
         }
     }
 
-    /// Why a wait is over, if it is.
-    pub(super) fn wake_now(&self, wait: &Wait) -> Option<Wake> {
+    fn publish_empty_files(&self) {
+        let file = |number| self.emulated.get(self.task().tracee, number).filter(|_| !self.has_signals);
+        for (&number, empty) in self.recent_reads.iter().zip(&self.shared.empty_sockets) {
+            let is_empty = matches!(file(number), Some(File::Socket(socket)) if socket.would_block());
+            empty.set(if is_empty { number } else { -1 });
+        }
+        let is_empty = matches!(file(self.recent_epoll), Some(File::Epoll(epoll)) if !self.is_kernel_due && epoll.is_idle());
+        self.shared.empty_epoll.set(if is_empty { self.recent_epoll } else { -1 });
+    }
+
+    /// Why a new wait of the running thread is over, if it is.
+    pub(super) fn wake_now(&self, wait: &mut Wait) -> Option<Wake> {
         let mut entries: Vec<pollfd> = wait.poll_entries().collect();
         sys::poll_now(&mut entries);
-        match self.wake_reason_from_poll(wait, &entries) {
-            Some(Wake::Timeout) if wait.mask.is_some() => {
-                signal_wake(wait.call.tracee, Some(wait)).or(Some(Wake::Timeout))
-            }
-            wake => wake,
+        wait.note_events(&entries);
+        if self.is_over(self.current, wait) {
+            return Some(Wake::Ready);
+        }
+        let is_late = wait.deadline_ns.is_some_and(|deadline_ns| deadline_ns <= self.shared.clock.now());
+        if self.is_signalled(self.current, wait.mask) {
+            Some(Wake::Signal)
+        } else {
+            is_late.then_some(Wake::Timeout)
         }
     }
 
-    fn wake_reason_from_poll(&self, wait: &Wait, polled: &[pollfd]) -> Option<Wake> {
-        let is_ready = match &wait.until {
-            Until::Futex(futex) => futex.is_woken,
+    /// Whether the condition of a wait holds.
+    pub(super) fn is_over(&self, slot: usize, wait: &Wait) -> bool {
+        match &wait.until {
             Until::Exit(exits) => *exits != self.exits,
             Until::Change(changes) | Until::Lock(changes) => *changes != self.changes,
             Until::Pipe(opening) => opening.both_ends.is_some(),
-            Until::Transfer { file, bytes_min: bytes_min @ 1.., .. } => {
-                polled[0].revents & !libc::POLLIN != 0 || file.unread_bytes() >= *bytes_min
-            }
+            Until::Signal(set) => self.pending(slot) & set != 0,
             Until::Socket {
                 interest: Interest { file: File::Socket(socket), events },
                 unread_min: least @ 1..,
                 ..
             } => socket.events() & events != 0 || socket.status().unread_bytes >= *least,
             _ => {
-                polled.iter().any(|entry| entry.revents & entry.events != 0)
-                    || wait
-                        .interests()
-                        .iter()
-                        .any(|it| it.file.emulated_events(wait.call.process) & it.events != 0)
+                let has_events = |it: &Interest| it.file.emulated_events(wait.call.process) & it.events != 0;
+                wait.interests().iter().any(has_events) || wait.has_kernel_events
             }
-        };
-        if is_ready {
-            return Some(Wake::Ready);
         }
-        wait.deadline_ns.is_some_and(|deadline| deadline <= self.clock.now()).then_some(Wake::Timeout)
     }
 
-    /// Decides whether another thread gets a turn before a call. That exposes races between threads.
-    pub(super) fn preempts(&mut self) -> bool {
-        self.tasks.len() > 1 && self.schedule.one_in(8)
+    /// Notes that the kernel's files may have changed, or are about to.
+    pub(super) fn touch_files(&mut self) {
+        self.are_files_stale = true;
+        open_files::touch();
     }
 
-    /// Decides whether a thread loses its CPU for a while before it communicates, as on a busy machine.
-    pub(super) fn random_stall(&mut self, call: &Call) -> Option<State> {
-        let communicates = matches!(
-            call.number(),
-            libc::SYS_futex | libc::SYS_write | libc::SYS_writev | libc::SYS_sendto | libc::SYS_sendmsg
-        );
-        (communicates && self.schedule.one_in(256)).then(|| self.stall(STALL_NS, Cause::Before(*call)))
+    fn update_waits(&mut self) {
+        if self.has_signals {
+            self.update_signal_files();
+            self.has_signals = self.tasks.keys().any(|&slot| self.pending(slot) != 0);
+        }
+        if self.are_files_stale {
+            self.poll_kernel_files();
+        }
+        for (&slot, task) in &self.tasks {
+            self.shared.slot(slot).due_ns.set(match &task.state {
+                State::Waiting(wait) if self.is_over(slot, wait) => 0,
+                State::Waiting(wait) => wait.deadline_ns.unwrap_or(NEVER),
+                State::Parked(parked) => {
+                    let after_turn = (self.shared.turns.get() != parked.turns).then_some(parked.earliest_ns);
+                    after_turn.into_iter().chain(parked.deadline_ns).min().unwrap_or(NEVER)
+                }
+                _ => continue,
+            });
+        }
+        self.shared.has_signals.set(self.has_signals);
+        self.shared.may_skip.set(self.is_server && !self.is_using_disk);
+        self.shared.step_end_ns.set(if self.is_step_over() { 0 } else { self.step_end_ns });
     }
 
-    pub(super) fn stall(&mut self, duration_ns: Range<u64>, cause: Cause) -> State {
-        State::Stalled(Box::new(Stall {
-            until_ns: self.clock.now() + self.schedule.spread(duration_ns),
-            cause,
-        }))
-    }
-
-    pub(super) fn threads_of(&self, process: Tracee) -> usize {
-        self.tasks.iter().filter(|task| task.process == process).count()
-    }
-
-    pub(super) fn task(&mut self, tracee: Tracee) -> Option<&mut Task> {
-        self.tasks.iter_mut().find(|task| task.tracee == tracee)
-    }
-
-    pub(super) fn set_state(&mut self, tracee: Tracee, state: State) {
-        if let Some(task) = self.task(tracee) {
-            task.state = state;
+    fn poll_kernel_files(&mut self) {
+        let mut waits: Vec<_> = self.tasks.values_mut().filter_map(Task::wait).collect();
+        let mut entries: Vec<_> = waits.iter().flat_map(|wait| wait.poll_entries()).collect();
+        self.are_files_stale = self.is_kernel_due && !entries.is_empty();
+        if !self.are_files_stale {
+            sys::poll_now(&mut entries);
+            let mut rest = &entries[..];
+            for wait in &mut waits {
+                wait.note_events(rest.split_off(..wait.poll_entries().count()).unwrap_or_default());
+            }
         }
     }
 }
 
 impl Task {
-    /// How the thread continues if it has a deliverable signal.
-    fn signal_wake(&self) -> Option<Wake> {
-        match &self.state {
-            State::Ready | State::Preempted(_) | State::Parked(_) => signal_wake(self.tracee, None),
-            State::Waiting(wait) => signal_wake(self.tracee, Some(wait)),
-            State::Stalled(_) | State::Vforked(_) | State::Exiting => None,
-        }
+    pub(super) fn wait(&mut self) -> Option<&mut Wait> {
+        if let State::Waiting(wait) = &mut self.state { Some(wait) } else { None }
+    }
+
+    /// The blocked signals, if its call has replaced them.
+    fn mask(&self) -> Option<u64> {
+        if let State::Waiting(wait) = &self.state { wait.mask } else { None }
     }
 }
-
-fn signal_wake(tracee: Tracee, wait: Option<&Wait>) -> Option<Wake> {
-    let status = tracee.status();
-    let pending = status.pending_signals();
-    if wait.is_some_and(|wait| matches!(wait.until, Until::Signal(set) if set & pending != 0)) {
-        return Some(Wake::Ready);
-    }
-    let blocked = wait.and_then(|wait| wait.mask).unwrap_or_else(|| status.signals("SigBlk:"));
-    // The kernel queues even ignored signals for a traced thread. They must not interrupt a wait.
-    (pending & !blocked & !status.ignored_signals() != 0).then_some(Wake::Signal)
-}
-
-const STALL_NS: Range<u64> = 20_000..4_000_000;

@@ -8,20 +8,22 @@ use std::path::PathBuf;
 
 use super::calls::layout;
 use super::calls::machine::CPUS;
+use super::snapshot::files::Copier;
 use super::{environment, filter};
 use crate::host::launch::Launch;
+use crate::host::sys::Descriptor;
 use crate::host::{landlock, sys};
 use crate::{Host, Mount, Program, WORKING_DIRECTORY};
 
 pub(super) struct Pipes {
-    pub(super) input: File,
+    pub(super) input: Descriptor,
     /// The device and inode of standard output and of standard error. Writes to them are emulated, so the
     /// pipes stay empty.
     pub(super) identities: [(u64, u64); 2],
     /// The device and inode of [`Program::report_file`]. While it is open, no other file gets that inode.
     pub(super) report: Option<((u64, u64), File)>,
     /// While these are open, no write to a pipe fails.
-    _readers: [File; 3],
+    readers: Vec<Descriptor>,
 }
 
 /// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder.
@@ -30,15 +32,15 @@ pub(super) struct Private(pub(super) PathBuf);
 pub(super) fn launch(program: &Program) -> io::Result<(Pipes, Launch)> {
     let (input, output, errors) = (io::pipe()?, io::pipe()?, io::pipe()?);
     let readers = [input.0, output.0, errors.0].map(|reader| File::from(OwnedFd::from(reader)));
-    let identity = |file: &File| file.metadata().map(|metadata| (metadata.dev(), metadata.ino()));
     let identities = [identity(&readers[1])?, identity(&readers[2])?];
     let is_server = program.host.is_some();
     let has_input = !is_server || program.is_interactive;
     let standard_input = if has_input { readers[0].try_clone() } else { File::open("/dev/null") }?;
     let report = program.report_file.as_ref().map(File::open).transpose()?;
     let report = report.map(|file| identity(&file).map(|identity| (identity, file))).transpose()?;
-    let pipes = Pipes { input: OwnedFd::from(input.1).into(), identities, report, _readers: readers };
-    sys::set_blocking(&pipes.input, false);
+    let readers = readers.map(|reader| Descriptor::new(reader.into())).into();
+    let pipes = Pipes { input: Descriptor::new(input.1.into()), identities, report, readers };
+    sys::set_blocking(&pipes.input.file, false);
     let launch = Launch {
         streams: vec![standard_input.into(), output.1.into(), errors.1.into()],
         environment: environment::variables(program).into_iter().collect(),
@@ -53,15 +55,30 @@ pub(super) fn launch(program: &Program) -> io::Result<(Pipes, Launch)> {
     Ok((pipes, launch))
 }
 
+impl Pipes {
+    pub(super) fn duplicate(&self, copier: &mut Copier<'_>) -> io::Result<Self> {
+        let readers: Vec<_> =
+            self.readers.iter().map(|it| copier.descriptor(it)).collect::<io::Result<_>>()?;
+        let report = self.report.as_ref().map(|(_, file)| copier.reopen(file)).transpose()?;
+        Ok(Self {
+            input: copier.descriptor(&self.input)?,
+            identities: [identity(&readers[1].file)?, identity(&readers[2].file)?],
+            report: report.map(|file| identity(&file).map(|identity| (identity, file))).transpose()?,
+            readers,
+        })
+    }
+}
+
+fn identity(file: &File) -> io::Result<(u64, u64)> {
+    file.metadata().map(|metadata| (metadata.dev(), metadata.ino()))
+}
+
 fn prepare() {
     // The stack limit decides where memory is mapped.
     sys::set_soft_limit(libc::RLIMIT_STACK, 8 << 20);
     sys::set_soft_limit(libc::RLIMIT_NOFILE, 1024);
     sys::set_soft_limit(libc::RLIMIT_CORE, 0);
     layout::disable_randomization();
-    // SAFETY: the option takes no pointer. Where it is refused, a program that reads the time stamp counter
-    // gives different runs, which the callers detect.
-    unsafe { sys::control(libc::PR_SET_TSC, libc::PR_TSC_SIGSEGV as u64, 0) };
 }
 
 impl Private {

@@ -1,9 +1,10 @@
 //! Preempts a thread that runs in a loop without system calls.
 //!
-//! The watchdog interrupts a busy thread at an arbitrary instruction, and the stepper then single-steps it.
-//! If its registers and its stack repeat with some period, the thread is making no progress, and it does not
-//! matter how often it has gone round. It is stepped to a point of the loop that depends only on the seed,
-//! and parked there until another thread has run. Any other thread continues as if nothing had happened.
+//! The watchdog interrupts a busy thread at an arbitrary instruction. Most such threads are computing, so the
+//! stepper first samples their state there, and single-steps only those that come back to one. If a thread's
+//! registers and its stack repeat with some period, the thread is making no progress, and it does not matter
+//! how often it has gone round. It is stepped to a point of the loop that depends only on the seed, and
+//! parked there until another thread has run. Any other thread continues as if nothing had happened.
 //!
 //! From then on, a breakpoint at that point catches the thread without the watchdog, which is far cheaper and
 //! also deterministic. The breakpoint sees too little to prove that the thread is idle, so the thread is
@@ -17,9 +18,12 @@ use std::time::Duration;
 
 use libc::user_regs_struct;
 
-use super::Stepper;
 use super::scheduler::{Parked, Spin, State};
+use super::tracing::{TAMPERED, is_in_guest};
+use super::watchdog::Busy;
+use super::{Stepper, arch};
 use crate::Notice;
+use crate::host::call;
 use crate::host::tracee::Tracee;
 
 /// How the running thread is being followed until its next system call.
@@ -29,10 +33,12 @@ pub(super) struct Pursuit {
     /// The point, and the states in which the thread has reached it.
     trap: Option<(u64, Vec<u64>)>,
     is_stepping_over: bool,
+    /// Whether the point only serves to find out if a probe is worth its cost.
+    is_sampling: bool,
     /// Whether a thread that the real clock has preempted is running for a whole slice.
     is_free: bool,
-    /// The byte that the breakpoint replaces while the thread runs.
-    original: Option<u8>,
+    /// The code that the breakpoint replaces while the thread runs.
+    original: Option<Vec<u8>>,
 }
 
 enum Probe {
@@ -52,14 +58,22 @@ impl Spin {
 }
 
 impl Pursuit {
+    pub(super) fn is_probing(&self) -> bool {
+        self.probe.is_some() || self.is_sampling
+    }
+
+    fn record(&mut self) {
+        self.trap.take_if(|_| std::mem::take(&mut self.is_sampling));
+        self.probe = Some(Probe::Recording(Vec::new(), WINDOWS[0]));
+    }
+
     /// Resumes the thread for one instruction if it is being followed that closely, and says so.
     pub(super) fn single_steps(&mut self, tracee: Tracee) -> bool {
-        const PUSHF: u8 = 0x9c;
         self.original = None;
-        // A stepped `pushf` would save the trap flag, which the program would later set for itself.
-        let is_at_pushf =
-            || tracee.registers().and_then(|it| tracee.read(it.rip, 1).ok()) == Some(vec![PUSHF]);
-        if (self.probe.is_some() || self.is_stepping_over) && is_at_pushf() {
+        let code = || tracee.read_u32(*call::pc(&mut tracee.registers()?)).ok();
+        if (self.probe.is_some() || self.is_stepping_over)
+            && !code().is_some_and(|it| arch::can_step(it.to_le_bytes()))
+        {
             self.trap.take_if(|_| self.is_stepping_over);
             (self.probe, self.is_stepping_over) = (None, false);
         }
@@ -67,23 +81,25 @@ impl Pursuit {
     }
 
     pub(super) fn set_breakpoint(&mut self, tracee: Tracee) {
-        self.original = self.trap.as_ref().and_then(|&(point, _)| tracee.patch_byte(point, BREAKPOINT));
+        self.original = self.trap.as_ref().and_then(|&(point, _)| {
+            tracee.read(point, BREAKPOINT.len()).ok().filter(|_| tracee.patch(point, BREAKPOINT).is_ok())
+        });
     }
 
-    /// Removes the breakpoint from a thread that has stopped, or from a copy of its process.
+    /// Removes the breakpoint from a thread that has stopped.
     pub(super) fn restore(&self, tracee: Tracee) {
-        if let (Some((point, _)), Some(original)) = (&self.trap, self.original)
-            && tracee.read(*point, 1).is_ok_and(|byte| byte == [BREAKPOINT])
+        if let (Some((point, _)), Some(original)) = (&self.trap, &self.original)
+            && tracee.read(*point, BREAKPOINT.len()).is_ok_and(|code| code == BREAKPOINT)
         {
-            tracee.patch_byte(*point, original);
+            let _ = tracee.patch(*point, original);
         }
     }
 }
 
 impl Stepper {
     /// `is_due` says that the thread continues because it has been parked for long enough.
-    pub(super) fn begin_pursuit(&mut self, tracee: Tracee, is_parked: bool, is_due: bool) -> Pursuit {
-        let Some(task) = self.task(tracee) else { return Pursuit::default() };
+    pub(super) fn begin_pursuit(&mut self, is_parked: bool, is_due: bool) -> Pursuit {
+        let (tracee, task) = (self.task().tracee, self.task_mut());
         task.spin.take_if(|spin| {
             spin.stops += 1;
             spin.stops > STOPS_MAX || tracee.read_words(spin.point).ok() != spin.code
@@ -100,9 +116,9 @@ impl Stepper {
     }
 
     /// Notes that a thread has made a call. If it did so within its slice, it is probably done computing.
-    pub(super) fn end_pursuit(&mut self, tracee: Tracee, pursuit: &Pursuit) {
-        if let Some(task) = self.task(tracee).filter(|_| pursuit.is_free) {
-            task.spin.take_if(|spin| {
+    pub(super) fn end_pursuit(&mut self, pursuit: &Pursuit) {
+        if pursuit.is_free {
+            self.task_mut().spin.take_if(|spin| {
                 spin.misses += MISSES_MAX / 2;
                 spin.misses >= MISSES_MAX
             });
@@ -120,51 +136,75 @@ impl Stepper {
             return Some(true);
         }
         let mut registers = tracee.registers()?;
+        let address = *call::pc(&mut registers);
         if let Some(probe) = pursuit.probe.take() {
             // When the watchdog's probe began must not decide how often the breakpoint is reached.
-            let is_at_trap = pursuit.trap.as_ref().is_some_and(|(point, _)| *point == registers.rip);
+            let is_at_trap = pursuit.trap.as_ref().is_some_and(|(point, _)| *point == address);
             return Some(is_at_trap || self.continue_probe(tracee, &registers, probe, pursuit));
         }
-        let (point, states) = pursuit.trap.as_mut().filter(|(point, _)| *point + 1 == registers.rip)?;
-        registers.rip = *point;
+        let (point, states) =
+            pursuit.trap.as_mut().filter(|(point, _)| *point + arch::BREAKPOINT.1 == address)?;
+        *call::pc(&mut registers) = *point;
         tracee.set_registers(&registers);
-        let state = hash(tracee, &registers, self.clock.budget());
-        let spin = self.task(tracee)?.spin.as_mut()?;
+        let state = hash(tracee, &registers, self.shared.clock.budget.get());
+        if pursuit.is_sampling {
+            if states.contains(&state) {
+                pursuit.record();
+            } else if states.len() < SAMPLES_MAX {
+                states.push(state);
+                pursuit.is_stepping_over = true;
+            } else {
+                pursuit.trap = None;
+            }
+            return Some(true);
+        }
+        let spin = self.task_mut().spin.as_mut()?;
         if states.contains(&state) || spin.slices > 0 && states.len() == HITS_MAX {
             spin.misses = if spin.slices == 0 { 0 } else { spin.misses };
-            self.park(tracee, Some(UNPROVEN_NS));
+            self.park(&registers, Some(UNPROVEN_NS));
             return Some(false);
         }
         states.push(state);
         pursuit.is_stepping_over = states.len() <= HITS_MAX;
         if !pursuit.is_stepping_over {
             (pursuit.trap, spin.misses) = (None, spin.misses + 1);
-            self.task(tracee)?.spin.take_if(|spin| spin.misses >= MISSES_MAX);
+            self.task_mut().spin.take_if(|spin| spin.misses >= MISSES_MAX);
         }
         Some(true)
     }
 
     /// Handles a stop that the watchdog has caused. Returns whether the thread keeps running.
-    pub(super) fn interrupted(&mut self, tracee: Tracee, pursuit: &mut Pursuit, is_overdue: bool) -> bool {
-        if !is_overdue || pursuit.probe.is_some() || pursuit.is_stepping_over {
-            // A second probe of the same loop would draw a second random number.
-            pursuit.probe.get_or_insert_with(|| Probe::Recording(Vec::new(), WINDOWS[0]));
+    pub(super) fn interrupted(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> bool {
+        let (Some(busy), Some(mut registers)) = (self.watchdog.interruption(), tracee.registers()) else {
+            return true;
+        };
+        if is_in_guest(registers) && matches!(busy, Busy::Overdue) && self.task().spin.is_none() {
+            self.fail(TAMPERED);
+        }
+        // A second probe of the same loop would draw a second random number.
+        if is_in_guest(registers) || pursuit.probe.is_some() || pursuit.is_stepping_over {
+            return true;
+        } else if let Busy::For(busy) = busy {
+            if busy < THOROUGH_AFTER && (pursuit.trap.is_none() || pursuit.is_sampling) {
+                (pursuit.trap, pursuit.is_sampling) = (Some((*call::pc(&mut registers), Vec::new())), true);
+            } else {
+                pursuit.record();
+            }
             return true;
         }
-        let (Some(registers), limit) = (tracee.registers(), self.stall_limit) else { return true };
-        let Some(task) = self.task(tracee) else { return true };
+        let (limit, task) = (self.stall_limit, self.task_mut());
         let slices = task.spin.map_or(0, |spin| spin.slices) + 1;
-        task.spin = Some(Spin::new(tracee, registers.rip, 0, slices));
+        task.spin = Some(Spin::new(tracee, *call::pc(&mut registers), 0, slices));
         if slices == 1 {
             let what = format!("used {} s of CPU time without a system call", limit.as_secs_f64());
             self.notice(Notice::Leak(format!(
                 "was preempted by the real clock when {} {what}",
-                super::watchdog::describe(tracee)
+                self.describe_thread()
             )));
         }
         // A long computation first takes as much virtual time as real time. An endless one must get cheaper.
         let excess = slices.saturating_sub((limit.as_millis() / SLICE.as_millis()) as u32);
-        self.park(tracee, Some(SLICE.as_nanos() as u64 * u64::from(excess.clamp(1, SLICE_FACTOR_MAX))));
+        self.park(&registers, Some(SLICE.as_nanos() as u64 * u64::from(excess.clamp(1, SLICE_FACTOR_MAX))));
         false
     }
 
@@ -175,14 +215,15 @@ impl Stepper {
         probe: Probe,
         pursuit: &mut Pursuit,
     ) -> bool {
+        let address = *call::pc(&mut { *registers });
         pursuit.probe = match probe {
             Probe::Recording(mut states, window) => {
-                states.push((registers.rip, hash(tracee, registers, self.clock.budget())));
+                states.push((address, hash(tracee, registers, self.shared.clock.budget.get())));
                 let count = states.len();
                 if let Some((period, start)) =
                     [window, WINDOWS[1]].contains(&count).then(|| find_loop(&states)).flatten()
                 {
-                    let chosen = start + self.schedule.below(period as u64) as usize;
+                    let chosen = start + self.shared.schedule.below(period as u64) as usize;
                     Some(Probe::Seeking((chosen + period - count % period) % period, period))
                 } else {
                     let may_repeat = count != window || states[1..].contains(&states[0]);
@@ -190,9 +231,9 @@ impl Stepper {
                 }
             }
             Probe::Seeking(0, period) => {
-                let spin = Spin::new(tracee, registers.rip, period, 0);
-                self.task(tracee).into_iter().for_each(|task| task.spin = Some(spin));
-                self.park(tracee, None);
+                let spin = Spin::new(tracee, address, period, 0);
+                self.task_mut().spin = Some(spin);
+                self.park(registers, None);
                 return false;
             }
             Probe::Seeking(left, period) => Some(Probe::Seeking(left - 1, period)),
@@ -200,12 +241,15 @@ impl Stepper {
         true
     }
 
-    fn park(&mut self, tracee: Tracee, limit_ns: Option<u64>) {
+    fn park(&mut self, registers: &user_regs_struct, limit_ns: Option<u64>) {
+        let (calls, (calls_before, parks)) = (self.shared.mapping().calls(), self.parks_without_call);
+        let parks = if calls == calls_before { parks } else { 0 };
+        self.parks_without_call = (calls, parks + 1);
         // Threads that spin for each other must let time pass.
-        let pause_ns = PAUSE_NS_MIN << self.parks_without_call.min(PAUSE_DOUBLINGS_MAX);
-        self.parks_without_call += 1;
-        let (now_ns, turns) = (self.clock.now(), self.turns);
-        let Some(task) = self.task(tracee) else { return };
+        let pause_ns = PAUSE_NS_MIN << parks.min(PAUSE_DOUBLINGS_MAX);
+        let (now_ns, turns) = (self.shared.clock.now(), self.shared.turns.get());
+        self.save_registers(self.current, registers);
+        let task = self.task_mut();
         task.spin.iter_mut().for_each(|spin| (spin.parks, spin.stops) = (spin.parks + 1, 0));
         let deadline_ns = limit_ns.map(|limit_ns| now_ns + limit_ns);
         task.state = State::Parked(Parked { turns, earliest_ns: now_ns + pause_ns, deadline_ns });
@@ -231,19 +275,20 @@ fn find_loop(states: &[Snapshot]) -> Option<(usize, usize)> {
 fn hash(tracee: Tracee, r: &user_regs_struct, clock_reads_left: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     clock_reads_left.hash(&mut hasher);
-    [r.rip, r.rsp, r.rbp, r.rax, r.rbx, r.rcx, r.rdx, r.rsi, r.rdi].hash(&mut hasher);
-    [r.r8, r.r9, r.r10, r.r11, r.r12, r.r13, r.r14, r.r15].hash(&mut hasher);
-    // The registers of the x87 unit, and then the 16 of SSE.
-    tracee.vector_registers()[4..52].hash(&mut hasher);
-    let updated = tracee.read(r.rip, 16).ok().and_then(|code| super::operand::updated_address(&code, r));
+    (arch::values(r), arch::vector_values(tracee)).hash(&mut hasher);
+    let (address, stack) = (*call::pc(&mut { *r }), *call::sp(&mut { *r }));
+    let updated = tracee.read(address, 16).ok().and_then(|code| arch::updated_address(&code, r));
     updated.and_then(|address| tracee.read_u32(address).ok()).hash(&mut hasher);
-    tracee.read(r.rsp.wrapping_sub(128), 384).ok().hash(&mut hasher);
+    tracee.read(stack.wrapping_sub(128), 384).ok().hash(&mut hasher);
     hasher.finish()
 }
 
 /// The numbers of instructions after which to look for a loop, which may have half as many.
 const WINDOWS: [usize; 2] = [1001, 2000];
-const BREAKPOINT: u8 = 0xcc;
+/// A sample misses a loop that passes its point more often than this in one round.
+const SAMPLES_MAX: usize = 40;
+const THOROUGH_AFTER: Duration = Duration::from_millis(200);
+const BREAKPOINT: &[u8] = arch::BREAKPOINT.0;
 /// A thread that passes its point this often in different states is making progress.
 const HITS_MAX: usize = 16;
 const MISSES_MAX: u32 = 8;

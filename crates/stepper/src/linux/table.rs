@@ -1,4 +1,4 @@
-//! Every system call of Linux on x86-64, with what virtual time does about it.
+//! Every system call of Linux, with what virtual time does about it.
 
 use libc::c_long;
 
@@ -35,11 +35,11 @@ pub(super) fn name(number: c_long) -> String {
 }
 
 fn numbered() -> impl Iterator<Item = (c_long, &'static str)> {
-    (0..).zip(FROM_0.split_whitespace()).chain((424..).zip(FROM_424.split_whitespace()))
+    (0..).zip(super::arch::CALLS.split_whitespace()).chain((424..).zip(FROM_424.split_whitespace()))
 }
 
 #[rustfmt::skip]
-const GROUPS: [(Policy, &str); 15] = [
+const GROUPS: [(Policy, &str); 14] = [
     // Files and paths.
     (Policy::Handled, "
         read write open close stat fstat lstat pread64 pwrite64 readv writev access dup dup2 sendfile fcntl
@@ -52,7 +52,7 @@ const GROUPS: [(Policy, &str); 15] = [
         io_destroy io_getevents io_submit io_cancel"),
     // Sockets, and waiting for files.
     (Policy::Handled, "
-        socket connect accept sendto recvfrom sendmsg recvmsg shutdown bind listen getsockname getpeername
+        socket socketpair eventfd2 connect accept sendto recvfrom sendmsg recvmsg shutdown bind listen getsockname getpeername
         setsockopt getsockopt accept4 recvmmsg sendmmsg poll select epoll_create epoll_wait epoll_ctl
         pselect6 ppoll epoll_pwait epoll_create1 epoll_pwait2"),
     // Time, randomness and the machine.
@@ -65,6 +65,7 @@ const GROUPS: [(Policy, &str); 15] = [
     (Policy::Handled, "
         execve execveat exit wait4 waitid kill tkill tgkill rt_sigaction rt_sigtimedwait rt_sigqueueinfo
         rt_tgsigqueueinfo rt_sigsuspend pause signalfd signalfd4 pidfd_send_signal pidfd_open getpid gettid
+        clone fork vfork prctl rt_sigprocmask rt_sigreturn rt_sigpending sigaltstack
         getppid getpgrp setpgid getpgid setsid getsid set_tid_address get_robust_list prlimit64 futex
         sched_yield getpriority setpriority sched_setparam sched_getparam sched_setscheduler
         sched_getscheduler sched_setaffinity sched_getaffinity sched_setattr ioprio_set ioprio_get shmget
@@ -72,21 +73,18 @@ const GROUPS: [(Policy, &str); 15] = [
     // Memory belongs to the process.
     (Policy::Passed, "
         munmap mprotect madvise mlock munlock mlock2 mlockall munlockall membarrier memfd_create
-        get_mempolicy set_mempolicy mbind set_mempolicy_home_node pkey_alloc pkey_free pkey_mprotect
+        get_mempolicy set_mempolicy mbind set_mempolicy_home_node pkey_free pkey_mprotect
         remap_file_pages map_shadow_stack mseal modify_ldt set_thread_area get_thread_area"),
     // These create files that only the program's own calls make ready. Waits on them are handled.
     (Policy::Passed, "
-        pipe pipe2 eventfd eventfd2 socketpair inotify_init inotify_init1 inotify_rm_watch"),
+        pipe pipe2 eventfd inotify_init inotify_init1 inotify_rm_watch"),
     // These concern an open file, never wait, and change no data that a power loss could take.
     (Policy::Passed, "
         lseek getdents fchdir fadvise64 readahead fchmod fchown umask fsetxattr fgetxattr flistxattr
         fremovexattr"),
-    // The thread's own signal state.
+    // These are attributes of the process, or constants.
     (Policy::Passed, "
-        rt_sigprocmask rt_sigreturn rt_sigpending sigaltstack restart_syscall"),
-    // Ptrace reports new threads and processes anyway. The rest are attributes of the process, or constants.
-    (Policy::Passed, "
-        clone clone3 fork vfork exit_group set_robust_list arch_prctl prctl personality getuid geteuid
+        restart_syscall exit_group set_robust_list arch_prctl personality getuid geteuid
         getgid getegid getresuid getresgid getgroups setuid setgid setreuid setregid setresuid setresgid
         setgroups setfsuid setfsgid capget capset getrlimit setrlimit sched_get_priority_min
         sched_get_priority_max"),
@@ -95,7 +93,7 @@ const GROUPS: [(Policy, &str); 15] = [
         rseq io_uring_setup io_uring_enter io_uring_register io_pgetevents openat2 futex_waitv futex_wake
         futex_wait futex_requeue name_to_handle_at cachestat statmount listmount setxattrat getxattrat
         listxattrat removexattrat open_tree_attr file_getattr file_setattr memfd_secret process_madvise
-        process_mrelease sched_getattr sched_rr_get_interval migrate_pages move_pages kcmp"),
+        process_mrelease sched_getattr sched_rr_get_interval migrate_pages move_pages kcmp clone3 pkey_alloc"),
     // A program's own sandbox would hide its calls from the stepper, or forbid those that the stepper
     // injects.
     (Policy::Absent, "
@@ -121,40 +119,6 @@ const GROUPS: [(Policy, &str); 15] = [
         mq_getsetattr"),
 ];
 
-const FROM_0: &str = "
-    read write open close stat fstat lstat poll lseek mmap mprotect munmap brk rt_sigaction rt_sigprocmask
-    rt_sigreturn ioctl pread64 pwrite64 readv writev access pipe select sched_yield mremap msync mincore
-    madvise shmget shmat shmctl dup dup2 pause nanosleep getitimer alarm setitimer getpid sendfile socket
-    connect accept sendto recvfrom sendmsg recvmsg shutdown bind listen getsockname getpeername socketpair
-    setsockopt getsockopt clone fork vfork execve exit wait4 kill uname semget semop semctl shmdt msgget
-    msgsnd msgrcv msgctl fcntl flock fsync fdatasync truncate ftruncate getdents getcwd chdir fchdir rename
-    mkdir rmdir creat link unlink symlink readlink chmod fchmod chown fchown lchown umask gettimeofday
-    getrlimit getrusage sysinfo times ptrace getuid syslog getgid setuid setgid geteuid getegid setpgid
-    getppid getpgrp setsid setreuid setregid getgroups setgroups setresuid getresuid setresgid getresgid
-    getpgid setfsuid setfsgid getsid capget capset rt_sigpending rt_sigtimedwait rt_sigqueueinfo
-    rt_sigsuspend sigaltstack utime mknod uselib personality ustat statfs fstatfs sysfs getpriority
-    setpriority sched_setparam sched_getparam sched_setscheduler sched_getscheduler sched_get_priority_max
-    sched_get_priority_min sched_rr_get_interval mlock munlock mlockall munlockall vhangup modify_ldt
-    pivot_root _sysctl prctl arch_prctl adjtimex setrlimit chroot sync acct settimeofday mount umount2
-    swapon swapoff reboot sethostname setdomainname iopl ioperm create_module init_module delete_module
-    get_kernel_syms query_module quotactl nfsservctl getpmsg putpmsg afs_syscall tuxcall security gettid
-    readahead setxattr lsetxattr fsetxattr getxattr lgetxattr fgetxattr listxattr llistxattr flistxattr
-    removexattr lremovexattr fremovexattr tkill time futex sched_setaffinity sched_getaffinity
-    set_thread_area io_setup io_destroy io_getevents io_submit io_cancel get_thread_area lookup_dcookie
-    epoll_create epoll_ctl_old epoll_wait_old remap_file_pages getdents64 set_tid_address restart_syscall
-    semtimedop fadvise64 timer_create timer_settime timer_gettime timer_getoverrun timer_delete
-    clock_settime clock_gettime clock_getres clock_nanosleep exit_group epoll_wait epoll_ctl tgkill utimes
-    vserver mbind set_mempolicy get_mempolicy mq_open mq_unlink mq_timedsend mq_timedreceive mq_notify
-    mq_getsetattr kexec_load waitid add_key request_key keyctl ioprio_set ioprio_get inotify_init
-    inotify_add_watch inotify_rm_watch migrate_pages openat mkdirat mknodat fchownat futimesat newfstatat
-    unlinkat renameat linkat symlinkat readlinkat fchmodat faccessat pselect6 ppoll unshare set_robust_list
-    get_robust_list splice tee sync_file_range vmsplice move_pages utimensat epoll_pwait signalfd
-    timerfd_create eventfd fallocate timerfd_settime timerfd_gettime accept4 signalfd4 eventfd2
-    epoll_create1 dup3 pipe2 inotify_init1 preadv pwritev rt_tgsigqueueinfo perf_event_open recvmmsg
-    fanotify_init fanotify_mark prlimit64 name_to_handle_at open_by_handle_at clock_adjtime syncfs sendmmsg
-    setns getcpu process_vm_readv process_vm_writev kcmp finit_module sched_setattr sched_getattr renameat2
-    seccomp getrandom memfd_create kexec_file_load bpf execveat userfaultfd membarrier mlock2
-    copy_file_range preadv2 pwritev2 pkey_mprotect pkey_alloc pkey_free statx io_pgetevents rseq uretprobe";
 const FROM_424: &str = "
     pidfd_send_signal io_uring_setup io_uring_enter io_uring_register open_tree move_mount fsopen fsconfig
     fsmount fspick pidfd_open clone3 close_range openat2 pidfd_getfd faccessat2 process_madvise epoll_pwait2
@@ -173,6 +137,9 @@ mod tests {
         let mut all: Vec<_> = numbered().map(|(_, name)| name).collect();
         grouped.sort_unstable();
         all.sort_unstable();
+        // aarch64 lacks the older calls.
+        grouped.retain(|name| cfg!(target_arch = "x86_64") || all.contains(name));
+        all.retain(|&name| name != "-");
         assert_eq!(grouped, all);
         let names =
             [libc::SYS_read, libc::SYS_futex, libc::SYS_rseq, libc::SYS_clone3, libc::SYS_mseal].map(name);

@@ -7,30 +7,33 @@ use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
 
 use super::Stepper;
+use super::arch::libc;
 use super::calls::Action;
-use super::clock::{self, Clock, Layout, SECOND_NS};
 use super::open_files::File;
-use crate::host::ProcessIds as _;
+use super::signals::{Info, bit};
+use super::snapshot::files::Copier;
 use crate::host::call::Call;
-use crate::host::sys::{self, Descriptor};
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::sys::Descriptor;
+use crate::host::tracee::Errno;
+use crate::shared::clock::{Clock, Layout, SECOND_NS};
 
 pub(super) struct Timer {
-    process: Tracee,
+    process: i32,
     kind: Kind,
-    /// The value of the timer's clock at virtual time 0, or `None` if it measures CPU time.
-    origin_ns: Option<u64>,
+    /// `None` if it measures CPU time.
+    clock: Option<i32>,
     due_ns: Option<u64>,
     interval_ns: u64,
 }
 
+#[derive(Clone)]
 enum Kind {
     /// The timer of `setitimer` that sends this signal.
     Alarm(i32),
     Posix {
         id: i32,
         signal: Option<i32>,
-        thread: Option<Tracee>,
+        thread: Option<i32>,
         value: u64,
         overrun: u64,
     },
@@ -39,52 +42,51 @@ enum Kind {
 }
 
 impl Stepper {
-    pub(super) fn next_timer(&self) -> Option<u64> {
-        // The lower bound keeps a timer with a tiny interval from stalling virtual time.
-        let due_ns = self
-            .timers
-            .iter()
-            .filter(|timer| timer.origin_ns.is_some() && !timer.is_unread())
-            .filter_map(|timer| timer.due_ns)
-            .min()?;
-        Some(due_ns.max(self.clock.now() + TIMER_SLACK_NS))
+    /// When the next timer expires. One that measures CPU time does so only if the program `stays_busy`.
+    pub(super) fn next_timer(&self, stays_busy: bool) -> Option<u64> {
+        let clock = &self.shared.clock;
+        let timers =
+            self.timers.iter().filter(|timer| (stays_busy || timer.clock.is_some()) && !timer.is_unread());
+        timers.filter_map(|timer| Some(timer.due_ns? + clock.now() - timer.now(clock))).min()
     }
 
     pub(super) fn fire_timers(&mut self) {
         self.timers.retain(|timer| !matches!(&timer.kind, Kind::File(file) if file.strong_count() == 0));
-        let mut signalled = false;
-        for timer in self.timers.iter_mut().filter(|timer| !timer.is_unread()) {
-            let count @ 1.. = timer.expire(timer.now(&self.clock)) else { continue };
-            match &mut timer.kind {
-                Kind::Alarm(signal) => sys::send_timer_signal(timer.process.0, None, *signal, 0, 0),
-                Kind::Posix { id, signal: Some(signal), thread, value, overrun } => {
-                    // A timer has at most one signal pending.
-                    if thread.unwrap_or(timer.process).status().pending_signals() >> (*signal - 1) & 1 == 1 {
-                        *overrun += count;
-                        continue;
-                    }
-                    *overrun = count - 1;
-                    sys::send_timer_signal(timer.process.0, thread.map(|it| it.0), *signal, *id, *value);
-                }
-                Kind::Posix { signal: None, .. } => continue,
-                Kind::File(file) => {
-                    if let Some(Err(error)) = file.upgrade().map(|file| file.set_expirations(count)) {
-                        self.failure = Some(crate::Error::Lost(format!("cannot emulate timerfd: {error}")));
-                    }
-                    continue;
+        let clock = &self.shared.clock;
+        let is_due =
+            |timer: &Timer| timer.due_ns.is_some_and(|it| it <= timer.now(clock)) && !timer.is_unread();
+        let Some(place) = self.timers.iter().position(is_due) else { return };
+        let timer = &mut self.timers[place];
+        let (count, process) = (timer.expire(timer.now(clock)), timer.process);
+        match timer.kind {
+            Kind::Alarm(signal) => self.post(process, None, Info::new(signal, libc::SI_KERNEL, [0; 4])),
+            Kind::Posix { id, signal: Some(signal), thread, value, overrun } => {
+                let slot =
+                    self.slots_of(process).find(|slot| thread.is_none_or(|id| self.tasks[slot].id == id));
+                // A timer has at most one signal pending.
+                let is_pending = slot.is_none_or(|slot| self.pending(slot) & bit(signal) != 0);
+                let overrun = if is_pending { overrun + count } else { count - 1 };
+                self.timers[place].kind = Kind::Posix { id, signal: Some(signal), thread, value, overrun };
+                let fields = [id, overrun as i32, value as i32, (value >> 32) as i32];
+                if !is_pending {
+                    self.post(process, thread.and(slot), Info::new(signal, libc::SI_TIMER, fields));
                 }
             }
-            signalled = true;
+            Kind::Posix { signal: None, .. } => {}
+            Kind::File(ref file) => {
+                if let Some(Err(error)) = file.upgrade().map(|file| file.set_expirations(count)) {
+                    self.fail(format!("cannot emulate timerfd: {error}"));
+                }
+                self.touch_files();
+            }
         }
-        if signalled {
-            self.may_have_signals = true;
-            self.collect_dying();
-        }
+        // A signal may have ended a process, and so removed timers.
+        self.fire_timers();
     }
 
     /// Before a timerfd is read, adds the periods that have ended since it became readable.
     pub(super) fn update_unread_timer(&mut self, call: &Call) {
-        let now = self.clock.now();
+        let now = self.shared.clock.now();
         if let Ok(timer) = self.file_timer(call).map(|place| &mut self.timers[place])
             && let (Some(file), count @ 1..) = (timer.file(), timer.expire(now))
         {
@@ -93,7 +95,7 @@ impl Stepper {
     }
 
     /// Removes a process's timers when it exits or calls `execve`. An alarm survives `execve`.
-    pub(super) fn remove_timers(&mut self, process: Tracee, has_exited: bool) {
+    pub(super) fn remove_timers(&mut self, process: i32, has_exited: bool) {
         self.timers.retain(|timer| match timer.kind {
             Kind::Alarm(_) => timer.process != process || !has_exited,
             Kind::Posix { .. } => timer.process != process,
@@ -120,21 +122,21 @@ impl Stepper {
                 return Ok(Action::Return(0));
             }
             libc::SYS_setitimer | libc::SYS_getitimer if first as u32 > 2 => return Err(Errno::INVAL),
-            libc::SYS_setitimer => (self.alarm_timer(call, first), Layout::Timeval, 0, second, third),
-            libc::SYS_getitimer => (self.alarm_timer(call, first), Layout::Timeval, 0, 0, second),
+            libc::SYS_setitimer => (self.alarm_timer(first), Layout::Timeval, 0, second, third),
+            libc::SYS_getitimer => (self.alarm_timer(first), Layout::Timeval, 0, 0, second),
             libc::SYS_timer_settime => (self.posix_timer(call)?, Layout::Timespec, second, third, fourth),
             libc::SYS_timer_gettime => (self.posix_timer(call)?, Layout::Timespec, 0, 0, second),
             libc::SYS_timerfd_settime => (self.file_timer(call)?, Layout::Timespec, second, third, fourth),
             _ => (self.file_timer(call)?, Layout::Timespec, 0, 0, second),
         };
-        let (now, timer) = (self.timers[timer].now(&self.clock), &mut self.timers[timer]);
+        let (now, timer) = (self.timers[timer].now(&self.shared.clock), &mut self.timers[timer]);
         let previous = [layout.encode(timer.interval_ns), layout.encode(timer.remaining(now))];
         if new != 0 {
             let interval_ns = layout.decode(call.tracee.read_words(new)?)?;
             let value_ns = layout.decode(call.tracee.read_words(new + 16)?)?;
             let is_absolute = flags & libc::TIMER_ABSTIME as u64 != 0;
             let due_ns = if is_absolute {
-                value_ns.saturating_sub(self.clock.shifted(timer.origin_ns.unwrap_or(0)))
+                value_ns.saturating_sub(timer.clock.map_or(Ok(0), |it| self.shared.clock.origin(it))?)
             } else {
                 now + value_ns
             };
@@ -148,7 +150,7 @@ impl Stepper {
     }
 
     fn alarm(&mut self, call: &Call) -> Action {
-        let (now, place) = (self.clock.now(), self.alarm_timer(call, 0));
+        let (now, place) = (self.shared.clock.now(), self.alarm_timer(0));
         let (timer, seconds) = (&mut self.timers[place], u64::from(call.arguments()[0] as u32));
         let remaining = timer.remaining(now).div_ceil(SECOND_NS);
         (timer.due_ns, timer.interval_ns) = ((seconds > 0).then(|| now + seconds * SECOND_NS), 0);
@@ -157,9 +159,9 @@ impl Stepper {
 
     fn create_timer(&mut self, call: &Call) -> Result<Action, Errno> {
         let [clock, event, id_address, ..] = call.arguments();
-        self.clock.read(clock as i32)?;
-        let origin_ns = clock::origin(clock as i32).ok();
-        let id = (0..TIMERS_MAX).find(|&id| self.find_posix_timer(call.process, id).is_none());
+        self.shared.clock.read(clock as i32)?;
+        let clock = self.shared.clock.origin(clock as i32).ok().map(|_| clock as i32);
+        let id = (0..TIMERS_MAX).find(|&id| self.find_posix_timer(self.task().process, id).is_none());
         let id = id.ok_or(Errno(libc::EAGAIN))?;
         let mut kind =
             Kind::Posix { id, signal: Some(libc::SIGALRM), thread: None, value: id as u64, overrun: 0 };
@@ -169,7 +171,9 @@ impl Stepper {
             let (signal, method) = (how as i32, (how >> 32) as i32);
             let mut thread = None;
             if method == libc::SIGEV_THREAD_ID {
-                thread = Some(self.ids.real(id_of_thread as i32).ok_or(Errno(libc::EINVAL))?);
+                let exists =
+                    self.slots_of(self.task().process).any(|it| self.tasks[&it].id == id_of_thread as i32);
+                thread = Some(exists.then_some(id_of_thread as i32).ok_or(Errno::INVAL)?);
             }
             let signal = (method != libc::SIGEV_NONE).then_some(signal);
             if signal.is_some_and(|signal| !(1..=64).contains(&signal)) {
@@ -178,42 +182,40 @@ impl Stepper {
             kind = Kind::Posix { id, signal, thread, value, overrun: 0 };
         }
         call.tracee.write(id_address, &id.to_le_bytes())?;
-        self.add_timer(call, kind, origin_ns);
+        self.add_timer(kind, clock);
         Ok(Action::Return(0))
     }
 
-    fn add_timer(&mut self, call: &Call, kind: Kind, origin_ns: Option<u64>) -> usize {
-        self.timers.push(Timer { process: call.process, kind, origin_ns, due_ns: None, interval_ns: 0 });
+    fn add_timer(&mut self, kind: Kind, clock: Option<i32>) -> usize {
+        self.timers.push(Timer { process: self.task().process, kind, clock, due_ns: None, interval_ns: 0 });
         self.timers.len() - 1
     }
 
     /// `which` is `ITIMER_REAL`, `ITIMER_VIRTUAL` or `ITIMER_PROF`.
-    fn alarm_timer(&mut self, call: &Call, which: u64) -> usize {
+    fn alarm_timer(&mut self, which: u64) -> usize {
         let signal = [libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF][which as u32 as usize];
         let is_it = |timer: &Timer| {
-            timer.process == call.process && matches!(timer.kind, Kind::Alarm(it) if it == signal)
+            timer.process == self.task().process && matches!(timer.kind, Kind::Alarm(it) if it == signal)
         };
-        let origin_ns = (signal == libc::SIGALRM).then_some(0);
-        self.timers
-            .iter()
-            .position(is_it)
-            .unwrap_or_else(|| self.add_timer(call, Kind::Alarm(signal), origin_ns))
+        let clock = (signal == libc::SIGALRM).then_some(libc::CLOCK_MONOTONIC);
+        self.timers.iter().position(is_it).unwrap_or_else(|| self.add_timer(Kind::Alarm(signal), clock))
     }
 
     fn posix_timer(&self, call: &Call) -> Result<usize, Errno> {
-        self.find_posix_timer(call.process, call.arguments()[0] as i32).ok_or(Errno(libc::EINVAL))
+        self.find_posix_timer(self.task().process, call.arguments()[0] as i32).ok_or(Errno(libc::EINVAL))
     }
 
-    fn find_posix_timer(&self, process: Tracee, wanted: i32) -> Option<usize> {
+    fn find_posix_timer(&self, process: i32, wanted: i32) -> Option<usize> {
         let has_id = |timer: &Timer| matches!(timer.kind, Kind::Posix { id, .. } if id == wanted);
         self.timers.iter().position(|timer| timer.process == process && has_id(timer))
     }
 
     fn create_file_timer(&mut self, call: &Call) -> Result<Action, Errno> {
-        let origin_ns = clock::origin(call.arguments()[0] as i32)?;
+        let clock = call.arguments()[0] as i32;
+        self.shared.clock.origin(clock)?;
         let number = self.host.attempt(call, call.arguments())? as RawFd;
         let file = Rc::new(self.descriptor(call, number)?);
-        self.add_timer(call, Kind::File(Rc::downgrade(&file)), Some(origin_ns));
+        self.add_timer(Kind::File(Rc::downgrade(&file)), Some(clock));
         self.emulated.set(call.process, number, Some(File::Timer(file)));
         Ok(Action::Return(number.into()))
     }
@@ -228,8 +230,18 @@ impl Stepper {
 }
 
 impl Timer {
+    pub(super) fn duplicate(&self, copier: &Copier<'_>) -> Self {
+        let kind = match &self.kind {
+            Kind::File(file) => {
+                Kind::File(copier.timer(file.as_ptr()).map(Rc::downgrade).unwrap_or_default())
+            }
+            other => other.clone(),
+        };
+        Self { kind, ..*self }
+    }
+
     fn now(&self, clock: &Clock) -> u64 {
-        if self.origin_ns.is_some() { clock.now() } else { clock.cpu_time() }
+        if self.clock.is_some() { clock.now() } else { clock.cpu_time() }
     }
 
     fn remaining(&self, now_ns: u64) -> u64 {
@@ -250,7 +262,7 @@ impl Timer {
     }
 
     /// Linux rearms a periodic timerfd only when it is read.
-    fn is_unread(&self) -> bool {
+    pub(super) fn is_unread(&self) -> bool {
         self.due_ns.is_some() && self.file().is_some_and(|file| file.ready(libc::POLLIN) != 0)
     }
 
@@ -260,5 +272,4 @@ impl Timer {
     }
 }
 
-const TIMER_SLACK_NS: u64 = 50_000;
 const TIMERS_MAX: i32 = 1024;

@@ -1,344 +1,280 @@
-//! Follows the running thread from stop to stop, and keeps track of threads that are created or die.
+//! Gives a thread its turn, and follows its process from stop to stop.
 
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::ExitStatus;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use libc::{c_int, user_regs_struct};
 
 use super::calls::Action;
-use super::scheduler::{Cause, State, Task, Wake};
+use super::scheduler::{State, Wake};
 use super::spinning::Pursuit;
-use super::{STEP_BYTES_MAX, Stepper};
-use crate::Notice;
-use crate::host::call::Call;
+use super::switching::TRAP;
+use super::{STEP_BYTES_MAX, Stepper, arch};
+use crate::Error;
+use crate::host::call::{self, Call};
 use crate::host::injection::BOUNDARY;
-use crate::host::sys;
 use crate::host::tracee::{Errno, Tracee};
+use crate::shared::{CODE, NEVER, Phase, STATE, Shared, quick};
 
 impl Stepper {
-    /// Runs a thread until it waits, dies or is preempted.
-    pub(super) fn run(&mut self, tracee: Tracee, wake: Wake) {
-        self.turns += 1;
-        let Some(task) = self.task(tracee) else { return };
-        let process = task.process;
-        let is_parked = matches!(task.state, State::Parked(_));
-        task.has_stalled |= matches!(task.state, State::Stalled(_));
-        let continues = match std::mem::replace(&mut task.state, State::Ready) {
-            State::Preempted(call) => self.handle(&call),
-            State::Stalled(stall) => match stall.cause {
-                Cause::Before(call) => self.handle(&call),
-                Cause::Sync(barrier) => {
-                    self.unsynced.iter_mut().for_each(|unsynced| unsynced.end_sync(barrier));
-                    true
+    /// Runs a thread, and then the threads that the guest switches to, until the stepper has to choose.
+    pub(super) fn run(&mut self, slot: usize, is_signalled: bool) {
+        let (due_ns, result) = (self.shared.slot(slot).due_ns.get(), self.shared.slot(slot).result.get());
+        let Some(task) = self.tasks.get_mut(&slot) else { return self.fail(TAMPERED) };
+        let (tracee, state) = (task.tracee, std::mem::take(&mut task.state));
+        let (phase, now_ns) = (self.shared.begin_turn(slot), self.shared.clock.now());
+        (self.current, self.ids.caller) = (slot, task.id);
+        self.temporary_mask = None;
+        let is_loaded = self.process().at_call_of == Some(slot);
+        if self.switch_to(tracee).is_none() {
+            return;
+        }
+        let call = Call { tracee, process: tracee, registers: self.saved_registers(slot) };
+        let was_parked = matches!(state, State::Parked(_));
+        let is_due = matches!(&state, State::Parked(it) if !is_signalled && it.deadline_ns.is_some_and(|at| at <= now_ns));
+        if let State::Syncing(barrier) = state {
+            self.unsynced.iter_mut().for_each(|unsynced| unsynced.end_sync(barrier));
+        }
+        let continues = match (state, phase) {
+            (State::Waiting(wait), _) => {
+                let otherwise = if is_signalled { Wake::Signal } else { Wake::Timeout };
+                let (call, wake) =
+                    (wait.call, if self.is_over(slot, &wait) { Wake::Ready } else { otherwise });
+                (is_loaded || self.load(&call)) && {
+                    let action = self.end_wait(*wait, wake);
+                    self.apply(&call, action)
                 }
-            },
-            State::Waiting(wait) => {
-                let call = wait.call;
-                let action = self.end_wait(*wait, wake);
-                self.apply(&call, action)
             }
-            _ => true,
+            (_, Phase::READY) => self.continue_at(tracee, call.registers),
+            (_, Phase::ENTERING) if is_signalled => self.continue_at(tracee, call.rewound()),
+            (_, Phase::ENTERING) => self.load(&call) && self.handle(&call),
+            (_, Phase::SLEEPING | Phase::ON_FUTEX) if due_ns > now_ns => {
+                let Errno(errno) =
+                    Self::interrupt_quick_wait(&call, (due_ns != NEVER).then(|| due_ns - now_ns));
+                self.return_from(&call, -i64::from(errno))
+            }
+            _ => self.return_from(&call, result),
         };
         if continues {
-            let pursuit = self.begin_pursuit(tracee, is_parked, is_parked && wake == Wake::Timeout);
-            self.follow(tracee, process, pursuit);
+            let pursuit = self.begin_pursuit(was_parked, is_due);
+            self.follow(tracee, pursuit);
         }
     }
 
-    fn follow(&mut self, mut tracee: Tracee, process: Tracee, mut pursuit: Pursuit) {
-        let (mut signal, mut continues, mut is_same_stretch) = (0, true, false);
-        while continues && self.failure.is_none() {
+    fn follow(&mut self, tracee: Tracee, mut pursuit: Pursuit) {
+        let mut is_same_stretch = false;
+        while self.failure.is_none() {
             if !is_same_stretch {
-                let spin = self.task(tracee).and_then(|task| task.spin);
-                self.watchdog.watch(tracee, self.slice_of(spin));
+                self.watchdog.watch(tracee, self.slice_of(self.task().spin));
+                self.publish();
+                self.resumed_at_ns = self.shared.clock.now();
             }
-            if signal != 0 || self.host.is_in_call(tracee) || !pursuit.single_steps(tracee) {
+            self.process_mut().is_at_entry = false;
+            if pursuit.is_probing() {
+                self.shared.context_address.set(0);
+            }
+            if self.host.is_in_call(tracee) || !pursuit.single_steps(tracee) {
                 pursuit.set_breakpoint(tracee);
-                self.host.resume(tracee, std::mem::take(&mut signal));
+                self.host.resume(tracee, 0);
             }
-            let may_execute = self.task(tracee).is_some_and(|task| task.may_execute);
-            let status = self.next_stop(tracee, process, may_execute);
-            if status.is_none_or(|status| status >> 16 != libc::PTRACE_EVENT_EXEC) {
-                // The breakpoint is in memory that the other threads share, also after this one has died.
-                pursuit.restore(if status.is_some() { tracee } else { process });
+            let Some(status) = self.next_stop(tracee) else { return };
+            if status >> 16 != libc::PTRACE_EVENT_EXEC {
+                pursuit.restore(tracee);
             }
-            let Some(status) = status else { return };
+            if !self.catch_up(tracee) {
+                return self.fail(TAMPERED);
+            } else if self.cancel.load(Ordering::Relaxed) {
+                self.failure = Some(Error::Cancelled);
+                return;
+            }
             let handled = match status >> 8 {
                 libc::SIGTRAP => self.trapped(tracee, &mut pursuit),
-                libc::SIGSTOP => self
-                    .watchdog
-                    .take_interruption(tracee)
-                    .map(|it| self.interrupted(tracee, &mut pursuit, it)),
+                libc::SIGSTOP => Some(self.interrupted(tracee, &mut pursuit)),
                 _ => None,
             };
             is_same_stretch = handled.is_some();
-            if let Some(goes_on) = handled {
-                continues = goes_on;
-                continue;
-            }
-            match status >> 16 {
+            let continues = handled.unwrap_or_else(|| match status >> 16 {
                 libc::PTRACE_EVENT_SECCOMP => {
-                    self.end_pursuit(tracee, &pursuit);
-                    continues = self.enter_call(tracee, process);
+                    self.end_pursuit(&pursuit);
+                    self.enter_call(tracee)
                 }
                 libc::PTRACE_EVENT_EXEC => {
-                    self.executed(tracee, process);
-                    tracee = process;
+                    self.executed(tracee);
+                    true
                 }
-                event @ (libc::PTRACE_EVENT_CLONE | libc::PTRACE_EVENT_FORK | libc::PTRACE_EVENT_VFORK) => {
-                    self.created(tracee, process, event == libc::PTRACE_EVENT_VFORK, &pursuit);
-                    continues = false;
+                0 if status >> 8 == BOUNDARY => {
+                    self.host.leave(tracee);
+                    self.is_kernel_due = false;
+                    true
                 }
-                0 if status >> 8 == BOUNDARY => self.host.leave(tracee),
-                0 => {
-                    signal = self.signal_to_deliver(tracee, libc::WSTOPSIG(status));
-                    continues = signal != 0 || !self.is_step_over();
-                }
-                _ => {}
+                0 => self.handle_signal(tracee, &mut is_same_stretch),
+                _ => true,
+            });
+            if !continues || !self.tasks.contains_key(&self.current) {
+                return;
+            } else if !is_same_stretch {
+                pursuit = self.begin_pursuit(false, false);
             }
-            pursuit = self.begin_pursuit(tracee, false, false);
         }
     }
 
-    fn enter_call(&mut self, tracee: Tracee, process: Tracee) -> bool {
-        let Some(registers) = tracee.registers() else { return true };
-        let call = Call { tracee, process, registers };
-        if let Some(task) = self.task(tracee) {
-            task.has_stalled = false;
-            task.may_execute = matches!(call.number(), libc::SYS_execve | libc::SYS_execveat);
+    /// Finds out which thread the guest has switched to. Returns whether it could have done so.
+    fn catch_up(&mut self, tracee: Tracee) -> bool {
+        let slot = self.shared.current.get();
+        let is_valid = self
+            .tasks
+            .get(&slot)
+            .is_some_and(|task| task.tracee == tracee && matches!(task.state, State::Free));
+        let is_valid = is_valid && self.shared.clock.now() >= self.resumed_at_ns;
+        if is_valid {
+            (self.current, self.ids.caller) = (slot, self.tasks[&slot].id);
+            self.process_mut().loaded = Some(slot);
         }
-        self.parks_without_call = 0;
-        if self.is_unobservable(&call) && self.output_bytes <= STEP_BYTES_MAX {
+        is_valid
+    }
+
+    fn enter_call(&mut self, tracee: Tracee) -> bool {
+        let Some(mut registers) = tracee.registers() else { return true };
+        self.process_mut().is_at_entry = true;
+        if *call::pc(&mut registers) == TRAP + arch::TRAP_CALL_END {
+            // The guest has saved all threads.
+            self.process_mut().saved_last = self.process_mut().loaded.take();
+            return false;
+        }
+        let call = Call { tracee, process: tracee, registers };
+        if self.patches_calls
+            && quick::is_worth_patching(call.number(), call.arguments())
+            && !self.count_site(&call)
+        {
+            return false;
+        }
+        let is_unobservable = self.is_unobservable(&call) && self.output_bytes <= STEP_BYTES_MAX;
+        if self.shared.admit(call.number(), is_unobservable) {
             return self.handle(&call);
         }
-        if let Some(stall) = self.random_stall(&call) {
-            self.set_state(tracee, stall);
-            return false;
-        }
-        if self.is_step_over() || self.preempts() {
-            self.set_state(tracee, State::Preempted(Box::new(call)));
-            return false;
-        }
-        self.handle(&call)
+        self.apply(&call, Ok(Action::Yield))
     }
 
     fn handle(&mut self, call: &Call) -> bool {
         let action = self.dispatch(call);
-        self.clock.refill_budget();
+        self.shared.clock.refill_budget();
         self.apply(call, action)
     }
 
     /// Carries out the decision about a call. Returns whether the thread keeps running.
     fn apply(&mut self, call: &Call, action: Result<Action, Errno>) -> bool {
+        if !self.tasks.contains_key(&self.current) {
+            return false;
+        }
+        self.is_kernel_due = matches!(action, Ok(Action::Pass | Action::Resume));
         match action {
             Ok(Action::Pass) => self.pass(call),
             Ok(Action::Resume) => {}
-            Ok(Action::Return(value)) => call.skip(value),
-            Err(Errno(errno)) => call.skip(-i64::from(errno)),
-            Ok(Action::Suspend(state)) => {
-                self.set_state(call.tracee, state);
+            Ok(Action::Return(value)) => return self.return_from(call, value),
+            Err(Errno(errno)) => return self.return_from(call, -i64::from(errno)),
+            Ok(Action::Jump(registers)) => return self.continue_at(call.tracee, *registers),
+            Ok(Action::Yield) => {
+                self.save_registers(self.current, &call.registers);
                 return false;
             }
             Ok(Action::Wait(mut wait)) => {
                 wait.closes = self.closes;
-                if let Some(wake) = self.wake_now(&wait) {
+                if let Some(wake) = self.wake_now(&mut wait) {
                     if wake == Wake::Timeout {
-                        self.charge_poll(call);
+                        self.shared.charge_poll();
                     }
                     let action = self.end_wait(*wait, wake);
                     return self.apply(call, action);
                 }
-                self.note_progress(call);
-                self.set_state(call.tracee, State::Waiting(wait));
-                return false;
+                self.shared.note_progress();
+                self.task_mut().state = State::Waiting(wait);
+                self.process_mut().at_call_of = self.process().is_at_entry.then_some(self.current);
+                return self.apply(call, Ok(Action::Yield));
             }
         }
-        self.task(call.tracee).is_some()
-    }
-
-    fn signal_to_deliver(&mut self, tracee: Tracee, signal: c_int) -> c_int {
-        match signal {
-            libc::SIGSEGV if self.emulate_instruction(tracee) => 0,
-            libc::SIGSTOP | libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU
-                if tracee.status().signals("SigCgt:") >> (signal - 1) & 1 == 0 =>
-            {
-                self.notice(Notice::Refused("stops a process with a signal".to_owned()));
-                0
-            }
-            _ => {
-                tracee.edit_signal(|info| self.ids.translate_signal(info));
-                signal
-            }
+        let never_returns = [libc::SYS_execve, libc::SYS_execveat, libc::SYS_exit].contains(&call.number());
+        if never_returns || !self.is_signalled(self.current, None) {
+            return self.tasks.contains_key(&self.current);
         }
+        // The handler runs as soon as the call returns.
+        let result = if self.process().is_at_entry { self.complete(call) } else { call::result(call.tracee) };
+        self.host.finish(call.tracee);
+        self.is_kernel_due = false;
+        result.is_some_and(|result| self.return_from(call, result))
     }
 
-    /// Lets the kernel run a call from its seccomp stop. Returns its result, or `None` if the thread died.
+    /// Handles a stop for a signal of the kernel. Returns whether the thread keeps running.
+    fn handle_signal(&mut self, tracee: Tracee, is_same_stretch: &mut bool) -> bool {
+        let (fault, Some(mut registers)) = (self.take_kernel_signal(tracee), tracee.registers()) else {
+            return self.tasks.contains_key(&self.current);
+        };
+        let Some(fault) = fault else {
+            *is_same_stretch = is_in_guest(registers) || !self.is_signalled(self.current, None);
+            return *is_same_stretch || self.continue_at(tracee, registers);
+        };
+        if (STATE..STATE + size_of::<Shared>() as u64).contains(call::sp(&mut registers)) {
+            // The guest has followed a bad pointer in the thread's call.
+            self.shared.clock.refill_budget();
+            self.process_mut().loaded = None;
+            let call = Call { tracee, process: tracee, registers: self.saved_registers(self.current) };
+            return self.switch_to(tracee).is_some() && self.return_from(&call, -i64::from(libc::EFAULT));
+        } else if !self.emulate_instruction(tracee, &mut registers) {
+            return self.raise_fault(tracee, registers, fault) && self.keeps_turn(tracee);
+        }
+        self.continue_at(tracee, registers) && self.keeps_turn(tracee)
+    }
+
+    fn keeps_turn(&mut self, tracee: Tracee) -> bool {
+        let registers = self.is_step_over().then(|| tracee.registers()).flatten();
+        registers.map(|registers| self.save_registers(self.current, &registers)).is_none()
+    }
+
+    /// Lets the kernel run a call from its seccomp stop. Returns its result, or `None` if the process died.
     pub(super) fn complete(&mut self, call: &Call) -> Option<i64> {
         if self.host.has_late_entry {
             self.finish_call(call.tracee)?;
         }
-        Some(self.finish_call(call.tracee)?.rax as i64)
+        self.finish_call(call.tracee)?;
+        call::result(call.tracee)
     }
 
-    /// Runs another call in place of `call`, and gives `call` its result. Returns that, unless the thread
+    /// Runs another call in place of `call`, and gives `call` its result. Returns that, unless the process
     /// died.
     pub(super) fn run_instead(&mut self, call: &Call, number: i64, arguments: [u64; 6]) -> Option<i64> {
         call.replace(number, arguments);
         self.complete(call).inspect(|&result| call.finish(result))
     }
 
-    /// Resumes a thread until the next entry or exit of a call. Returns its registers, or `None` if it died.
-    pub(super) fn finish_call(&mut self, tracee: Tracee) -> Option<user_regs_struct> {
-        let process = self.task(tracee)?.process;
+    /// Resumes a process until the next entry or exit of a call.
+    pub(super) fn finish_call(&mut self, tracee: Tracee) -> Option<()> {
+        self.process_of(tracee)?.is_at_entry = false;
         loop {
             self.watchdog.watch(tracee, Duration::MAX);
             tracee.resume_to_call_boundary();
-            if self.next_stop(tracee, process, false)? >> 8 == BOUNDARY {
-                return tracee.registers();
+            if self.next_stop(tracee)? >> 8 == BOUNDARY {
+                return Some(());
             }
         }
     }
 
-    /// Waits until the running thread stops, and returns its status, or `None` if it died.
-    ///
-    /// The kernel reports neither an `execve` nor the death of a process's first thread before the other
-    /// threads have been reaped. Where that can happen, this waits for any thread, which takes time in
-    /// proportion to the number of threads on all hosts.
-    fn next_stop(&mut self, tracee: Tracee, process: Tracee, may_execute: bool) -> Option<c_int> {
-        let is_alone = || self.threads_of(process) == 1;
-        let awaited = (tracee != process && !may_execute || is_alone()).then_some(tracee);
+    /// Waits until a process stops, and returns its status, or `None` if it died.
+    pub(super) fn next_stop(&mut self, tracee: Tracee) -> Option<c_int> {
         while self.failure.is_none() {
-            let (other, status) = self.host.next_event_of(awaited).map_err(|error| self.fail(error)).ok()?;
+            let (other, status) =
+                self.host.next_event_of(Some(tracee)).map_err(|error| self.fail(error)).ok()?;
             if !libc::WIFSTOPPED(status) {
                 self.died(other, status);
-                if other == tracee {
-                    self.collect_dying();
-                    break;
-                }
-            } else if other == tracee || other == process && status >> 16 == libc::PTRACE_EVENT_EXEC {
-                return Some(status);
-            } else {
-                self.newborns.push(other);
+            }
+            if other == tracee {
+                return libc::WIFSTOPPED(status).then_some(status);
             }
         }
         None
     }
-
-    /// Waits for all threads that have been killed, in a fixed order, so that none dies in the background.
-    pub(super) fn collect_dying(&mut self) {
-        while self.failure.is_none() {
-            let dying = self.tasks.iter().filter(|task| task.tracee.is_dying());
-            let mut dying: Vec<_> = dying.map(|task| (task.tracee == task.process, task.tracee)).collect();
-            if dying.is_empty() {
-                return;
-            }
-            dying.sort_by_key(|&(is_first_thread, _)| is_first_thread);
-            for (_, tracee) in dying {
-                self.died(tracee, sys::wait(tracee.0).map_or(libc::SIGKILL, |(_, status)| status));
-            }
-        }
-    }
-
-    fn died(&mut self, tracee: Tracee, status: c_int) {
-        if let Some(verdict) = self.watchdog.verdict() {
-            self.failure.get_or_insert(verdict);
-        }
-        self.host.forget(tracee);
-        let Some(place) = self.tasks.iter().position(|task| task.tracee == tracee) else { return };
-        let process = self.tasks.remove(place).process;
-        if tracee == process {
-            self.forget_files(process, ..);
-            self.emulated.close(process, ..);
-            self.aio.forget(process);
-            self.semaphores.undo(process);
-            // The host's init reaps the process if it is an orphan, and the zombies that it leaves.
-            self.zombies.push(process);
-            self.zombies.retain(|&zombie| !zombie.reap());
-            self.remove_timers(process, true);
-            self.release_vfork_parent(process);
-            self.fault_handlers.remove(&process);
-            self.exits += 1;
-            self.may_have_signals = true;
-        } else {
-            self.ids.remove(tracee);
-        }
-        if tracee == self.first {
-            self.first_status.get_or_insert(ExitStatus::from_raw(status));
-        }
-        // The kernel has cleared the word on which `pthread_join` waits.
-        self.wake_changed_futexes(process);
-    }
-
-    fn created(&mut self, parent: Tracee, process: Tracee, is_vfork: bool, pursuit: &Pursuit) {
-        let Some(child) = parent.event_subject() else { return };
-        if let Some(place) = self.newborns.iter().position(|&newborn| newborn == child) {
-            self.newborns.remove(place);
-        } else if !sys::wait(child.0).is_ok_and(|(_, status)| libc::WIFSTOPPED(status)) {
-            return self.fail(KILLED);
-        }
-        self.adopt(child);
-        if self.task(child).is_some_and(|task| task.process == child) {
-            pursuit.restore(child);
-            self.emulated.inherit(process, child);
-            self.fault_handlers
-                .extend(self.fault_handlers.get(&process).copied().map(|handler| (child, handler)));
-        }
-        if let Some(registers) = parent.registers() {
-            self.translate_clone(&Call { tracee: parent, process, registers }, child);
-        }
-        if is_vfork {
-            self.set_state(parent, State::Vforked(child));
-        }
-    }
-
-    /// Registers a new thread, which is stopped.
-    pub(super) fn adopt(&mut self, tracee: Tracee) {
-        let process = tracee.status().id("Tgid:").map(Tracee);
-        if process.is_none() {
-            self.fail("its threads are not visible in /proc");
-        } else if self.tasks.len() >= TASKS_MAX {
-            self.fail(format!("it has more than {TASKS_MAX} threads"));
-        }
-        let process = process.unwrap_or(tracee);
-        self.ids.add(tracee);
-        self.tasks.push(Task {
-            tracee,
-            process,
-            state: State::Ready,
-            polls: 0,
-            file_calls: 0,
-            found_no_child: None,
-            has_stalled: false,
-            may_execute: false,
-            spin: None,
-        });
-    }
-
-    /// Handles an `execve`, after which the calling thread is the only one and has the id of its process.
-    fn executed(&mut self, caller: Tracee, process: Tracee) {
-        self.tasks.retain(|task| task.tracee != caller || caller == process);
-        self.set_state(process, State::Ready);
-        self.remove_timers(process, false);
-        self.fault_handlers.remove(&process);
-        self.host.forget(caller);
-        self.host.forget(process);
-        self.forget_files(process, ..);
-        self.emulated.retain(process, |number| process.inode(number).is_some());
-        self.aio.forget(process);
-        self.task(process).into_iter().for_each(|task| task.spin = None);
-        self.release_vfork_parent(process);
-        self.prepare_image(process);
-    }
-
-    fn release_vfork_parent(&mut self, child: Tracee) {
-        for task in &mut self.tasks {
-            if matches!(task.state, State::Vforked(awaited) if awaited == child) {
-                task.state = State::Ready;
-            }
-        }
-    }
 }
 
-const KILLED: &str = "it was killed from outside";
-const TASKS_MAX: usize = 4096;
+pub(super) fn is_in_guest(mut registers: user_regs_struct) -> bool {
+    (CODE..STATE).contains(call::pc(&mut registers))
+}
+
+pub(super) const TAMPERED: &str = "it has overwritten the state of its threads";

@@ -15,21 +15,24 @@ mod mapped;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use self::failed::Unwritten;
 use self::mapped::Durable;
 pub(super) use self::mapped::PAGE;
-use super::random::Random;
+use super::snapshot::Relocation;
+use super::snapshot::files::Copier;
+use crate::host::sys::{self, path_of};
+use crate::shared::random::Random;
 
 /// The changes that a host has not made durable. Like an operating system, it outlives the host's programs.
 pub struct PageCache {
     pub(super) unsynced: Unsynced,
     pub(super) random: Random,
     /// Translates a real path.
-    pub(super) shown: Box<dyn Fn(&Path) -> PathBuf>,
+    pub(super) shown: Rc<dyn Fn(&Path) -> PathBuf>,
 }
 
 #[derive(Default)]
@@ -61,6 +64,7 @@ struct UndoLog {
     unwritten: Unwritten,
 }
 
+#[derive(Clone)]
 struct Write {
     start: u64,
     end: u64,
@@ -78,18 +82,47 @@ struct Rename {
 }
 
 impl PageCache {
+    /// A copy for the files that `relocation` has copied.
+    pub fn duplicate(&self, relocation: &Relocation) -> io::Result<Self> {
+        let unsynced = self.unsynced.duplicate(&mut Copier::of_files(relocation))?;
+        Ok(Self { unsynced, random: self.random.clone(), shown: Rc::clone(&self.shown) })
+    }
+
     /// Makes all changes durable, except those whose sync has failed.
     pub fn sync_all(&mut self) {
         self.unsynced.sync_all();
     }
 
     /// Undoes some or all of the changes that are not durable, and describes them.
-    pub fn lose_power(mut self) -> io::Result<Vec<String>> {
-        self.unsynced.lose_power(&mut self.random, self.shown)
+    pub fn lose_power(self) -> io::Result<Vec<String>> {
+        self.unsynced.lose_power(&self.random, &*self.shown)
     }
 }
 
 impl Unsynced {
+    pub(super) fn duplicate(&self, copier: &mut Copier<'_>) -> io::Result<Self> {
+        let mut logs = Vec::new();
+        for log in &self.logs {
+            let (file, writes) = (copier.reopen(&log.file)?, log.writes.clone());
+            let identity = file.metadata().map(|it| (it.dev(), it.ino()))?;
+            logs.push(UndoLog {
+                file,
+                identity,
+                writes,
+                mapped: log.mapped.clone(),
+                unwritten: log.unwritten.clone(),
+                ..*log
+            });
+        }
+        let rename = self.rename.as_ref().map(|it| {
+            let [from, to] =
+                [&it.from, &it.to].map(|path| copier.relocation.path(path).unwrap_or(path.clone()));
+            let replaced = it.replaced.as_ref().map(|file| copier.reopen(file)).transpose();
+            replaced.map(|replaced| Rename { from, to, replaced, ..*it })
+        });
+        Ok(Self { logs, rename: rename.transpose()?, ..*self })
+    }
+
     /// Call this before the bytes in `range` are written to `file`.
     pub(super) fn before_write(
         &mut self,
@@ -193,7 +226,7 @@ impl Unsynced {
         self.logs.retain(|log| !log.writes.is_empty() || log.mapped.is_some() || !log.unwritten.is_empty());
     }
 
-    fn lose_power(self, random: &mut Random, shown: impl Fn(&Path) -> PathBuf) -> io::Result<Vec<String>> {
+    fn lose_power(self, random: &Random, shown: impl Fn(&Path) -> PathBuf) -> io::Result<Vec<String>> {
         let (mut losses, mut of_replaced) = (Vec::new(), 0);
         let describe = |bytes, path: &Path| {
             format!("{bytes} byte{} of {}", if bytes == 1 { "" } else { "s" }, shown(path).display())
@@ -226,6 +259,7 @@ impl Unsynced {
                 self.logs.retain(UndoLog::is_linked);
             }
             let file = reopen(file, OpenOptions::new().read(true))?;
+            sys::disable_readahead(&file);
             let (writes, unwritten) = Default::default();
             self.logs.push(UndoLog { file, identity, writes, mapped: None, last_sync: 0, unwritten });
         }
@@ -236,6 +270,10 @@ impl Unsynced {
 }
 
 impl Barrier {
+    pub(super) fn duplicate(self, copier: &Copier<'_>) -> Self {
+        Self { inode: self.inode.map(|inode| copier.inode(inode)), ..self }
+    }
+
     fn covers(self, log: &UndoLog) -> bool {
         self.inode.is_none_or(|inode| inode == log.identity.1)
     }
@@ -270,7 +308,7 @@ impl UndoLog {
     }
 
     /// Returns the number of bytes that are lost.
-    fn roll_back(&mut self, random: &mut Random) -> io::Result<u64> {
+    fn roll_back(&mut self, random: &Random) -> io::Result<u64> {
         self.note_length(self.file.metadata()?.len());
         let loses_all = random.one_in(2);
         let kept = if loses_all { 0 } else { random.below(self.writes.len() as u64 + 1) as usize };
@@ -307,10 +345,6 @@ fn reopen(file: &File, options: &OpenOptions) -> io::Result<File> {
         let opened = options.open(path_of(file));
         file.set_permissions(permissions).and(opened)
     })
-}
-
-fn path_of(file: &File) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 pub(super) const WHOLE: Range<u64> = 0..u64::MAX;

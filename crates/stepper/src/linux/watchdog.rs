@@ -11,9 +11,9 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::area::Mapping;
 use super::table;
 use crate::Error;
-use crate::host::sys;
 use crate::host::tracee::Tracee;
 
 pub(super) struct Watchdog {
@@ -36,15 +36,25 @@ struct Shared {
 struct Rest {
     cancel: Arc<AtomicBool>,
     blocked_limit: Duration,
-    /// The value of `running` when a thread was last found overdue.
-    overdue: u64,
+    mapping: Option<Arc<Mapping>>,
+    /// The moment at which a thread was last interrupted, and why.
+    interruption: Option<(Moment, Busy)>,
     verdict: Option<Error>,
 }
 
-/// What is known about a thread that has not stopped since the previous check.
+#[derive(Clone, Copy)]
+pub(super) enum Busy {
+    For(Duration),
+    Overdue,
+}
+
+/// The value of `running` and the number of calls, since the guest takes calls without a stop.
+type Moment = (u64, u64);
+
+/// What is known about a thread that has made no call since the previous check.
 #[derive(Default)]
 struct Stall {
-    running: u64,
+    moment: Moment,
     cpu_time_at_start: Option<Duration>,
     /// The CPU time since then, and its value at the last interruption.
     busy: Duration,
@@ -65,10 +75,15 @@ impl Watchdog {
         let watch = move || {
             let mut stall = Stall::default();
             while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
-                let running = shared.running.load(Ordering::Relaxed);
-                if running == 0 || running != stall.running {
-                    stall = Stall { running, ..Stall::default() };
+                let mut rest = shared.lock();
+                let moment = shared.moment(&rest);
+                if moment.0 != 0 && moment.0 == stall.moment.0 && rest.cancel.load(Ordering::Relaxed) {
+                    rest.verdict = Some(Error::Cancelled);
+                    Tracee(moment.0 as i32).kill();
+                } else if moment.0 == 0 || moment != stall.moment {
+                    stall = Stall { moment, ..Stall::default() };
                 } else {
+                    drop(rest);
                     stall.check(&shared);
                 }
             }
@@ -79,8 +94,9 @@ impl Watchdog {
     }
 
     /// Call this before a program runs.
-    pub(super) fn begin(&self, cancel: &Arc<AtomicBool>, blocked_limit: Duration) {
+    pub(super) fn begin(&self, cancel: &Arc<AtomicBool>, blocked_limit: Duration, mapping: &Arc<Mapping>) {
         let mut rest = self.shared.lock();
+        rest.mapping = Some(Arc::clone(mapping));
         (rest.cancel, rest.blocked_limit, rest.verdict) = (Arc::clone(cancel), blocked_limit, None);
     }
 
@@ -96,12 +112,10 @@ impl Watchdog {
         self.shared.running.store(0, Ordering::Relaxed);
     }
 
-    /// If a SIGSTOP has come from the watchdog, whether the thread is overdue.
-    pub(super) fn take_interruption(&self, tracee: Tracee) -> Option<bool> {
-        let mut is_ours = false;
-        tracee
-            .edit_signal(|info| is_ours = (info[2], info[4]) == (libc::SI_TKILL, std::process::id() as i32));
-        is_ours.then(|| self.shared.lock().overdue == self.shared.running.load(Ordering::Relaxed))
+    /// The reason for a SIGSTOP, unless the thread has made a call since.
+    pub(super) fn interruption(&self) -> Option<Busy> {
+        let rest = self.shared.lock();
+        rest.interruption.filter(|(moment, _)| *moment == self.shared.moment(&rest)).map(|(_, busy)| busy)
     }
 
     /// Why the watchdog killed the program, if it did.
@@ -114,26 +128,24 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, Rest> {
         self.rest.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn moment(&self, rest: &Rest) -> Moment {
+        (self.running.load(Ordering::Relaxed), rest.mapping.as_ref().map_or(0, |mapping| mapping.calls()))
+    }
 }
 
 impl Stall {
     fn check(&mut self, shared: &Shared) -> Option<()> {
-        let tracee = Tracee(self.running as i32);
-        let stat = tracee.proc_file(&format!("task/{}/stat", tracee.0));
-        // After the name come the state and, 11 and 12 fields later, user and system time in units of 10 ms.
-        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-        let ticks = |index: usize| fields.get(index)?.parse::<u64>().ok();
-        let cpu_time = Duration::from_millis(10 * (ticks(11)? + ticks(12)?));
-        self.busy = cpu_time.saturating_sub(*self.cpu_time_at_start.get_or_insert(cpu_time));
-        self.asleep = if fields[0] == "S" { self.asleep + CHECK_EVERY } else { Duration::ZERO };
+        let tracee = Tracee(self.moment.0 as i32);
+        let cpu_time = tracee.cpu_time()?;
+        let busy = cpu_time.saturating_sub(*self.cpu_time_at_start.get_or_insert(cpu_time));
+        let is_asleep = std::mem::replace(&mut self.busy, busy) == busy
+            && tracee.proc_file("stat").rsplit_once(") ")?.1.starts_with('S');
+        self.asleep = if is_asleep { self.asleep + CHECK_EVERY } else { Duration::ZERO };
         let is_overdue = self.busy.as_millis() >= shared.slice_ms.load(Ordering::Relaxed).into();
-        let process = tracee.status().id("Tgid:")?;
         let mut rest = shared.lock();
-        if shared.running.load(Ordering::Relaxed) != self.running {
+        if shared.moment(&rest) != self.moment {
             return None;
-        } else if rest.cancel.load(Ordering::Relaxed) {
-            rest.verdict = Some(Error::Cancelled);
-            tracee.kill();
         } else if self.asleep >= rest.blocked_limit {
             let number = tracee.proc_file("syscall").split(' ').next().and_then(|number| number.parse().ok());
             rest.verdict =
@@ -141,8 +153,9 @@ impl Stall {
             tracee.kill();
         } else if is_overdue || self.busy >= self.interrupted_at * 4 + BUSY_MIN && !is_short(shared) {
             self.interrupted_at = self.busy;
-            rest.overdue = if is_overdue { self.running } else { 0 };
-            sys::signal_thread(process, tracee.0, libc::SIGSTOP);
+            rest.interruption =
+                Some((self.moment, if is_overdue { Busy::Overdue } else { Busy::For(self.busy) }));
+            tracee.signal(libc::SIGSTOP);
         }
         Some(())
     }
@@ -150,24 +163,9 @@ impl Stall {
 
 /// A probe is not worth its cost in a thread that is preempted soon anyway.
 fn is_short(shared: &Shared) -> bool {
-    shared.slice_ms.load(Ordering::Relaxed) <= 4 * BUSY_MIN.as_millis() as u64
+    shared.slice_ms.load(Ordering::Relaxed) <= SHORT_SLICE_MS
 }
 
-/// Names a thread as the program's author would. Some runtimes, such as Java's, give each thread a name.
-pub(super) fn describe(thread: Tracee) -> String {
-    let process = thread.status().id("Tgid:").map_or(thread, Tracee);
-    let [name, program] = [thread, process].map(|it| it.proc_file(&format!("task/{}/comm", it.0)));
-    let (name, program) = (name.trim_end(), program.trim_end());
-    // The kernel lists the threads in the order of their creation.
-    let mut threads = std::fs::read_dir(process.proc_path("task")).into_iter().flatten().flatten();
-    match threads.position(|entry| entry.file_name() == *thread.0.to_string()) {
-        _ if thread == process => format!("the main thread of `{program}`"),
-        // Java's launcher runs `main` in the first thread that it starts.
-        Some(1) if program == "java" => "the main thread of `java`".to_owned(),
-        Some(older) if name == program => format!("thread {} of `{program}` (counted by age)", older + 1),
-        _ => format!("the thread `{name}` of `{program}`"),
-    }
-}
-
-const CHECK_EVERY: Duration = Duration::from_millis(8);
-const BUSY_MIN: Duration = Duration::from_millis(10);
+const CHECK_EVERY: Duration = Duration::from_millis(5);
+const BUSY_MIN: Duration = Duration::from_millis(4);
+const SHORT_SLICE_MS: u64 = 40;

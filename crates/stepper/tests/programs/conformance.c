@@ -6,13 +6,16 @@
 #include <linux/futex.h>
 #include <poll.h>
 #include <pthread.h>
+#include <setjmp.h>
 #include <signal.h>
+#include <spawn.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/sendfile.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
@@ -24,7 +27,16 @@
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
-#include <x86intrin.h>
+
+#ifdef __x86_64__
+#define read_counter __builtin_ia32_rdtsc
+#else
+static uint64_t read_counter(void) {
+    uint64_t count;
+    __asm__ volatile("mrs %0, cntvct_el0" : "=r"(count));
+    return count;
+}
+#endif
 
 #define SHOW(expression) show(#expression, (errno = 0, (long)(expression)))
 
@@ -58,7 +70,7 @@ static void print_file(int file) {
 static void a_trapped_instruction_keeps_a_blocked_handler(void) {
     signal(SIGSEGV, note_signal);
     block(SIG_BLOCK, SIGSEGV);
-    SHOW(__rdtsc() > 0);
+    SHOW(read_counter() > 0);
     raise(SIGSEGV);
     SHOW(handled);
     block(SIG_UNBLOCK, SIGSEGV);
@@ -243,6 +255,183 @@ static void a_file_keeps_its_inode_and_gets_the_time_of_its_last_write(void) {
     SHOW(labs(time(NULL) - after.st_mtime) < 100);
 }
 
+static pthread_t start(void *(*body)(void *), long argument) {
+    pthread_t thread;
+    pthread_create(&thread, NULL, body, (void *)argument);
+    return thread;
+}
+
+static long join(pthread_t thread) {
+    void *result;
+    pthread_join(thread, &result);
+    return (long)result;
+}
+
+static __thread long own;
+static void mark_thread(int number) { own = number; }
+
+static void *await_mark(void *file) {
+    sigset_t set = block(SIG_UNBLOCK, SIGUSR1);
+    char name[16];
+    prctl(PR_SET_NAME, "a name that is too long");
+    prctl(PR_GET_NAME, name);
+    return (void *)(read((long)file, &set, 1) * 100 + own + strlen(name) * 1000);
+}
+
+static void each_thread_has_its_own_signals_and_name(void) {
+    int ends[2];
+    char name[16];
+    pipe(ends);
+    block(SIG_BLOCK, SIGUSR1);
+    for (int flags = 0; flags <= SA_RESTART; flags += SA_RESTART) {
+        sigaction(SIGUSR1, &(struct sigaction){.sa_handler = mark_thread, .sa_flags = flags}, NULL);
+        pthread_t thread = start(await_mark, ends[0]);
+        if (flags) {
+            kill(getpid(), SIGUSR1);
+            write(ends[1], "", 1);
+            SHOW(join(thread));
+        } else {
+            void *result;
+            while (pthread_tryjoin_np(thread, &result) != 0) pthread_kill(thread, SIGUSR1), usleep(1000);
+            SHOW(result);
+        }
+    }
+    prctl(PR_GET_NAME, name);
+    SHOW(own + strcmp(name, "conformance"));
+}
+
+// The sums stay in vector registers during the calls.
+static __attribute__((optimize("O2"))) void *add_up(void *first) {
+    double sum = (long)first;
+    own = (long)first;
+    for (int round = 0; round < 3000; round++) {
+#ifdef __x86_64__
+        __asm__ volatile("mov $24, %%eax; syscall" : "+x"(sum) : : "rax", "rcx", "r11");
+#else
+        __asm__ volatile("mov x8, 124; svc 0" : "+w"(sum) : : "x0", "x8");
+#endif
+        sum += own * 0.5;
+    }
+    return (void *)(long)sum;
+}
+
+static void compute(int number) { handled = handled * 1.5 / (number + 0.25) + 1; }
+
+static void switches_and_handlers_keep_the_registers(void) {
+    signal(SIGALRM, compute);
+    setitimer(ITIMER_REAL, &(struct itimerval){{0, 2000}, {0, 2000}}, NULL);
+    pthread_t threads[] = {start(add_up, 2), start(add_up, 4)};
+    SHOW(add_up((void *)6));
+    SHOW(join(threads[0]));
+    SHOW(join(threads[1]));
+}
+
+static sigjmp_buf escape;
+static char *guarded;
+
+static void on_fault(int number, siginfo_t *info, void *context) {
+    stack_t stack;
+    sigaltstack(NULL, &stack);
+    handled = stack.ss_flags + 10 * sigismember(&((ucontext_t *)context)->uc_sigmask, SIGUSR2);
+    if (info->si_addr != guarded) siglongjmp(escape, number);
+    mprotect(guarded, 4096, PROT_WRITE);
+}
+
+static int recurse(int depth) { return recurse(depth + 1) + 1; }
+
+static int descend(int depth) {
+    volatile char room[1500] = {0};
+    return depth == 0 ? 0 : raise(SIGUSR1) + descend(depth - 1) + room[0];
+}
+
+static void faults_are_handled_on_the_alternate_stack(void) {
+    signal(SIGUSR1, note_signal);
+    SHOW(descend(500) + handled);
+    guarded = mmap(NULL, 4096, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    sigaltstack(&(stack_t){malloc(1 << 16), 0, 1 << 16}, NULL);
+    sigaction(SIGSEGV, &(struct sigaction){.sa_sigaction = on_fault, .sa_flags = SA_SIGINFO | SA_ONSTACK}, NULL);
+    block(SIG_BLOCK, SIGUSR2);
+    long errors = 0;
+    for (int round = 0; round < 20; round++) errors += syscall(SYS_futex, guarded, FUTEX_WAIT_PRIVATE, 0, NULL) * errno;
+    for (int round = 0; round < 20; round++) errors += syscall(SYS_rt_sigprocmask, ~0, guarded, NULL, 8) * errno;
+    SHOW(errors);
+    *guarded = 1;
+    SHOW(handled);
+    int number = sigsetjmp(escape, 1);
+    SHOW(number ? number : recurse(0));
+}
+
+static int status_of(pid_t child) {
+    int status;
+    return waitpid(child, &status, 0) < 0 ? -1 : status;
+}
+
+static void *sleep_for_ever(void *unused) { return (void *)(long)pause(); }
+static void *outlive(void *first) { _exit(join((pthread_t)first)); }
+
+static void a_process_ends_with_its_last_thread_or_a_signal(void) {
+    pthread_t sleeper = start(sleep_for_ever, 0);
+    pthread_cancel(sleeper);
+    SHOW(join(sleeper));
+    pid_t child = fork();
+    if (child == 0) start(outlive, pthread_self()), pthread_exit((void *)5);
+    SHOW(status_of(child));
+    int ends[2];
+    pipe(ends), close(ends[0]);
+    if ((child = fork()) == 0) start(sleep_for_ever, 0), _exit(write(ends[1], "", 1));
+    SHOW(status_of(child));
+    SHOW(posix_spawnp(&child, "no-such-program", NULL, NULL, (char *[]){"", NULL}, environ));
+    posix_spawnp(&child, "sh", NULL, NULL, (char *[]){"sh", "-c", "kill -USR1 $$", NULL}, environ);
+    int pidfd = syscall(SYS_pidfd_open, child, 0);
+    siginfo_t info;
+    SHOW(poll(&(struct pollfd){pidfd, POLLIN}, 1, -1));
+    SHOW(waitid(P_PIDFD, pidfd, &info, WEXITED | WNOWAIT) + info.si_code * 100 + info.si_status);
+    SHOW(kill(child, 0) + status_of(child));
+    SHOW(kill(child, 0));
+    signal(SIGCHLD, SIG_IGN);
+    if (fork() == 0) _exit(0);
+    SHOW(wait(NULL));
+}
+
+static void a_handler_runs_when_its_signal_is_due_and_no_sooner(void) {
+    int ends[2];
+    pipe(ends);
+    signal(SIGCHLD, note_signal);
+    block(SIG_BLOCK, SIGCHLD);
+    pid_t child = fork();
+    if (child == 0) sigsuspend(&(sigset_t){0});
+    usleep(50000);
+    SHOW(kill(child, SIGTERM) + status_of(child) + handled);
+    block(SIG_UNBLOCK, SIGCHLD);
+    if (fork() == 0) _exit(usleep(50000));
+    close(ends[1]);
+    SHOW(read(ends[0], &child, 1));
+    while (handled < 2) {}
+}
+
+static void processes_form_a_tree_with_groups(void) {
+    int ends[2];
+    pipe(ends);
+    SHOW(setsid() == getpid());
+    SHOW(setsid());
+    prctl(PR_SET_CHILD_SUBREAPER, 1);
+    pid_t child = fork();
+    if (child == 0) {
+        setpgid(0, 0);
+        for (int number = 0; number <= SIGHUP; number++) {
+            if (fork() == 0) _exit(prctl(PR_SET_PDEATHSIG, number) + write(ends[1], "", 1) + pause());
+        }
+        pause();
+    }
+    for (int round = 0; round < 2; round++) read(ends[0], &(char){0}, 1);
+    SHOW(getpgid(child) == child && getsid(child) == getpid() && getpgrp() == getpid());
+    SHOW(waitpid(0, NULL, WNOHANG));
+    SHOW(kill(child, SIGKILL) + status_of(child));
+    SHOW(status_of(-child));
+    SHOW(kill(-child, SIGTERM) + status_of(-1));
+    SHOW(kill(-child, SIGTERM));
+}
+
 #define CHECK(name) check(#name, name)
 
 static void check(const char *name, void (*body)(void)) {
@@ -272,4 +461,10 @@ int main(void) {
     CHECK(a_socket_knows_its_peer);
     CHECK(reading_the_calendar_is_cheap);
     CHECK(a_file_keeps_its_inode_and_gets_the_time_of_its_last_write);
+    CHECK(each_thread_has_its_own_signals_and_name);
+    CHECK(switches_and_handlers_keep_the_registers);
+    CHECK(faults_are_handled_on_the_alternate_stack);
+    CHECK(a_process_ends_with_its_last_thread_or_a_signal);
+    CHECK(a_handler_runs_when_its_signal_is_due_and_no_sooner);
+    CHECK(processes_form_a_tree_with_groups);
 }

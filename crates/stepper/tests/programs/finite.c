@@ -16,19 +16,29 @@ static void *release(void *unused) {
 
 int main(void) {
     int counter = 60000000, far[1024] = {0};
+#ifdef __x86_64__
+    const char loop[] = "\x80\x3f\x00\x74\xfb\xc3", zero[] = "\x48\xb8\0\0\0\0\0\0\0\0\xc3";
     __asm__ volatile("1: subl $1, %0; jne 1b" : "+m"(counter));
     __asm__ volatile("1: subl $1, %0; jne 1b" : "+m"(global));
     far[999] = 60000000;
     __asm__ volatile("1: decl 8(%0,%1,4); jne 1b" : : "r"(far), "r"(997L) : "memory");
     for (int round = 0; round < 10000000; round++) __asm__ volatile("pushf; popf");
+#else
+    const char loop[] = "\x01\0\x40\x39\xe1\xff\xff\x34\xc0\x03\x5f\xd6";
+    const char zero[] = "\0\0\x80\xd2\x1f\x20\x03\xd5\x1f\x20\x03\xd5\xc0\x03\x5f\xd6";
+    __asm__ volatile("1: ldxr w9, %0; sub w9, w9, 1; stxr w10, w9, %0; cbnz w10, 1b; cbnz w9, 1b" : "+Q"(counter) : : "x9", "x10");
+    __asm__ volatile(".arch_extension lse; 1: stadd %w1, %0; ldr w9, %0; cmp w9, 0; mov w9, 0; bne 1b" : "+Q"(global) : "r"(-1) : "x9");
+#endif
 
-    // A compiler at run time replaces a loop in which the thread has waited: `1: cmpb $0, (%rdi); je 1b; ret`.
+    // A compiler at run time replaces a loop in which the thread has waited for a byte by a function that returns 0.
     char *code = mmap(NULL, 4096, PROT_READ | PROT_WRITE | PROT_EXEC, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     pthread_t other;
-    memcpy(code + 2, "\x80\x3f\x00\x74\xfb\xc3", 6);
+    memcpy(code + 4, loop, sizeof loop);
+    __builtin___clear_cache(code, code + 32);
     pthread_create(&other, NULL, release, NULL);
-    ((void (*)(volatile char *))(code + 2))(&flag);
-    memcpy(code, "\x48\xb8\0\0\0\0\0\0\0\0\xc3", 11);
+    ((void (*)(volatile char *))(code + 4))(&flag);
+    memcpy(code, zero, sizeof zero);
+    __builtin___clear_cache(code, code + 32);
     getpid();
     printf("%d %d %d %ld\n", counter, global, far[999], ((long (*)(void))code)());
 }

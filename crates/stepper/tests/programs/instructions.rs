@@ -10,6 +10,13 @@ fn main() {
         sender.send((0..30).collect::<HashSet<u32>>())
     });
     assert!(receiver.recv_timeout(Duration::from_secs(99)).is_err());
-    // SAFETY: every x86-64 CPU has the instruction.
-    println!("{:?} {}", receiver.recv(), unsafe { std::arch::x86_64::_rdtsc() });
+    let count: u64;
+    // SAFETY: every CPU has its architecture's instruction.
+    unsafe {
+        #[cfg(target_arch = "x86_64")]
+        std::arch::asm!("rdtsc", out("rax") count, out("rdx") _);
+        #[cfg(target_arch = "aarch64")]
+        std::arch::asm!("mrs {}, cntvct_el0", out(reg) count);
+    }
+    println!("{:?} {count}", receiver.recv());
 }

@@ -16,8 +16,11 @@ use crate::file::{Kind, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
 use crate::properties::{self, Assertion, PROPERTIES_MAX, Reader, Record, SDK_NOTICE};
 
+#[derive(Clone)]
 pub(crate) enum News {
-    /// All servers are ready, for the first time or after the faults.
+    /// The servers have started and are set up. What follows depends on the seed of the run.
+    Started,
+    /// All servers are ready, for the load or after the faults.
     Ready,
     Unready(String),
     /// A line from the client of this server.
@@ -105,7 +108,7 @@ impl Cluster<'_> {
     fn take_output(&mut self, at: Time, host: u32, stream: Stream, bytes: &[u8]) -> anyhow::Result<()> {
         let Some(process) = &mut self.node(host).process else { return Ok(()) };
         let (log, tail) = &mut process.outputs[usize::from(stream == Stream::Error)];
-        log.write_all(bytes).context("cannot write a log")?;
+        (&**log).write_all(bytes).context("cannot write a log")?;
         tail.extend(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
         tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
         let Some(partial) = process.line.as_mut().filter(|_| stream == Stream::Out) else {
@@ -182,7 +185,9 @@ impl Cluster<'_> {
         let (command, status) = first.unwrap_or((&process.commands[0], status));
         let (line, conditions) = (command.line, &node.conditions);
         // By these, a shell says that it cannot run a program.
-        if matches!(status.code(), Some(126 | 127)) && self.starts.get(&(host, &command.text)) == Some(&1) {
+        if matches!(status.code(), Some(126 | 127))
+            && self.starts.get(&(host, command.text.clone())) == Some(&1)
+        {
             let hint =
                 if process.commands.len() > 1 { "\nEach entry of the list is a whole command." } else { "" };
             bail!("the command in line {line} cannot run on {}:{output}{hint}", node.name);

@@ -86,6 +86,11 @@ impl Test {
         commands
     }
 
+    /// The most drivers that a seed has.
+    pub(crate) fn drivers_max(&self) -> usize {
+        (0..=self.commands.len() as u64).map(|seed| self.drivers(seed).len()).max().unwrap_or(0)
+    }
+
     /// Consecutive seeds take turns with each `singleton_driver_` command, and with the other drivers of the
     /// folder. Suites come first.
     pub(crate) fn drivers(&self, seed: u64) -> Vec<Driver<'_>> {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::time::Time;
+use rayon_core::{ThreadPool, ThreadPoolBuilder};
 
 use super::recording::{Case, Evidence as _, Recording, Symptom};
 use super::subject::{Subject, Trial};
@@ -22,12 +23,14 @@ use crate::run::{Run, Selection};
 pub type Recorded<S> = Recording<<S as Subject>::Evidence>;
 
 /// The state shared by all runs of one command.
-pub struct Session<'a, S> {
+pub struct Session<'a, S: Subject> {
     pub args: &'a TestArgs,
     pub subject: S,
     /// Holds the nodes' working directories, and is removed at the end.
     pub scratch: PathBuf,
     pub(super) jobs: usize,
+    /// They last as long as the session, because a snapshot belongs to the thread that has made it.
+    workers: ThreadPool,
     stop: &'a Arc<AtomicBool>,
     log: ProgressLog,
 }
@@ -69,14 +72,10 @@ impl<'a, S: Subject> Session<'a, S> {
         let _ = fs::remove_dir_all(&scratch);
         fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
         let jobs = args.stepping.jobs.or_else(|| std::thread::available_parallelism().ok());
-        Ok(Self {
-            args,
-            subject,
-            scratch,
-            jobs: jobs.map_or(1, NonZeroUsize::get),
-            stop,
-            log: ProgressLog::new(),
-        })
+        let jobs = jobs.map_or(1, NonZeroUsize::get);
+        let workers =
+            ThreadPoolBuilder::new().num_threads(jobs).start_handler(ovid_engine::pin_thread).build()?;
+        Ok(Self { args, subject, scratch, jobs, workers, stop, log: ProgressLog::new() })
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -137,7 +136,7 @@ impl<'a, S: Subject> Session<'a, S> {
         let end = AtomicUsize::new(count);
         self.in_parallel(&end, |place| {
             let is_needed = || place < end.load(Ordering::Relaxed) && !is_past(deadline);
-            let recording = self.record(case(place), bar, is_needed)?;
+            let recording = self.record(case(place), true, bar, is_needed)?;
             if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
                 let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
                 if found.as_ref().is_none_or(|&(other, _)| place < other) {
@@ -149,13 +148,13 @@ impl<'a, S: Subject> Session<'a, S> {
         Ok(found.into_inner().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Runs a case once more, unless the user has interrupted the command.
+    /// Runs a case once more from its start, unless the user has interrupted the command.
     pub fn repeat(&self, case: &Case) -> anyhow::Result<Option<Recorded<S>>> {
         if self.is_stopped() {
             return Ok(None);
         }
         let bar = progress_bar("checking that the run repeats", 1, case.time_limit_s);
-        Ok(self.first_of(1, |_| case.clone(), |_, _| true, &bar, None)?.map(|(_, recording)| recording))
+        self.workers.install(|| self.record(case.clone(), false, &bar, || true)).map(Some)
     }
 
     /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
@@ -163,7 +162,7 @@ impl<'a, S: Subject> Session<'a, S> {
         let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
         let runs = Mutex::new([None, None]);
         self.in_parallel(&AtomicUsize::new(2), |place| {
-            let recording = self.record(case.clone(), &bar, || true)?;
+            let recording = self.record(case.clone(), false, &bar, || true)?;
             runs.lock().unwrap_or_else(PoisonError::into_inner)[place] = Some(recording);
             Ok(())
         })?;
@@ -183,24 +182,22 @@ impl<'a, S: Subject> Session<'a, S> {
         work: impl Fn(usize) -> anyhow::Result<()> + Sync,
     ) -> anyhow::Result<()> {
         let next = &AtomicUsize::new(0);
-        let worker = |number| {
-            ovid_engine::pin_thread(number);
+        let results = self.workers.broadcast(|worker| {
+            // The few cases of a round of shrinking go to the threads that have had the earlier ones.
+            if worker.index() >= end.load(Ordering::Relaxed) {
+                return Ok(());
+            }
             let places = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
             let result = places.take_while(|&place| place < end.load(Ordering::Relaxed)).try_for_each(&work);
             result.inspect_err(|_| end.store(0, Ordering::Relaxed))
-        };
-        std::thread::scope(|scope| {
-            let (count, worker) = (self.jobs.min(end.load(Ordering::Relaxed)), &worker);
-            let workers: Vec<_> = (0..count).map(|number| scope.spawn(move || worker(number))).collect();
-            workers
-                .into_iter()
-                .try_for_each(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-        })
+        });
+        results.into_iter().collect()
     }
 
     fn record(
         &self,
         case: Case,
+        has_successors: bool,
         bar: &ProgressBar,
         is_needed: impl Fn() -> bool,
     ) -> anyhow::Result<Recorded<S>> {
@@ -220,16 +217,24 @@ impl<'a, S: Subject> Session<'a, S> {
             !self.is_stopped() && is_needed()
         };
         let run = self.new_run(&case, false)?;
-        let trial =
-            Trial { args: self.args, case, run, folder: &folder, scratch: &self.scratch, stop: self.stop };
+        let trial = Trial {
+            args: self.args,
+            case,
+            run,
+            folder: &folder,
+            scratch: &self.scratch,
+            stop: self.stop,
+            has_successors,
+        };
         let recording = self.subject.record(trial, &mut goes_on);
         bar.inc(length_s - shown_s);
         recording
     }
 }
 
-impl<S> Drop for Session<'_, S> {
+impl<S: Subject> Drop for Session<'_, S> {
     fn drop(&mut self) {
+        self.workers.broadcast(|_| self.subject.forget());
         let _ = fs::remove_dir_all(&self.scratch);
     }
 }

@@ -32,6 +32,9 @@ pub trait Subject: Sync {
         trial: Trial<'_>,
         goes_on: &mut dyn FnMut(Time, Duration) -> bool,
     ) -> anyhow::Result<Recording<Self::Evidence>>;
+
+    /// Drops what the calling thread has kept from its runs.
+    fn forget(&self) {}
 }
 
 /// One execution of a case.
@@ -46,4 +49,6 @@ pub struct Trial<'a> {
     pub scratch: &'a Path,
     /// Set when the user has interrupted the command.
     pub stop: &'a Arc<AtomicBool>,
+    /// Whether it is one of many, which may share a snapshot. Otherwise it must run from the start.
+    pub has_successors: bool,
 }

@@ -14,9 +14,9 @@ use super::{Action, Call};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::clock::{Layout, TICK_NS};
 use crate::linux::scheduler::Until;
 use crate::linux::unsynced::{Barrier, WHOLE};
+use crate::shared::clock::{Layout, TICK_NS};
 
 #[derive(Default)]
 pub(in crate::linux) struct Aio {
@@ -37,6 +37,13 @@ struct Operation {
 }
 
 impl Aio {
+    /// No operation may be running.
+    pub(in crate::linux) fn duplicate(&self, copies: &BTreeMap<Tracee, Tracee>) -> Self {
+        let contexts =
+            self.contexts.iter().map(|(&(owner, id), events)| ((copies[&owner], id), events.clone()));
+        Self { contexts: contexts.collect(), running: Vec::new() }
+    }
+
     pub(in crate::linux) fn next_deadline(&self) -> Option<u64> {
         self.running.iter().map(|operation| operation.due_ns).min()
     }
@@ -48,7 +55,7 @@ impl Aio {
 
 impl Stepper {
     pub(super) fn aio_call(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         let [first, second, third, ..] = call.arguments();
         let context = (call.process, first);
         if call.number() == libc::SYS_io_setup {
@@ -73,10 +80,10 @@ impl Stepper {
                 Ok(Action::Resume)
             }
             libc::SYS_io_submit => {
-                if let Some(stall) = self.stall_before_change(call) {
+                if let Some(stall) = self.stall_before_change() {
                     return Ok(stall);
                 }
-                self.note_progress(call);
+                self.shared.note_progress();
                 for index in 0..second {
                     let block = call.tracee.read_words(third.wrapping_add(8 * index));
                     if let Err(errno) = block.and_then(|[block]| self.submit(call, block)) {
@@ -92,7 +99,7 @@ impl Stepper {
                 let timeout = call.arguments()[4];
                 let timeout_ns =
                     (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
-                let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline(self.clock.now() + it));
+                let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
                 Ok(call.wait(Until::Change(self.changes), deadline_ns))
             }
         }
@@ -103,7 +110,7 @@ impl Stepper {
         let events = self.aio.contexts.get_mut(&(call.process, context)).ok_or(Errno::INVAL)?;
         let taken: Vec<Event> = events.drain(..events.len().min(count_max as usize)).collect();
         if taken.is_empty() {
-            self.charge_poll(call);
+            self.shared.charge_poll();
         } else {
             call.tracee.write_words(buffer, taken.as_flattened())?;
         }
@@ -111,8 +118,9 @@ impl Stepper {
     }
 
     pub(in crate::linux) fn finish_operations(&mut self) {
-        let now_ns = self.clock.now();
-        for operation in self.aio.running.extract_if(.., |operation| operation.due_ns <= now_ns) {
+        let now_ns = self.shared.clock.now();
+        let due: Vec<_> = self.aio.running.extract_if(.., |operation| operation.due_ns <= now_ns).collect();
+        for operation in due {
             if let (Some(unsynced), Some(barrier)) = (&mut self.unsynced, operation.sync) {
                 unsynced.end_sync(barrier);
             }
@@ -123,6 +131,7 @@ impl Stepper {
                 let _ = (&*eventfd.file).write(&1_u64.to_ne_bytes());
             }
             self.changes += 1;
+            self.touch_files();
         }
     }
 
@@ -175,7 +184,7 @@ impl Stepper {
         let (sync, duration_ns) = synced.map(|range| self.begin_sync(Some(metadata.ino()), &range)).unzip();
         self.aio.running.push(Operation {
             context: (call.process, call.arguments()[0]),
-            due_ns: self.clock.now() + self.schedule.spread(duration_ns.unwrap_or(TRANSFER_NS)),
+            due_ns: self.shared.clock.now() + self.shared.schedule.spread(duration_ns.unwrap_or(TRANSFER_NS)),
             event: [data, block, result, 0],
             sync,
             eventfd,

@@ -9,10 +9,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use super::{Action, Call};
+use crate::EPOCH_NS;
 use crate::host::paths;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
-use crate::linux::clock::{EPOCH_NS, Layout};
+use crate::linux::arch::libc;
+use crate::linux::{Relocation, Stepper};
+use crate::shared::clock::Layout;
 
 pub(super) const CALLS: [i64; 7] = [
     libc::SYS_stat,
@@ -30,6 +32,7 @@ pub(in crate::linux) struct Attributes {
     created: SystemTime,
     /// By inode and time of birth, since a new file may get the inode of a deleted one.
     shown: BTreeMap<(u64, Option<SystemTime>), Shown>,
+    count: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -43,7 +46,15 @@ impl Attributes {
     pub(in crate::linux) fn new<'a>(folders: impl Iterator<Item = &'a Path>) -> Self {
         let births = folders.map(|folder| folder.metadata().and_then(|metadata| metadata.created()).ok());
         let created = births.min().flatten().map_or(SystemTime::UNIX_EPOCH, |birth| birth - GRANULARITY);
-        Self { created, shown: BTreeMap::new() }
+        Self { created, shown: BTreeMap::new(), count: 0 }
+    }
+
+    pub(in crate::linux) fn duplicate(&self, relocation: &Relocation) -> Self {
+        let moved = self.shown.iter().filter_map(|(&(inode, birth), &shown)| {
+            let (_, path) = relocation.files.get(&inode).filter(|(it, _)| it.created().ok() == birth)?;
+            path.symlink_metadata().ok().map(|copy| ((copy.ino(), copy.created().ok()), shown))
+        });
+        Self { shown: moved.collect(), ..*self }
     }
 
     pub(super) fn touch(&mut self, metadata: &Metadata, now_ns: u64) {
@@ -51,14 +62,16 @@ impl Attributes {
     }
 
     fn of(&mut self, metadata: &Metadata, now_ns: u64) -> &mut Shown {
-        let new = Shown { inode: FIRST_INODE + self.shown.len() as u64, modified_ns: now_ns };
-        self.shown.entry((metadata.ino(), metadata.created().ok())).or_insert(new)
+        self.shown.entry((metadata.ino(), metadata.created().ok())).or_insert_with(|| {
+            self.count += 1;
+            Shown { inode: FIRST_INODE + self.count, modified_ns: now_ns }
+        })
     }
 }
 
 impl Stepper {
     pub(super) fn stat(&mut self, call: &Call) -> Action {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let (number, arguments) = (call.number(), call.arguments());
         let is_of_disk = matches!(number, libc::SYS_statfs | libc::SYS_fstatfs);
         let own_file = if is_of_disk { None } else { self.own_file(call) };
@@ -93,7 +106,7 @@ impl Stepper {
     }
 
     fn describe_file(&mut self, call: &Call, path: &Path, metadata: &Metadata) -> Result<(), Errno> {
-        let shown = *self.attributes.of(metadata, self.clock.now());
+        let shown = *self.attributes.of(metadata, self.shared.clock.now());
         let time = if metadata.modified()? < self.attributes.created {
             [metadata.mtime() as u64, metadata.mtime_nsec() as u64]
         } else {
@@ -116,6 +129,14 @@ impl Stepper {
             };
             call.tracee.write_words(buffer + offset as u64, &[device])?;
         }
+        // The space that a file takes depends on its history, and differs in a copy.
+        let length = if metadata.is_dir() { 4096 } else { metadata.len() };
+        let sizes = match call.number() {
+            libc::SYS_statx => [offset_of!(libc::statx, stx_size), offset_of!(libc::statx, stx_blocks)],
+            _ => [offset_of!(libc::stat, st_size), offset_of!(libc::stat, st_blocks)],
+        };
+        call.tracee.write_words(buffer + sizes[0] as u64, &[length])?;
+        call.tracee.write_words(buffer + sizes[1] as u64, &[length.next_multiple_of(4096) / 512])?;
         call.tracee.write_words(buffer + inode as u64, &[shown.inode])?;
         call.tracee.write_words(buffer + times as u64, &time.repeat(count))
     }

@@ -13,6 +13,7 @@ use super::{Action, Call};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
+use crate::linux::arch::libc;
 use crate::linux::open_files::File;
 use crate::linux::open_files::Socket;
 
@@ -31,7 +32,7 @@ struct End {
 impl Stepper {
     /// A `sendfile` that has waited for its socket has already sent `done` bytes.
     pub(super) fn copy(&mut self, call: &Call, done: usize) -> Result<Action, Errno> {
-        self.charge_poll(call);
+        self.shared.charge_poll();
         let (source, sink, count, flags) = match (call.number(), call.arguments()) {
             (libc::SYS_sendfile, [sink, source, offset, count, ..]) => {
                 ([source, offset], [sink, 0], count, 0)
@@ -61,7 +62,7 @@ impl Stepper {
         }
         let take = |room: usize| source.read(room.min(count as usize));
         let action = if let Some(stream) = self.output_stream(&sink.metadata) {
-            self.print(call, stream, take(usize::MAX)?)
+            self.print(stream, take(usize::MAX)?)
         } else if self.is_report_file(&sink.metadata) {
             self.report(call, take(usize::MAX)?)
         } else if let Some(offset) = sink.offset {
@@ -75,7 +76,7 @@ impl Stepper {
                 source.advance(call, count).and(sink.advance(call, count)).map(|()| Some(count as i64))
             };
             if length > 0 {
-                self.note_progress(call);
+                self.shared.note_progress();
             }
             return self.change_file(call, (&sink.file, &sink.metadata), &change, copy);
         } else {
@@ -84,7 +85,7 @@ impl Stepper {
             Action::Return((&*sink.file.file).write(&take(room)?)? as i64)
         };
         if let Action::Return(count @ 1..) = action {
-            self.note_progress(call);
+            self.shared.note_progress();
             source.advance(call, count as u64)?;
             sink.advance(call, count as u64)?;
         }

@@ -20,8 +20,10 @@ use crate::Notice;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::scheduler::Cause;
+use crate::linux::arch::libc;
+use crate::linux::scheduler::State;
 use crate::linux::unsynced::{Barrier, PAGE, SECTOR_BYTES, Unsynced, WHOLE};
+use crate::shared::Phase;
 
 /// What a call does to a regular file.
 pub(super) enum Change {
@@ -48,25 +50,22 @@ impl Stepper {
     ) -> Result<Action, Errno> {
         if file.flags() & libc::O_ACCMODE == libc::O_RDONLY {
             return Ok(Action::Pass);
-        } else if let Some(stall) = self.stall_before_change(call) {
+        } else if let Some(stall) = self.stall_before_change() {
             return Ok(stall);
         }
         self.record_change((file, metadata), change)?;
         // `O_SYNC` includes the bit of `O_DSYNC`.
         let is_synchronous =
             file.flags() & libc::O_DSYNC != 0 || has_file_flag(call, libc::RWF_DSYNC | libc::RWF_SYNC);
-        match (perform()?, is_synchronous) {
-            (None, false) => return Ok(Action::Pass),
-            (Some(result), false) => return Ok(Action::Return(result)),
-            (None, true) if self.complete(call).is_none() => return Ok(Action::GONE),
-            (Some(_), true) if self.fails_sync(call, metadata.ino()) => return Err(Errno(libc::EIO)),
-            (None, true) if self.fails_sync(call, metadata.ino()) => {
-                call.finish(-i64::from(libc::EIO));
-                return Ok(Action::Resume);
-            }
-            (result, true) => result.into_iter().for_each(|result| call.skip(result)),
+        let result = match perform()? {
+            result if !is_synchronous => return Ok(result.map_or(Action::Pass, Action::Return)),
+            result => result.or_else(|| self.complete(call)),
+        };
+        match result {
+            None => Ok(Action::Yield),
+            Some(_) if self.fails_sync(call, metadata.ino()) => Err(Errno(libc::EIO)),
+            Some(result) => Ok(self.wait_for_sync(result, Some(metadata.ino()), &(0..0))),
         }
-        Ok(self.wait_for_sync(Some(metadata.ino()), &(0..0)))
     }
 
     /// Checks the free space, and adds a change that is about to happen to the undo log.
@@ -83,7 +82,7 @@ impl Stepper {
         if self.is_disk_full && needed > metadata.len() {
             return Err(Errno(libc::ENOSPC));
         }
-        self.attributes.touch(metadata, self.clock.now());
+        self.attributes.touch(metadata, self.shared.clock.now());
         self.track(|unsynced| match change {
             Change::Write(range) | Change::Fill(range) | Change::Punch(range) => {
                 unsynced.before_write(&file.file, metadata, range.clone())
@@ -129,7 +128,7 @@ impl Stepper {
 
     /// Handles `fallocate` and `ftruncate`.
     pub(super) fn resize(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let ([_, mode, start, length, ..], (file, metadata)) = (call.arguments(), self.file_of(call)?);
         let end = start.saturating_add(length);
         let change = match mode as i32 & !FALLOC_FL_KEEP_SIZE {
@@ -163,7 +162,7 @@ impl Stepper {
     /// Handles a call that creates, renames, truncates or deletes a file by its name, or changes its
     /// attributes.
     pub(super) fn change_name(&mut self, call: &Call) -> Action {
-        if let Some(stall) = self.stall_before_change(call) {
+        if let Some(stall) = self.stall_before_change() {
             let calls = [
                 libc::SYS_rename,
                 libc::SYS_renameat,
@@ -174,7 +173,7 @@ impl Stepper {
             self.is_replacing_file |= calls.contains(&call.number());
             return stall;
         }
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let Some(unsynced) = &mut self.unsynced else { return Action::Pass };
         unsynced.commit_rename();
         let is_rename = matches!(call.number(), libc::SYS_rename | libc::SYS_renameat)
@@ -191,7 +190,7 @@ impl Stepper {
     }
 
     pub(super) fn sync(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_work(call);
+        self.shared.charge_work();
         let (inode, range) = match call.number() {
             libc::SYS_sync | libc::SYS_syncfs => (None, WHOLE),
             libc::SYS_fsync | libc::SYS_fdatasync => match self.file_of(call)?.1 {
@@ -205,8 +204,7 @@ impl Stepper {
         if inode.is_some_and(|inode| self.fails_sync(call, inode)) {
             return Err(Errno(libc::EIO));
         }
-        call.skip(0);
-        Ok(self.wait_for_sync(inode, &range))
+        Ok(self.wait_for_sync(0, inode, &range))
     }
 
     /// `msync` makes a range durable if it has the flag `MS_SYNC`.
@@ -228,37 +226,43 @@ impl Stepper {
         if inode.is_some_and(|inode| self.fails_sync(call, inode)) {
             return Action::Return(-i64::from(libc::EIO));
         }
-        call.skip(0);
-        self.wait_for_sync(inode, &range)
+        self.wait_for_sync(0, inode, &range)
     }
 
     /// Call this before each sync of a single file.
     pub(super) fn fails_sync(&mut self, call: &Call, inode: u64) -> bool {
-        let (caller, is_failing) = ((call.process.0, call.arguments()[0] as i32), self.are_syncs_failing);
+        let (caller, is_failing) =
+            ((self.task().process, call.arguments()[0] as i32), self.are_syncs_failing);
         let fails = self.unsynced.as_mut().is_some_and(|it| it.fails_sync(inode, caller, is_failing));
         self.has_failed_sync |= fails;
         fails
     }
 
-    fn wait_for_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> Action {
+    fn wait_for_sync(&mut self, result: i64, inode: Option<u64>, range: &Range<u64>) -> Action {
         let (barrier, duration_ns) = self.begin_sync(inode, range);
-        Action::Suspend(self.stall(duration_ns, Cause::Sync(barrier)))
+        self.task_mut().state = State::Syncing(barrier);
+        self.suspend(
+            Phase::RETURNING,
+            result,
+            self.shared.clock.now() + self.shared.schedule.spread(duration_ns),
+        )
     }
 
     /// Returns what the sync makes durable when it ends, and how long it may take.
     pub(super) fn begin_sync(&mut self, inode: Option<u64>, range: &Range<u64>) -> (Barrier, Range<u64>) {
         self.is_using_disk = true;
         let barrier = self.unsynced.as_mut().map(|unsynced| unsynced.begin_sync(inode, range));
-        let factor = if self.schedule.one_in(32) { SLOW_SYNC_FACTOR } else { 2 };
+        let factor = if self.shared.schedule.one_in(32) { SLOW_SYNC_FACTOR } else { 2 };
         (barrier.unwrap_or_default(), self.sync_ns / 2..self.sync_ns * factor)
     }
 
-    pub(super) fn stall_before_change(&mut self, call: &Call) -> Option<Action> {
-        if !self.is_server || self.task(call.tracee)?.has_stalled {
+    pub(super) fn stall_before_change(&mut self) -> Option<Action> {
+        if !self.is_server || self.shared.thread().has_stalled.get() {
             return None;
         }
         self.is_using_disk = true;
-        Some(Action::Suspend(self.stall(CHANGE_NS, Cause::Before(*call))))
+        self.shared.stall(CHANGE_NS);
+        Some(Action::Yield)
     }
 
     fn track(&mut self, record: impl FnOnce(&mut Unsynced) -> std::io::Result<()>) {

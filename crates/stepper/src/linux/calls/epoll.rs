@@ -14,13 +14,14 @@ use crate::linux::open_files::{Epoll, File, Other, Watch};
 
 impl Stepper {
     pub(super) fn create_epoll(&mut self, call: &Call) -> Action {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         if let Some(number @ 0..) = self.complete(call) {
             self.epolls_created += 1;
             let epoll = Epoll {
                 id: self.epolls_created,
                 stack: self.stack.clone(),
                 kernel: OnceCell::new(),
+                idle_at: Cell::new(0),
                 ready: RefCell::default(),
                 others: RefCell::default(),
                 starts_with_kernel: Cell::new(false),
@@ -31,7 +32,7 @@ impl Stepper {
     }
 
     pub(super) fn control_epoll(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let [set, operation, number, _, ..] = call.arguments().map(|argument| argument as i32);
         let Some(File::Epoll(epoll)) = self.emulated.get(call.process, set).cloned() else {
             return Ok(Action::Pass);

@@ -13,11 +13,12 @@ use crate::host::procfs;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::clock::SECOND_NS;
+use crate::linux::arch::libc;
 use crate::linux::open_files::File;
 use crate::linux::scheduler::{Interest, Until};
 use crate::linux::unsynced::Unsynced;
 use crate::net::DRAINED;
+use crate::shared::clock::SECOND_NS;
 
 impl Stepper {
     /// The open file behind one of the caller's descriptors.
@@ -43,13 +44,17 @@ impl Stepper {
     /// Drops the duplicates of descriptors that a process closes.
     pub(in crate::linux) fn forget_files(&mut self, process: Tracee, numbers: impl RangeBounds<u32>) {
         self.files.retain(|&(owner, number), _| owner != process || !numbers.contains(&(number as u32)));
+        if let Some(process) = self.process_of(process) {
+            process.pidfds.retain(|&number, _| !numbers.contains(&(number as u32)));
+        }
+        self.touch_files();
         self.closes += 1;
         self.changes += 1;
     }
 
     /// The descriptors of all processes.
     pub(in crate::linux) fn open_files(&self) -> impl Iterator<Item = (Tracee, i32)> {
-        self.processes().flat_map(|process| {
+        self.tracees().flat_map(|process| {
             let entries = fs::read_dir(process.proc_path("fd")).into_iter().flatten();
             entries.filter_map(move |entry| Some((process, entry.ok()?.file_name().to_str()?.parse().ok()?)))
         })
@@ -57,19 +62,19 @@ impl Stepper {
 
     pub(super) fn file_of(&mut self, call: &Call) -> Result<(Descriptor, Metadata), Errno> {
         let file =
-            self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.charge_poll(call))?;
+            self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.shared.charge_poll())?;
         let metadata = file.metadata().map_err(|_| Errno(libc::EIO))?;
         Ok((file, metadata))
     }
 
     /// With `SO_LINGER`, the last `close` of a socket waits until its data has been acknowledged.
     pub(super) fn close(&mut self, call: &Call) -> Action {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         if call.number() == libc::SYS_close
             && let Some(socket) = self.socket_of(call).filter(|socket| Rc::strong_count(socket) == 2)
             && let Some(seconds @ 1..) = socket.linger_seconds()
         {
-            let deadline_ns = self.deadline(self.clock.now() + u64::from(seconds) * SECOND_NS);
+            let deadline_ns = self.deadline_after(u64::from(seconds) * SECOND_NS);
             let interest = Interest { file: File::Socket(socket), events: DRAINED };
             return call.wait(Until::Socket { interest, done: 0, unread_min: 0 }, deadline_ns);
         }
@@ -95,18 +100,19 @@ impl Stepper {
     }
 
     /// Handles `dup` and its variants.
-    pub(super) fn duplicate(&mut self, call: &Call) -> Action {
-        self.charge_file_call(call);
+    pub(super) fn duplicate_descriptor(&mut self, call: &Call) -> Action {
+        self.shared.charge_file_call();
         let [old, new, ..] = call.arguments().map(|argument| argument as i32);
         let replaces = matches!(call.number(), libc::SYS_dup2 | libc::SYS_dup3);
         if replaces {
             self.forget_files(call.process, new as u32..=new as u32);
         }
-        let file = self.emulated.get(call.process, old).cloned();
-        if (file.is_some() || replaces && self.emulated.get(call.process, new).is_some())
+        let (file, awaited) = (self.emulated.get(call.process, old).cloned(), self.process_behind(old).ok());
+        if (file.is_some() || awaited.is_some() || replaces && self.emulated.get(call.process, new).is_some())
             && let Some(number @ 0..) = self.complete(call)
         {
             self.emulated.set(call.process, number as i32, file);
+            self.process_mut().pidfds.extend(awaited.map(|id| (number as i32, id)));
         }
         Action::Resume
     }
@@ -115,9 +121,9 @@ impl Stepper {
     pub(super) fn control_file(&mut self, call: &Call) -> Result<Action, Errno> {
         let [_, command, flags, ..] = call.arguments().map(|argument| argument as i32);
         match command {
-            libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => Ok(self.duplicate(call)),
+            libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => Ok(self.duplicate_descriptor(call)),
             libc::F_SETFL => {
-                self.charge_file_call(call);
+                self.shared.charge_file_call();
                 let Some(socket) = self.socket_of(call) else { return Ok(Action::Pass) };
                 if flags & libc::O_ASYNC != 0 {
                     return self.refuse("asks for SIGIO on a network socket", libc::EINVAL);
@@ -165,7 +171,7 @@ impl Stepper {
 
     /// Replaces or reports the files whose contents differ between runs.
     pub(super) fn open(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let (directory, address, flags) = match (call.number(), call.arguments()) {
             (libc::SYS_openat, [directory, path, flags, ..]) => (directory as i32, path, flags as i32),
             (libc::SYS_open, [path, flags, ..]) => (libc::AT_FDCWD, path, flags as i32),
@@ -181,7 +187,7 @@ impl Stepper {
         if describes_session(&path) {
             return Err(Errno(libc::ENOENT));
         }
-        if let Some(text) = self.generated_file(call, &path) {
+        if let Some(text) = self.generated_file(&path) {
             let copy = self.private.0.join("generated");
             let _ = fs::remove_file(&copy);
             fs::write(&copy, text)?;

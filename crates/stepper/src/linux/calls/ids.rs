@@ -8,60 +8,48 @@ use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 
 pub(in crate::linux) struct Ids {
-    /// A process keeps its entries after its death, because it may be waited for, or name a group.
+    /// The id of each process, and the process of each id.
     shown: BTreeMap<Tracee, i32>,
     real: BTreeMap<i32, Tracee>,
     first: i32,
     next: i32,
+    /// The thread whose call is being handled.
+    pub(in crate::linux) caller: i32,
 }
 
 impl Ids {
     pub(in crate::linux) fn new(first: i32) -> Self {
-        Self { shown: BTreeMap::new(), real: BTreeMap::new(), first, next: first }
+        Self { shown: BTreeMap::new(), real: BTreeMap::new(), first, next: first, caller: first }
     }
 
-    pub(in crate::linux) fn add(&mut self, tracee: Tracee) {
-        self.remove(tracee);
-        self.shown.insert(tracee, self.next);
+    pub(in crate::linux) fn duplicate(&self, copies: &BTreeMap<Tracee, Tracee>) -> Self {
+        let shown = self.shown.iter().map(|(tracee, &id)| (copies[tracee], id)).collect();
+        Self { shown, real: self.real.iter().map(|(&id, tracee)| (id, copies[tracee])).collect(), ..*self }
+    }
+
+    /// Returns the id of a new process, or of another thread of a known one.
+    pub(in crate::linux) fn add(&mut self, tracee: Tracee) -> i32 {
+        self.shown.entry(tracee).or_insert(self.next);
         self.real.insert(self.next, tracee);
         self.next += 1;
+        self.next - 1
     }
 
-    pub(in crate::linux) fn remove(&mut self, tracee: Tracee) {
-        self.shown.remove(&tracee).and_then(|id| self.real.remove(&id));
+    pub(in crate::linux) fn remove(&mut self, id: i32) {
+        self.real
+            .remove(&id)
+            .filter(|it| self.shown(*it) == id)
+            .and_then(|tracee| self.shown.remove(&tracee));
     }
 
     pub(super) fn has_assigned(&self, id: i32) -> bool {
         (self.first..self.next).contains(&id)
     }
 
-    /// Translates an argument in which 0 and -1 are special, and other negative numbers name a group.
-    pub(super) fn real_argument(&self, argument: u64) -> Option<u64> {
-        let id = argument as i32;
-        if matches!(id, -1 | 0) {
-            return Some(argument);
-        }
-        Some(i64::from(self.real.get(&id.checked_abs()?)?.0 * id.signum()) as u64)
-    }
-
-    /// Translates the sender in a `siginfo_t`, and clears a child's CPU times.
-    pub(in crate::linux) fn translate_signal(&self, info: &mut [i32; 32]) {
-        let [signal, _, code, ..] = *info;
-        let is_from_child = signal == libc::SIGCHLD && code > 0;
-        if is_from_child || matches!(code, libc::SI_USER | libc::SI_TKILL) && info[4] != 0 {
-            info[4] = self.shown(Tracee(info[4]));
-        }
-        if is_from_child {
-            info[8..12].fill(0);
-        }
-    }
-
-    /// Translates a `siginfo_t` that a call has stored.
-    pub(super) fn translate_stored_signal(&self, tracee: Tracee, address: u64) {
-        let Ok(bytes) = tracee.read(address, 128) else { return };
-        let mut info = std::array::from_fn(|index| i32::from_ne_bytes(bytes.as_chunks().0[index]));
-        self.translate_signal(&mut info);
-        let _ = tracee.write(address, info.map(i32::to_ne_bytes).as_flattened());
+    /// Translates an argument in which 0 is special. The leader of a group stands for the whole group.
+    fn real_argument(&self, argument: u64) -> Result<u64, Errno> {
+        let id = (argument as i32).wrapping_abs();
+        if id == 0 { Ok(0) } else { self.real(id).map(|it| it.0 as u64).ok_or(Errno(libc::ESRCH)) }
     }
 }
 
@@ -74,26 +62,15 @@ impl ProcessIds for Ids {
     fn shown(&self, tracee: Tracee) -> i32 {
         self.shown.get(&tracee).copied().unwrap_or(1)
     }
+
+    fn caller(&self, _: &Call) -> i32 {
+        self.caller
+    }
 }
 
-/// The calls that only take or return ids, each with the number of leading arguments that are ids, and
-/// whether the result is one.
-pub(in crate::linux) const CALLS: [(i64, usize, bool); 14] = [
-    (libc::SYS_getpid, 0, true),
-    (libc::SYS_gettid, 0, true),
-    (libc::SYS_getppid, 0, true),
-    (libc::SYS_getpgrp, 0, true),
-    (libc::SYS_setsid, 0, true),
-    (libc::SYS_set_tid_address, 0, true),
-    (libc::SYS_getpgid, 1, true),
-    (libc::SYS_getsid, 1, true),
-    (libc::SYS_setpgid, 2, false),
-    (libc::SYS_pidfd_open, 1, false),
-    (libc::SYS_prlimit64, 1, false),
-    (libc::SYS_get_robust_list, 1, false),
-    (libc::SYS_sched_getparam, 1, false),
-    (libc::SYS_sched_getscheduler, 1, false),
-];
+/// The calls that the kernel runs once their first argument is a real id.
+pub(super) const CALLS: [i64; 4] =
+    [libc::SYS_prlimit64, libc::SYS_get_robust_list, libc::SYS_sched_getparam, libc::SYS_sched_getscheduler];
 
 /// The commands of `fcntl` that set or get the receiver of SIGIO.
 pub(in crate::linux) const OWNER_COMMANDS: [i32; 4] = [F_SETOWN, F_GETOWN, F_SETOWN_EX, F_GETOWN_EX];
@@ -108,7 +85,7 @@ impl Stepper {
         let mut arguments = call.arguments();
         // The extended commands take a struct whose second field is the id.
         let (command, field) = (arguments[1] as i32, arguments[2].wrapping_add(4));
-        let real = |id| self.ids.real_argument(id).ok_or(Errno(libc::ESRCH));
+        let real = |id| self.ids.real_argument(id);
         match command {
             F_SETOWN => arguments[2] = real(arguments[2])?,
             F_SETOWN_EX => {
@@ -119,7 +96,7 @@ impl Stepper {
         }
         self.uses_io_signals |= matches!(command, F_SETOWN | F_SETOWN_EX);
         call.replace(call.number(), arguments);
-        let Some(result) = self.complete(call) else { return Ok(Action::GONE) };
+        let Some(result) = self.complete(call) else { return Ok(Action::Yield) };
         if command == F_SETOWN_EX || command == F_GETOWN_EX && result == 0 {
             self.translate_stored_id(call, field);
         }
@@ -135,50 +112,10 @@ impl Stepper {
         }
     }
 
-    /// Runs a call whose first `count` arguments are ids.
-    pub(super) fn run_with_ids(
-        &mut self,
-        call: &Call,
-        count: usize,
-        returns_id: bool,
-    ) -> Result<Action, Errno> {
-        match call.number() {
-            libc::SYS_getpid => return Ok(Action::Return(self.ids.shown(call.process).into())),
-            libc::SYS_gettid => return Ok(Action::Return(self.ids.shown(call.tracee).into())),
-            _ => {}
-        }
+    pub(super) fn run_with_id(&mut self, call: &Call) -> Result<Action, Errno> {
         let mut arguments = call.arguments();
-        for argument in &mut arguments[..count] {
-            *argument = self.ids.real_argument(*argument).ok_or(Errno(libc::ESRCH))?;
-        }
-        call.replace(call.number(), arguments);
-        let Some(result) = self.complete(call) else { return Ok(Action::GONE) };
-        call.finish(if returns_id && result >= 0 {
-            self.ids.shown(Tracee(result as i32)).into()
-        } else {
-            result
-        });
-        Ok(Action::Pass)
-    }
-
-    /// Replaces the id of a new thread wherever `clone` has stored it, and in the call's result.
-    pub(in crate::linux) fn translate_clone(&mut self, call: &Call, child: Tracee) {
-        let id = self.ids.shown(child);
-        let [flags, in_child, in_parent] = match (call.number(), call.arguments()) {
-            (libc::SYS_clone, [flags, _, in_parent, in_child, ..]) => [flags, in_child, in_parent],
-            (libc::SYS_clone3, [address, ..]) => call
-                .tracee
-                .read_words(address)
-                .map_or([0; 3], |[flags, _, child, parent]| [flags, child, parent]),
-            _ => [0; 3],
-        };
-        for (flag, tracee, address) in
-            [(libc::CLONE_PARENT_SETTID, call.tracee, in_parent), (libc::CLONE_CHILD_SETTID, child, in_child)]
-        {
-            if flags & flag as u64 != 0 {
-                let _ = tracee.write(address, &id.to_ne_bytes());
-            }
-        }
-        self.host.change_result(call, id.into());
+        arguments[0] = self.ids.real_argument(arguments[0])?;
+        self.host.change(call, arguments, crate::host::After::Nothing);
+        Ok(Action::Resume)
     }
 }

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use super::Action;
 use crate::host::After;
 use crate::host::call::Call;
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::{Errno, Mapping, Tracee};
 use crate::linux::Stepper;
 
 /// Whether the kernel randomizes a program's addresses despite [`disable_randomization`].
@@ -55,19 +55,12 @@ impl Stepper {
 
     /// Moves a position-independent executable that has not started yet. Returns the distance.
     pub(in crate::linux) fn place_executable(&mut self, tracee: Tracee, headers: u64) -> Option<u64> {
-        let maps = tracee.proc_file("maps");
-        let ranges = maps.lines().filter_map(|line| {
-            let mut fields = line.split_whitespace();
-            let (start, end) = fields.next()?.split_once('-')?;
-            let [start, end] = [start, end].map(|digits| u64::from_str_radix(digits, 16).ok());
-            Some((start?..end?, fields.nth(4)))
-        });
-        let ranges: Vec<_> = ranges.collect();
-        let &(_, name) = ranges.iter().find(|(range, _)| range.contains(&headers))?;
+        let mappings = tracee.mappings();
+        let name = &mappings.iter().find(|it| it.range.contains(&headers))?.path;
         let mut own = Vec::new();
-        for (range, other) in ranges {
+        for Mapping { range, path, .. } in &mappings {
             // The zeroed data follows the file's last segment, and has no name.
-            if other == name || other.is_none() && own.last().is_some_and(|&(_, end)| end == range.start) {
+            if path == name || path.is_empty() && own.last().is_some_and(|&(_, end)| end == range.start) {
                 own.push((range.start, range.end));
             }
         }
@@ -78,16 +71,16 @@ impl Stepper {
             self.inject(
                 tracee,
                 libc::SYS_mremap,
-                [start, length, length, flags, start.wrapping_add(distance), 0],
+                &[start, length, length, flags, start.wrapping_add(distance)],
             )?;
         }
         Some(distance)
     }
 
     pub(in crate::linux) fn free_address(&mut self, length: u64) -> u64 {
-        let address = FIRST_ADDRESS + self.mapped_bytes;
-        self.mapped_bytes =
-            (self.mapped_bytes + length.min(RANGE_BYTES).next_multiple_of(4096)) % RANGE_BYTES;
+        let used = &mut self.process_mut().mapped_bytes;
+        let address = FIRST_ADDRESS + *used;
+        *used = (*used + length.min(RANGE_BYTES).next_multiple_of(4096)) % RANGE_BYTES;
         address
     }
 }

@@ -10,7 +10,7 @@ use super::{Action, Call};
 use crate::host::procfs;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::scheduler::{Opening, State, Until};
+use crate::linux::scheduler::{Opening, Task, Until};
 
 /// The commands of `fcntl` that concern locks.
 pub(in crate::linux) const COMMANDS: [c_int; 6] =
@@ -20,7 +20,7 @@ impl Stepper {
     /// The kernel keeps the locks. A call that would wait is tried without waiting, and again after each
     /// change on this host. It is also tried from time to time, in case hosts share the file.
     pub(super) fn lock(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_poll(call);
+        self.shared.charge_poll();
         let mut arguments = call.arguments();
         arguments[1] = match (call.number(), arguments[1] as c_int) {
             (libc::SYS_flock, operation @ (libc::LOCK_SH | libc::LOCK_EX)) => operation | libc::LOCK_NB,
@@ -39,17 +39,17 @@ impl Stepper {
             }
             _ => {
                 self.changes += 1;
-                self.note_progress(call);
+                self.shared.note_progress();
                 return Ok(Action::Pass);
             }
         } as u64;
         match self.host.attempt(call, arguments) {
             Err(Errno::AGAIN | Errno::ACCES) => {
-                Ok(call.wait(Until::Lock(self.changes), Some(self.clock.now() + RETRY_NS)))
+                Ok(call.wait(Until::Lock(self.changes), Some(self.shared.clock.now() + RETRY_NS)))
             }
             result => {
                 self.changes += 1;
-                self.note_progress(call);
+                self.shared.note_progress();
                 result.map(|_| Action::Return(0))
             }
         }
@@ -65,9 +65,8 @@ impl Stepper {
         let (pipe, mode) = ((metadata.dev(), metadata.ino()), flags & O_ACCMODE);
         let is_partner = |writes: bool| mode == O_RDWR || writes == (mode == libc::O_RDONLY);
         let mut both_ends = None;
-        for task in &mut self.tasks {
-            if let State::Waiting(wait) = &mut task.state
-                && let Until::Pipe(opening) = &mut wait.until
+        for wait in self.tasks.values_mut().filter_map(Task::wait) {
+            if let Until::Pipe(opening) = &mut wait.until
                 && opening.pipe == pipe
                 && is_partner(opening.writes)
             {

@@ -6,7 +6,7 @@
 use super::{Action, Call};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::{BOOT_NS, JIFFY_NS, Layout, SECOND_NS};
+use crate::shared::clock::{BOOT_NS, Layout, SECOND_NS};
 
 pub(super) const CALLS: [i64; 11] = [
     libc::SYS_mincore,
@@ -24,9 +24,9 @@ pub(super) const CALLS: [i64; 11] = [
 
 impl Stepper {
     pub(super) fn describe_machine(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let (tracee, [first, second, third, ..]) = (call.tracee, call.arguments());
-        let uptime_ns = BOOT_NS + self.clock.now();
+        let uptime_ns = BOOT_NS + self.shared.clock.now();
         let result = match call.number() {
             libc::SYS_getrandom => return self.fill_randomly(call, &[(first, second)]),
             libc::SYS_mincore => {
@@ -51,18 +51,18 @@ impl Stepper {
                 tracee.write_words(first, &info).map(|()| 0)
             }
             libc::SYS_getrusage => {
-                self.charge_poll(call);
+                self.shared.charge_poll();
                 let mut usage = [0; RUSAGE_WORDS];
-                usage[..2].copy_from_slice(&Layout::Timeval.encode(self.clock.cpu_time()));
+                usage[..2].copy_from_slice(&Layout::Timeval.encode(self.shared.clock.cpu_time()));
                 tracee.write_words(second, &usage).map(|()| 0)
             }
             libc::SYS_times => {
-                self.charge_poll(call);
-                let times = [self.clock.cpu_time() / JIFFY_NS, 0, 0, 0];
+                self.shared.charge_poll();
+                let times = [self.shared.clock.cpu_time() / JIFFY_NS, 0, 0, 0];
                 tracee.write_words(first, &times).map(|()| uptime_ns / JIFFY_NS)
             }
             libc::SYS_clock_getres => {
-                self.clock.read(first as i32)?;
+                self.shared.clock.read(first as i32)?;
                 tracee.write_words(second, &Layout::Timespec.encode(1)).map(|()| 0)
             }
             libc::SYS_adjtimex | libc::SYS_clock_adjtime => {
@@ -72,7 +72,8 @@ impl Stepper {
                 }
                 // A synchronised clock: `struct timex` has only the time and the length of a tick.
                 let mut state = [0; 26];
-                state[9..11].copy_from_slice(&Layout::Timeval.encode(self.clock.read(libc::CLOCK_REALTIME)?));
+                state[9..11]
+                    .copy_from_slice(&Layout::Timeval.encode(self.shared.clock.read(libc::CLOCK_REALTIME)?));
                 state[11] = 10_000;
                 tracee.write_words(address, &state).map(|()| 0)
             }
@@ -87,13 +88,15 @@ impl Stepper {
         let mut total = 0;
         for &(address, length) in buffers {
             let length = length.min(RANDOM_BYTES_MAX - total);
-            call.tracee.write(address, &self.entropy.bytes(length as usize))?;
+            call.tracee.write(address, &self.entropy.bytes(length as usize).collect::<Vec<_>>())?;
             total += length;
         }
         Ok(Action::Return(total as i64))
     }
 }
 
+/// The unit of the times in `/proc` and `times`.
+pub(super) const JIFFY_NS: u64 = SECOND_NS / 100;
 pub(in crate::linux) const CPUS: u64 = 4;
 pub(super) const RUSAGE_WORDS: usize = 18;
 const MEMORY_BYTES: u64 = 4 << 30;

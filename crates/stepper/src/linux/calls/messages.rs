@@ -10,13 +10,14 @@ use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
-use crate::host::sys;
 use crate::host::tracee::Errno;
-use crate::linux::clock::TICK_NS;
+use crate::linux::arch::libc;
 use crate::linux::open_files::Socket;
 use crate::linux::scheduler::{Until, Wake};
+use crate::linux::signals::{Info, RESTART};
 use crate::linux::{Stepper, interfaces};
 use crate::net::{Protocol, READ_HANGUP};
+use crate::shared::clock::TICK_NS;
 
 /// The arguments of a call that describe one message.
 struct Message {
@@ -46,12 +47,12 @@ impl Stepper {
             (libc::SYS_connect, Wake::Timeout) => Err(Errno::INPROGRESS),
             (_, Wake::Timeout) => Err(Errno::AGAIN),
             (_, Wake::Signal) if has_timeout => Err(Errno(libc::EINTR)),
-            (_, Wake::Signal) => Ok(self.restart_after_signal(call)),
+            (_, Wake::Signal) => Err(RESTART),
         }
     }
 
     pub(super) fn send(&mut self, call: &Call, socket: Rc<Socket>, mut done: usize) -> Result<Action, Errno> {
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         self.check_flags(call)?;
         let may_wait = may_wait(call, &socket);
         if call.number() == libc::SYS_sendmmsg {
@@ -85,12 +86,12 @@ impl Stepper {
         socket: Rc<Socket>,
         mut done: usize,
     ) -> Result<Action, Errno> {
-        self.check_flags(call).inspect_err(|_| self.charge_poll(call))?;
+        self.check_flags(call).inspect_err(|_| self.shared.charge_poll())?;
         let (may_wait, message) = (may_wait(call, &socket), Message::of(call, 0)?);
         let capacity = total(&message.buffers);
         let is_plain = matches!(call.number(), libc::SYS_read | libc::SYS_readv | libc::SYS_preadv2);
         if capacity == 0 && is_plain {
-            self.charge_poll(call);
+            self.shared.charge_poll();
             return Ok(Action::Return(0));
         }
         let wants_all = may_wait && socket.protocol == Protocol::Tcp && has_flag(call, MSG_WAITALL);
@@ -119,7 +120,7 @@ impl Stepper {
         };
         match result {
             Ok(Action::Return(count @ 1..)) => {
-                self.charge_work(call);
+                self.shared.charge_work();
                 done += count as usize;
                 if !wants_all
                     || done >= capacity
@@ -129,15 +130,15 @@ impl Stepper {
                     return Ok(Action::Return(done as i64));
                 }
             }
-            Err(Errno::AGAIN) if may_wait && is_open => self.clock.spend(TICK_NS),
+            Err(Errno::AGAIN) if may_wait && is_open => self.shared.clock.spend(TICK_NS),
             // A UDP socket that has been shut down.
             Err(Errno::AGAIN) if may_wait => {
-                self.charge_poll(call);
+                self.shared.charge_poll();
                 return Ok(Action::Return(0));
             }
             // A loop that keeps reading nothing is polling, even if it reads the end of a closed connection.
             result => {
-                self.charge_poll(call);
+                self.shared.charge_poll();
                 return result;
             }
         }
@@ -148,7 +149,7 @@ impl Stepper {
     pub(super) fn send_bytes(&mut self, call: &Call, socket: &Socket, bytes: &[u8]) -> Result<usize, Errno> {
         let result = socket.network().send(socket.id, bytes, None);
         let count = result.inspect_err(|&errno| self.note_send_error(call, errno))?;
-        self.record_output(call, &bytes[..count]);
+        self.record_output(&bytes[..count]);
         Ok(count)
     }
 
@@ -179,7 +180,7 @@ impl Stepper {
         let to = Address::read(call.tracee, name, length)?.filter(|it| !it.0.is_empty());
         let to = to.map(|given| socket.decode(&given, true)).transpose()?;
         let count = socket.network().send(socket.id, &bytes, to)?;
-        self.record_output(call, &bytes[..count]);
+        self.record_output(&bytes[..count]);
         Ok(count)
     }
 
@@ -222,10 +223,11 @@ impl Stepper {
     }
 
     fn note_send_error(&mut self, call: &Call, errno: Errno) {
-        self.charge_poll(call);
+        self.shared.charge_poll();
         let is_stream = self.socket_of(call).is_none_or(|socket| socket.protocol == Protocol::Tcp);
         if errno == Errno::PIPE && is_stream && !has_flag(call, libc::MSG_NOSIGNAL) {
-            sys::signal_thread(call.process.0, call.tracee.0, libc::SIGPIPE);
+            let id = self.task().process;
+            self.post(id, Some(self.current), Info::of_process(libc::SIGPIPE, libc::SI_USER, id, 0));
         }
     }
 }

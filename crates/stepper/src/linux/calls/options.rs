@@ -9,10 +9,10 @@ use super::{Action, Call};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::Layout;
 use crate::linux::interfaces;
 use crate::linux::open_files::Socket;
 use crate::net::{Protocol, Setting, State};
+use crate::shared::clock::Layout;
 
 /// The requests of `ioctl` that concern a socket.
 pub(in crate::linux) const REQUESTS: [c_int; 5] = [FIONBIO, FIONREAD, SIOCOUTQ, SIOCOUTQNSD, SIOCATMARK];
@@ -115,7 +115,7 @@ impl Stepper {
     }
 
     pub(super) fn control_device(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let (request, address) = (call.arguments()[1] as c_int, call.arguments()[2]);
         if interfaces::REQUESTS.contains(&request) {
             return interfaces::answer_request(&self.interfaces, call.tracee, request, address)
@@ -146,7 +146,7 @@ impl Stepper {
         let value = value?;
         let &[seconds, microseconds] = value.as_chunks().0 else { return None };
         let timeout_ns = Layout::Timeval.decode([seconds, microseconds].map(u64::from_ne_bytes)).ok()?;
-        (timeout_ns > 0).then(|| self.deadline(self.clock.now() + timeout_ns))?
+        (timeout_ns > 0).then(|| self.deadline_after(timeout_ns))?
     }
 }
 

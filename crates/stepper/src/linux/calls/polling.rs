@@ -6,14 +6,15 @@ use super::{Action, Call};
 use crate::host::sys::EpollEvent;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::{Layout, TICK_NS};
+use crate::linux::arch::libc;
 use crate::linux::open_files::File;
 use crate::linux::scheduler::{Interest, Until, Wait, Wake, events_of};
+use crate::shared::clock::{Layout, TICK_NS};
 
 impl Stepper {
     pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.clock.spend(TICK_NS);
-        let deadline_ns = timeout(call)?.and_then(|timeout_ns| self.deadline(self.clock.now() + timeout_ns));
+        self.shared.clock.spend(TICK_NS);
+        let deadline_ns = timeout(call)?.and_then(|timeout_ns| self.deadline_after(timeout_ns));
         self.poll_until(call, deadline_ns)
     }
 
@@ -25,12 +26,15 @@ impl Stepper {
                 Ok(file) => interests.push(Interest { file, events }),
                 Err(_) if matches!(call.number(), libc::SYS_poll | libc::SYS_ppoll) => closed.push(place),
                 Err(errno) => {
-                    self.charge_poll(call);
+                    self.shared.charge_poll();
                     return Err(errno);
                 }
             }
         }
         let count = if EPOLL.contains(&call.number()) {
+            self.recent_epoll = call.arguments()[0] as i32;
+            // Taking events changes nothing but the set, on which other threads may wait.
+            self.are_files_stale = true;
             store_epoll_events(call, &interests[0].file)?
         } else {
             let mut found = events_of(&interests, call.process);
@@ -44,7 +48,6 @@ impl Stepper {
             return Ok(Action::Return(count as i64));
         }
         let mask = signal_mask(call)?.map(|address| call.tracee.read_words(address)).transpose()?;
-        self.may_have_signals |= mask.is_some();
         let wait = Wait::new(call, Until::Files(interests), deadline_ns);
         Ok(Action::Wait(Box::new(Wait { mask: mask.map(|[mask]| mask), ..wait })))
     }
@@ -66,11 +69,7 @@ impl Stepper {
         if matches!(call.number(), libc::SYS_poll | libc::SYS_ppoll) {
             store_events(call, &[])?;
         }
-        let Some(mask) = signal_mask(call)? else { return Err(Errno(libc::EINTR)) };
-        // Only the kernel can deliver a signal under a temporary mask.
-        self.run_instead(call, libc::SYS_rt_sigsuspend, [mask, 8, 0, 0, 0, 0]);
-        call.finish(-i64::from(libc::EINTR));
-        Ok(Action::Resume)
+        Err(Errno::INTR)
     }
 
     /// Linux reports the remaining time in the timeout's struct, and ignores a struct that is read-only.
@@ -79,7 +78,7 @@ impl Stepper {
             && call.number() != libc::SYS_epoll_pwait2
             && let Ok(Some(timeout_ns)) = timeout(call)
         {
-            let remaining_ns = deadline_ns.saturating_sub(self.clock.now()).min(timeout_ns);
+            let remaining_ns = deadline_ns.saturating_sub(self.shared.clock.now()).min(timeout_ns);
             let _ = call.tracee.write_words(address, &layout.encode(remaining_ns));
         }
     }
@@ -202,4 +201,4 @@ fn signal_mask(call: &Call) -> Result<Option<u64>, Errno> {
     Ok((address != 0).then_some(address))
 }
 
-const EPOLL: [i64; 3] = [libc::SYS_epoll_wait, libc::SYS_epoll_pwait, libc::SYS_epoll_pwait2];
+pub(super) const EPOLL: [i64; 3] = [libc::SYS_epoll_wait, libc::SYS_epoll_pwait, libc::SYS_epoll_pwait2];

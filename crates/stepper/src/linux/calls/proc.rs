@@ -3,53 +3,65 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::io::{Seek as _, SeekFrom};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use super::{Action, Call};
-use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
+use crate::linux::arch::libc;
 use crate::linux::calls::attributes::MEMORY_MINOR;
-use crate::linux::clock::{BOOT_NS, JIFFY_NS, SECOND_NS};
-use crate::linux::scheduler::State;
+use crate::linux::calls::machine::JIFFY_NS;
+use crate::linux::processes::Process;
+use crate::linux::scheduler::Task;
 use crate::linux::setup::{MOUNT_INFO, MOUNTS};
+use crate::linux::signals::{Handler, Info, bit};
 use crate::net::{Protocol, SocketId};
+use crate::shared::clock::{BOOT_NS, SECOND_NS};
 
 impl Stepper {
     /// The contents of a file in /proc that would differ between runs, if the stepper has a substitute.
-    pub(super) fn generated_file(&mut self, call: &Call, path: &Path) -> Option<String> {
+    pub(super) fn generated_file(&mut self, path: &Path) -> Option<String> {
         let parts: Vec<&str> = path.strip_prefix("/proc").ok()?.to_str()?.split('/').collect();
-        let (tracee, rest) = match parts[..] {
+        let (id, rest) = match parts[..] {
             ["sys", "kernel", "random", "uuid"] => {
                 return Some(uuid([(); 2].map(|()| self.entropy.number())));
             }
             ["sys", "kernel", "random", "boot_id"] => return Some(uuid([1, 1])),
-            ["uptime"] => return Some(format!("{0}.00 {0}.00\n", (BOOT_NS + self.clock.now()) / SECOND_NS)),
+            ["uptime"] => {
+                return Some(format!("{0}.00 {0}.00\n", (BOOT_NS + self.shared.clock.now()) / SECOND_NS));
+            }
             ["diskstats"] => return Some(String::new()),
             ["vmstat"] | ["pressure", _] => return with_zeros(path),
-            ["net" | "mounts", ..] => (call.process, &parts[..]),
-            ["thread-self", ..] => (call.tracee, &parts[1..]),
-            [_, "task", thread, ..] => (self.ids.real(thread.parse().ok()?)?, &parts[3..]),
-            ["self", ..] => (call.process, &parts[1..]),
-            [process, ..] => (self.ids.real(process.parse().ok()?)?, &parts[1..]),
+            ["net" | "mounts", ..] => (self.task().process, &parts[..]),
+            ["thread-self", ..] => (self.task().id, &parts[1..]),
+            [_, "task", thread, ..] => (thread.parse().ok()?, &parts[3..]),
+            ["self", ..] => (self.task().process, &parts[1..]),
+            [process, ..] => (process.parse().ok()?, &parts[1..]),
             [] => return None,
         };
+        // Any thread stands for a first one that has exited.
+        let (&slot, task) = self
+            .tasks
+            .iter()
+            .filter(|(_, it)| [it.id, it.process].contains(&id))
+            .min_by_key(|(_, it)| it.id)?;
         let pages = RESIDENT_BYTES / 4096;
         match rest {
             ["statm"] => Some(format!("{pages} {pages} 0 0 0 {pages} 0\n")),
             ["smaps" | "smaps_rollup"] => Some(String::new()),
-            ["io"] => with_zeros(&tracee.proc_path("io")),
+            ["io"] => with_zeros(&task.tracee.proc_path("io")),
             ["net", "snmp" | "snmp6" | "netstat" | "sockstat" | "sockstat6"] => with_zeros(path),
-            ["stat"] => self.process_stat(call, tracee),
-            ["status"] => self.process_status(call, tracee),
+            ["stat"] => self.process_stat(id, slot, task),
+            ["status"] => self.process_status(id, slot, task),
+            ["comm"] if id != task.process => Some(task.name() + "\n"),
             ["children"] => {
-                let children = tracee.proc_file(&format!("task/{}/children", tracee.0));
+                let parents = self.processes.iter().map(|(&child, it)| (child, it.parent));
+                let parents = parents.chain(self.zombies.iter().map(|it| (it.id, it.parent)));
                 Some(
-                    children
-                        .split_whitespace()
-                        .fold(String::new(), |text, id| text + &self.shown_id(id) + " "),
+                    parents
+                        .filter(|it| it.1 == id)
+                        .fold(String::new(), |text, it| format!("{text}{} ", it.0)),
                 )
             }
             ["mounts"] => Some(MOUNTS.to_owned()),
@@ -61,47 +73,9 @@ impl Stepper {
         }
     }
 
-    /// Handles `getdents64`. The folders that list processes or threads have the virtual ids.
-    pub(super) fn list_folder(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_file_call(call);
-        let [number, buffer, capacity, ..] = call.arguments();
-        let folder =
-            fs::read_link(call.tracee.proc_path(&format!("fd/{}", number as i32))).unwrap_or_default();
-        let is_root = folder == Path::new("/proc");
-        if !(is_root || folder.starts_with("/proc") && folder.ends_with("task")) {
-            return Ok(Action::Pass);
-        }
-        // Each entry has its position, which stays valid when processes come and go.
-        let (mut entries, mut others) = (Vec::from_iter(is_root.then(|| (FIRST_ID + 1, "1".to_owned()))), 0);
-        for name in fs::read_dir(&folder)?.flatten().filter_map(|entry| entry.file_name().into_string().ok())
-        {
-            match name.parse().map(|id| self.ids.shown(Tracee(id))) {
-                Ok(1) => {}
-                Ok(id) => entries.push((FIRST_ID + id as u64, id.to_string())),
-                Err(_) => entries.push((std::mem::replace(&mut others, entries.len() as u64 + 1), name)),
-            }
-        }
-        entries.sort_unstable();
-        let file = self.descriptor(call, number as i32)?;
-        let (start, mut bytes) = ((&*file.file).stream_position()?, Vec::new());
-        for (position, name) in entries.into_iter().filter(|entry| entry.0 >= start) {
-            let length = (20 + name.len()).next_multiple_of(8);
-            if bytes.len() + length > capacity as u32 as usize {
-                break;
-            }
-            let (end, kind) =
-                (bytes.len() + length, if position < FIRST_ID { libc::DT_UNKNOWN } else { libc::DT_DIR });
-            bytes.extend([position + 1; 2].map(u64::to_ne_bytes).as_flattened());
-            bytes.extend((length as u16).to_ne_bytes().into_iter().chain([kind]).chain(name.bytes()));
-            bytes.resize(end, 0);
-            (&*file.file).seek(SeekFrom::Start(position + 1))?;
-        }
-        call.tracee.write(buffer, &bytes).map(|()| Action::Return(bytes.len() as i64))
-    }
-
     /// Handles `readlink` and `readlinkat`. The link of a socket has the inode that /proc/net shows.
     pub(super) fn read_link(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         let values = &call.arguments()[usize::from(call.number() == libc::SYS_readlinkat)..];
         let socket = || {
             let name = call.tracee.read_string(values[0]).ok()?;
@@ -116,44 +90,58 @@ impl Stepper {
         call.tracee.write(values[1], text).map(|()| Action::Return(text.len() as i64))
     }
 
-    fn shown_id(&self, real: &str) -> String {
-        real.parse().map_or(0, |id| if id == 0 { 0 } else { self.ids.shown(Tracee(id)) }).to_string()
-    }
-
-    fn process_state(&self, call: &Call, tracee: Tracee) -> &'static str {
-        match self.tasks.iter().find(|task| task.tracee == tracee).map(|task| &task.state) {
-            None => "Z (zombie)",
-            Some(State::Waiting(_)) if tracee != call.tracee => "S (sleeping)",
-            Some(_) => "R (running)",
+    fn thread_state(&self, slot: usize) -> &'static str {
+        if self.shared.slot(slot).due_ns.get() > self.shared.clock.now() {
+            "S (sleeping)"
+        } else {
+            "R (running)"
         }
     }
 
-    fn process_stat(&self, call: &Call, tracee: Tracee) -> Option<String> {
-        let real = tracee.proc_file("stat");
-        let (name, fields) = real.split_once(' ')?.1.rsplit_once(") ")?;
-        // The fields after the name start with the third. Field 20 is the number of threads, and field 28 the
-        // start of the stack, which the JVM and garbage collectors need.
-        let fields: Vec<&str> = fields.split(' ').collect();
-        let (threads, stack) = (fields.get(17)?, fields.get(25)?);
-        let [parent, group, session] = [1, 2, 3].map(|index| self.shown_id(fields[index]));
-        let (id, state) = (self.ids.shown(tracee), &self.process_state(call, tracee)[..1]);
-        let times =
-            format!("{} 0 0 0 20 0 {threads} 0 {}", self.clock.cpu_time() / JIFFY_NS, BOOT_NS / JIFFY_NS);
+    fn process_stat(&self, id: i32, slot: usize, task: &Task) -> Option<String> {
+        let (real, name) = (task.tracee.proc_file("stat"), task.name());
+        // The fields after the name start with the third. Field 28 is the start of the stack, which the JVM
+        // and garbage collectors need.
+        let (stack, threads) =
+            (real.rsplit_once(") ")?.1.split(' ').nth(25)?, self.slots_of(task.process).count());
+        let (Process { parent, group, session, .. }, state) =
+            (&self.processes[&task.process], &self.thread_state(slot)[..1]);
+        let times = format!(
+            "{} 0 0 0 20 0 {threads} 0 {}",
+            self.shared.clock.cpu_time() / JIFFY_NS,
+            BOOT_NS / JIFFY_NS
+        );
         let memory = format!("{RESIDENT_BYTES} {} {} 0 0 {stack}", RESIDENT_BYTES / 4096, u64::MAX);
         let rest = " 0".repeat(24);
         Some(format!(
-            "{id} {name}) {state} {parent} {group} {session} 0 -1 0 0 0 0 0 {times} {memory}{rest}\n"
+            "{id} ({name}) {state} {parent} {group} {session} 0 -1 0 0 0 0 0 {times} {memory}{rest}\n"
         ))
     }
 
-    fn process_status(&self, call: &Call, tracee: Tracee) -> Option<String> {
-        let mut text = String::new();
-        for (name, real) in tracee.proc_file("status").lines().filter_map(|line| line.split_once(":\t")) {
+    fn process_status(&self, id: i32, slot: usize, task: &Task) -> Option<String> {
+        let (mut text, process) = (String::new(), &self.processes[&task.process]);
+        let set = |signals: &mut dyn Iterator<Item = i32>| {
+            format!("{:016x}", signals.fold(0, |set, it| set | bit(it)))
+        };
+        let handled = |selects: fn(Handler) -> bool| {
+            set(&mut (1..=64).filter(|&it| selects(process.handlers[it as usize - 1])))
+        };
+        for (name, real) in task.tracee.proc_file("status").lines().filter_map(|line| line.split_once(":\t"))
+        {
             let value = match name {
-                "Tgid" | "Pid" | "PPid" | "NStgid" | "NSpid" | "NSpgid" | "NSsid" => {
-                    self.shown_id(real.split('\t').next_back()?)
-                }
-                "State" => self.process_state(call, tracee).to_owned(),
+                "Name" => task.name(),
+                "Tgid" | "NStgid" => task.process.to_string(),
+                "Pid" | "NSpid" => id.to_string(),
+                "PPid" => process.parent.to_string(),
+                "NSpgid" => process.group.to_string(),
+                "NSsid" => process.session.to_string(),
+                "State" => self.thread_state(slot).to_owned(),
+                "Threads" => self.slots_of(task.process).count().to_string(),
+                "SigPnd" => set(&mut task.signals.iter().copied().map(Info::signal)),
+                "ShdPnd" => set(&mut process.signals.iter().copied().map(Info::signal)),
+                "SigBlk" => format!("{:016x}", self.shared.slot(slot).mask.get()),
+                "SigIgn" => handled(|it| it.address == libc::SIG_IGN as u64),
+                "SigCgt" => handled(Handler::is_set),
                 "VmPeak" | "VmSize" | "VmHWM" | "VmRSS" | "RssAnon" | "VmData" => {
                     format!("{:8} kB", RESIDENT_BYTES >> 10)
                 }
@@ -161,10 +149,8 @@ impl Stepper {
                 "TracerPid" | "voluntary_ctxt_switches" | "nonvoluntary_ctxt_switches" => "0".to_owned(),
                 "Cpus_allowed" => "f".to_owned(),
                 "Cpus_allowed_list" => "0-3".to_owned(),
-                "Name" | "Umask" | "Uid" | "Gid" | "Groups" | "Threads" => real.to_owned(),
-                _ if name.starts_with("Cap") || name.starts_with(['S']) && real.len() == 16 => {
-                    real.to_owned()
-                }
+                "Umask" | "Uid" | "Gid" | "Groups" => real.to_owned(),
+                _ if name.starts_with("Cap") => real.to_owned(),
                 _ => continue,
             };
             let _ = writeln!(text, "{name}:\t{value}");
@@ -246,6 +232,4 @@ fn uuid([high, low]: [u64; 2]) -> String {
     format!("{}-{}-4{}-8{}-{}\n", &text[..8], &text[8..12], &text[13..16], &text[17..20], &text[20..])
 }
 
-/// The position in a listing from which on the entries are ids.
-const FIRST_ID: u64 = 1024;
 const RESIDENT_BYTES: u64 = 16 << 20;

@@ -8,20 +8,21 @@ use libc::{EEXIST, EINVAL, ENOENT, IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 use super::{Action, Call};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::TICK_NS;
+use crate::shared::clock::TICK_NS;
 
 /// Its id is its index in `Stepper::segments`.
+#[derive(Clone)]
 pub(in crate::linux) struct Segment {
     /// `None` once it has been removed.
     key: Option<i32>,
     bytes: u64,
     /// The inode of its mapping, once it has been attached.
-    inode: Option<u64>,
+    pub(in crate::linux) inode: Option<u64>,
 }
 
 impl Stepper {
     pub(super) fn segment_call(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         let [first, second, third, ..] = call.arguments();
         let id = first as u32 as usize;
         let segment = self.segments.get_mut(id).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL));
@@ -33,7 +34,7 @@ impl Stepper {
                 let arguments = [first, segment.ok_or(Errno(EINVAL))?.bytes, 0, 0, 0, 0];
                 Ok(self
                     .run_instead(call, libc::SYS_munmap, arguments)
-                    .map_or(Action::GONE, |_| Action::Resume))
+                    .map_or(Action::Yield, |_| Action::Resume))
             }
             libc::SYS_shmctl if second as i32 == libc::IPC_RMID => {
                 segment?.key = None;
@@ -44,7 +45,7 @@ impl Stepper {
                 let result = self.map_instead(call, bytes, libc::MAP_SHARED);
                 let mapping = result.and_then(|address| call.tracee.shared_memory_at(address as u64));
                 self.segments[id].inode = mapping.map(|(inode, _)| inode);
-                Ok(result.map_or(Action::GONE, |_| Action::Resume))
+                Ok(result.map_or(Action::Yield, |_| Action::Resume))
             }
             _ => {
                 segment?;

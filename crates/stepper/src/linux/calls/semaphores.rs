@@ -6,18 +6,20 @@ use libc::{IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::{Layout, TICK_NS};
+use crate::linux::arch::TIME_PADDING;
 use crate::linux::scheduler::Until;
+use crate::shared::clock::{Layout, TICK_NS};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::linux) struct Semaphores {
     sets: BTreeMap<i32, Set>,
     /// Ids are not reused.
     next_id: i32,
 }
 
+#[derive(Clone)]
 struct Set {
     key: i32,
     mode: u32,
@@ -25,11 +27,11 @@ struct Set {
     /// For each semaphore, the id of the process that last changed it.
     changers: Vec<i32>,
     /// What to add when a process exits, by process and semaphore.
-    undo: BTreeMap<(Tracee, usize), i32>,
+    undo: BTreeMap<(i32, usize), i32>,
 }
 
 impl Semaphores {
-    pub(in crate::linux) fn undo(&mut self, process: Tracee) {
+    pub(in crate::linux) fn undo(&mut self, process: i32) {
         for Set { values, undo, .. } in self.sets.values_mut() {
             undo.retain(|&(owner, index), amount| {
                 if owner == process {
@@ -62,7 +64,7 @@ impl Semaphores {
 
 impl Stepper {
     pub(super) fn semaphore_call(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
         let result = match call.number() {
             libc::SYS_semget => self.semaphores.get(first, second as usize, third)?,
@@ -92,13 +94,13 @@ impl Stepper {
             } else if *value + amount >= 0 && (amount != 0 || *value == 0) {
                 *value += amount;
             } else if flags & libc::IPC_NOWAIT != 0 {
-                self.charge_poll(call);
+                self.shared.charge_poll();
                 return Err(Errno::AGAIN);
             } else {
                 let has_timeout = call.number() == libc::SYS_semtimedop && timeout != 0;
                 let timeout_ns =
                     has_timeout.then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
-                let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline(self.clock.now() + it));
+                let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
                 return Ok(call.wait(Until::Change(self.changes), deadline_ns));
             }
         }
@@ -106,7 +108,7 @@ impl Stepper {
             (set.values[index], set.changers[index]) = (value, self.ids.shown(call.process));
         }
         for &[index, amount, _] in operations.iter().filter(|[.., flags]| flags & SEM_UNDO != 0) {
-            *set.undo.entry((call.process, index as usize)).or_default() -= amount;
+            *set.undo.entry((self.ids.shown(call.process), index as usize)).or_default() -= amount;
         }
         self.changes += 1;
         Ok(Action::Return(0))
@@ -134,7 +136,9 @@ impl Stepper {
                     group | u64::from(set.mode) << 32,
                 ];
                 let has_changed = set.changers.iter().any(|&changer| changer != 0);
-                let rest = [0, 0, 0, has_changed.into(), 0, 1, 0, count as u64, 0, 0];
+                let rest =
+                    [&[0, 0, 0, has_changed.into()], TIME_PADDING, &[1], TIME_PADDING, &[count as u64, 0, 0]]
+                        .concat();
                 return call.tracee.write_words(argument, &[&owners[..], &rest].concat()).map(|()| 0);
             }
             libc::IPC_SET => return Ok(0),

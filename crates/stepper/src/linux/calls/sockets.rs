@@ -13,10 +13,10 @@ use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::clock::TICK_NS;
 use crate::linux::open_files::{File, Socket, netlink_address};
 use crate::linux::scheduler::{Interest, Until};
 use crate::net::{Protocol, State, Status};
+use crate::shared::clock::TICK_NS;
 
 impl Stepper {
     pub(super) fn socket(&mut self, call: &Call) -> Result<Action, Errno> {
@@ -25,12 +25,12 @@ impl Stepper {
             if family == AF_UNIX {
                 // The C library tries to reach a name service daemon over a Unix socket. If that fails, it
                 // reads the files itself.
-                self.charge_file_call(call);
+                self.shared.charge_file_call();
                 return Err(Errno(libc::EAFNOSUPPORT));
             }
             return self.refuse("opens a network socket", libc::EAFNOSUPPORT);
         };
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         let protocol = match (family, kind & !FLAGS, protocol) {
             (AF_UNIX, ..) => return Ok(Action::Pass),
             (AF_INET | AF_INET6, libc::SOCK_STREAM, 0 | libc::IPPROTO_TCP) => Protocol::Tcp,
@@ -52,12 +52,28 @@ impl Stepper {
         Ok(Action::Resume)
     }
 
+    pub(super) fn socket_pair(&mut self, call: &Call) -> Action {
+        self.shared.charge_file_call();
+        let inode =
+            |offset| call.tracee.inode(call.tracee.read_u32(call.arguments()[3] + offset).ok()? as c_int);
+        if self.complete(call) == Some(0)
+            && let (Some(one), Some(other)) = (inode(0), inode(4))
+        {
+            self.socket_pairs.extend([(one, other), (other, one)]);
+            // Most are closed soon, and forgetting one only prevents a snapshot.
+            while self.socket_pairs.len() > PAIRED_MAX {
+                self.socket_pairs.pop_last();
+            }
+        }
+        Action::Resume
+    }
+
     /// Handles the calls that transfer no data and create no descriptor.
     pub(super) fn control_socket(&mut self, call: &Call) -> Result<Action, Errno> {
         match call.number() {
-            libc::SYS_bind | libc::SYS_listen => self.clock.spend(TICK_NS),
-            libc::SYS_connect => self.charge_poll(call),
-            _ => self.charge_file_call(call),
+            libc::SYS_bind | libc::SYS_listen => self.shared.clock.spend(TICK_NS),
+            libc::SYS_connect => self.shared.charge_poll(),
+            _ => self.shared.charge_file_call(),
         }
         let Some(socket) = self.socket_of(call) else { return self.control_unix_socket(call) };
         let (network, id, [_, second, third, ..]) = (socket.network(), socket.id, call.arguments());
@@ -111,16 +127,16 @@ impl Stepper {
             return self.accept_connection(call, listener);
         }
         let file =
-            self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.charge_poll(call))?;
+            self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.shared.charge_poll())?;
         if file.ready(POLLIN) == POLLIN {
-            self.charge_work(call);
+            self.shared.charge_work();
             return Ok(Action::Pass);
         }
         if !file.is_blocking() {
-            self.charge_poll(call);
+            self.shared.charge_poll();
             return Ok(Action::Pass);
         }
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         let deadline_ns = self.socket_deadline(&file, libc::SO_RCVTIMEO);
         Ok(call.wait(Until::Transfer { file, events: POLLIN | POLLERR | POLLHUP, bytes_min: 0 }, deadline_ns))
     }
@@ -130,10 +146,10 @@ impl Stepper {
         let is_listening = listener.status().state == State::Listen;
         if flags & !FLAGS != 0 || !is_listening || listener.events() & POLLIN == 0 {
             if is_listening && listener.is_blocking.get() && flags & !FLAGS == 0 {
-                self.clock.spend(TICK_NS);
+                self.shared.clock.spend(TICK_NS);
                 return Ok(self.wait_on_socket(call, listener, POLLIN, 0));
             }
-            self.charge_poll(call);
+            self.shared.charge_poll();
             let is_invalid = flags & !FLAGS != 0;
             return if is_invalid {
                 Err(Errno::INVAL)
@@ -141,7 +157,7 @@ impl Stepper {
                 listener.network().accept(listener.id).and(Err(Errno::AGAIN))
             };
         }
-        self.charge_work(call);
+        self.shared.charge_work();
         let buffer = AddressBuffer::of(call)?.pop();
         // Without a free descriptor, the connection stays in the queue.
         let Some(number) = self.open_placeholder(call, flags) else { return Ok(Action::Resume) };
@@ -206,4 +222,5 @@ impl Stepper {
     }
 }
 
+const PAIRED_MAX: usize = 8192;
 const FLAGS: c_int = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;

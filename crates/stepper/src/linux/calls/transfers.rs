@@ -13,26 +13,33 @@ use crate::host::ProcessIds as _;
 use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::clock::TICK_NS;
 use crate::linux::open_files::File;
 use crate::linux::scheduler::{Interest, Until, Wake};
+use crate::linux::signals::RESTART;
+use crate::shared::clock::TICK_NS;
 use crate::{Output, Stream};
 
 impl Stepper {
     pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {
         match self.emulated.get(call.process, call.arguments()[0] as i32).cloned() {
-            Some(File::Socket(socket)) => return self.receive(call, socket, 0),
+            Some(File::Socket(socket)) => {
+                if !self.recent_reads.contains(&(call.arguments()[0] as i32)) {
+                    self.recent_reads =
+                        [call.arguments()[0] as i32, self.recent_reads[0], self.recent_reads[1]];
+                }
+                return self.receive(call, socket, 0);
+            }
             Some(File::Signals(signals)) => return self.read_signal(call, signals),
             _ => {}
         }
         if self.is_untracked_file(call) {
-            self.charge_file_call(call);
+            self.shared.charge_file_call();
             return Ok(Action::Pass);
         }
         let (file, metadata) = self.file_of(call)?;
         let kind = metadata.file_type();
         if kind.is_file() || kind.is_dir() || kind.is_char_device() {
-            self.charge_file_call(call);
+            self.shared.charge_file_call();
             let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
             return if is_random { self.fill_randomly(call, &buffers(call)?) } else { Ok(Action::Pass) };
         }
@@ -47,11 +54,11 @@ impl Stepper {
         let blocks = !never_blocks && file.is_blocking();
         // A loop that keeps reading nothing is polling, even if it reads the end of a closed connection.
         if file.unread_bytes() > 0 {
-            self.charge_work(call);
+            self.shared.charge_work();
         } else if !blocks || file.ready(POLLRDHUP) != 0 {
-            self.charge_poll(call);
+            self.shared.charge_poll();
         } else {
-            self.clock.spend(TICK_NS);
+            self.shared.clock.spend(TICK_NS);
         }
         if !blocks {
             return Ok(Action::Pass);
@@ -82,11 +89,11 @@ impl Stepper {
         let (file, metadata) = self.file_of(call)?;
         let is_plain = matches!(call.number(), libc::SYS_write | libc::SYS_writev | libc::SYS_pwritev2);
         if let Some(stream) = self.output_stream(&metadata).filter(|_| is_plain && offset(call).is_none()) {
-            return Ok(self.print(call, stream, gather(call, usize::MAX)?));
+            return Ok(self.print(stream, gather(call, usize::MAX)?));
         } else if self.is_report_file(&metadata) {
             return Ok(self.report(call, gather(call, usize::MAX)?));
         }
-        self.clock.spend(TICK_NS);
+        self.shared.clock.spend(TICK_NS);
         let kind = metadata.file_type();
         if kind.is_file() {
             return self.write_file(call, &file, &metadata);
@@ -94,7 +101,7 @@ impl Stepper {
             return Ok(Action::Pass);
         }
         if kind.is_socket() && file.ready(POLLOUT) == POLLOUT {
-            self.note_progress(call);
+            self.shared.note_progress();
         }
         let may_block = kind.is_socket() || kind.is_fifo() && is_plain;
         if !may_block || has_flag(call, libc::MSG_DONTWAIT) || !file.is_blocking() {
@@ -115,9 +122,9 @@ impl Stepper {
         Ok(call.wait(until, deadline_ns))
     }
 
-    pub(super) fn record_output(&mut self, call: &Call, bytes: &[u8]) {
-        (self.clock.now(), bytes).hash(&mut self.digest);
-        self.note_progress(call);
+    pub(super) fn record_output(&mut self, bytes: &[u8]) {
+        (self.shared.clock.now(), bytes).hash(&mut self.digest);
+        self.shared.note_progress();
     }
 
     /// The output stream that a file stands for, if any.
@@ -133,7 +140,7 @@ impl Stepper {
 
     pub(super) fn report(&mut self, call: &Call, bytes: Vec<u8>) -> Action {
         let count = bytes.len();
-        self.charge_file_call(call);
+        self.shared.charge_file_call();
         self.reports.push((self.ids.shown(call.process), bytes));
         self.output_bytes += count;
         Action::Return(count as i64)
@@ -144,15 +151,15 @@ impl Stepper {
         (self.is_server && !self.is_interactive) || stream == Stream::Error
     }
 
-    pub(super) fn print(&mut self, call: &Call, stream: Stream, bytes: Vec<u8>) -> Action {
+    pub(super) fn print(&mut self, stream: Stream, bytes: Vec<u8>) -> Action {
         let count = bytes.len();
         if self.is_log(stream) {
-            self.charge_file_call(call);
+            self.shared.charge_file_call();
         } else {
-            self.clock.spend(TICK_NS);
-            self.record_output(call, &bytes);
+            self.shared.clock.spend(TICK_NS);
+            self.record_output(&bytes);
         }
-        self.output.push(Output { at_ns: self.clock.now(), stream, bytes });
+        self.output.push(Output { at_ns: self.shared.clock.now(), stream, bytes });
         self.output_bytes += count;
         Action::Return(count as i64)
     }
@@ -222,7 +229,8 @@ pub(super) fn continue_write(
     }
     match (done, wake) {
         (0, Wake::Timeout) => Err(Errno(libc::EAGAIN)),
-        (0, _) => Ok(Action::Pass),
+        (0, Wake::Signal) => Err(if deadline_ns.is_some() { Errno::INTR } else { RESTART }),
+        (0, Wake::Ready) => Ok(Action::Pass),
         // After a signal, an error or a timeout, the kernel reports a partial write as a success.
         _ => Ok(Action::Return(done as i64)),
     }

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 
 use super::{PAGE, Write, reopen};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Unwritten {
     /// What the disk has, by offset. The last page of the file may be short.
     pages: BTreeMap<u64, Vec<u8>>,

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 
-#[derive(Default)]
+use crate::host::sys;
+
+#[derive(Clone, Default)]
 pub(super) struct Durable {
     /// By offset. A missing page holds zeros.
     pages: BTreeMap<u64, Page>,
@@ -64,7 +65,7 @@ impl Durable {
         let (mut at, end) = (range.start - range.start % PAGE, range.end.min(length).next_multiple_of(PAGE));
         let (mut changed, mut buffer) = (Vec::new(), Vec::new());
         while at < end {
-            let data = next_data(file, at).map_or(end, |data| (data - data % PAGE).min(end));
+            let data = sys::seek(file, at, libc::SEEK_DATA).map_or(end, |data| (data - data % PAGE).min(end));
             let punched = self.pages.range(at..data).filter(|(_, page)| ***page != ZEROS);
             changed.extend(punched.map(|(&offset, _)| (offset, ZEROS.into())));
             at = (data + CHUNK).min(end);
@@ -81,16 +82,6 @@ impl Durable {
 
     fn page(&self, offset: u64) -> &[u8] {
         self.pages.get(&offset).map_or(&ZEROS, |page| page)
-    }
-}
-
-/// The first offset from `offset` on that is not in a hole.
-fn next_data(file: &File, offset: u64) -> Option<u64> {
-    // SAFETY: the call takes no pointers, and nothing uses the position of this descriptor.
-    match unsafe { libc::lseek(file.as_raw_fd(), offset as i64, libc::SEEK_DATA) } {
-        -1 if io::Error::last_os_error().raw_os_error() == Some(libc::ENXIO) => None,
-        -1 => Some(offset),
-        found => Some(found as u64),
     }
 }
 

@@ -4,7 +4,7 @@
 use libc::user_regs_struct;
 
 /// The address of the memory operand, if the instruction at the start of `code` may compute with it in place.
-pub(super) fn updated_address(code: &[u8], r: &user_regs_struct) -> Option<u64> {
+pub(in crate::linux) fn updated_address(code: &[u8], r: &user_regs_struct) -> Option<u64> {
     let prefixes = code.iter().take_while(|byte| matches!(byte, 0xf0 | 0x66 | 0x64 | 0x40..=0x4f)).count();
     let (prefix, rest) = code.split_at(prefixes);
     let (opcode_bytes, immediate_bytes) = match rest {

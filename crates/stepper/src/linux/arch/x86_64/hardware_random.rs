@@ -13,13 +13,13 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 
 use libc::user_regs_struct;
 
-use super::Stepper;
-use super::calls::{Action, layout};
 use crate::host::call::Call;
-use crate::host::tracee::Tracee;
+use crate::host::tracee::{Mapping, Tracee};
+use crate::linux::Stepper;
+use crate::linux::calls::{Action, layout};
 
 /// Whether a program can find out that the CPU has the instructions.
-pub(super) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
+pub(in crate::linux) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
     // SAFETY: the call takes no pointer, and asks for what is already the case: that `cpuid` works.
     let can_trap = unsafe { libc::syscall(libc::SYS_arch_prctl, ARCH_SET_CPUID, 1) } == 0;
     !can_trap && std::arch::is_x86_feature_detected!("rdrand")
@@ -27,7 +27,7 @@ pub(super) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
 
 impl Stepper {
     /// Runs an `mmap` if it maps code that has the instructions.
-    pub(super) fn map_code(&mut self, call: &Call) -> Option<Action> {
+    pub(in crate::linux) fn map_code(&mut self, call: &Call) -> Option<Action> {
         let [hint, length, access, flags, number, offset] = call.arguments();
         let is_code = access as i32 & libc::PROT_EXEC != 0
             && flags as i32 & (libc::MAP_ANONYMOUS | libc::MAP_SHARED) == 0;
@@ -91,19 +91,19 @@ impl Stepper {
 pub(super) fn prepare_executable(process: Tracee) -> Option<()> {
     let file = File::open(process.proc_path("exe")).ok().filter(|_| *IS_VISIBLE)?;
     let path = std::fs::read_link(process.proc_path("exe")).ok()?;
-    for line in process.proc_file("maps").lines().filter(|line| line.ends_with(&*path.to_string_lossy())) {
-        let &[start, end, "r", "xp", offset] = &line.split([' ', '-']).take(5).collect::<Vec<_>>()[..] else {
-            continue;
-        };
-        let [start, end, offset] = [start, end, offset].map(|digits| u64::from_str_radix(digits, 16).ok());
-        set_traps(process, start?, &sites(&file, offset?..offset? + end? - start?));
+    for Mapping { range, access, offset, .. } in
+        process.mappings().into_iter().filter(|it| path.as_os_str() == &*it.path)
+    {
+        if access & libc::PROT_EXEC != 0 {
+            set_traps(process, range.start, &sites(&file, offset..offset + range.end - range.start));
+        }
     }
     Some(())
 }
 
 fn set_traps(tracee: Tracee, address: u64, sites: &[u64]) {
     for site in sites {
-        tracee.patch_byte(address + site, TRAP);
+        let _ = tracee.patch(address + site, &[TRAP]);
     }
 }
 

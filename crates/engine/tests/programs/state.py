@@ -1,0 +1,86 @@
+"""Builds many kinds of state, and then prints all of it again and again. A snapshot must carry it over."""
+
+import fcntl
+import mmap
+import os
+import random
+import select
+import signal
+import socket
+import tempfile
+import threading
+import time
+
+
+def attempt(work):
+    try:
+        return work()
+    except OSError as error:
+        return error.errno
+
+
+def child(requests, shared):
+    with open("lock", "r+") as lock:
+        while os.read(requests, 1):
+            shared[0] += 1
+            print("child", os.getppid(), attempt(lambda: fcntl.lockf(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)))
+    os._exit(7)
+
+
+def echo(listener):
+    connection = listener.accept()[0]
+    while data := connection.recv(100):
+        connection.sendall(data + os.urandom(2))
+
+
+def main():
+    log, lock = os.open("log", os.O_RDWR | os.O_CREAT), os.open("lock", os.O_RDWR | os.O_CREAT)
+    same_log, unnamed = os.dup(log), tempfile.TemporaryFile(dir=".", buffering=0)  # noqa: SIM115
+    fcntl.lockf(lock, fcntl.LOCK_EX)
+    os.ftruncate(lock, 4096)
+    mapped, shared = mmap.mmap(lock, 4096), mmap.mmap(-1, 4096)
+    wiped = mmap.mmap(-1, 4096, mmap.MAP_PRIVATE)
+    wiped.madvise(18)  # MADV_WIPEONFORK
+    os.pwrite(log, b"end", 300_000)
+    os.link("log", "link")
+    private = mmap.mmap(lock, 4096, mmap.MAP_PRIVATE)
+    requests, asking = os.pipe()
+    if os.fork() == 0:
+        os.close(asking)
+        child(requests, shared)
+    if os.fork() == 0:
+        os._exit(3)
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    listener = socket.create_server(("127.0.0.1", 8080))
+    threading.Thread(target=echo, args=[listener], daemon=True).start()
+    connection = socket.create_connection(listener.getsockname())
+    local, (one, other), (unread, filling) = socket.socket(socket.AF_UNIX), socket.socketpair(), os.pipe()
+    local.bind("\0local")
+    local.listen()
+    poller, edges = select.epoll(), os.eventfd(0)
+    poller.register(edges, select.EPOLLIN | select.EPOLLET)
+    poller.register(connection, select.EPOLLIN)
+    signal.signal(signal.SIGALRM, lambda *_: print("alarm", time.monotonic()))
+    signal.setitimer(signal.ITIMER_REAL, 0.7, 0.7)
+    os.kill(os.getpid(), signal.SIGUSR1)
+    for round_ in range(8):
+        if round_ % 3 == 0:
+            os.eventfd_write(edges, round_ + 1)
+        connection.send(b"x")
+        for file in log, same_log, unnamed.fileno(), filling, asking, one.fileno():
+            os.write(file, b"%d" % round_)
+        mapped[round_] = wiped[round_] = 65
+        with open(f"file-{random.random()}", "w"):
+            print(sorted(poller.poll(0)), other.recv(9), connection.recv(9), os.listdir(), os.stat("log"))
+        print(
+            poller.poll(0.1), os.pread(log, 99, 0), os.pread(lock, 9, 0), unnamed.tell(), shared[0], wiped[:9]
+        )
+        print(private[:9])
+        time.sleep(1)
+    with socket.socket(socket.AF_UNIX) as client:
+        client.connect("\0local")
+    os.close(asking)
+    print(os.read(unread, 99), os.eventfd_read(edges), signal.sigpending(), os.wait(), os.wait())
+
+
+main()

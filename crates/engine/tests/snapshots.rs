@@ -1,0 +1,83 @@
+//! A run that continues from a snapshot equals that run from its start.
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+#![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
+
+use std::path::Path;
+use std::process::Command;
+
+use ovid_agent::time::Time;
+use ovid_engine::{Engine, Error, Event, Host, Mount, Program, Settings};
+
+/// `None` if this machine has no virtual time, which is an error in CI.
+fn start(words: &[&str], folder: &Path) -> Option<Engine> {
+    std::fs::create_dir(folder).unwrap();
+    let (mut program, mut host) = (Program::new(words[0], folder, 0), Host::default());
+    host.mounts = vec![Mount::new("/", "/", false), Mount::new("/node", folder, true)];
+    host.temporary = folder.parent().map(Into::into);
+    (program.arguments, program.host) = (words[1..].iter().map(Into::into).collect(), Some(host));
+    program.loses_unsynced_writes = true;
+    let mut engine = Engine::new(Settings { seed: 1, shares_cpu: true, steps_max: u64::MAX });
+    engine.network().add_host(1, None);
+    match engine.start(1, program) {
+        Err(Error::Unavailable(_)) if std::env::var_os("CI").is_none() => None,
+        result => result.map(|()| Some(engine)).unwrap(),
+    }
+}
+
+/// What happens up to this time.
+fn run(engine: &mut Engine, milliseconds: u64) -> Vec<String> {
+    let mut lines = Vec::new();
+    while engine.advance(Time::from_nanos(milliseconds * 1_000_000)) {
+        while let Some((at, _, event)) = engine.take_event() {
+            lines.push(match event {
+                Event::Output(_, bytes) => format!("{at:?} {}", String::from_utf8_lossy(&bytes)),
+                other => format!("{at:?} {other:?}"),
+            });
+        }
+    }
+    lines
+}
+
+fn finish(mut engine: Engine) -> (Vec<String>, String, Vec<String>) {
+    (run(&mut engine, 100_000), engine.fingerprint(), engine.lose_power(1))
+}
+
+// One test, because a process that another one starts could hold a program's pipes open.
+#[test]
+fn a_snapshot_continues_exactly_or_is_refused() {
+    let python = Command::new("python3").args(["-c", "import sys; print(sys.executable, end='')"]).output();
+    let python = String::from_utf8(python.unwrap().stdout).unwrap();
+    let temporary = tempfile::tempdir().unwrap();
+    let path = |name: &str| temporary.path().canonicalize().unwrap().join(name);
+    let words = [&python, "-Su", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/state.py")];
+    ovid_engine::pin_thread(0);
+    let Some(mut plain) = start(&words, &path("plain")) else { return };
+    let expected = (run(&mut plain, 2500), finish(plain));
+    assert!(
+        expected.1.0.iter().any(|line| line.contains("Exited(ExitStatus(unix_wait_status(0)))")),
+        "{expected:#?}"
+    );
+    assert!(!expected.1.2.is_empty());
+
+    let mut engine = start(&words, &path("saved")).unwrap();
+    let before = run(&mut engine, 2500);
+    let mut snapshot = engine.save(&[path("saved")], &path("store")).unwrap();
+    assert_eq!((before, finish(engine)), expected, "saving does not disturb a run");
+    let mut reseeded = snapshot.restore().unwrap();
+    reseeded.reseed(2);
+    assert_ne!(finish(reseeded).1, expected.1.1);
+    let mut restored = snapshot.restore().unwrap();
+    let mut lines = run(&mut restored, 5500);
+    let mut later = restored.save(&[path("saved")], &path("later")).unwrap();
+    drop((restored, snapshot));
+    let rest = finish(later.restore().unwrap());
+    lines.extend(rest.0);
+    assert_eq!((lines, rest.1, rest.2), expected.1);
+    assert!(!path("store").exists());
+
+    let mut engine = start(&["sh", "-c", "mkfifo p; exec 3<>p; sleep 2; echo awake"], &path("pipe")).unwrap();
+    run(&mut engine, 1000);
+    let refusal = engine.save(&[path("pipe")], &path("refused")).err().unwrap();
+    assert_eq!((refusal.to_string(), path("refused").exists()), ("it uses a named pipe".to_owned(), false));
+    assert!(run(&mut engine, 3000)[0].ends_with("awake\n"));
+}

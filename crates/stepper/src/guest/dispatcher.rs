@@ -1,0 +1,263 @@
+//! Takes the calls from patched sites on x86-64, and switches between the threads of its process.
+//!
+//! It keeps no state of its own, so the stepper can abandon it at the trap and resume any thread.
+
+use core::arch::{asm, naked_asm};
+use core::mem::offset_of;
+
+use crate::errno::Errno;
+use crate::shared;
+use crate::shared::quick::{self, Memory, number};
+use crate::shared::{CODE, Context, Phase, STATE, Shared, Thread, XSAVE_MASK, entry};
+
+/// Repeats an instruction for the registers that a system call preserves, with their places in
+/// `user_regs_struct`. The context's address is in rcx.
+macro_rules! each_register {
+    ($format:ident) => {
+        concat!(
+            $format!("r15", 0),
+            $format!("r14", 1),
+            $format!("r13", 2),
+            $format!("r12", 3),
+            $format!("rbp", 4),
+            $format!("rbx", 5),
+            $format!("r10", 7),
+            $format!("r9", 8),
+            $format!("r8", 9),
+            $format!("rdx", 12),
+            $format!("rsi", 13),
+            $format!("rdi", 14),
+            $format!("rsp", 19),
+        )
+    };
+}
+macro_rules! save {
+    ($name:literal, $place:literal) => {
+        concat!("mov [rcx + {registers} + 8 * ", $place, "], ", $name, "\n")
+    };
+}
+macro_rules! load {
+    ($name:literal, $place:literal) => {
+        concat!("mov ", $name, ", [rcx + {registers} + 8 * ", $place, "]\n")
+    };
+}
+
+/// A site jumps here in place of its `syscall`, with the address after that instruction in r11.
+#[unsafe(naked)]
+pub(crate) extern "C" fn enter() {
+    naked_asm!(
+        "mov rcx, qword ptr [{context}]",
+        "jrcxz 2f",
+        "jmp 3f",
+        "2: lea rcx, [r11 - 2]",
+        "jmp rcx",
+        "3:",
+        each_register!(save),
+        save!("rax", 15),
+        save!("r11", 16),
+        save!("r11", 11),
+        "mov esp, {stack}",
+        "pushfq",
+        "pop rax",
+        save!("rax", 18),
+        save!("rax", 6),
+        "cld",
+        "mov eax, {mask}",
+        "xor edx, edx",
+        "cmp qword ptr [{has_xsave}], 0",
+        "je 4f",
+        "xsave64 [rcx]",
+        "call {dispatch}",
+        "4: fxsave64 [rcx]",
+        "call {dispatch}",
+        context = const STATE + offset_of!(Shared, context_address) as u64,
+        stack = const STATE + offset_of!(Shared, context_address) as u64,
+        has_xsave = const STATE + offset_of!(Shared, has_xsave) as u64,
+        registers = const offset_of!(Context, registers),
+        mask = const XSAVE_MASK,
+        dispatch = sym dispatch,
+    )
+}
+
+/// Leaves rcx and r11 as the kernel would.
+#[unsafe(naked)]
+extern "C" fn resume(context: &Context, rax: i64, address: u64) -> ! {
+    naked_asm!(
+        "mov rcx, rdi",
+        "mov r11, rdx",
+        "mov eax, {mask}",
+        "xor edx, edx",
+        "cmp qword ptr [{has_xsave}], 0",
+        "je 2f",
+        "xrstor64 [rcx]",
+        "jmp 3f",
+        "2: fxrstor64 [rcx]",
+        "3: mov rax, rsi",
+        "push qword ptr [rcx + {registers} + 8 * 18]",
+        "popfq",
+        each_register!(load),
+        load!("rcx", 6),
+        "xchg rcx, r11",
+        "jmp rcx",
+        has_xsave = const STATE + offset_of!(Shared, has_xsave) as u64,
+        registers = const offset_of!(Context, registers),
+        mask = const XSAVE_MASK,
+    )
+}
+
+extern "C" fn dispatch() -> ! {
+    let shared = shared();
+    let (caller, context) = (shared.thread(), shared.context(shared.current.get()));
+    let ((call, arguments), after) = (call_of(context), context.registers[RIP].get());
+    if !can_answer(call, arguments) {
+        resume(context, call, after - 2);
+    }
+    let base = thread_base();
+    context.registers[FS_BASE].set(base);
+    caller.is_in_guest.set(true);
+    if shared.admit(call, quick::is_unobservable(call))
+        && let Some(result) = answer(call, arguments)
+    {
+        resume(context, result, after);
+    }
+    while let Some(slot) = next_thread() {
+        let (thread, context) = (shared.slot(slot), shared.context(slot));
+        let (is_entering, (call, arguments)) = (thread.phase.get() == Phase::ENTERING, call_of(context));
+        if !thread.is_in_guest.get()
+            || thread.process.get() != caller.process.get()
+            || is_entering && !can_answer(call, arguments)
+        {
+            shared.chosen.set(slot);
+            break;
+        }
+        shared.begin_turn(slot);
+        if let Some(result) = if is_entering { answer(call, arguments) } else { Some(thread.result.get()) } {
+            shared.enable_guest();
+            if context.registers[FS_BASE].get() != base {
+                set_thread_base(context.registers[FS_BASE].get());
+            }
+            resume(context, result, context.registers[RIP].get());
+        }
+    }
+    // SAFETY: the code at that address never returns.
+    unsafe { asm!("jmp {}", in(reg) CODE + entry::TRAP, options(noreturn)) }
+}
+
+fn next_thread() -> Option<usize> {
+    let shared = shared();
+    while shared.clock.now() < shared.limit_ns.get() {
+        if let Some(slot) = shared.pick() {
+            return Some(slot);
+        }
+        let due_ns = shared.next_due();
+        (due_ns < shared.limit_ns.get() && shared.skip_to(due_ns)).then_some(())?;
+    }
+    None
+}
+
+/// A shared futex can have waiters in other processes, and a new mask can let a signal through.
+fn can_answer(call: i64, arguments: [u64; 6]) -> bool {
+    finds_nothing(call, arguments)
+        || quick::is_quick(call, arguments)
+            && (call != number::FUTEX || arguments[1] & quick::PRIVATE != 0)
+            && (call != number::RT_SIGPROCMASK || !shared().has_signals.get())
+}
+
+/// Whether a call asks, without waiting, for input that the stepper has said is not there.
+fn finds_nothing(call: i64, [file, _, count, option, mask, _]: [u64; 6]) -> bool {
+    let is_it =
+        |empty: &core::cell::Cell<i32>| empty.get() >= 0 && empty.get() == file as i32 && count as i32 > 0;
+    match call {
+        number::READ => shared().empty_sockets.iter().any(is_it),
+        number::RECVFROM => option as i32 == 0 && shared().empty_sockets.iter().any(is_it),
+        number::EPOLL_WAIT => option as i32 == 0 && is_it(&shared().empty_epoll),
+        number::EPOLL_PWAIT => option as i32 == 0 && mask == 0 && is_it(&shared().empty_epoll),
+        _ => false,
+    }
+}
+
+/// The calls on files take the same virtual time as in the stepper.
+fn answer(call: i64, arguments: [u64; 6]) -> Option<i64> {
+    let answer = match call {
+        number::READ | number::RECVFROM => {
+            shared().charge_poll();
+            Err(Errno::AGAIN)
+        }
+        number::EPOLL_WAIT | number::EPOLL_PWAIT => {
+            shared().clock.spend(shared::clock::TICK_NS);
+            shared().charge_poll();
+            Ok(Some(0))
+        }
+        _ => shared().answer(call, arguments, &Own),
+    };
+    shared().clock.refill_budget();
+    answer.unwrap_or_else(|Errno(errno)| Some(-i64::from(errno)))
+}
+
+fn call_of(context: &Context) -> (i64, [u64; 6]) {
+    (context.registers[15].get() as i64, [14, 13, 12, 7, 9, 8].map(|place| context.registers[place].get()))
+}
+
+/// The address of the thread's local storage. Older kernels and gVisor need a system call for it.
+fn thread_base() -> u64 {
+    let mut base = 0;
+    if shared().has_fs_base.get() {
+        // SAFETY: the kernel has enabled the instruction.
+        unsafe { asm!("rdfsbase {}", out(reg) base) };
+    } else {
+        arch_prctl(0x1003, &raw mut base as u64);
+    }
+    base
+}
+
+fn set_thread_base(base: u64) {
+    if shared().has_fs_base.get() {
+        // SAFETY: the kernel has enabled the instruction, and the guest has no thread-local storage.
+        unsafe { asm!("wrfsbase {}", in(reg) base) };
+    } else {
+        arch_prctl(0x1002, base);
+    }
+}
+
+fn arch_prctl(code: u64, argument: u64) {
+    // SAFETY: the two callers pass what their codes expect.
+    unsafe {
+        asm!("syscall", inout("rax") 158 => _, in("rdi") code, in("rsi") argument, out("rcx") _, out("r11") _)
+    };
+}
+
+/// For reads that must happen even if their result is not needed.
+#[repr(C, packed)]
+struct Unaligned<T>(T);
+
+/// If an access faults, the stepper makes the call fail with `EFAULT`.
+struct Own;
+
+impl Memory for Own {
+    fn read<const N: usize>(&self, address: u64) -> Result<[u64; N], Errno> {
+        // SAFETY: see above. The program has asked for this access.
+        (address != 0)
+            .then(|| unsafe { (address as *const Unaligned<[u64; N]>).read_volatile().0 })
+            .ok_or(Errno::FAULT)
+    }
+
+    fn read_u32(&self, address: u64) -> Result<u32, Errno> {
+        // SAFETY: as above.
+        (address != 0).then(|| unsafe { (address as *const u32).read_unaligned() }).ok_or(Errno::FAULT)
+    }
+
+    fn write<const N: usize>(&self, address: u64, words: [u64; N]) -> Result<(), Errno> {
+        if address != 0 {
+            // SAFETY: as above.
+            unsafe { (address as *mut [u64; N]).write_unaligned(words) };
+        }
+        Ok(())
+    }
+
+    fn is_awaited(&self, _: u64, _: &Thread) -> bool {
+        false
+    }
+}
+
+const RIP: usize = 16;
+const FS_BASE: usize = 21;

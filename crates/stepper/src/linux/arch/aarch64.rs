@@ -1,0 +1,229 @@
+//! Everything about virtual time that is particular to aarch64. `x86_64.rs` describes the items.
+//!
+//! No call sites are patched here, so the stepper answers every call.
+
+use std::sync::LazyLock;
+
+use ::libc::user_regs_struct;
+
+use super::Stepper;
+use super::calls::Action;
+use super::signals::Frame;
+use crate::host::call::Call;
+use crate::host::tracee::{Errno, Tracee};
+use crate::shared::clock::{BOOT_NS, SECOND_NS, TICK_NS};
+use crate::shared::{CODE, Context, Shared, VECTOR_WORDS, entry};
+
+/// The C library's items, and impossible numbers for the older calls, which this architecture never had.
+#[expect(non_upper_case_globals, reason = "the constants have their C names")]
+pub(super) mod libc {
+    pub(in crate::linux) use ::libc::*;
+
+    macro_rules! numbers {
+        ($($name:ident = $number:literal),*) => { $(pub(in crate::linux) const $name: c_long = $number;)* };
+    }
+    #[rustfmt::skip]
+    numbers!(
+        SYS_renameat = 38, SYS_sendfile = 71, SYS_sync_file_range = 84, SYS_open = -10, SYS_creat = -11,
+        SYS_stat = -12, SYS_lstat = -13, SYS_poll = -14, SYS_select = -15, SYS_epoll_wait = -16,
+        SYS_epoll_create = -17, SYS_dup2 = -18, SYS_pause = -19, SYS_alarm = -20, SYS_time = -21, SYS_fork = -22,
+        SYS_vfork = -23, SYS_getpgrp = -24, SYS_readlink = -25, SYS_rename = -26, SYS_unlink = -27,
+        SYS_signalfd = -28
+    );
+}
+
+pub(super) fn words_of(registers: &user_regs_struct) -> [u64; 34] {
+    // SAFETY: the struct consists of exactly this many `u64` fields.
+    unsafe { std::mem::transmute(*registers) }
+}
+
+pub(super) fn registers_of(words: [u64; 34]) -> user_regs_struct {
+    // SAFETY: as above.
+    unsafe { std::mem::transmute(words) }
+}
+
+/// The register set of a 32-bit program is shorter.
+pub(super) fn has_64_bits(registers: &user_regs_struct) -> bool {
+    registers.sp != 0
+}
+
+pub(super) fn result_at_trap(registers: &user_regs_struct) -> u64 {
+    registers.regs[19]
+}
+
+pub(super) fn clone_arguments([flags, stack, in_parent, storage, in_child, _]: [u64; 6]) -> [u64; 5] {
+    [flags, stack, in_parent, in_child, storage]
+}
+
+pub(super) fn set_thread_storage(context: &Context, address: u64) {
+    context.vectors[FPSIMD_WORDS].set(address);
+}
+
+pub(super) fn describe_cpu(_: Tracee, _: &Shared) {}
+
+/// `struct user_fpsimd_state`, and then the address of the thread's storage.
+pub(super) fn vectors(tracee: Tracee) -> [u64; VECTOR_WORDS] {
+    let mut words = [0; VECTOR_WORDS];
+    tracee.register_set(NT_PRFPREG, &mut words[..FPSIMD_WORDS]);
+    tracee.register_set(NT_ARM_TLS, &mut words[FPSIMD_WORDS..]);
+    words
+}
+
+pub(super) fn set_vectors(tracee: Tracee, words: &[u64; VECTOR_WORDS]) {
+    tracee.set_register_set(NT_PRFPREG, &words[..FPSIMD_WORDS]);
+    tracee.set_register_set(NT_ARM_TLS, &words[FPSIMD_WORDS..]);
+}
+
+pub(super) fn switch_vectors(tracee: Tracee, _: Option<&Context>, new: &Context) {
+    set_vectors(tracee, &new.vectors.each_ref().map(std::cell::Cell::get));
+}
+
+pub(super) fn vector_values(tracee: Tracee) -> Vec<u64> {
+    vectors(tracee)[..64].to_vec()
+}
+
+pub(super) fn values(registers: &user_regs_struct) -> Vec<u64> {
+    words_of(registers)[..33].to_vec()
+}
+
+/// Only an atomic operation can change memory without showing the value in a register.
+pub(super) fn updated_address(code: &[u8], registers: &user_regs_struct) -> Option<u64> {
+    let instruction = u32::from_le_bytes(*code.first_chunk()?);
+    (instruction & 0x3f20_0c00 == 0x3820_0000).then(|| words_of(registers)[instruction as usize >> 5 & 31])
+}
+
+pub(super) fn push_frame(
+    tracee: Tracee,
+    r: &mut user_regs_struct,
+    top: u64,
+    frame: &Frame,
+) -> (u64, Vec<u64>) {
+    // Above the frame is a record for those who follow frame pointers.
+    let record = top.wrapping_sub(16) & !15;
+    let (start, info, vectors) = (record.wrapping_sub(FRAME_BYTES), frame.info.words(), vectors(tracee));
+    let head = [&info[..], &[0, 0], &frame.stack, &[frame.mask], &[0; 16], &[info[2]], &words_of(r), &[0]];
+    let mut words = [&head.concat()[..], &[FPSIMD_HEADER, vectors[64]], &vectors[..64]].concat();
+    words.resize(FRAME_BYTES as usize / 8, 0);
+    words.extend(&r.regs[29..]);
+    r.regs[..3].copy_from_slice(&[frame.info.signal() as u64, start, start.wrapping_add(128)]);
+    let restorer = if frame.handler.has(SA_RESTORER) { frame.handler.restorer } else { CODE + entry::THIRD };
+    (r.regs[29], r.regs[30], r.sp, r.pc) = (record, restorer, start, frame.handler.address);
+    r.pstate &= !BRANCH_TYPE;
+    (start, words)
+}
+
+pub(super) fn pop_frame(tracee: Tracee, registers: &mut user_regs_struct) -> Result<(u64, [u64; 3]), Errno> {
+    let context: [u64; 124] = tracee.read_words(registers.sp.wrapping_add(128))?;
+    *registers = registers_of(std::array::from_fn(|index| context[23 + index]));
+    registers.pstate &= USER_STATE;
+    tracee.set_register_set(NT_PRFPREG, &[&context[60..], &[context[59], 0]].concat()[..]);
+    Ok((context[5], [context[2], context[3], context[4]]))
+}
+
+/// Hides the random numbers of the CPU, the registers that would reveal them, and the scalable vectors, which
+/// a switch of threads does not save.
+pub(super) fn shown_capabilities(kind: u64, value: u64) -> u64 {
+    match kind {
+        libc::AT_HWCAP => value & !(libc::HWCAP_CPUID | libc::HWCAP_SVE) & 0xffff_ffff,
+        // DCPODP, FLAGM2, FRINT, I8MM, BF16, DGH and BTI.
+        libc::AT_HWCAP2 => value & 0x2_e181,
+        _ => value,
+    }
+}
+
+/// `ldr x16` from behind the next instruction, and `br x16`.
+pub(super) fn jump_to(offset: u64) -> Vec<u8> {
+    [0xd61f_0200_5800_0050, CODE + offset].map(u64::to_le_bytes).concat()
+}
+
+/// A single step makes every store after an exclusive load fail, so the thread would seem to spin.
+pub(super) fn can_step(code: [u8; 4]) -> bool {
+    u32::from_le_bytes(code) & 0x3fc0_0000 != 0x0840_0000
+}
+
+#[expect(clippy::unused_self, reason = "x86-64 needs the stepper")]
+impl Stepper {
+    pub(super) fn trap_instructions(&self, _: Tracee) {}
+
+    /// Emulates `mrs` for the counter, which runs at 1 GHz.
+    pub(super) fn emulate_instruction(&mut self, tracee: Tracee, registers: &mut user_regs_struct) -> bool {
+        let instruction = tracee.read_u32(registers.pc).unwrap_or(0);
+        let value = match instruction & !31 {
+            READ_FREQUENCY => SECOND_NS,
+            READ_COUNTER | READ_SYNCHRONISED_COUNTER => {
+                self.shared.clock.spend(TICK_NS);
+                BOOT_NS + self.shared.clock.now()
+            }
+            _ => return false,
+        };
+        registers.regs.get_mut(instruction as usize & 31).into_iter().for_each(|register| *register = value);
+        registers.pc += 4;
+        true
+    }
+
+    pub(super) fn map_code(&self, _: &Call) -> Option<Action> {
+        None
+    }
+
+    pub(super) fn count_site(&self, _: &Call) -> bool {
+        true
+    }
+}
+
+pub(super) static SHOWS_HARDWARE_RANDOM: LazyLock<bool> = LazyLock::new(|| false);
+pub(super) const ELF_MACHINE: u64 = 183;
+pub(super) const VDSO_VERSION: &str = "LINUX_2.6.39";
+pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
+    ("__kernel_clock_gettime", entry::CLOCK_GETTIME),
+    ("__kernel_gettimeofday", entry::GETTIMEOFDAY),
+    ("__kernel_rt_sigreturn", entry::THIRD),
+];
+pub(super) const TRAP_CALL_END: u64 = 12;
+pub(super) const BREAKPOINT: (&[u8], u64) = (&[0, 0, 0x20, 0xd4], 0);
+pub(super) const TIME_PADDING: &[u64] = &[];
+
+const NT_PRFPREG: usize = 2;
+const NT_ARM_TLS: usize = 0x401;
+const FPSIMD_WORDS: usize = 66;
+/// The magic number and the size of `struct fpsimd_context`.
+const FPSIMD_HEADER: u64 = 0x4650_8001 | 528 << 32;
+const FRAME_BYTES: u64 = 4688;
+const SA_RESTORER: i32 = 0x400_0000;
+const BRANCH_TYPE: u64 = 0xc00;
+/// The condition flags, DIT, SSBS and the type of the last branch.
+const USER_STATE: u64 = 0xf100_1c00;
+const READ_FREQUENCY: u32 = 0xd53b_e000;
+const READ_COUNTER: u32 = 0xd53b_e040;
+const READ_SYNCHRONISED_COUNTER: u32 = 0xd53b_e0c0;
+
+/// A dash is a number without a call.
+pub(super) const CALLS: &str = "
+    io_setup io_destroy io_submit io_cancel io_getevents setxattr lsetxattr fsetxattr getxattr lgetxattr
+    fgetxattr listxattr llistxattr flistxattr removexattr lremovexattr fremovexattr getcwd lookup_dcookie
+    eventfd2 epoll_create1 epoll_ctl epoll_pwait dup dup3 fcntl inotify_init1 inotify_add_watch
+    inotify_rm_watch ioctl ioprio_set ioprio_get flock mknodat mkdirat unlinkat symlinkat linkat renameat
+    umount2 mount pivot_root nfsservctl statfs fstatfs truncate ftruncate fallocate faccessat chdir fchdir
+    chroot fchmod fchmodat fchownat fchown openat close vhangup pipe2 quotactl getdents64 lseek read write
+    readv writev pread64 pwrite64 preadv pwritev sendfile pselect6 ppoll signalfd4 vmsplice splice tee
+    readlinkat newfstatat fstat sync fsync fdatasync sync_file_range timerfd_create timerfd_settime
+    timerfd_gettime utimensat acct capget capset personality exit exit_group waitid set_tid_address unshare
+    futex set_robust_list get_robust_list nanosleep getitimer setitimer kexec_load init_module
+    delete_module timer_create timer_gettime timer_getoverrun timer_settime timer_delete clock_settime
+    clock_gettime clock_getres clock_nanosleep syslog ptrace sched_setparam sched_setscheduler
+    sched_getscheduler sched_getparam sched_setaffinity sched_getaffinity sched_yield
+    sched_get_priority_max sched_get_priority_min sched_rr_get_interval restart_syscall kill tkill tgkill
+    sigaltstack rt_sigsuspend rt_sigaction rt_sigprocmask rt_sigpending rt_sigtimedwait rt_sigqueueinfo
+    rt_sigreturn setpriority getpriority reboot setregid setgid setreuid setuid setresuid getresuid
+    setresgid getresgid setfsuid setfsgid times setpgid getpgid getsid setsid getgroups setgroups uname
+    sethostname setdomainname getrlimit setrlimit getrusage umask prctl getcpu gettimeofday settimeofday
+    adjtimex getpid getppid getuid geteuid getgid getegid gettid sysinfo mq_open mq_unlink mq_timedsend
+    mq_timedreceive mq_notify mq_getsetattr msgget msgctl msgrcv msgsnd semget semctl semtimedop semop
+    shmget shmctl shmat shmdt socket socketpair bind listen accept connect getsockname getpeername sendto
+    recvfrom setsockopt getsockopt shutdown sendmsg recvmsg readahead brk munmap mremap add_key request_key
+    keyctl clone execve mmap fadvise64 swapon swapoff mprotect msync mlock munlock mlockall munlockall
+    mincore madvise remap_file_pages mbind get_mempolicy set_mempolicy migrate_pages move_pages
+    rt_tgsigqueueinfo perf_event_open accept4 recvmmsg - - - - - - - - - - - - - - - - wait4 prlimit64
+    fanotify_init fanotify_mark name_to_handle_at open_by_handle_at clock_adjtime syncfs setns sendmmsg
+    process_vm_readv process_vm_writev kcmp finit_module sched_setattr sched_getattr renameat2 seccomp
+    getrandom memfd_create bpf execveat userfaultfd membarrier mlock2 copy_file_range preadv2 pwritev2
+    pkey_mprotect pkey_alloc pkey_free statx io_pgetevents rseq kexec_file_load";

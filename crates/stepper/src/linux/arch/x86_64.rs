@@ -1,0 +1,278 @@
+//! Everything about virtual time that is particular to x86-64. `aarch64.rs` has the same items.
+
+#[path = "x86_64/hardware_random.rs"]
+mod hardware_random;
+#[path = "x86_64/operand.rs"]
+mod operand;
+#[path = "x86_64/patching.rs"]
+mod patching;
+#[path = "x86_64/sites.rs"]
+mod sites;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+pub(super) use ::libc;
+use libc::user_regs_struct;
+
+pub(super) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
+pub(super) use self::operand::updated_address;
+use super::Stepper;
+use super::signals::Frame;
+use crate::host::tracee::{Errno, Tracee};
+use crate::shared::clock::{BOOT_NS, TICK_NS};
+use crate::shared::{CODE, Context, Shared, VECTOR_WORDS, XSAVE_MASK, entry};
+
+pub(super) fn words_of(registers: &user_regs_struct) -> [u64; 27] {
+    // SAFETY: the struct consists of exactly this many `u64` fields.
+    unsafe { std::mem::transmute(*registers) }
+}
+
+/// The guest does not save the segments.
+pub(super) fn registers_of(words: [u64; 27]) -> user_regs_struct {
+    // SAFETY: as above.
+    let registers: user_regs_struct = unsafe { std::mem::transmute(words) };
+    user_regs_struct { cs: CODE_SEGMENT, ss: 0x2b, ..registers }
+}
+
+pub(super) fn has_64_bits(registers: &user_regs_struct) -> bool {
+    registers.cs == CODE_SEGMENT
+}
+
+pub(super) fn result_at_trap(registers: &user_regs_struct) -> u64 {
+    registers.rbx
+}
+
+/// The flags, the stack, the places for the id in the parent and in the child, and the thread's storage.
+pub(super) fn clone_arguments([flags, stack, in_parent, in_child, storage, _]: [u64; 6]) -> [u64; 5] {
+    [flags, stack, in_parent, in_child, storage]
+}
+
+pub(super) fn set_thread_storage(context: &Context, address: u64) {
+    context.registers[std::mem::offset_of!(user_regs_struct, fs_base) / 8].set(address);
+}
+
+/// Tells the guest what the machine supports.
+pub(super) fn describe_cpu(tracee: Tracee, shared: &Shared) {
+    shared.has_xsave.set(vector_set(tracee).0 == NT_X86_XSTATE);
+    // SAFETY: the call takes no pointer.
+    shared.has_fs_base.set(unsafe { libc::getauxval(libc::AT_HWCAP2) } & 2 != 0);
+}
+
+/// The register set that has the vector registers, and its size in words.
+fn vector_set(tracee: Tracee) -> (usize, usize) {
+    static SET: OnceLock<(usize, usize)> = OnceLock::new();
+    *SET.get_or_init(|| match tracee.register_set(NT_X86_XSTATE, &mut vec![0; 4096]) {
+        Some(bytes) if bytes > 512 => (NT_X86_XSTATE, bytes / 8),
+        _ => (libc::NT_PRFPREG as usize, 64),
+    })
+}
+
+pub(super) fn vectors(tracee: Tracee) -> [u64; VECTOR_WORDS] {
+    let (mut words, (set, count)) = ([0; VECTOR_WORDS], vector_set(tracee));
+    tracee.register_set(set, &mut words[..count.min(VECTOR_WORDS)]);
+    words
+}
+
+pub(super) fn set_vectors(tracee: Tracee, given: &[u64; VECTOR_WORDS]) {
+    let ((set, count), mut words) = (vector_set(tracee), given.to_vec());
+    words[64] &= XSAVE_MASK;
+    // The kernel insists on the whole set.
+    words.resize(count, 0);
+    tracee.set_register_set(set, &words[..]);
+}
+
+/// Loads a thread's vector registers in place of another's. The kernel takes the oldest ones much faster.
+pub(super) fn switch_vectors(tracee: Tracee, old: Option<&Context>, new: &Context) {
+    let is_narrow = |context: &Context| context.vectors[64].get() & XSAVE_MASK <= 3;
+    if old.is_some_and(is_narrow) && is_narrow(new) {
+        tracee.set_register_set(libc::NT_PRFPREG as usize, &new.vectors[..64]);
+    } else {
+        set_vectors(tracee, &new.vectors.each_ref().map(Cell::get));
+    }
+}
+
+/// The registers of the x87 unit, and then the 16 of SSE.
+pub(super) fn vector_values(tracee: Tracee) -> Vec<u64> {
+    let mut words = [0; 64];
+    tracee.register_set(libc::NT_PRFPREG as usize, &mut words);
+    words[4..52].to_vec()
+}
+
+/// The general registers and the address of the next instruction.
+pub(super) fn values(registers: &user_regs_struct) -> Vec<u64> {
+    in_frame(&mut { *registers })[..17].iter().map(|it| **it).collect()
+}
+
+/// The registers in the order of `struct sigcontext`.
+#[rustfmt::skip]
+fn in_frame(registers: &mut user_regs_struct) -> [&mut u64; 18] {
+    let user_regs_struct {
+        r8, r9, r10, r11, r12, r13, r14, r15, rdi, rsi, rbp, rbx, rdx, rax, rcx, rsp, rip, eflags, ..
+    } = registers;
+    [r8, r9, r10, r11, r12, r13, r14, r15, rdi, rsi, rbp, rbx, rdx, rax, rcx, rsp, rip, eflags]
+}
+
+/// Points the registers at a handler. Returns the address and the contents of its `struct rt_sigframe`.
+pub(super) fn push_frame(
+    tracee: Tracee,
+    r: &mut user_regs_struct,
+    top: u64,
+    frame: &Frame,
+) -> (u64, Vec<u64>) {
+    let vectors = &vectors(tracee)[..vector_set(tracee).1.min(VECTOR_WORDS)];
+    let in_vectors = top.wrapping_sub(8 * vectors.len() as u64) & !63;
+    let (start, info) = (in_vectors.wrapping_sub(456), frame.info.words());
+    let is_page_fault = matches!(frame.info.signal(), libc::SIGSEGV | libc::SIGBUS);
+    let (trap, address) = if is_page_fault { (14, info[2]) } else { (0, 0) };
+    let rest = [CODE_SEGMENT, 0, trap, frame.mask, address, in_vectors, 0, 0, 0, 0, 0, 0, 0, 0, frame.mask];
+    let head = [frame.handler.restorer, 0, 0];
+    let words =
+        [&head[..], &frame.stack, &in_frame(r).map(|it| *it), &rest, &info, &[0; 2], vectors].concat();
+    (r.rip, r.rsp, r.rax) = (frame.handler.address, start, 0);
+    (r.rdi, r.rsi, r.rdx) = (frame.info.signal() as u64, start.wrapping_add(312), start.wrapping_add(8));
+    // The flags for single steps and for the direction.
+    r.eflags &= !0x500;
+    (start, words)
+}
+
+/// Restores the registers for `rt_sigreturn`. Returns the mask and the `stack_t`.
+pub(super) fn pop_frame(tracee: Tracee, registers: &mut user_regs_struct) -> Result<(u64, [u64; 3]), Errno> {
+    let context: [u64; 38] = tracee.read_words(registers.rsp)?;
+    in_frame(registers).into_iter().zip(&context[5..]).for_each(|(register, &word)| *register = word);
+    if context[28] != 0 {
+        let bytes = tracee.read(context[28], 8 * vector_set(tracee).1.min(VECTOR_WORDS))?;
+        let word = |index| bytes.as_chunks().0.get(index).map_or(0, |&it| u64::from_ne_bytes(it));
+        set_vectors(tracee, &std::array::from_fn(word));
+    }
+    Ok((context[37], [context[2], context[3], context[4]]))
+}
+
+/// `cpuid` describes the CPU here, so the auxiliary vector has nothing to hide.
+pub(super) fn shown_capabilities(_kind: u64, value: u64) -> u64 {
+    value
+}
+
+/// The code of a function of the vDSO.
+pub(super) fn jump_to(offset: u64) -> Vec<u8> {
+    [&[0xb8][..], &((CODE + offset) as u32).to_le_bytes(), &[0xff, 0xe0]].concat()
+}
+
+/// A stepped `pushf` would save the trap flag. After a stepped `popf`, the kernel takes the flag for the
+/// program's own and leaves it set.
+pub(super) fn can_step(code: [u8; 4]) -> bool {
+    !matches!(code, [0x9c | 0x9d, ..] | [0x66, 0x9c | 0x9d, ..])
+}
+
+impl Stepper {
+    /// Makes the instructions trap that reveal or produce random numbers.
+    pub(super) fn trap_instructions(&mut self, tracee: Tracee) {
+        if *SHOWS_HARDWARE_RANDOM {
+            hardware_random::prepare_executable(tracee);
+        } else {
+            self.inject(tracee, libc::SYS_arch_prctl, &[hardware_random::ARCH_SET_CPUID]);
+        }
+    }
+
+    /// Emulates the instruction at which a thread has faulted, if it is one that was set to trap.
+    pub(super) fn emulate_instruction(&mut self, tracee: Tracee, registers: &mut user_regs_struct) -> bool {
+        let found = tracee.read(registers.rip, 3).unwrap_or_default();
+        let code =
+            [CPUID, RDTSC, RDTSCP].into_iter().find(|code| found.starts_with(code)).unwrap_or_default();
+        if code.is_empty() {
+            let Some(length) = self.emulate_random(tracee, registers) else { return false };
+            registers.rip += length;
+        } else if code == CPUID {
+            let result = cpuid(registers.rax as u32, registers.rcx as u32);
+            [registers.rax, registers.rbx, registers.rcx, registers.rdx] = result.map(u64::from);
+        } else {
+            self.shared.clock.spend(TICK_NS);
+            let cycles = BOOT_NS + self.shared.clock.now();
+            (registers.rax, registers.rdx) = (cycles & 0xffff_ffff, cycles >> 32);
+            if code == RDTSCP {
+                registers.rcx = 0;
+            }
+        }
+        registers.rip += code.len() as u64;
+        true
+    }
+}
+
+/// The result of `cpuid`, with the current core's number and the feature bits of nondeterministic
+/// instructions removed.
+fn cpuid(leaf: u32, subleaf: u32) -> [u32; 4] {
+    // In a virtual machine the instruction is slow, and the C library executes it hundreds of times.
+    static ANSWERS: Mutex<BTreeMap<(u32, u32), [u32; 4]>> = Mutex::new(BTreeMap::new());
+    let mut answers = ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
+    *answers.entry((leaf, subleaf)).or_insert_with(|| {
+        #[allow(unused_unsafe, reason = "the function is safe in newer versions of Rust")]
+        // SAFETY: every x86-64 CPU has the instruction.
+        let answer = unsafe { std::arch::x86_64::__cpuid_count(leaf, subleaf) };
+        let hidden = match (leaf, subleaf) {
+            (1, _) => [0, 0xff << 24, 1 << 30, 0], // the core; rdrand
+            (7, 0) => [0, 1 << 4 | 1 << 11 | 1 << 18, 1 << 22, 0], // transactions, rdseed; rdpid
+            (0xb | 0x1f, _) => [0, 0, 0, u32::MAX], // the core
+            (0x8000_001e, _) => [u32::MAX, 0xff, 0xff, 0], // the core, on AMD
+            _ => [0; 4],
+        };
+        let words = [answer.eax, answer.ebx, answer.ecx, answer.edx];
+        std::array::from_fn(|index| words[index] & !hidden[index])
+    })
+}
+
+pub(super) const ELF_MACHINE: u64 = 62;
+pub(super) const VDSO_VERSION: &str = "LINUX_2.6";
+pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
+    ("__vdso_clock_gettime", entry::CLOCK_GETTIME),
+    ("__vdso_gettimeofday", entry::GETTIMEOFDAY),
+    ("__vdso_time", entry::THIRD),
+];
+/// The offset in the guest's trap after its system call.
+pub(super) const TRAP_CALL_END: u64 = 10;
+/// The instruction, and how far past its start the thread stops.
+pub(super) const BREAKPOINT: (&[u8], u64) = (&[0xcc], 1);
+/// The words that follow each time in `struct semid64_ds`.
+pub(super) const TIME_PADDING: &[u64] = &[0];
+
+const NT_X86_XSTATE: usize = 0x202;
+const CODE_SEGMENT: u64 = 0x33;
+const CPUID: &[u8] = &[0x0f, 0xa2];
+const RDTSC: &[u8] = &[0x0f, 0x31];
+const RDTSCP: &[u8] = &[0x0f, 0x01, 0xf9];
+
+/// The names of the system calls from 0 on.
+pub(super) const CALLS: &str = "
+    read write open close stat fstat lstat poll lseek mmap mprotect munmap brk rt_sigaction rt_sigprocmask
+    rt_sigreturn ioctl pread64 pwrite64 readv writev access pipe select sched_yield mremap msync mincore
+    madvise shmget shmat shmctl dup dup2 pause nanosleep getitimer alarm setitimer getpid sendfile socket
+    connect accept sendto recvfrom sendmsg recvmsg shutdown bind listen getsockname getpeername socketpair
+    setsockopt getsockopt clone fork vfork execve exit wait4 kill uname semget semop semctl shmdt msgget
+    msgsnd msgrcv msgctl fcntl flock fsync fdatasync truncate ftruncate getdents getcwd chdir fchdir rename
+    mkdir rmdir creat link unlink symlink readlink chmod fchmod chown fchown lchown umask gettimeofday
+    getrlimit getrusage sysinfo times ptrace getuid syslog getgid setuid setgid geteuid getegid setpgid
+    getppid getpgrp setsid setreuid setregid getgroups setgroups setresuid getresuid setresgid getresgid
+    getpgid setfsuid setfsgid getsid capget capset rt_sigpending rt_sigtimedwait rt_sigqueueinfo
+    rt_sigsuspend sigaltstack utime mknod uselib personality ustat statfs fstatfs sysfs getpriority
+    setpriority sched_setparam sched_getparam sched_setscheduler sched_getscheduler sched_get_priority_max
+    sched_get_priority_min sched_rr_get_interval mlock munlock mlockall munlockall vhangup modify_ldt
+    pivot_root _sysctl prctl arch_prctl adjtimex setrlimit chroot sync acct settimeofday mount umount2
+    swapon swapoff reboot sethostname setdomainname iopl ioperm create_module init_module delete_module
+    get_kernel_syms query_module quotactl nfsservctl getpmsg putpmsg afs_syscall tuxcall security gettid
+    readahead setxattr lsetxattr fsetxattr getxattr lgetxattr fgetxattr listxattr llistxattr flistxattr
+    removexattr lremovexattr fremovexattr tkill time futex sched_setaffinity sched_getaffinity
+    set_thread_area io_setup io_destroy io_getevents io_submit io_cancel get_thread_area lookup_dcookie
+    epoll_create epoll_ctl_old epoll_wait_old remap_file_pages getdents64 set_tid_address restart_syscall
+    semtimedop fadvise64 timer_create timer_settime timer_gettime timer_getoverrun timer_delete
+    clock_settime clock_gettime clock_getres clock_nanosleep exit_group epoll_wait epoll_ctl tgkill utimes
+    vserver mbind set_mempolicy get_mempolicy mq_open mq_unlink mq_timedsend mq_timedreceive mq_notify
+    mq_getsetattr kexec_load waitid add_key request_key keyctl ioprio_set ioprio_get inotify_init
+    inotify_add_watch inotify_rm_watch migrate_pages openat mkdirat mknodat fchownat futimesat newfstatat
+    unlinkat renameat linkat symlinkat readlinkat fchmodat faccessat pselect6 ppoll unshare set_robust_list
+    get_robust_list splice tee sync_file_range vmsplice move_pages utimensat epoll_pwait signalfd
+    timerfd_create eventfd fallocate timerfd_settime timerfd_gettime accept4 signalfd4 eventfd2
+    epoll_create1 dup3 pipe2 inotify_init1 preadv pwritev rt_tgsigqueueinfo perf_event_open recvmmsg
+    fanotify_init fanotify_mark prlimit64 name_to_handle_at open_by_handle_at clock_adjtime syncfs sendmmsg
+    setns getcpu process_vm_readv process_vm_writev kcmp finit_module sched_setattr sched_getattr renameat2
+    seccomp getrandom memfd_create kexec_file_load bpf execveat userfaultfd membarrier mlock2
+    copy_file_range preadv2 pwritev2 pkey_mprotect pkey_alloc pkey_free statx io_pgetevents rseq uretprobe";

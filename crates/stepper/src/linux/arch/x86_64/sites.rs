@@ -1,0 +1,94 @@
+//! Recognises the x86-64 code before a `syscall`, and redirects it to the guest.
+//!
+//! Code cannot be decoded backwards with certainty. A patch therefore starts at a known sequence, or at the
+//! load of a constant that its register really holds, from which only plain instructions lead to the call.
+
+use libc::user_regs_struct;
+
+use crate::shared::{CODE, entry};
+
+/// The instructions at the end of `code` that a stub can repeat, with the `syscall`.
+pub(super) fn replaceable<'a>(code: &'a [u8], r: &user_regs_struct) -> Option<&'a [u8]> {
+    let before = code.strip_suffix(&SYSCALL)?;
+    let registers = [
+        r.orig_rax, r.rcx, r.rdx, r.rbx, r.rsp, r.rbp, r.rsi, r.rdi, r.r8, r.r9, r.r10, r.r11, r.r12, r.r13,
+        r.r14, r.r15,
+    ];
+    let is_start = |&start: &usize| {
+        let (register, rest) = match before[start - 1..] {
+            // This byte would be the prefix of the instruction.
+            [0x41, 0xb8..=0xbf, ..] => return false,
+            [_, opcode @ 0xb8..=0xbf, ref rest @ ..] => (opcode - 0xb8, rest),
+            [_, 0x41, opcode @ 0xb8..=0xbf, ref rest @ ..] => (opcode - 0xb0, rest),
+            [_, 0x48, 0xc7, 0xc0, ref rest @ ..] => (0, rest),
+            _ => return false,
+        };
+        rest.split_first_chunk().is_some_and(|(&constant, rest)| {
+            let constant = u32::from_le_bytes(constant);
+            constant != 0 && registers[usize::from(register)] == constant.into() && is_plain(rest)
+        })
+    };
+    let known = KNOWN.iter().find(|it| before.ends_with(it)).map(|it| before.len() - it.len());
+    known.or_else(|| (1..before.len()).rev().find(is_start)).map(|start| &code[start..])
+}
+
+/// Whether the code consists of instructions that work at any address: arithmetic on registers, loads from
+/// the stack, and padding.
+fn is_plain(code: &[u8]) -> bool {
+    let rest = match if let [0x40..=0x4f, rest @ ..] = code { rest } else { code } {
+        [] => return code.is_empty(),
+        [0x31 | 0x33 | 0x63 | 0x89 | 0x8b, 0xc0..=0xff, rest @ ..]
+        | [0x80 | 0x83, 0xc0..=0xff, _, rest @ ..]
+        | [0x81, 0xc0..=0xff, _, _, _, _, rest @ ..]
+        | [0x66, 0x90, rest @ ..]
+        | [0x90, rest @ ..] => rest,
+        [0x8b | 0x8d, operand, 0x24, 0..0x80, rest @ ..] if operand & 0xc7 == 0x44 => rest,
+        _ => return false,
+    };
+    is_plain(rest)
+}
+
+/// The jump that overwrites the start of `replaced`, and the stub at `address` to which it leads.
+pub(super) fn redirection(replaced: &[u8], end: u64, address: u64) -> (Vec<u8>, Vec<u8>) {
+    let distance = address.wrapping_sub(end - replaced.len() as u64 + 5) as u32;
+    let (copied, guest) = (&replaced[..replaced.len() - SYSCALL.len()], (CODE + entry::CALL) as u32);
+    // `mov r11, end`, `mov ecx, guest` and `jmp rcx`. A system call overwrites both registers anyway.
+    let stub = [copied, &[0x49, 0xbb], &end.to_le_bytes(), &[0xb9], &guest.to_le_bytes(), &[0xff, 0xe1]];
+    ([&[0xe9][..], &distance.to_le_bytes()].concat(), stub.concat())
+}
+
+/// Free places for stubs near executables with and without a fixed address, and near the libraries where the
+/// kernel or the stepper puts them. No later mapping moves because of them.
+pub(super) const POOLS: [u64; 4] = [0x10_0000, 0x5555_5000_0000, 0x7fff_f810_0000, 0x0fff_fff0_0000];
+pub(super) const JUMP_BYTES_MAX: u64 = 0x7f00_0000;
+
+const SYSCALL: [u8; 2] = [0x0f, 0x05];
+const KNOWN: [&[u8]; 4] = [
+    // glibc's `syscall` loads the last argument, and its cancellable calls store a pointer.
+    &[0x4c, 0x8b, 0x4c, 0x24, 0x08],
+    &[0x4c, 0x89, 0x5c, 0x24, 0x08],
+    // Go's `Syscall` loads the number, and its newer `Syscall6` moves the arguments.
+    &[0x48, 0x8b, 0x44, 0x24, 0x08],
+    &[0x48, 0x89, 0xfa, 0x48, 0x89, 0xce, 0x48, 0x89, 0xdf],
+];
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_patch_starts_only_at_a_constant_that_its_register_holds() {
+        let length = |code: &[u8], r8| {
+            let registers =
+                libc::user_regs_struct { orig_rax: 202, r8, ..super::super::registers_of([0; 27]) };
+            super::replaceable(&[&[0; 8], code, &super::SYSCALL].concat(), &registers).map(<[u8]>::len)
+        };
+        assert_eq!(length(&[0xb8, 202, 0, 0, 0, 0x31, 0xd2], 0), Some(9));
+        assert_eq!(length(&[0xb8, 201, 0, 0, 0], 0), None);
+        // `mov r8d, 202` and `mov eax, r8d`.
+        assert_eq!(length(&[0x41, 0xb8, 202, 0, 0, 0, 0x44, 0x89, 0xc0], 202), Some(11));
+        assert_eq!(length(&[0x41, 0xb8, 202, 0, 0, 0, 0x44, 0x89, 0xc0], 0), None);
+        // Without optimisation: a store of 202 to `[rbp - 0x48]`, and its load.
+        assert_eq!(length(&[0xc7, 0x45, 0xb8, 202, 0, 0, 0, 0x8b, 0x45, 0xb8], 0), None);
+        // A load relative to the instruction would be wrong in a stub.
+        assert_eq!(length(&[0xb8, 202, 0, 0, 0, 0x48, 0x8d, 0x3d, 1, 2, 3, 0], 0), None);
+    }
+}

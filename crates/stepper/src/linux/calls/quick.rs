@@ -1,0 +1,113 @@
+//! The stepper's part in the calls that the guest can also answer.
+
+use std::cell::OnceCell;
+
+use super::{Action, Call};
+use crate::host::ProcessIds as _;
+use crate::host::tracee::{Errno, Tracee};
+use crate::linux::Stepper;
+use crate::linux::arch::libc;
+use crate::linux::calls::ids::Ids;
+use crate::linux::signals::RESTART;
+use crate::shared::clock::{FOREVER_NS, Layout, REALTIME, SECOND_NS};
+use crate::shared::quick::{self, Memory};
+use crate::shared::{Futex, Phase, Thread};
+
+struct Remote<'a> {
+    tracee: Tracee,
+    ids: &'a Ids,
+    /// Where the futex of the call is in a shared mapping.
+    word: OnceCell<Option<(u64, u64)>>,
+}
+
+impl Memory for Remote<'_> {
+    fn read<const N: usize>(&self, address: u64) -> Result<[u64; N], Errno> {
+        self.tracee.read_words(address)
+    }
+
+    fn read_u32(&self, address: u64) -> Result<u32, Errno> {
+        self.tracee.read_u32(address)
+    }
+
+    fn write<const N: usize>(&self, address: u64, words: [u64; N]) -> Result<(), Errno> {
+        self.tracee.write_words(address, &words)
+    }
+
+    /// Another process may have mapped the same word at a different address.
+    fn is_awaited(&self, address: u64, waiter: &Thread) -> bool {
+        let word = *self.word.get_or_init(|| self.tracee.shared_memory_at(address));
+        let theirs = || self.ids.real(waiter.process.get())?.shared_memory_at(waiter.futex.get().address);
+        word.is_some() && theirs() == word
+    }
+}
+
+impl Stepper {
+    pub(super) fn answer_quickly(&mut self, call: &Call) -> Result<Action, Errno> {
+        let arguments @ [address, operation, value, ..] = call.arguments();
+        if !quick::is_quick(call.number(), arguments) {
+            let command = operation as i32 & libc::FUTEX_CMD_MASK;
+            return self.refuse(&format!("uses futex operation {command}"), libc::ENOSYS);
+        } else if call.number() == libc::SYS_futex {
+            self.release_if_orphaned(call.tracee, Futex { address, value: value as u32, bits: 0, operation });
+        }
+        let memory = Remote { tracee: call.tracee, ids: &self.ids, word: OnceCell::new() };
+        Ok(self.shared.answer(call.number(), arguments, &memory)?.map_or(Action::Yield, Action::Return))
+    }
+
+    /// The result of a sleep or a wait on a futex that a signal ends.
+    pub(in crate::linux) fn interrupt_quick_wait(call: &Call, remaining_ns: Option<u64>) -> Errno {
+        let remainder = match (call.number(), call.arguments()) {
+            (libc::SYS_nanosleep, [_, remainder, ..]) => remainder,
+            (libc::SYS_clock_nanosleep, [_, flags, _, remainder, ..]) if flags & 1 == 0 => remainder,
+            (libc::SYS_clock_nanosleep, _) => 0,
+            _ if remaining_ns.is_none() => return RESTART,
+            _ => 0,
+        };
+        let time = Layout::Timespec.encode(remaining_ns.unwrap_or(FOREVER_NS));
+        call.tracee.write_words(remainder, &time).err().unwrap_or(Errno::INTR)
+    }
+
+    /// Handles `gettimeofday` and `time`, which programs rarely call without the vDSO.
+    pub(super) fn read_calendar(&self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_poll();
+        let ([first, second, ..], now_ns) = (call.arguments(), self.shared.clock.read(REALTIME)?);
+        if call.number() == libc::SYS_time {
+            let seconds = now_ns / SECOND_NS;
+            return call.tracee.write_words(first, &[seconds]).map(|()| Action::Return(seconds as i64));
+        }
+        call.tracee.write_words(first, &Layout::Timeval.encode(now_ns))?;
+        call.tracee.write_words(second, &[0]).map(|()| Action::Return(0))
+    }
+
+    /// Wakes the waiters whose word has changed at the death of one of a process's threads.
+    pub(in crate::linux) fn wake_changed_futexes(&self, process: i32) {
+        for (&slot, task) in &self.tasks {
+            let (thread, futex) = (self.shared.slot(slot), self.shared.slot(slot).futex.get());
+            if thread.phase.get() == Phase::ON_FUTEX && (task.process == process || !futex.is_private()) {
+                self.release_if_orphaned(task.tracee, futex);
+                if task.tracee.read_u32(futex.address).is_ok_and(|value| value != futex.value) {
+                    thread.wake();
+                }
+            }
+        }
+    }
+
+    /// Marks a robust mutex whose owner has died. The kernel cannot, because the word holds a virtual id.
+    fn release_if_orphaned(&self, waiter: Tracee, futex: Futex) {
+        // In the GNU C library, this field of a mutex has a flag for robustness.
+        let is_robust = || {
+            waiter.read_u32(futex.address.wrapping_add(16)).is_ok_and(|kind| kind < 1 << 10 && kind & 16 != 0)
+        };
+        let owner = (futex.value & libc::FUTEX_TID_MASK) as i32;
+        if !futex.is_private()
+            && futex.value & libc::FUTEX_WAITERS != 0
+            && self.ids.has_assigned(owner)
+            && self.tasks.values().all(|task| task.id != owner)
+            && is_robust()
+            && waiter.read_u32(futex.address).is_ok_and(|value| value == futex.value)
+        {
+            let _ =
+                waiter.write(futex.address, &(libc::FUTEX_WAITERS | libc::FUTEX_OWNER_DIED).to_ne_bytes());
+        }
+    }
+}

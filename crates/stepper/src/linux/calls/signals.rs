@@ -1,0 +1,176 @@
+//! The calls that send, await and configure signals.
+
+use libc::{EPERM, ESRCH, SI_TKILL, SI_USER, SIGSEGV};
+
+use super::{Action, Call};
+use crate::host::call;
+use crate::host::tracee::Errno;
+use crate::linux::scheduler::{Until, Wait};
+use crate::linux::signals::{Handler, Info, Stack};
+use crate::linux::{Stepper, arch};
+use crate::shared::Phase;
+use crate::shared::clock::{Layout, TICK_NS};
+use crate::shared::quick::UNBLOCKABLE;
+
+impl Stepper {
+    /// Sends SIGTERM to the program's main processes, which are left to stop their children. A shell without
+    /// a trap would not do that, so its children get the signal too.
+    pub fn terminate(&mut self) {
+        let parent = |id: &i32| Some(self.processes[id].parent).filter(|it| self.processes.contains_key(it));
+        let is_wrapper = |id: i32| {
+            let process = &self.processes[&id];
+            let program = std::fs::read_link(process.tracee.proc_path("exe")).unwrap_or_default();
+            SHELLS.iter().any(|shell| program.ends_with(shell))
+                && !process.handlers[libc::SIGTERM as usize - 1].is_set()
+        };
+        let is_main = |id: &i32| std::iter::successors(parent(id), parent).all(is_wrapper);
+        for id in self.processes.keys().copied().filter(is_main).collect::<Vec<_>>() {
+            self.post(id, None, Info::of_process(libc::SIGTERM, SI_USER, 1, 0));
+        }
+    }
+
+    pub(super) fn send_signal(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let (arguments, own) = (call.arguments(), self.task().process);
+        let [first, second, ..] = arguments.map(|argument| argument as i32);
+        let (target, thread, rest) = match call.number() {
+            libc::SYS_tkill => (0, Some(first), 1),
+            libc::SYS_tgkill | libc::SYS_rt_tgsigqueueinfo => (first, Some(second), 2),
+            libc::SYS_pidfd_send_signal => (self.process_behind(first)?, None, 1),
+            _ => (first, None, 1),
+        };
+        let signal = Some(arguments[rest] as i32).filter(|it| (0..=64).contains(it)).ok_or(Errno::INVAL)?;
+        let mut info = Info::of_process(signal, if thread.is_some() { SI_TKILL } else { SI_USER }, own, 0);
+        if !matches!(call.number(), libc::SYS_kill | libc::SYS_tkill | libc::SYS_tgkill)
+            && arguments[rest + 1] != 0
+        {
+            let bytes = call.tracee.read(arguments[rest + 1], size_of::<Info>())?;
+            info.0[1..]
+                .iter_mut()
+                .zip(&bytes.as_chunks().0[1..])
+                .for_each(|(it, &new)| *it = i32::from_ne_bytes(new));
+        }
+        let group = self.process().group;
+        let is_target = |id: i32, its_group: i32| match target {
+            -1 => id != own,
+            0 => its_group == group,
+            ..0 => its_group == target.wrapping_neg(),
+            _ => id == target,
+        };
+        let receivers: Vec<_> = if let Some(thread) = thread {
+            let found =
+                self.tasks.iter().filter(|(_, it)| it.id == thread && [0, it.process].contains(&target));
+            found.map(|(&slot, task)| (task.process, Some(slot))).collect()
+        } else {
+            self.processes
+                .iter()
+                .filter(|&(&id, it)| is_target(id, it.group))
+                .map(|(&id, _)| (id, None))
+                .collect()
+        };
+        // The host's init ignores signals, and so do zombies.
+        let exists =
+            thread.is_none() && (target == 1 || self.zombies.iter().any(|it| is_target(it.id, it.group)));
+        if receivers.is_empty() && !exists {
+            return Err(Errno(ESRCH));
+        }
+        for (id, slot) in receivers.into_iter().filter(|_| signal != 0) {
+            self.post(id, slot, info);
+        }
+        // A thread that gets a signal runs first.
+        Ok(self.suspend(Phase::RETURNING, 0, 0))
+    }
+
+    pub(super) fn set_handler(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let [signal, new, old, size, ..] = call.arguments();
+        let (signal, id) = (signal as i32, self.task().process);
+        if !(1..=64).contains(&signal)
+            || size != 8
+            || new != 0 && matches!(signal, libc::SIGKILL | libc::SIGSTOP)
+        {
+            return Err(Errno::INVAL);
+        }
+        let before = self.process().handlers[signal as usize - 1];
+        if new != 0 {
+            let [address, flags, restorer, mask] = call.tracee.read_words(new)?;
+            let handler =
+                Handler { address, flags: flags & KNOWN_FLAGS, restorer, mask: mask & !UNBLOCKABLE };
+            let process = self.processes.get_mut(&id).expect("the running thread has a process");
+            process.handlers[signal as usize - 1] = handler;
+            let threads =
+                self.tasks.values_mut().filter(|task| task.process == id).map(|task| &mut task.signals);
+            for queue in threads.chain([&mut process.signals]).filter(|_| handler.ignores(signal)) {
+                queue.retain(|info| info.signal() != signal);
+            }
+        }
+        call.tracee.write_words(old, &[before.address, before.flags, before.restorer, before.mask])?;
+        Ok(Action::Return(0))
+    }
+
+    pub(super) fn set_signal_stack(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let ([new, old, ..], before) = (call.arguments(), self.task().stack);
+        let pointer = *call::sp(&mut { call.registers });
+        if new != 0 {
+            let words @ [_, flags, bytes] = call.tracee.read_words(new)?;
+            if before.contains(pointer) {
+                return Err(Errno(EPERM));
+            } else if flags as i32 & i32::MAX > libc::SS_DISABLE {
+                return Err(Errno::INVAL);
+            } else if flags as i32 & libc::SS_DISABLE == 0 && bytes < libc::MINSIGSTKSZ as u64 {
+                return Err(Errno(libc::ENOMEM));
+            }
+            self.task_mut().stack = Stack::of(words);
+        }
+        call.tracee.write_words(old, &before.words(pointer)).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn list_pending_signals(&self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_poll();
+        let set = self.pending(self.current) & self.shared.thread().mask.get();
+        call.tracee.write_words(call.arguments()[0], &[set]).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn leave_handler(&mut self, call: &Call) -> Action {
+        self.shared.charge_file_call();
+        let mut registers = call.registers;
+        let Ok((mask, stack)) = arch::pop_frame(call.tracee, &mut registers) else {
+            self.kill_process(self.task().process, SIGSEGV);
+            return Action::Yield;
+        };
+        self.shared.thread().mask.set(mask & !UNBLOCKABLE);
+        if !self.task().stack.contains(*call::sp(&mut { call.registers })) {
+            self.task_mut().stack = Stack::of(stack);
+        }
+        Action::Jump(Box::new(registers))
+    }
+
+    pub(super) fn wait_for_signal(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let [set, _, timeout, ..] = call.arguments();
+        let mut wait = Wait::new(call, Until::Signal(0), None);
+        if call.number() == libc::SYS_rt_sigsuspend {
+            wait.mask = Some(call.tracee.read_words::<1>(set)?[0] & !UNBLOCKABLE);
+        } else if call.number() == libc::SYS_rt_sigtimedwait {
+            wait.until = Until::Signal(call.tracee.read_words::<1>(set)?[0]);
+            if timeout != 0 {
+                let timeout_ns = Layout::Timespec.decode(call.tracee.read_words(timeout)?)?;
+                wait.deadline_ns = self.deadline_after(timeout_ns);
+            }
+        }
+        Ok(Action::Wait(Box::new(wait)))
+    }
+
+    /// Ends an `rt_sigtimedwait` that no handler has interrupted.
+    pub(super) fn accept_signal(&mut self, call: &Call, set: u64) -> Result<Action, Errno> {
+        let info = self.take_signal(set).ok_or(Errno::AGAIN)?;
+        call.tracee
+            .write_words(call.arguments()[1], &info.words())
+            .map(|()| Action::Return(info.signal().into()))
+    }
+}
+
+const SHELLS: [&str; 4] = ["sh", "dash", "bash", "busybox"];
+/// Linux clears the flags of `sigaction` that it does not know.
+const KNOWN_FLAGS: u64 = 0xdc00_0807;

@@ -1,0 +1,122 @@
+//! The virtual clock of one program.
+//!
+//! The vDSO reads it without a system call. When a budget of such reads is used up, it makes a call, so that
+//! a thread that polls the clock still yields to the others. Reads within the budget take no time, so that a
+//! log line with a timestamp does not change a run. Only the calendar moves on with each read, because
+//! programs make unique ids from it.
+
+use core::cell::Cell;
+
+use crate::errno::Errno;
+
+pub(crate) const SECOND_NS: u64 = 1_000_000_000;
+/// The value of the monotonic clocks at virtual time 0.
+pub(crate) const BOOT_NS: u64 = 1000 * SECOND_NS;
+/// The virtual time that a call takes. It is not round, so that the last digits of timestamps vary.
+pub(crate) const TICK_NS: u64 = 1013;
+/// About 70 years. Longer durations are capped at this value, so that sums cannot overflow.
+pub(crate) const FOREVER_NS: u64 = 1 << 61;
+pub(crate) const REALTIME: i32 = 0;
+pub(crate) const MONOTONIC: i32 = 1;
+
+#[repr(C)]
+pub(crate) struct Clock {
+    now_ns: Cell<u64>,
+    /// The reads that are left. It wraps around when there are none.
+    pub(crate) budget: Cell<u64>,
+    /// The virtual time of the last reading of the calendar.
+    calendar_ns: Cell<u64>,
+    /// The calendar time at virtual time 0.
+    pub(crate) epoch_ns: Cell<u64>,
+    /// The virtual time that the program spent waiting. The rest counts as its CPU time.
+    waited_ns: Cell<u64>,
+}
+
+impl Clock {
+    pub(crate) fn now(&self) -> u64 {
+        self.now_ns.get().min(FOREVER_NS)
+    }
+
+    pub(crate) fn spend(&self, duration_ns: u64) {
+        self.now_ns.set(self.now() + duration_ns);
+    }
+
+    pub(crate) fn advance_to(&self, now_ns: u64) {
+        let waited_ns = now_ns.min(FOREVER_NS).saturating_sub(self.now());
+        self.waited_ns.set(self.waited_ns.get().saturating_add(waited_ns));
+        self.spend(waited_ns);
+    }
+
+    pub(crate) fn refill_budget(&self) {
+        self.budget.set(READS_MAX);
+    }
+
+    /// Lets time pass for a thread that has used up the budget, and so polls the clock.
+    pub(crate) fn charge_reads(&self) {
+        if self.budget.get() > READS_MAX {
+            self.spend(READS_MAX * TICK_NS);
+        }
+    }
+
+    pub(crate) fn cpu_time(&self) -> u64 {
+        self.now().saturating_sub(self.waited_ns.get())
+    }
+
+    /// The value of a clock at virtual time 0. CPU clocks have none, so sleeps cannot use them.
+    pub(crate) fn origin(&self, clock: i32) -> Result<u64, Errno> {
+        match clock {
+            _ if is_calendar(clock) => Ok(self.epoch_ns.get().min(FOREVER_NS)),
+            // The raw and the coarse clock, and the time since the boot with its alarm.
+            MONOTONIC | 4 | 6 | 7 | 9 => Ok(BOOT_NS),
+            _ => Err(Errno::INVAL),
+        }
+    }
+
+    pub(crate) fn read(&self, clock: i32) -> Result<u64, Errno> {
+        // Negative numbers are the CPU clocks of particular threads and processes.
+        if matches!(clock, ..0 | 2 | 3) {
+            return Ok(self.cpu_time());
+        }
+        let mut now_ns = self.now();
+        if is_calendar(clock) {
+            now_ns = now_ns.max(self.calendar_ns.get().min(FOREVER_NS) + TICK_NS);
+            self.calendar_ns.set(now_ns);
+        }
+        Ok(self.origin(clock)? + now_ns)
+    }
+
+    /// Reads a clock within the budget.
+    #[allow(dead_code, reason = "only the guest uses it")]
+    pub(crate) fn read_freely(&self, clock: i32) -> Option<u64> {
+        self.origin(clock).ok()?;
+        self.budget.set(self.budget.get().wrapping_sub(1));
+        (self.budget.get() <= READS_MAX).then(|| self.read(clock).ok())?
+    }
+}
+
+/// Besides the real time: its coarse version, its alarm, and TAI.
+fn is_calendar(clock: i32) -> bool {
+    matches!(clock, REALTIME | 5 | 8 | 11)
+}
+
+/// The two layouts of a time value: seconds with nanoseconds, and seconds with microseconds.
+#[derive(Clone, Copy)]
+pub(crate) enum Layout {
+    Timespec = 1,
+    Timeval = 1000,
+}
+
+impl Layout {
+    pub(crate) fn decode(self, [seconds, fraction]: [u64; 2]) -> Result<u64, Errno> {
+        if (seconds as i64) < 0 || fraction >= SECOND_NS / self as u64 {
+            return Err(Errno::INVAL);
+        }
+        Ok(seconds.saturating_mul(SECOND_NS).saturating_add(fraction * self as u64).min(FOREVER_NS))
+    }
+
+    pub(crate) fn encode(self, time_ns: u64) -> [u64; 2] {
+        [time_ns / SECOND_NS, time_ns % SECOND_NS / self as u64]
+    }
+}
+
+const READS_MAX: u64 = 64;

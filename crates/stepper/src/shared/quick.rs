@@ -1,0 +1,209 @@
+//! The calls that need nothing but the scheduler's state: futexes, sleeps, clocks, ids and signal masks. The
+//! kernel never sees them.
+
+use super::clock::{Layout, MONOTONIC, REALTIME, TICK_NS};
+use super::{Futex, NEVER, Phase, Shared, Thread};
+use crate::errno::Errno;
+
+/// The memory of the calling process.
+pub(crate) trait Memory {
+    fn read<const N: usize>(&self, address: u64) -> Result<[u64; N], Errno>;
+    fn read_u32(&self, address: u64) -> Result<u32, Errno>;
+    /// Does nothing if the address is 0.
+    fn write<const N: usize>(&self, address: u64, words: [u64; N]) -> Result<(), Errno>;
+    /// Whether a thread of another process waits on the word that the caller has at `address`.
+    fn is_awaited(&self, address: u64, waiter: &Thread) -> bool;
+}
+
+/// The result of a call, or `None` if the thread's turn has ended.
+pub(crate) type Answer = Result<Option<i64>, Errno>;
+
+pub(crate) fn is_quick(call: i64, [_, operation, ..]: [u64; 6]) -> bool {
+    match call {
+        number::FUTEX => {
+            matches!(operation & COMMAND, WAIT | WAKE | REQUEUE | CMP_REQUEUE | WAIT_BITSET | WAKE_BITSET)
+        }
+        number::NANOSLEEP | number::CLOCK_NANOSLEEP | number::SCHED_YIELD | number::CLOCK_GETTIME => true,
+        _ => is_unobservable(call),
+    }
+}
+
+/// Whether the guest can answer a call, at least if the stepper has found its file empty.
+pub(crate) fn is_worth_patching(call: i64, arguments: [u64; 6]) -> bool {
+    is_quick(call, arguments)
+        || matches!(call, number::READ | number::RECVFROM | number::EPOLL_WAIT | number::EPOLL_PWAIT)
+}
+
+/// Whether no other thread can tell that one of these calls has happened.
+pub(crate) fn is_unobservable(call: i64) -> bool {
+    matches!(call, number::GETPID | number::GETTID | number::RT_SIGPROCMASK)
+}
+
+impl Futex {
+    pub(crate) fn is_private(self) -> bool {
+        self.operation & PRIVATE != 0
+    }
+}
+
+impl Shared {
+    /// Handles a call for which [`is_quick`] holds.
+    pub(crate) fn answer(&self, call: i64, arguments: [u64; 6], memory: &impl Memory) -> Answer {
+        let [first, second, third, ..] = arguments;
+        match call {
+            number::FUTEX => self.futex(arguments, memory),
+            number::NANOSLEEP => self.sleep(MONOTONIC, false, first, memory),
+            number::CLOCK_NANOSLEEP => self.sleep(first as i32, second & 1 == 1, third, memory),
+            number::SCHED_YIELD => {
+                self.charge_poll();
+                self.end_turn(Phase::RETURNING, 0, 0);
+                Ok(None)
+            }
+            number::CLOCK_GETTIME => {
+                self.charge_poll();
+                self.clock.charge_reads();
+                memory
+                    .write(second, Layout::Timespec.encode(self.clock.read(first as i32)?))
+                    .map(|()| Some(0))
+            }
+            _ => {
+                self.charge_file_call();
+                match call {
+                    number::GETPID => Ok(Some(self.thread().process.get().into())),
+                    number::GETTID => Ok(Some(self.thread().id.get().into())),
+                    _ => self.change_mask(arguments, memory),
+                }
+            }
+        }
+    }
+
+    fn change_mask(&self, [how, new, old, size, ..]: [u64; 6], memory: &impl Memory) -> Answer {
+        let before = self.thread().mask.get();
+        if size != 8 {
+            return Err(Errno::INVAL);
+        } else if new != 0 {
+            // Libraries probe addresses with an invalid `how`, so a fault comes first.
+            let [set] = memory.read(new)?;
+            let mask = *[before | set, before & !set, set].get(how as u32 as usize).ok_or(Errno::INVAL)?;
+            self.thread().mask.set(mask & !UNBLOCKABLE);
+        }
+        memory.write(old, [before]).map(|()| Some(0))
+    }
+
+    fn sleep(&self, clock: i32, is_absolute: bool, time: u64, memory: &impl Memory) -> Answer {
+        self.clock.spend(TICK_NS);
+        Ok(self.wait(Phase::SLEEPING, 0, self.deadline_at(clock, is_absolute, time, memory)?))
+    }
+
+    fn deadline_at(
+        &self,
+        clock: i32,
+        is_absolute: bool,
+        time: u64,
+        memory: &impl Memory,
+    ) -> Result<u64, Errno> {
+        let (origin_ns, time_ns) = (self.clock.origin(clock)?, Layout::Timespec.decode(memory.read(time)?)?);
+        let due_ns = if is_absolute { time_ns.saturating_sub(origin_ns) } else { self.clock.now() + time_ns };
+        Ok(self.deadline(due_ns).unwrap_or(NEVER))
+    }
+
+    /// `result` is that of a timeout.
+    fn wait(&self, phase: Phase, result: i64, deadline_ns: u64) -> Option<i64> {
+        if deadline_ns <= self.clock.now() {
+            self.charge_poll();
+            return Some(result);
+        }
+        self.note_progress();
+        self.end_turn(phase, result, deadline_ns);
+        None
+    }
+
+    fn futex(&self, [address, operation, value, timeout, _, last]: [u64; 6], memory: &impl Memory) -> Answer {
+        self.clock.spend(TICK_NS);
+        let (command, value) = (operation & COMMAND, value as u32);
+        let has_bits = matches!(command, WAIT_BITSET | WAKE_BITSET);
+        let futex = Futex { address, value, bits: if has_bits { last as u32 } else { u32::MAX }, operation };
+        match command {
+            WAIT | WAIT_BITSET if memory.read_u32(address)? != value => Err(Errno::AGAIN),
+            WAIT | WAIT_BITSET => {
+                let clock = if operation & ON_CALENDAR == 0 { MONOTONIC } else { REALTIME };
+                let deadline_ns =
+                    if timeout == 0 { NEVER } else { self.deadline_at(clock, has_bits, timeout, memory)? };
+                self.thread().futex.set(futex);
+                Ok(self.wait(Phase::ON_FUTEX, -i64::from(Errno::TIMEDOUT.0), deadline_ns))
+            }
+            WAKE | WAKE_BITSET => Ok(Some(self.wake_waiters(futex, value.max(1).into(), memory))),
+            CMP_REQUEUE if memory.read_u32(address)? != last as u32 => Err(Errno::AGAIN),
+            // Waking the threads instead of requeueing them is correct, since futexes may wake spuriously.
+            _ => Ok(Some(self.wake_waiters(futex, u64::MAX, memory))),
+        }
+    }
+
+    /// The seed chooses among the waiters, by selection sampling (Knuth, volume 2, algorithm 3.4.2S).
+    fn wake_waiters(&self, target: Futex, count_max: u64, memory: &impl Memory) -> i64 {
+        let process = self.thread().process.get();
+        let waiters = self.threads().iter().filter(|thread| {
+            let futex = thread.futex.get();
+            thread.phase.get() == Phase::ON_FUTEX
+                && futex.bits & target.bits != 0
+                && if thread.process.get() == process {
+                    futex.address == target.address
+                } else {
+                    !target.is_private() && !futex.is_private() && memory.is_awaited(target.address, thread)
+                }
+        });
+        let mut left = waiters.clone().count() as u64;
+        let (count, mut needed) = (left.min(count_max), left.min(count_max));
+        for thread in waiters {
+            if needed > 0 && (needed >= left || self.schedule.below(left) < needed) {
+                thread.wake();
+                needed -= 1;
+            }
+            left = left.saturating_sub(1);
+        }
+        count as i64
+    }
+}
+
+impl Thread {
+    /// Ends its wait on a futex.
+    pub(crate) fn wake(&self) {
+        self.phase.set(Phase::RETURNING);
+        self.result.set(0);
+        self.due_ns.set(0);
+    }
+}
+
+/// The numbers of system calls, on x86-64 and on aarch64.
+pub(crate) mod number {
+    const ARCH: usize = cfg!(target_arch = "aarch64") as usize;
+    pub(crate) const READ: i64 = [0, 63][ARCH];
+    pub(crate) const WRITE: i64 = [1, 64][ARCH];
+    pub(crate) const RT_SIGPROCMASK: i64 = [14, 135][ARCH];
+    pub(crate) const WRITEV: i64 = [20, 66][ARCH];
+    pub(crate) const SCHED_YIELD: i64 = [24, 124][ARCH];
+    pub(crate) const NANOSLEEP: i64 = [35, 101][ARCH];
+    pub(crate) const GETPID: i64 = [39, 172][ARCH];
+    pub(crate) const SENDTO: i64 = [44, 206][ARCH];
+    pub(crate) const RECVFROM: i64 = [45, 207][ARCH];
+    pub(crate) const SENDMSG: i64 = [46, 211][ARCH];
+    pub(crate) const GETTID: i64 = [186, 178][ARCH];
+    pub(crate) const FUTEX: i64 = [202, 98][ARCH];
+    pub(crate) const CLOCK_GETTIME: i64 = [228, 113][ARCH];
+    pub(crate) const CLOCK_NANOSLEEP: i64 = [230, 115][ARCH];
+    pub(crate) const EPOLL_WAIT: i64 = [232, -1][ARCH];
+    pub(crate) const EPOLL_PWAIT: i64 = [281, 22][ARCH];
+}
+
+/// SIGKILL and SIGSTOP.
+pub(crate) const UNBLOCKABLE: u64 = 1 << 8 | 1 << 18;
+
+// The commands and flags of `futex(2)`.
+const WAIT: u64 = 0;
+const WAKE: u64 = 1;
+const REQUEUE: u64 = 3;
+const CMP_REQUEUE: u64 = 4;
+const WAIT_BITSET: u64 = 9;
+const WAKE_BITSET: u64 = 10;
+pub(crate) const PRIVATE: u64 = 128;
+const ON_CALENDAR: u64 = 256;
+const COMMAND: u64 = u32::MAX as u64 & !(PRIVATE | ON_CALENDAR);

@@ -447,6 +447,8 @@ static void check(const char *name, void (*body)(void)) {
 
 int main(void) {
     setbuf(stdout, NULL);
+    // Outside virtual time, ignored signals are inherited, as from nohup.
+    for (int number = 1; number < 32; number++) signal(number, SIG_DFL);
     CHECK(a_trapped_instruction_keeps_a_blocked_handler);
     CHECK(the_death_of_its_owner_frees_a_robust_mutex);
     CHECK(a_futex_wakes_another_process_and_only_on_its_word);

@@ -20,7 +20,9 @@ fn masters_speak_to_the_agent_of_a_lab() {
     let mut master = grid.master(0);
     assert_eq!(master.answer(), "coordinator 0", "even if it was said before the master came");
     assert_eq!(master.ask("add song URL"), "ack commit");
-    assert_eq!(grid.master(1).ask("get song"), "resp URL");
+    // The coordinator answers when it has sent its decision, which may not have arrived yet.
+    let mut participant = grid.master(1);
+    wait_until("the participant commits", || participant.ask("get song") == "resp URL");
     master.send("crash");
     assert_eq!(grid.wait_for_end(0).code(), None, "killed");
     grid.start(0);

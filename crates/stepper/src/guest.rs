@@ -15,6 +15,9 @@
 mod dispatcher;
 mod errno;
 mod shared;
+#[cfg(target_arch = "x86_64")]
+#[path = "guest/transfers.rs"]
+mod transfers;
 
 use core::arch::global_asm;
 

@@ -34,6 +34,7 @@ mod filter;
 mod image;
 mod inspection;
 mod interfaces;
+mod mailboxes;
 mod open_files;
 mod processes;
 mod scheduler;
@@ -129,8 +130,8 @@ pub struct Stepper {
     /// so, because the kernel has yet to run the latest call.
     are_files_stale: bool,
     is_kernel_due: bool,
-    /// The descriptors of the latest reads from sockets, and that of the latest wait on an epoll set.
-    recent_reads: [RawFd; 3],
+    /// The descriptors of the latest transfers on sockets, and that of the latest wait on an epoll set.
+    recent_sockets: [RawFd; crate::shared::mailboxes::SOCKETS],
     recent_epoll: RawFd,
     /// Whether a signal may be pending.
     has_signals: bool,
@@ -223,7 +224,7 @@ impl Stepper {
             parks_without_call: (0, 0),
             are_files_stale: false,
             is_kernel_due: false,
-            recent_reads: [-1; 3],
+            recent_sockets: [-1; _],
             recent_epoll: -1,
             has_signals: false,
             temporary_mask: None,

@@ -38,10 +38,21 @@ pub trait Network {
     fn events(&self, socket: SocketId) -> i16;
     /// The state of a socket.
     fn status(&self, socket: SocketId) -> Status;
+    /// `None` unless it is an open TCP connection whose transfers no program on this host can notice.
+    fn loan(&self, socket: SocketId) -> Option<Loan>;
     /// The sockets that have an address, including closed ones whose connection still exists.
     fn sockets(&self) -> Vec<SocketId>;
     /// The sockets whose waiters Linux would have woken since the last call, each with the events concerned.
     fn take_wakes(&self) -> Vec<(SocketId, i16)>;
+}
+
+/// What a program can do with a connection until the end of its step.
+#[derive(Clone, Copy, Debug)]
+pub struct Loan {
+    /// What it can read.
+    pub unread_bytes: usize,
+    /// What it can send without a change in the socket's events.
+    pub room_bytes: usize,
 }
 
 /// Never reused within a run.

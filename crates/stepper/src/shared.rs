@@ -15,6 +15,7 @@
 #![cfg_attr(target_arch = "aarch64", allow(dead_code, reason = "the guest takes no calls there"))]
 
 pub(crate) mod clock;
+pub(crate) mod mailboxes;
 pub(crate) mod quick;
 pub(crate) mod random;
 mod turns;
@@ -23,6 +24,7 @@ use core::cell::Cell;
 use core::sync::atomic::AtomicU64;
 
 use self::clock::Clock;
+use self::mailboxes::Mailboxes;
 use self::random::Random;
 
 #[repr(C)]
@@ -46,16 +48,13 @@ pub(crate) struct Shared {
     pub(crate) may_skip: Flag,
     /// Whether a signal is pending anywhere on the host.
     pub(crate) has_signals: Flag,
-    /// Descriptors of the running process that have nothing to report, or -1: non-blocking sockets, and an
-    /// epoll set. Event loops ask them again and again.
-    pub(crate) empty_sockets: [Cell<i32>; 3],
-    pub(crate) empty_epoll: Cell<i32>,
     /// How many turns have begun, and how many calls. The watchdog reads the latter at any time.
     pub(crate) turns: Cell<u64>,
     pub(crate) calls: AtomicU64,
     /// The number of threads, and the number of slots up to the last one in use.
     pub(crate) alive: Cell<usize>,
     pub(crate) slots_used: Cell<usize>,
+    pub(crate) mailboxes: Mailboxes,
     threads: [Thread; THREADS_MAX],
     contexts: [Context; THREADS_MAX],
 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use ovid_stepper::net::{self, Errno, Protocol, Received, Setting, SocketId, State, Status};
+use ovid_stepper::net::{self, Errno, Loan, Protocol, Received, Setting, SocketId, State, Status};
 
 use super::Network;
 use super::socket::{Owner, Socket};
@@ -115,6 +115,10 @@ impl net::Network for Interface {
         let unread_bytes = datagrams.front().map_or(received.len(), |(bytes, _)| bytes.len());
         let (unacknowledged_bytes, room_bytes) = (network.unacknowledged(id), network.room(id));
         Status { protocol, is_v6, state, local, peer, unread_bytes, unacknowledged_bytes, room_bytes }
+    }
+
+    fn loan(&self, id: SocketId) -> Option<Loan> {
+        self.network.borrow().loan(id)
     }
 
     fn sockets(&self) -> Vec<SocketId> {

@@ -11,7 +11,9 @@ use ovid_stepper::net::State::{
     CloseWait, Closed, Closing, Established, FinWait1, FinWait2, LastAck, Listen, SynReceived, SynSent,
     TimeWait,
 };
-use ovid_stepper::net::{DRAINED, ERROR, Errno, HANGUP, Protocol, READ_HANGUP, READABLE, SocketId, WRITABLE};
+use ovid_stepper::net::{
+    DRAINED, ERROR, Errno, HANGUP, Loan, Protocol, READ_HANGUP, READABLE, SocketId, WRITABLE,
+};
 
 use super::socket::{Owner, Phase, Pipe, Segment, Socket};
 use super::{Network, Outgoing, Timer};
@@ -184,6 +186,20 @@ impl Network {
 
     pub(super) fn room(&self, id: SocketId) -> usize {
         self.sockets[&id].options.send_bytes_max.saturating_sub(self.unacknowledged(id))
+    }
+
+    pub(super) fn loan(&self, id: SocketId) -> Option<Loan> {
+        let socket = &self.sockets[&id];
+        let is_master = |other: &Socket| other.owner == Owner::Master && other.state == Established;
+        let is_plain = (socket.protocol, socket.state) == (Protocol::Tcp, Established)
+            && !(socket.is_read_shut || socket.is_write_shut)
+            && socket.error.is_none()
+            && socket.options.linger_seconds.is_none()
+            && (socket.host != socket.peer_host || is_master(&self.sockets[&socket.other?]));
+        is_plain.then(|| Loan {
+            unread_bytes: socket.received.len(),
+            room_bytes: self.room(id).saturating_sub(socket.options.send_bytes_max.div_ceil(3)),
+        })
     }
 
     /// Wakes a writer that waits for room, or a `close` that lingers.

@@ -6,9 +6,9 @@ use core::arch::{asm, naked_asm};
 use core::mem::offset_of;
 
 use crate::errno::Errno;
-use crate::shared;
 use crate::shared::quick::{self, Memory, number};
 use crate::shared::{CODE, Context, Phase, STATE, Shared, Thread, XSAVE_MASK, entry};
+use crate::{shared, transfers};
 
 /// Repeats an instruction for the registers that a system call preserves, with their places in
 /// `user_regs_struct`. The context's address is in rcx.
@@ -157,38 +157,16 @@ fn next_thread() -> Option<usize> {
 
 /// A shared futex can have waiters in other processes, and a new mask can let a signal through.
 fn can_answer(call: i64, arguments: [u64; 6]) -> bool {
-    finds_nothing(call, arguments)
+    transfers::plan(call, arguments).is_some()
         || quick::is_quick(call, arguments)
             && (call != number::FUTEX || arguments[1] & quick::PRIVATE != 0)
             && (call != number::RT_SIGPROCMASK || !shared().has_signals.get())
 }
 
-/// Whether a call asks, without waiting, for input that the stepper has said is not there.
-fn finds_nothing(call: i64, [file, _, count, option, mask, _]: [u64; 6]) -> bool {
-    let is_it =
-        |empty: &core::cell::Cell<i32>| empty.get() >= 0 && empty.get() == file as i32 && count as i32 > 0;
-    match call {
-        number::READ => shared().empty_sockets.iter().any(is_it),
-        number::RECVFROM => option as i32 == 0 && shared().empty_sockets.iter().any(is_it),
-        number::EPOLL_WAIT => option as i32 == 0 && is_it(&shared().empty_epoll),
-        number::EPOLL_PWAIT => option as i32 == 0 && mask == 0 && is_it(&shared().empty_epoll),
-        _ => false,
-    }
-}
-
-/// The calls on files take the same virtual time as in the stepper.
 fn answer(call: i64, arguments: [u64; 6]) -> Option<i64> {
-    let answer = match call {
-        number::READ | number::RECVFROM => {
-            shared().charge_poll();
-            Err(Errno::AGAIN)
-        }
-        number::EPOLL_WAIT | number::EPOLL_PWAIT => {
-            shared().clock.spend(shared::clock::TICK_NS);
-            shared().charge_poll();
-            Ok(Some(0))
-        }
-        _ => shared().answer(call, arguments, &Own),
+    let answer = match transfers::plan(call, arguments) {
+        Some(plan) => transfers::carry_out(&plan, arguments).map(Some),
+        None => shared().answer(call, arguments, &Own),
     };
     shared().clock.refill_budget();
     answer.unwrap_or_else(|Errno(errno)| Some(-i64::from(errno)))

@@ -15,7 +15,7 @@ use crate::host::socket::Address;
 use crate::host::sockets::check_family;
 use crate::host::sys::{Descriptor, EpollEvent};
 use crate::host::tracee::{Errno, Tracee};
-use crate::net::{DRAINED, Network, Protocol, SocketId, State, Status, WRITABLE};
+use crate::net::{DRAINED, Network, Protocol, READABLE, SocketId, State, Status, WRITABLE};
 
 /// An open file of the program.
 #[derive(Clone)]
@@ -205,10 +205,14 @@ impl Epoll {
         is_idle
     }
 
-    /// Whether a wait would neither find an event nor change the ready list.
-    pub(super) fn is_idle(&self) -> bool {
+    /// Whether a wait would find no event once these sockets have been read.
+    pub(super) fn is_idle_without(&self, read: &[SocketId]) -> bool {
         self.stack.iter().for_each(|stack| stack.deliver_wakes());
-        self.ready.borrow().is_empty()
+        let is_idle = |watch: Rc<Watch>| {
+            let taken = if read.contains(&watch.socket) { READABLE as u32 } else { 0 };
+            self.stack.iter().all(|stack| watch.events(stack) & !taken == 0)
+        };
+        self.ready.borrow().iter().filter_map(Weak::upgrade).all(is_idle)
             && self.others.borrow().is_empty()
             && self.busy_kernel().is_none_or(|it| self.note_kernel(it.ready(POLLIN) == 0))
     }

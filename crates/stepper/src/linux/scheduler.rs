@@ -228,7 +228,7 @@ impl Stepper {
         let limit_ns =
             self.next_timer(true).into_iter().chain(self.aio.next_deadline()).fold(step_end_ns, u64::min);
         self.shared.limit_ns.set(if needs_stepper { 0 } else { limit_ns });
-        self.publish_empty_files();
+        self.lend_sockets();
         // The stepper must see every turn and every call of a thread that spins.
         let is_exceptional = self.output_bytes > STEP_BYTES_MAX || self.is_signalled(self.current, None);
         if is_exceptional
@@ -239,16 +239,6 @@ impl Stepper {
         } else {
             self.shared.enable_guest();
         }
-    }
-
-    fn publish_empty_files(&self) {
-        let file = |number| self.emulated.get(self.task().tracee, number).filter(|_| !self.has_signals);
-        for (&number, empty) in self.recent_reads.iter().zip(&self.shared.empty_sockets) {
-            let is_empty = matches!(file(number), Some(File::Socket(socket)) if socket.would_block());
-            empty.set(if is_empty { number } else { -1 });
-        }
-        let is_empty = matches!(file(self.recent_epoll), Some(File::Epoll(epoll)) if !self.is_kernel_due && epoll.is_idle());
-        self.shared.empty_epoll.set(if is_empty { self.recent_epoll } else { -1 });
     }
 
     /// Why a new wait of the running thread is over, if it is.

@@ -262,6 +262,9 @@ impl Stepper {
         while self.failure.is_none() {
             let (other, status) =
                 self.host.next_event_of(Some(tracee)).map_err(|error| self.fail(error)).ok()?;
+            if other == tracee {
+                self.settle_transfers(tracee);
+            }
             if !libc::WIFSTOPPED(status) {
                 self.died(other, status);
             }

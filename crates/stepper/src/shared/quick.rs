@@ -28,10 +28,11 @@ pub(crate) fn is_quick(call: i64, [_, operation, ..]: [u64; 6]) -> bool {
     }
 }
 
-/// Whether the guest can answer a call, at least if the stepper has found its file empty.
+/// Whether the guest can answer a call, at least if its file has a mailbox.
 pub(crate) fn is_worth_patching(call: i64, arguments: [u64; 6]) -> bool {
     is_quick(call, arguments)
-        || matches!(call, number::READ | number::RECVFROM | number::EPOLL_WAIT | number::EPOLL_PWAIT)
+        || matches!(call, number::READ | number::RECVFROM | number::WRITE | number::SENDTO)
+        || matches!(call, number::EPOLL_WAIT | number::EPOLL_PWAIT)
 }
 
 /// Whether no other thread can tell that one of these calls has happened.

@@ -23,10 +23,7 @@ impl Stepper {
     pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {
         match self.emulated.get(call.process, call.arguments()[0] as i32).cloned() {
             Some(File::Socket(socket)) => {
-                if !self.recent_reads.contains(&(call.arguments()[0] as i32)) {
-                    self.recent_reads =
-                        [call.arguments()[0] as i32, self.recent_reads[0], self.recent_reads[1]];
-                }
+                self.note_transfer(call.arguments()[0] as i32);
                 return self.receive(call, socket, 0);
             }
             Some(File::Signals(signals)) => return self.read_signal(call, signals),
@@ -84,6 +81,7 @@ impl Stepper {
 
     pub(super) fn write(&mut self, call: &Call) -> Result<Action, Errno> {
         if let Some(socket) = self.socket_of(call) {
+            self.note_transfer(call.arguments()[0] as i32);
             return self.send(call, socket, 0);
         }
         let (file, metadata) = self.file_of(call)?;

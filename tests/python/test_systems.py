@@ -32,9 +32,10 @@ class Register(InFolder):
         self.assertIn("has no seeds", self.ovid("--seeds", 3, "--shard", "4/4", status=2))
 
     def test_a_seed_that_continues_from_a_snapshot_has_the_hash_of_its_replay(self):
-        self.assertNotIn(
-            "cannot be saved", self.ovid("--seeds", 3, "--jobs", 1, "--json", "all.json", status=0)
+        said = self.ovid(
+            "--seeds", 3, "--jobs", 1, "--json", "all.json", status=0, RUST_LOG="ovid_engine=debug"
         )
+        self.assertEqual(said.count("restored a snapshot"), 2, said)
         continued = json.loads((self.folder / "all.json").read_text())["seeds"][-1]
         self.assertEqual(self.report("--seed", 3, status=0)["seeds"][0]["hash"], continued["hash"])
 

@@ -216,7 +216,7 @@ impl Engine {
 
     /// A hash of everything that the programs have sent so far, and of when they sent it.
     pub fn fingerprint(&self) -> String {
-        format!("{:012x}", hash(&self.digests) >> 16)
+        format!("{:012x}", self.digest() >> 16)
     }
 
     /// When [`Engine::advance`] next has something to do.
@@ -267,6 +267,14 @@ impl Engine {
         let events = std::mem::take(&mut self.events).into_iter();
         self.events = events.map(|((_, number), event)| ((now, number), event)).collect();
         self.now = now;
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        hash(&self.digests)
+    }
+
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps
     }
 
     pub(crate) fn interface_for_master(&self, host: u32) -> Interface {

@@ -2,8 +2,9 @@
 //!
 //! The [`Engine`] owns the clock, and gives one program at a time a step under the stepper. The programs'
 //! sockets are queues in the [`Network`], whose [`links`] have latencies and faults. The [`Record`] keeps
-//! what happened, and a [`Snapshot`] lets a run continue several times. The engine knows nothing about labs
-//! or workloads. Its users are Gossip Glomers, `ovid test`, and through [`remote`] the labs' master.
+//! what happened, and a [`Snapshot`] lets a run continue several times. A [`Journal`] picks the snapshot from
+//! which a run continues. The engine knows nothing about labs or workloads. Its users are Gossip Glomers,
+//! `ovid test`, and through [`remote`] the labs' master.
 //!
 //! **Invariants.**
 //! - The same seed and the same calls give the same run. A user of the engine takes no virtual time, and
@@ -11,6 +12,7 @@
 //! - Whatever a program writes to one peer in one step leaves at the end of that step, as one message.
 
 mod engine;
+mod journal;
 pub mod links;
 mod network;
 mod numbers;
@@ -20,6 +22,7 @@ pub mod remote;
 pub use ovid_stepper::{EPOCH_NS, Error, Host, Mount, Notice, Program, Stream, mirror, pin_thread};
 
 pub use self::engine::{Engine, Event, Settings, Snapshot};
+pub use self::journal::{Journal, RewindError, Storage};
 pub use self::network::Network;
 pub use self::numbers::whole_microseconds;
 pub use self::record::Record;

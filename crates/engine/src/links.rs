@@ -24,7 +24,7 @@ pub struct Faults {
 
 /// What a cut link does to a new connection. It always drops datagrams, and holds the data of a stream until
 /// it heals, as retransmission would.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
 pub enum Cut {
     Drop,
     Reject,

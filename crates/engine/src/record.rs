@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use ovid_agent::time::Time;
@@ -10,6 +11,7 @@ use serde_json::Value;
 /// A capture file. Messages and the programs' output each have a limit, so neither displaces the other.
 pub struct Record {
     file: BufWriter<File>,
+    path: PathBuf,
     traffic_room: isize,
     output_room: isize,
     /// The first failure to write.
@@ -18,13 +20,21 @@ pub struct Record {
 
 impl Record {
     /// Another process may append to the file too, after [`Record::flush`].
-    pub fn new(file: File) -> Self {
-        Self {
-            file: BufWriter::with_capacity(1 << 16, file),
+    pub fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self {
+            file: BufWriter::with_capacity(1 << 16, File::options().append(true).create(true).open(path)?),
+            path: path.to_owned(),
             traffic_room: BYTES_MAX,
             output_room: BYTES_MAX,
             error: None,
-        }
+        })
+    }
+
+    /// A record that continues this one in another file.
+    pub(crate) fn copy_to(&mut self, path: &Path) -> io::Result<Self> {
+        self.flush()?;
+        std::fs::copy(&self.path, path)?;
+        Ok(Self { traffic_room: self.traffic_room, output_room: self.output_room, ..Self::open(path)? })
     }
 
     /// Appends an event. `fields` is a JSON object.

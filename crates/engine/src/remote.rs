@@ -1,12 +1,11 @@
-//! Lets the labs' master drive an engine from its own process; `master/ovid_master/engine/` is the other
-//! side.
+//! Lets the labs' master drive an engine from its own process; `master/ovid_master/virtual_time/` is the
+//! other side.
 //!
 //! Each line of the input is a JSON array of requests. A request is an array of a name, a host and arguments;
 //! [`Master::answer`] lists them. The reply is one line with the `result` of the last request, the `now_us`
 //! and the `hash` of the run, and the `events` since the last reply. Byte strings and paths are Latin-1.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io::{self, BufRead, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -54,11 +53,7 @@ impl Master {
         let [name, host, arguments @ ..] = request else { return None };
         let (host, engine) = (u32::try_from(host.as_u64()?).ok()?, &mut self.engine);
         match (name.as_str()?, arguments) {
-            ("record", [path]) => {
-                engine
-                    .network()
-                    .set_record(Record::new(File::options().append(true).open(path_of(path)?).ok()?));
-            }
+            ("record", [path]) => engine.network().set_record(Record::open(&path_of(path)?).ok()?),
             ("rate", [per_second]) => engine.network().allowance().per_second = per_second.as_f64(),
             ("command", []) => engine.network().allowance().commands += 1,
             ("host", [private_port]) => {

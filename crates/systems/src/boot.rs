@@ -12,7 +12,7 @@ use crate::hosts::{self, CLIENTS, CONTROL};
 use crate::tasks::Context;
 
 impl<'a> Context<'a> {
-    /// Starts all servers, waits until they are ready, and runs the setup of the system.
+    /// Starts all servers, waits until they are ready, and runs the setups of the system and the test.
     pub(crate) async fn boot(self) -> anyhow::Result<()> {
         let system = self.system();
         system.servers.iter().for_each(|server| self.spawn(self.clone().install(server.id)));
@@ -30,21 +30,16 @@ impl<'a> Context<'a> {
             }
             self.sleep_until(self.now() + CLIENTS_START).await;
         }
-        self.cluster().tell(News::Started);
-        Ok(())
-    }
-
-    /// Continues after [`Context::boot`] with the seed of the run, and runs the setup of the test.
-    pub(crate) async fn prepare(self) -> anyhow::Result<()> {
-        let system = self.system();
-        self.cluster().engine.reseed(self.seed());
-        self.supervise_all();
+        // What follows depends on the seed of the run.
+        let (engine, seed) = (self.cluster().engine.clone(), self.seed());
+        crate::reuse::save(&engine);
+        engine.call(seed, move |engine| engine.reseed(seed));
         self.prepare_test().await?;
         let mut cluster = self.cluster();
-        for server in &system.servers {
-            cluster.engine.sync(server.id);
-            if server.faults.iter().any(|kind| matches!(kind, Kind::Corrupt | Kind::Truncate)) {
-                cluster.node(server.id).inventory = cluster.take_inventory(server.id);
+        for &Server { id, ref faults, .. } in &system.servers {
+            engine.call(id, move |engine| engine.sync(id));
+            if faults.iter().any(|kind| matches!(kind, Kind::Corrupt | Kind::Truncate)) {
+                cluster.node(id).inventory = cluster.take_inventory(id);
             }
         }
         // Servers often exit until those that they need are up.
@@ -56,7 +51,8 @@ impl<'a> Context<'a> {
     /// Sets up a server with an empty disk, and starts it.
     pub(crate) async fn install(self, id: u32) -> anyhow::Result<()> {
         let server = self.system().server(id);
-        self.cluster().node(id).machine.write_files(&server.files)?;
+        let files = server.files.clone();
+        self.cluster().on_disk(id, (), move |machine| machine.write_files(&files))?;
         if let Some(setup) = &server.setup {
             self.set_up(id, setup).await?;
         }
@@ -98,12 +94,13 @@ impl<'a> Context<'a> {
         host: u32,
         began: Time,
     ) -> anyhow::Result<Option<String>> {
-        if !self.cluster().is_serving(server.id) || !self.cluster().is_running(server.id) {
+        let id = server.id;
+        if !self.cluster().is_serving(id) || !self.cluster().is_running(id) {
             return Ok(Some("it is not running".to_owned()));
         } else if (self.now() < began + PORT_WAIT || server.ready.is_none())
-            && !self.cluster().engine.network().has_open_ports(server.id)
+            && !self.cluster().engine.call(id, move |engine| engine.network().has_open_ports(id))
         {
-            let address = self.system().address(server.id);
+            let address = self.system().address(id);
             return Ok(Some(format!("it has opened no port on {address} or on 0.0.0.0")));
         }
         let Some(ready) = &server.ready else { return Ok(None) };
@@ -170,16 +167,19 @@ impl<'a> Context<'a> {
 impl Cluster<'_> {
     pub(crate) fn take_inventory(&mut self, id: u32) -> Inventory {
         let machine = &self.node(id).machine;
-        Inventory::of(&[machine.folder(), machine.temporary_folder()])
+        let folders = [machine.folder(), machine.temporary_folder()];
+        self.engine.call(id, move |_| Inventory::of(&folders))
     }
 
     /// Also repairs a damaged file, as an operator would.
     fn restart(&mut self, host: u32) -> anyhow::Result<()> {
         self.stop(host);
         if let Some(damage) = self.conditions(host).damage.take() {
-            self.engine.drop_cache(host);
-            let how =
-                if damage.repair()? { "is repaired" } else { "has changed since, so it is not repaired" };
+            let is_repaired = self.engine.try_call(host, move |engine| {
+                engine.drop_cache(host);
+                damage.repair()
+            })?;
+            let how = if is_repaired { "is repaired" } else { "has changed since, so it is not repaired" };
             self.annotate(None, &format!("the damaged file of n{host} {how}"));
         }
         self.start_service(host)

@@ -2,24 +2,22 @@
 //! their logs and to the record.
 
 mod events;
-mod saving;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::hash::Hash;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use ovid_agent::time::Time;
-use ovid_engine::{Engine, Record, Settings, links, mirror};
+use ovid_engine::{Journal, Record, links, mirror};
 use serde_json::{Value, json};
 
 pub(crate) use self::events::{News, describe_exit};
-pub(crate) use self::saving::Saved;
 use crate::damage::{Damage, Inventory};
 use crate::evidence::Observations;
 use crate::file::{Command, Kind, System};
@@ -29,10 +27,9 @@ use crate::properties::Reader;
 
 pub(crate) struct Cluster<'a> {
     pub(crate) system: &'a System,
-    pub(crate) engine: Engine,
+    /// Whatever reads or changes a host's files must do so in a call of this journal.
+    pub(crate) engine: Journal,
     surroundings: Surroundings,
-    /// Whether a snapshot needs the hosts' folders to stay where they are.
-    is_saved: bool,
     folder: PathBuf,
     cancel: Arc<AtomicBool>,
     nodes: BTreeMap<u32, Node>,
@@ -54,6 +51,13 @@ pub(crate) struct Cluster<'a> {
     pub(crate) countdowns: BTreeMap<u64, (u32, u64, Trigger)>,
 }
 
+/// The hosts of a cluster before anything has run on them.
+#[derive(Clone)]
+pub(crate) struct Hosts {
+    surroundings: Surroundings,
+    machines: BTreeMap<u32, Machine>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trigger {
     /// Sending messages or using the disk.
@@ -64,7 +68,6 @@ pub(crate) enum Trigger {
 }
 
 /// A host, which runs one process at a time.
-#[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) machine: Machine,
@@ -80,7 +83,7 @@ pub(crate) struct Node {
 }
 
 /// What faults have done to a host.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(crate) struct Conditions {
     /// The number of faults during which the server may exit, and is not restarted.
     pub(crate) holds: u32,
@@ -94,7 +97,6 @@ pub(crate) struct Conditions {
     pub(crate) calendar_offset_ms: i64,
 }
 
-#[derive(Clone)]
 pub(crate) struct Process {
     commands: Vec<Command>,
     /// Whether it is a server or a client, rather than a command that is meant to end.
@@ -106,51 +108,59 @@ pub(crate) struct Process {
     /// Whether its children have exited too.
     pub(crate) has_ended: bool,
     /// The log and the last bytes of standard output and of standard error.
-    outputs: [(Rc<File>, Vec<u8>); 2],
+    outputs: [(File, Vec<u8>); 2],
     /// For a client, its incomplete last line.
     line: Option<Vec<u8>>,
     /// By process id.
     reports: BTreeMap<i32, Reader>,
 }
 
-impl<'a> Cluster<'a> {
-    /// `source` is the snapshot of the user's folder, `folder` gets the run's files, and `home` those of its
-    /// hosts.
-    pub(crate) fn new(
-        system: &'a System,
-        seed: u64,
-        [source, folder, home]: [&Path; 3],
-        cancel: &Arc<AtomicBool>,
-    ) -> anyhow::Result<Self> {
-        fs::create_dir_all(folder.join("logs"))?;
+impl Hosts {
+    /// `source` is the snapshot of the user's folder, and `home` gets the hosts' files.
+    pub(crate) fn new(system: &System, source: &Path, home: &Path) -> anyhow::Result<Self> {
         fs::create_dir_all(home)?;
-        let folder = folder.canonicalize()?;
         let mut all: Vec<_> = system.servers.iter().map(|it| it.id).chain([CONTROL]).collect();
         all.extend(system.servers.iter().filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id));
         all.extend((OPERATORS..).take(system.custom_faults().len()));
         all.extend((CHECKER..).take(system.test.drivers_max() + usize::from(system.has_test())));
         let addresses: Vec<_> = all.iter().map(|&host| (hosts::name(host), system.address(host))).collect();
-        let surroundings = Surroundings::new(system, source, &home.canonicalize()?, &addresses)?;
-        // Real systems have no limit on their wake-ups.
-        let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
-        let mut record = Record::new(File::create(folder.join(CAPTURE))?);
-        record.write(Time::ZERO, "origin", &json!({"unix_ns": ovid_engine::EPOCH_NS}));
-        let names: BTreeMap<_, _> = all.iter().map(|&host| (host, hosts::name(host))).collect();
-        record.write(Time::ZERO, "names", &json!({"names": names}));
-        engine.network().set_record(record);
-        let mut nodes = BTreeMap::<_, Node>::new();
-        for (host, name) in names {
-            engine.network().add_host(host, Some(system.address(host)));
+        let surroundings = Surroundings::new(system, source, home, &addresses)?;
+        let mut machines = BTreeMap::<_, Machine>::new();
+        for (host, (name, address)) in all.into_iter().zip(addresses) {
             let mut machine = if host >= OPERATORS {
-                nodes[&CONTROL].machine.sibling(&name, system.address(host))
+                machines[&CONTROL].sibling(&name, address)
             } else {
-                Machine::new(&name, system.address(host), &surroundings)?
+                Machine::new(&name, address, &surroundings)?
             };
             if let Some(template) = system.test.folder.as_ref().filter(|_| host == CONTROL) {
                 machine.show_template(template)?;
             }
+            machines.insert(host, machine);
+        }
+        Ok(Self { surroundings, machines })
+    }
+
+    /// All folders that a host can change.
+    pub(crate) fn folders(&self) -> Vec<PathBuf> {
+        self.machines.range(..OPERATORS).flat_map(|(_, machine)| machine.own_folders()).collect()
+    }
+}
+
+impl<'a> Cluster<'a> {
+    /// `folder` gets the run's files.
+    pub(crate) fn new(
+        system: &'a System,
+        engine: Journal,
+        Hosts { surroundings, machines }: Hosts,
+        folder: PathBuf,
+        cancel: &Arc<AtomicBool>,
+    ) -> Self {
+        let names: BTreeMap<_, _> = machines.keys().map(|&host| (host, hosts::name(host))).collect();
+        let node = |(host, machine)| {
+            let (name, address) = (hosts::name(host), system.address(host));
+            engine.call(host, move |engine| engine.network().add_host(host, Some(address)));
             let (process, starts, conditions, last_replacement, inventory, introduction) = Default::default();
-            nodes.insert(
+            (
                 host,
                 Node {
                     name,
@@ -162,27 +172,15 @@ impl<'a> Cluster<'a> {
                     inventory,
                     introduction,
                 },
-            );
-        }
-        Ok(Self::of(system, engine, surroundings, folder, cancel, nodes))
-    }
-
-    fn of(
-        system: &'a System,
-        engine: Engine,
-        surroundings: Surroundings,
-        folder: PathBuf,
-        cancel: &Arc<AtomicBool>,
-        nodes: BTreeMap<u32, Node>,
-    ) -> Self {
-        Self {
+            )
+        };
+        let mut cluster = Self {
+            nodes: machines.into_iter().map(node).collect(),
             system,
             engine,
             surroundings,
-            is_saved: false,
             folder,
             cancel: Arc::clone(cancel),
-            nodes,
             starts: BTreeMap::new(),
             news: Vec::new(),
             seen: Observations::default(),
@@ -192,7 +190,22 @@ impl<'a> Cluster<'a> {
             active_faults: Vec::new(),
             cuts: BTreeMap::new(),
             countdowns: BTreeMap::new(),
-        }
+        };
+        cluster.record("origin", &json!({"unix_ns": ovid_engine::EPOCH_NS}));
+        cluster.record("names", &json!({"names": names}));
+        cluster
+    }
+
+    /// Reads or changes the files of a host. See [`Journal::try_call`] for `key`.
+    #[track_caller]
+    pub(crate) fn on_disk<T: Clone + Default + 'static, E>(
+        &self,
+        host: u32,
+        key: impl Hash,
+        action: impl Fn(&Machine) -> Result<T, E> + 'static,
+    ) -> Result<T, E> {
+        let machine = self.nodes[&host].machine.clone();
+        self.engine.try_call((host, key), move |_| action(&machine))
     }
 
     pub(crate) fn node(&mut self, host: u32) -> &mut Node {
@@ -212,9 +225,11 @@ impl<'a> Cluster<'a> {
         self.has_changed = true;
     }
 
-    pub(crate) fn record(&mut self, event: &str, fields: &Value) {
-        let now = self.engine.now();
-        self.engine.network().record().into_iter().for_each(|record| record.write(now, event, fields));
+    pub(crate) fn record(&mut self, event: &'static str, fields: &Value) {
+        let (now, copy) = (self.engine.now(), fields.clone());
+        self.engine.call((event, fields), move |engine| {
+            engine.network().record().into_iter().for_each(|record| record.write(now, event, &copy));
+        });
     }
 
     pub(crate) fn is_calm(&self) -> bool {
@@ -254,7 +269,7 @@ impl<'a> Cluster<'a> {
     pub(crate) fn start_service(&mut self, host: u32) -> anyhow::Result<()> {
         if hosts::is_client(host) {
             self.start(host, self.system.server(host - CLIENTS).client.as_slice(), true, None)?;
-            self.engine.write(host, &self.nodes[&host].introduction);
+            self.send(host, self.nodes[&host].introduction.clone());
         } else {
             self.start(host, &self.system.server(host).run, true, None)?;
             self.apply_conditions(host);
@@ -274,23 +289,27 @@ impl<'a> Cluster<'a> {
 
     /// Tells a host's server about its clock and its disk.
     pub(crate) fn apply_conditions(&mut self, host: u32) {
-        let (conditions, is_serving) = (&self.nodes[&host].conditions, self.is_serving(host));
-        if let Some(stepper) = self.engine.stepper(host).filter(|_| is_serving) {
-            stepper.set_calendar_offset(conditions.calendar_offset_ms * 1_000_000);
-            stepper.set_disk_full(conditions.is_disk_full);
-            stepper.set_failing_syncs(conditions.are_syncs_failing);
+        let Conditions { calendar_offset_ms, is_disk_full, are_syncs_failing, .. } = *self.conditions(host);
+        if self.is_serving(host) {
+            self.engine.call((host, calendar_offset_ms, is_disk_full, are_syncs_failing), move |engine| {
+                if let Some(stepper) = engine.stepper(host) {
+                    stepper.set_calendar_offset(calendar_offset_ms * 1_000_000);
+                    stepper.set_disk_full(is_disk_full);
+                    stepper.set_failing_syncs(are_syncs_failing);
+                }
+            });
         }
     }
 
     /// Kills the process on a host, if there is one. What it has not synced stays unsynced.
     pub(crate) fn stop(&mut self, host: u32) {
         let Some(process) = self.node(host).process.take() else { return };
-        self.engine.kill(host);
+        self.engine.call(host, move |engine| engine.kill(host));
         if process.is_service || hosts::is_server(host) {
             self.record("died", &json!({"server": host}));
         }
         self.finish_reports(host, process.reports);
-        self.engine.network().lose_held_data(host);
+        self.engine.call(host, move |engine| engine.network().lose_held_data(host));
         self.has_changed = true;
     }
 
@@ -298,18 +317,19 @@ impl<'a> Cluster<'a> {
     pub(crate) fn kill_command(&mut self, host: u32) {
         if let Some(process) = self.node(host).process.as_mut().filter(|process| process.exit.is_none()) {
             process.is_killed = true;
-            self.engine.kill(host);
+            self.engine.call(host, move |engine| engine.kill(host));
             self.has_changed = true;
         }
     }
 
     /// Replaces the disk of a server that is not running, and reboots its host.
     pub(crate) fn wipe(&mut self, id: u32) -> anyhow::Result<()> {
-        self.engine.drop_cache(id);
-        self.engine.network().reboot(id);
-        self.nodes[&id]
-            .machine
-            .wipe(&self.surroundings)
+        self.engine.call(id, move |engine| {
+            engine.drop_cache(id);
+            engine.network().reboot(id);
+        });
+        let surroundings = self.surroundings.clone();
+        self.on_disk(id, (), move |machine| machine.wipe(&surroundings))
             .with_context(|| format!("cannot wipe the disk of n{id}"))
     }
 
@@ -317,39 +337,45 @@ impl<'a> Cluster<'a> {
     pub(crate) fn write(&mut self, id: u32, mut line: Vec<u8>, is_introduction: bool) {
         self.record("sent", &json!({"server": CLIENTS + id, "text": String::from_utf8_lossy(&line)}));
         line.push(b'\n');
-        self.engine.write(CLIENTS + id, &line);
         if is_introduction {
-            self.node(CLIENTS + id).introduction.extend(line);
+            self.node(CLIENTS + id).introduction.extend(&line);
         }
+        self.send(CLIENTS + id, line);
+    }
+
+    fn send(&self, host: u32, bytes: Vec<u8>) {
+        self.engine.call((host, bytes.clone()), move |engine| engine.write(host, &bytes));
     }
 
     /// Runs the engine until `end`, or until something has changed.
     pub(crate) fn run_until(&mut self, end: Time) -> anyhow::Result<()> {
-        self.engine.set_watching(!self.countdowns.is_empty());
-        while !self.has_changed && self.engine.advance(end) {
-            while let Some((at, host, event)) = self.engine.take_event() {
-                self.handle(at, host, event)?;
+        while !self.has_changed {
+            let events = self.engine.advance(end, !self.countdowns.is_empty())?;
+            if events.is_empty() {
+                break;
             }
+            events.into_iter().try_for_each(|(at, host, event)| self.handle(at, host, event))?;
         }
         Ok(())
     }
 
     /// Ends the run, and leaves the files of the servers and of the test in `files`.
     pub(crate) fn finish(&mut self) -> anyhow::Result<()> {
-        self.tell(News::Observed(format!("traffic {}", self.engine.fingerprint())));
+        self.engine.leave()?;
+        self.tell(News::Observed(format!("traffic {}", self.engine.call((), |engine| engine.fingerprint()))));
         self.record("finish", &json!({}));
         for host in self.hosts() {
             // The end of the run is no crash.
             let process = self.node(host).process.take();
-            self.engine.kill(host);
+            self.engine.call(host, move |engine| engine.kill(host));
             self.finish_reports(host, process.map(|it| it.reports).unwrap_or_default());
         }
-        self.engine.network().record().map_or(Ok(()), Record::flush)?;
+        self.engine.try_call((), |engine| engine.network().record().map_or(Ok(()), Record::flush))?;
         fs::create_dir(self.folder.join("files"))?;
         let servers = self.system.servers.iter().map(|server| (server.id, hosts::name(server.id)));
         for (host, name) in servers.chain(self.system.has_test().then(|| (CONTROL, "test".to_owned()))) {
             let (from, to) = (self.nodes[&host].machine.folder(), self.folder.join("files").join(name));
-            if !self.is_saved {
+            if !self.engine.is_saved() {
                 fs::rename(from, to)?;
             } else if mirror(&from, &to).is_err() {
                 // A server has made a file unreadable. Moving it makes the next restore slower.
@@ -369,15 +395,16 @@ impl<'a> Cluster<'a> {
         is_service: bool,
         variable: Option<(&str, String)>,
     ) -> anyhow::Result<()> {
+        self.on_disk(host, (), Machine::prepare)?;
         let (is_client, node) =
             (hosts::is_client(host), self.nodes.get_mut(&host).expect("it is in the plan"));
-        let mut program = node.machine.program(commands, &self.surroundings)?;
+        let mut program = node.machine.program(commands, &self.surroundings);
         program
             .environment
             .get_or_insert_default()
             .extend(variable.map(|(name, it)| (name.into(), it.into())));
         (node.starts, node.conditions.paused_at) = (node.starts + 1, None);
-        let [out, errors] = node.logs(&self.folder).map(|path| File::create(path).map(Rc::new));
+        let [out, errors] = node.logs(&self.folder).map(File::create);
         node.process = Some(Process {
             commands: commands.to_vec(),
             is_service,
@@ -397,7 +424,8 @@ impl<'a> Cluster<'a> {
         for command in commands {
             *self.starts.entry((host, command.text.clone())).or_default() += 1;
         }
-        self.engine.start(host, program)?;
+        let key = (host, program.arguments.clone(), program.environment.clone(), is_service);
+        self.engine.try_call(key, move |engine| engine.start(host, program.clone()))?;
         if is_shown {
             self.record("start", &json!({"server": host}));
         }

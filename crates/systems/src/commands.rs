@@ -81,6 +81,7 @@ impl<'a> Context<'a> {
         let checks = system.test.with(&CHECKS);
         if !checks.is_empty() {
             let mut cluster = self.cluster();
+            cluster.engine.leave()?;
             let path =
                 cluster.node(CHECKER).machine.temporary_folder().join(HISTORY).join(crate::run::COMMANDS);
             let _ = fs::remove_file(&path);
@@ -224,6 +225,7 @@ impl<'a> Context<'a> {
 impl Cluster<'_> {
     /// Puts the workload's history where the final checks can read it.
     pub(crate) fn share_history(&mut self, run: &Run) -> anyhow::Result<()> {
+        self.engine.leave()?;
         let folder = self.node(CHECKER).machine.temporary_folder().join(HISTORY);
         let _ = crate::machine::remove(&folder);
         fs::create_dir(&folder)?;

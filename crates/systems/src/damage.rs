@@ -80,7 +80,7 @@ impl Damage {
     }
 
     /// Undoes the damage, unless the server has changed that part of the file since. Returns whether it did.
-    pub(crate) fn repair(self) -> io::Result<bool> {
+    pub(crate) fn repair(&self) -> io::Result<bool> {
         if !is_plain_file(&self.path) {
             return Ok(false);
         }

@@ -18,7 +18,7 @@ use crate::hosts::{self, CHECKER, CLIENTS};
 use crate::properties::{self, Properties};
 
 /// What the cluster collects during a run.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(crate) struct Observations {
     /// The numbers and times of the faults that have begun, and of the test's requests.
     pub(crate) faults: Vec<(u64, Time)>,

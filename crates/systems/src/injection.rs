@@ -25,8 +25,8 @@ pub(crate) struct Schedule {
 
 impl Context<'_> {
     /// Clocks are skewed before the servers start.
-    pub(crate) fn skew_clocks(&self, faults: &[Fault]) {
-        for fault in faults.iter().filter(|fault| fault.kind == Kind::ClockSkew) {
+    pub(crate) fn skew_clocks(&self, skews: &[Fault]) {
+        for fault in skews {
             self.cluster().announce(fault);
             self.cluster().switch(fault, true);
         }
@@ -212,7 +212,7 @@ impl Context<'_> {
             let mut cluster = self.cluster();
             if cluster.is_serving(id) {
                 cluster.hold(id, true);
-                cluster.engine.terminate(id);
+                cluster.engine.call(id, move |engine| engine.terminate(id));
                 victims.push((id, cluster.node(id).starts));
             }
         }

@@ -21,9 +21,9 @@ mod hosts;
 mod injection;
 mod machine;
 mod properties;
-mod ready;
 mod reports;
 mod results;
+mod reuse;
 mod run;
 mod tasks;
 mod template;
@@ -45,6 +45,7 @@ use self::run::{Recording, Session};
 
 /// `files` are the embedded files with their paths in the repository.
 pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
+    env_logger::try_init().ok();
     let result = if args.init {
         folder::write_example(files, &args.example, &args.file).map(|()| Validity::Valid)
     } else {

@@ -160,8 +160,8 @@ impl Machine {
         self.home.join("files")
     }
 
-    /// A shell that runs the commands side by side, and ends with the first of them.
-    pub(crate) fn program(&self, commands: &[Command], surroundings: &Surroundings) -> io::Result<Program> {
+    /// Restores the files that a program needs to report to ovid.
+    pub(crate) fn prepare(&self) -> io::Result<()> {
         let (report_file, stop_faults) =
             (self.report_file(), self.report_file().with_file_name("stop-faults"));
         if !is_plain_file(&report_file) {
@@ -173,6 +173,11 @@ impl Machine {
             writeln!(file, r#"#!/bin/sh{}echo "{{\"{STOP_FAULTS}\": $1}}" >>{REPORT_FILE}"#, '\n')?;
         }
         let _ = fs::remove_file(self.home.join("tmp").join(EXIT_FILE));
+        Ok(())
+    }
+
+    /// A shell that runs the commands side by side, and ends with the first of them.
+    pub(crate) fn program(&self, commands: &[Command], surroundings: &Surroundings) -> Program {
         let job = |(place, Command { text, .. }): (usize, &Command)| {
             format!("{{ ({text}\n); echo {place} $? >/tmp/{EXIT_FILE}; kill $$; }} &\n")
         };
@@ -185,8 +190,8 @@ impl Machine {
         program.arguments = vec!["-c".into(), script.into()];
         let own = commands[0].env.iter().map(|(name, value)| (name.into(), value.into()));
         program.environment = Some(surroundings.environment.iter().cloned().chain(own).collect());
-        (program.host, program.report_file) = (Some(self.host.clone()), Some(report_file));
-        Ok(program)
+        (program.host, program.report_file) = (Some(self.host.clone()), Some(self.report_file()));
+        program
     }
 
     /// The place in the list and the exit status of the command that has ended a shell with several.

@@ -37,7 +37,7 @@ pub(crate) struct Total {
 }
 
 /// Splits what one process writes into records. They may arrive in pieces, and need not end with a newline.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(crate) struct Reader(Vec<u8>);
 
 pub(crate) enum Record {

@@ -21,7 +21,7 @@ use crate::file::{Kind, System};
 use crate::hosts::CLIENTS;
 use crate::injection::Schedule;
 use crate::tasks::Executor;
-use crate::{faults, ready};
+use crate::{faults, reuse};
 
 pub(crate) type Session<'a> = session::Session<'a, &'a System>;
 pub(crate) type Recording = recording::Recording<Evidence>;
@@ -72,7 +72,7 @@ impl Subject for &System {
     }
 
     fn forget(&self) {
-        ready::forget();
+        reuse::forget();
     }
 
     fn record(
@@ -85,9 +85,12 @@ impl Subject for &System {
         let first_us =
             faults.iter().find(|fault| fault.kind != Kind::ClockSkew).map_or(0, |fault| fault.at_us);
         faults.retain(|fault| trial.case.selection.keeps_fault(fault.number));
-        let (executor, story) =
-            ready::cluster(self, &trial, &faults, &mut |now| goes_on(now, Duration::ZERO))?;
+        let skews: Vec<_> = faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).cloned().collect();
+        let cluster = reuse::cluster(self, &trial, &skews).context("cannot prepare the servers' hosts")?;
         let Trial { args, case, run, folder, .. } = trial;
+        let executor = Executor::new(cluster, case.seed);
+        executor.context.skew_clocks(&skews);
+        executor.context.spawn(executor.context.clone().boot());
         let mut host = Host {
             system: self,
             executor,
@@ -104,14 +107,13 @@ impl Subject for &System {
             marks: Vec::new(),
             early_lines: Vec::new(),
         };
-        for (at, news) in story {
-            host.now = at;
-            host.handle(news)?;
-        }
         while host.stage != Stage::Done && host.run.trouble().is_none() && !host.run.is_interrupted() {
             if host.tape.is_full() {
                 host.apply(Entry::Abandoned(Some("The clients wrote more than 512 MiB.".to_owned())))?;
-            } else if goes_on(host.now, host.now.since(host.began.unwrap_or(host.now))) {
+            } else if goes_on(host.now, host.now.since(host.began.unwrap_or(host.now)))
+                // A run can end only from a snapshot on.
+                || host.executor.context.cluster().engine.is_repeating()
+            {
                 host.turn()?;
             } else {
                 host.apply(Entry::Abandoned(None))?;
@@ -207,7 +209,6 @@ impl Host<'_> {
 
     fn handle(&mut self, news: News) -> anyhow::Result<()> {
         match news {
-            News::Started => self.executor.context.spawn(self.executor.context.clone().prepare()),
             News::Unready(text) => self.unready = Some(text),
             News::Ready if self.began.is_some() => self.unready = None,
             News::Ready => {
@@ -264,7 +265,7 @@ impl Host<'_> {
     }
 
     fn count_traffic(&mut self) {
-        self.marks.push(self.executor.context.cluster().engine.network().traffic());
+        self.marks.push(self.executor.context.cluster().engine.call((), |engine| engine.network().traffic()));
     }
 
     fn evidence(&self, seen: &mut Observations) -> Evidence {
@@ -319,4 +320,4 @@ pub(crate) const COMMANDS: &str = "commands.jsonl";
 /// The copy of the user's folder, in the session's scratch folder.
 pub(crate) const SNAPSHOT: &str = "source";
 /// The longest that the cluster runs without a chance to abandon the run.
-pub(crate) const TURN_MAX: Duration = Duration::from_millis(500);
+const TURN_MAX: Duration = Duration::from_millis(500);

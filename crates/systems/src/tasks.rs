@@ -41,11 +41,6 @@ impl<'a> Executor<'a> {
         Self { context: Context(Rc::new(shared)), tasks: Vec::new() }
     }
 
-    pub(crate) fn drop_tasks(&mut self) {
-        self.tasks.clear();
-        self.context.0.spawned.take();
-    }
-
     /// Returns earlier if there is news.
     pub(crate) fn run_until(&mut self, end: Time) -> anyhow::Result<()> {
         let shared = &self.context.0;

@@ -16,10 +16,7 @@ use crate::file::{Kind, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
 use crate::properties::{self, Assertion, PROPERTIES_MAX, Reader, Record, SDK_NOTICE};
 
-#[derive(Clone)]
 pub(crate) enum News {
-    /// The servers have started and are set up. What follows depends on the seed of the run.
-    Started,
     /// All servers are ready, for the load or after the faults.
     Ready,
     Unready(String),
@@ -89,8 +86,8 @@ impl Cluster<'_> {
 
     /// Takes the last records of a program that has been stopped.
     pub(super) fn finish_reports(&mut self, host: u32, readers: BTreeMap<i32, Reader>) {
-        let mut stray = Reader::default();
-        let records = stray.push(&self.node(host).machine.take_stray_reports());
+        let (mut stray, machine) = (Reader::default(), self.node(host).machine.clone());
+        let records = stray.push(&self.engine.call(host, move |_| machine.take_stray_reports()));
         for record in
             records.into_iter().chain(readers.into_values().chain([stray]).filter_map(Reader::finish))
         {
@@ -108,7 +105,7 @@ impl Cluster<'_> {
     fn take_output(&mut self, at: Time, host: u32, stream: Stream, bytes: &[u8]) -> anyhow::Result<()> {
         let Some(process) = &mut self.node(host).process else { return Ok(()) };
         let (log, tail) = &mut process.outputs[usize::from(stream == Stream::Error)];
-        (&**log).write_all(bytes).context("cannot write a log")?;
+        log.write_all(bytes).context("cannot write a log")?;
         tail.extend(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
         tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
         let Some(partial) = process.line.as_mut().filter(|_| stream == Stream::Out) else {
@@ -138,7 +135,9 @@ impl Cluster<'_> {
 
     fn log(&mut self, at: Time, host: u32, stream: &str, text: &str) {
         let fields = json!({"server": host, "stream": stream, "text": text});
-        self.engine.network().record().into_iter().for_each(|record| record.write_output(at, &fields));
+        self.engine.call((host, stream, text), move |engine| {
+            engine.network().record().into_iter().for_each(|record| record.write_output(at, &fields));
+        });
     }
 
     fn take_record(&mut self, host: u32, record: Record) {
@@ -179,8 +178,10 @@ impl Cluster<'_> {
         let node = self.nodes.get_mut(&host).expect("it has run a program");
         let Some(process) = &mut node.process else { return Ok(()) };
         process.exit = Some(status);
-        let first = node.machine.first_exit().filter(|_| process.commands.len() > 1);
+        let machine = node.machine.clone();
+        let first = self.engine.call(host, move |_| machine.first_exit());
         let first = first
+            .filter(|_| process.commands.len() > 1)
             .and_then(|(place, code)| Some((process.commands.get(place)?, ExitStatus::from_raw(code << 8))));
         let (command, status) = first.unwrap_or((&process.commands[0], status));
         let (line, conditions) = (command.line, &node.conditions);

@@ -1,5 +1,6 @@
 //! What each fault does to the cluster at the moment that it begins or ends.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
@@ -8,6 +9,7 @@ use crate::cluster::{Cluster, FOREVER, News};
 use crate::faults::Fault;
 use crate::file::Kind;
 use crate::hosts;
+use crate::machine::Machine;
 use crate::properties;
 
 impl Cluster<'_> {
@@ -61,18 +63,25 @@ impl Cluster<'_> {
         if matches!(fault.kind, Kind::Partition | Kind::OneWayPartition) {
             self.cuts.remove(&fault.number);
             self.cuts.extend(is_on.then(|| (fault.number, (fault.cuts.clone(), fault.cut))));
-            let cut = |ends| self.cuts.values().find(|(links, _)| links.contains(&ends)).map(|&(_, cut)| cut);
-            return self.engine.network().change_links(fault.cuts.clone(), |ends, it| it.cut = cut(ends));
+            let cut = |ends| self.cuts.values().find(|(links, _)| links.contains(ends)).map(|&(_, cut)| cut);
+            let cuts: BTreeMap<_, _> = fault.cuts.iter().map(|ends| (*ends, cut(ends))).collect();
+            return self.engine.call(cuts.clone(), move |engine| {
+                engine.network().change_links(cuts.keys().copied(), |ends, it| it.cut = cuts[&ends]);
+            });
         }
         for (&host, &amount_ms) in fault.victims.iter().zip(&fault.amounts_ms) {
             match fault.kind {
                 Kind::Delay => {
                     let delay = Duration::from_millis(if is_on { amount_ms.unsigned_abs() } else { 0 });
-                    let links =
-                        self.hosts().into_iter().filter(|&other| other != host).map(|other| (host, other));
-                    self.engine.network().change_links(links, |_, faults| faults.delay = delay);
+                    let others = self.hosts();
+                    self.engine.call((host, delay), move |engine| {
+                        let links = others.iter().filter(|&&other| other != host).map(|&other| (host, other));
+                        engine.network().change_links(links, |_, faults| faults.delay = delay);
+                    });
                 }
-                Kind::Reset => self.engine.network().reset(|(from, _)| is_on && from == host),
+                Kind::Reset => self.engine.call((host, is_on), move |engine| {
+                    engine.network().reset(|(from, _)| is_on && from == host);
+                }),
                 Kind::Pause | Kind::ClientPause => self.set_paused(host, is_on),
                 Kind::ClockSkew | Kind::ClockJump => {
                     self.conditions(host).calendar_offset_ms += if is_on { amount_ms } else { -amount_ms };
@@ -119,8 +128,11 @@ impl Cluster<'_> {
             }
             self.stop(host);
             if fault.kind == Kind::PowerLoss {
-                let losses = [self.engine.lose_power(host), self.node(host).machine.clear_shared_memory()?];
-                self.engine.network().reboot(host);
+                let losses = [
+                    self.engine.call(host, move |engine| engine.lose_power(host)),
+                    self.on_disk(host, (), Machine::clear_shared_memory)?,
+                ];
+                self.engine.call(host, move |engine| engine.network().reboot(host));
                 self.announce_losses(fault, host, &losses.concat());
             } else if hosts::is_client(host) {
                 // Until the system has recovered, it may have to start while its server is down.
@@ -137,9 +149,14 @@ impl Cluster<'_> {
             return Ok(());
         }
         self.stop(id);
-        self.engine.drop_cache(id);
-        let (inventory, node) = (self.take_inventory(id), self.node(id));
-        node.conditions.damage = inventory.damage(&node.inventory, fault.kind == Kind::Truncate, fault.seed);
+        let (present, earlier) = (self.take_inventory(id), self.node(id).inventory.clone());
+        let (truncates, seed) = (fault.kind == Kind::Truncate, fault.seed);
+        let damage = self.engine.call((id, truncates, seed), move |engine| {
+            engine.drop_cache(id);
+            present.damage(&earlier, truncates, seed)
+        });
+        let node = self.node(id);
+        node.conditions.damage = damage;
         let effect = node.conditions.damage.as_ref().map(|it| it.describe(&node.machine.shown(&it.path)));
         self.seen.hits.extend(effect.is_some().then_some((fault.number, fault.kind)));
         self.annotate(Some(fault), &format!("n{id} {}", effect.as_deref().unwrap_or("has changed no file")));
@@ -154,8 +171,10 @@ impl Cluster<'_> {
         {
             if self.is_serving(id) {
                 self.stop(id);
-                self.engine.sync(id);
-                let losses = self.engine.lose_power(id);
+                let losses = self.engine.call(id, move |engine| {
+                    engine.sync(id);
+                    engine.lose_power(id)
+                });
                 self.annotate(Some(fault), &format!("n{id} restarts with an empty page cache"));
                 self.announce_losses(fault, id, &losses);
                 self.start_service(id)?;
@@ -183,7 +202,7 @@ impl Cluster<'_> {
         if !is_victim || self.conditions(host).paused_at.is_some() == is_paused {
             return;
         }
-        self.engine.set_paused(host, is_paused);
+        self.engine.call((host, is_paused), move |engine| engine.set_paused(host, is_paused));
         let text = format!("{} {}", if is_paused { "pause" } else { "resume" }, hosts::name(host));
         self.record("fault", &json!({"text": text}));
         let (now, conditions) = (self.engine.now(), self.conditions(host));

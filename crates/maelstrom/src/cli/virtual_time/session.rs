@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::time::Time;
+use ovid_engine::RewindError;
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
 
 use super::recording::{Case, Evidence as _, Recording, Symptom};
 use super::subject::{Subject, Trial};
 use crate::cli::args::{TestArgs, VirtualTimeArgs};
+use crate::cli::process::show;
 use crate::cli::report::Report;
 use crate::history::Validity;
 use crate::run::{Run, Selection};
@@ -33,6 +35,8 @@ pub struct Session<'a, S: Subject> {
     workers: ThreadPool,
     stop: &'a Arc<AtomicBool>,
     log: ProgressLog,
+    /// Until a snapshot has failed.
+    can_rewind: AtomicBool,
 }
 
 /// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
@@ -55,7 +59,7 @@ impl ProgressLog {
         let (reached, took) = (now.since(Time::ZERO), real - began);
         let is_slow = took >= LOG_INTERVAL && reached * 4 < took;
         let why = if is_slow { ". Computing, and waiting in loops, are slow in virtual time" } else { "" };
-        crate::cli::process::show(&format!(
+        show(&format!(
             "{}: seed {seed} is at {:.1} virtual seconds after {} s{why}",
             bar.message(),
             reached.as_secs_f64(),
@@ -75,7 +79,16 @@ impl<'a, S: Subject> Session<'a, S> {
         let jobs = jobs.map_or(1, NonZeroUsize::get);
         let workers =
             ThreadPoolBuilder::new().num_threads(jobs).start_handler(ovid_engine::pin_thread).build()?;
-        Ok(Self { args, subject, scratch, jobs, workers, stop, log: ProgressLog::new() })
+        Ok(Self {
+            args,
+            subject,
+            scratch,
+            jobs,
+            workers,
+            stop,
+            log: ProgressLog::new(),
+            can_rewind: true.into(),
+        })
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -136,7 +149,7 @@ impl<'a, S: Subject> Session<'a, S> {
         let end = AtomicUsize::new(count);
         self.in_parallel(&end, |place| {
             let is_needed = || place < end.load(Ordering::Relaxed) && !is_past(deadline);
-            let recording = self.record(case(place), true, bar, is_needed)?;
+            let recording = self.record(&case(place), true, bar, is_needed)?;
             if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
                 let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
                 if found.as_ref().is_none_or(|&(other, _)| place < other) {
@@ -154,7 +167,7 @@ impl<'a, S: Subject> Session<'a, S> {
             return Ok(None);
         }
         let bar = progress_bar("checking that the run repeats", 1, case.time_limit_s);
-        self.workers.install(|| self.record(case.clone(), false, &bar, || true)).map(Some)
+        self.workers.install(|| self.record(case, false, &bar, || true)).map(Some)
     }
 
     /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
@@ -162,7 +175,7 @@ impl<'a, S: Subject> Session<'a, S> {
         let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
         let runs = Mutex::new([None, None]);
         self.in_parallel(&AtomicUsize::new(2), |place| {
-            let recording = self.record(case.clone(), false, &bar, || true)?;
+            let recording = self.record(case, false, &bar, || true)?;
             runs.lock().unwrap_or_else(PoisonError::into_inner)[place] = Some(recording);
             Ok(())
         })?;
@@ -196,7 +209,7 @@ impl<'a, S: Subject> Session<'a, S> {
 
     fn record(
         &self,
-        case: Case,
+        case: &Case,
         has_successors: bool,
         bar: &ProgressBar,
         is_needed: impl Fn() -> bool,
@@ -216,17 +229,27 @@ impl<'a, S: Subject> Session<'a, S> {
             }
             !self.is_stopped() && is_needed()
         };
-        let run = self.new_run(&case, false)?;
-        let trial = Trial {
-            args: self.args,
-            case,
-            run,
-            folder: &folder,
-            scratch: &self.scratch,
-            stop: self.stop,
-            has_successors,
+        let mut attempt = |has_successors| {
+            let (run, case, scratch) = (self.new_run(case, false)?, case.clone(), &self.scratch);
+            let trial = Trial {
+                args: self.args,
+                case,
+                run,
+                folder: &folder,
+                scratch,
+                stop: self.stop,
+                has_successors,
+            };
+            self.subject.record(trial, &mut goes_on)
         };
-        let recording = self.subject.record(trial, &mut goes_on);
+        let recording = attempt(has_successors && self.can_rewind.load(Ordering::Relaxed)).or_else(|error| {
+            let Some(why) = error.downcast_ref::<RewindError>() else { return Err(error) };
+            if self.can_rewind.swap(false, Ordering::Relaxed) {
+                show(&format!("A snapshot cannot be restored, so all runs begin at the start: {why}"));
+            }
+            fs::remove_dir_all(&folder)?;
+            attempt(false)
+        });
         bar.inc(length_s - shown_s);
         recording
     }

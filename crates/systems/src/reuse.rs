@@ -1,0 +1,89 @@
+//! Gives each run its cluster, and lets the runs of one thread share what they have in common.
+//!
+//! Ten consecutive seeds start their servers in the same way, and differ only from the moment when those are
+//! ready. The attempts at shrinking a seed agree for longer. All of them use one [`Journal`].
+
+use std::cell::RefCell;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ovid_engine::{Engine, Journal, Settings, Storage};
+use ovid_maelstrom::cli::process::show;
+use ovid_maelstrom::cli::virtual_time::subject::Trial;
+
+use crate::cluster::{CAPTURE, Cluster, Hosts};
+use crate::faults::Fault;
+use crate::file::System;
+use crate::run::SNAPSHOT;
+
+/// Everything that decides how the servers start.
+#[derive(PartialEq)]
+struct Start {
+    seed: u64,
+    skews: Vec<Fault>,
+}
+
+struct Kept {
+    start: Start,
+    journal: Journal,
+    hosts: Hosts,
+    _home: Home,
+}
+
+/// The folder of a journal's hosts and snapshots. Dropping it deletes the folder.
+struct Home(PathBuf);
+
+static CAN_SAVE: AtomicBool = AtomicBool::new(true);
+thread_local!(static KEPT: RefCell<Option<Kept>> = const { RefCell::new(None) });
+
+/// A cluster whose servers have not started.
+pub(crate) fn cluster<'a>(
+    system: &'a System,
+    trial: &Trial<'_>,
+    skews: &[Fault],
+) -> anyhow::Result<Cluster<'a>> {
+    let &Trial { ref case, folder, scratch, stop, has_successors, .. } = trial;
+    let seed = case.seed.wrapping_sub(1) / SEEDS_PER_START * SEEDS_PER_START + 1;
+    let start = Start { seed, skews: skews.to_vec() };
+    fs::create_dir_all(folder.join("logs"))?;
+    let folder = folder.canonicalize()?;
+    let is_usable = |kept: &Kept| kept.start == start && kept.journal.is_saved();
+    if let Some(kept) = KEPT.take().filter(|kept| has_successors && is_usable(kept)) {
+        kept.journal.rewind(&folder.join(CAPTURE));
+        let cluster = Cluster::new(system, kept.journal.clone(), kept.hosts.clone(), folder, stop);
+        KEPT.set(Some(kept));
+        return Ok(cluster);
+    }
+    let home =
+        (has_successors && CAN_SAVE.load(Ordering::Relaxed)).then(|| Home(folder.with_extension("hosts")));
+    let hosts = Hosts::new(system, &scratch.join(SNAPSHOT), home.as_ref().map_or(&folder, |it| &it.0))?;
+    let storage = home.as_ref().map(|home| Storage { folders: hosts.folders(), store: home.0.join("saved") });
+    // Real systems have no limit on their wake-ups.
+    let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
+    let journal = Journal::new(engine, &folder.join(CAPTURE), storage)?;
+    KEPT.set(home.map(|home| Kept { start, journal: journal.clone(), hosts: hosts.clone(), _home: home }));
+    Ok(Cluster::new(system, journal, hosts, folder, stop))
+}
+
+/// Saves a cluster whose servers are ready.
+pub(crate) fn save(journal: &Journal) {
+    if let Err(error) = journal.save()
+        && CAN_SAVE.swap(false, Ordering::Relaxed)
+    {
+        show(&format!("The ready cluster cannot be saved, so seeds start it again: {error}"));
+    }
+}
+
+/// Drops this thread's snapshots.
+pub(crate) fn forget() {
+    KEPT.take();
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+const SEEDS_PER_START: u64 = 10;

@@ -32,9 +32,9 @@ from model_answers import (
     parse_value,
 )
 from model_bounds import Bounds, Server, Snapshot, UnspecifiedError, Write
-from model_scripts import explore, generate
+from model_scripts import RANGES, explore, generate
 
-__all__ = ["check", "explore", "generate"]
+__all__ = ["RANGES", "check", "explore", "generate"]
 
 # The assignment's four seconds, and one more for the master to notice the exit.
 EXIT_SECONDS = 5.0

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import random
 
+from ranges import Range
+
 SERVERS, CLIENTS = (0, 1, 2), (3, 4)
 # Mostly one song, so that changes conflict.
 SONGS = ("river", "river", "river", "hill")
@@ -15,6 +17,10 @@ COMMANDS_MAX = 20
 # Rejoining, retiring and the final reads take at most this many.
 CLOSING_COMMANDS = 7
 SETTLE = "sleep 4000"
+LINE = Range("servers in a line", 3, IDS - 2)
+WRITES = Range("writes while a link is cut", 2, 8, is_reversed=True)
+CUT_MS = Range("milliseconds that a link stays cut after the last write", 0, 40_000, is_reversed=True)
+RANGES = (LINE, WRITES, CUT_MS)
 
 
 def generate(rng: random.Random) -> list[str]:
@@ -33,7 +39,7 @@ def generate(rng: random.Random) -> list[str]:
 
 def explore(rng: random.Random) -> list[str]:
     """A script for the search: a long line of servers is cut at a random link, and both sides get writes."""
-    size = rng.choice((4, 5, 7, 7, IDS - 2))
+    size = LINE.cover(rng)
     line, clients = [0, *rng.sample(range(1, size), size - 1)], (size, size + 1)
     lines = [f"{server} startServer {10000 + server}" for server in range(size)]
     lines += [f"{client} startClient {10000 + client}" for client in clients]
@@ -48,13 +54,13 @@ def explore(rng: random.Random) -> list[str]:
         if is_partitioned
         else f"{line[cut]} breakConn {line[cut - 1]}"
     )
-    for number in range(1, 5):
+    for number in range(1, 1 + WRITES.cover(rng, 32 // size)):
         client, song = rng.choice(clients), rng.choice(SONGS)
         server = rng.choice(sides[client - size])
         lines.append(f"{client} {rng.choice([f'add {song} url{number}'] * 3 + [f'delete {song}'])} {server}")
         if number % 2 == 0:
             lines.append(f"{client} get {song} {rng.choice(line)}")
-    lines.append(f"sleep {rng.choice((0, 0, 30_000 * 4 // size))}")
+    lines.append(f"sleep {CUT_MS.cover(rng, 120_000 // size)}")
     lines += ["heal" if is_partitioned else f"{line[-1]} createConn {rng.choice(sides[0])}", SETTLE]
     return [*lines, f"{clients[0]} get river {line[-1]}", "0 printLog", f"{line[-1]} printLog"]
 

@@ -14,10 +14,10 @@ import re
 from dataclasses import dataclass, field, replace
 
 from history import DIED, FAULT, HEARD, READY, Event, History, Violation
-from model_scripts import explore, generate
+from model_scripts import RANGES, explore, generate
 from model_steps import PAUSE_SECONDS, SERVERS_MAX, Step, steps_of
 
-__all__ = ["check", "explore", "generate"]
+__all__ = ["RANGES", "check", "explore", "generate"]
 
 ORDER, HEAD, MIDDLE, TAIL = "Order", "A dead head", "A dead server in the middle", "A dead tail"
 NEW_SERVER, TIME, ACKNOWLEDGEMENTS, CRASHES = "A new server", "Time", "Acknowledgements", "Crashes"

@@ -5,7 +5,12 @@ from __future__ import annotations
 import random
 
 from model_steps import SERVERS_MAX
+from ranges import Range
 
+SERVERS = Range("servers in the chain", 3, SERVERS_MAX, is_reversed=True)
+UPDATES = Range("updates without a pause", 2, 200)
+URL_BYTES = Range("characters in a URL", 4, 200)
+RANGES = (SERVERS, UPDATES, URL_BYTES)
 MASTER_BASE_PORT = 10000
 SONGS = ("river", "hill", "sea")
 # Few URLs, so that identical updates occur.
@@ -40,10 +45,12 @@ def generate(rng: random.Random) -> list[str]:
 def explore(rng: random.Random) -> list[str]:
     """A script for the search: servers crash while several updates are in flight, in a chain of up to 16."""
     script = _Script(rng)
-    for _ in range(rng.choice((4, 4, 5, 6, SERVERS_MAX))):
+    count = SERVERS.cover(rng)
+    script.url_bytes = URL_BYTES.cover(rng)
+    for _ in range(count):
         script.start()
-    for _ in range(ROUNDS):
-        script.burst()
+    for number in range(ROUNDS):
+        script.burst(UPDATES.cover(rng, 600 // count) if number == 1 else UPDATES.draw(rng, 4))
         script.lines.append("snapshot")
     return [*script.lines, *(f"get {song}" for song in SONGS)]
 
@@ -54,6 +61,7 @@ class _Script:
     def __init__(self, rng: random.Random) -> None:
         self.lines: list[str] = []
         self.last_song = SONGS[0]
+        self.url_bytes = URL_BYTES.low
         self._rng = rng
         self._living: list[int] = []  # the head first
         self._started = 0
@@ -67,7 +75,10 @@ class _Script:
 
     def update(self) -> None:
         song = self.last_song = self._rng.choice(SONGS)
-        self._change(f"delete {song}" if self._rng.random() < 0.3 else f"add {song} {self._rng.choice(URLS)}")
+        if self._rng.random() < 0.3:
+            self._change(f"delete {song}")
+        else:
+            self._change(f"add {song} {self._rng.choice(URLS).ljust(self.url_bytes, 'x')}")
 
     def change_chain(self) -> None:
         rng, size = self._rng, len(self._living)
@@ -88,7 +99,7 @@ class _Script:
             self.update()
         del self._living[place]
 
-    def burst(self) -> None:
+    def burst(self, count: int) -> None:
         """Sends updates back to back, and crashes a server other than the head before all have arrived."""
         rng = self._rng
         if len(self._living) < 3:
@@ -100,7 +111,7 @@ class _Script:
         delay_ms = rng.randint(1, min(DELAY_MS_MAX, 330 // size))
         links = rng.choice(["* *", f"* {self._living[place]}", f"{self._living[place]} *"])
         self.lines += [f"delay {links} {delay_ms}", "pace none"]
-        for _ in range(rng.randint(2, 4)):
+        for _ in range(count):
             self.update()
         self.lines.append(f"sleep {rng.randint(0, min(150, delay_ms * rng.choice((0, 1, size))))}")
         if rng.random() < 0.85:

@@ -12,12 +12,13 @@ from collections import Counter
 
 from history import History, Violation
 from model_room import Broadcast, Query, Room, pieces
-from model_scripts import explore, generate
+from model_scripts import RANGES, explore, generate
+from text import clipped, common_length
 
-__all__ = ["check", "explore", "generate"]
+__all__ = ["RANGES", "check", "explore", "generate"]
 
 START, CRASH, ORDER, OWN, RESTART, DELIVERY = "Start", "Crash", "Order", "Own messages", "Restart", "Delivery"
-SHOWN_CHARACTERS_MAX = 40
+SHOWN_CHARACTERS_MAX, SIMILAR_CHARACTERS_MIN = 40, 8
 
 
 def check(history: History) -> Violation | None:
@@ -112,8 +113,7 @@ def _check_surplus(
     piece, server = next(iter(surplus)), query.server
     sources = [each for each in sent if piece in each.pieces]
     if not sources:
-        text = f"The log of server {server.id} contains {_shown(piece)}, which no server broadcast."
-        return Violation(DELIVERY, text, query.events)
+        return _foreign(query, piece, sent)
     if sources[0].due_at <= server.start.at:
         text = (
             f"The log of server {server.id} contains {_shown(piece)}, which was broadcast before it started."
@@ -121,6 +121,20 @@ def _check_surplus(
         return Violation(RESTART, text, [sources[0].sent, server.start, *query.events], is_timing=True)
     text = f"The log of server {server.id} contains {_shown(piece)} more often than it was broadcast."
     return Violation(DELIVERY, text, [sources[0].sent, *query.events], is_timing=True)
+
+
+def _foreign(query: Query, piece: str, sent: list[Broadcast]) -> Violation:
+    """Compares an entry that nobody has broadcast with the most similar message."""
+    has = f"The log of server {query.server.id} contains"
+    alike = [(common_length(piece, own), own, each) for each in sent for own in each.pieces]
+    common, own, source = max(alike, key=lambda match: match[0], default=(0, "", None))
+    if source is None or common < min(len(piece), SIMILAR_CHARACTERS_MIN):
+        return Violation(DELIVERY, f"{has} {_shown(piece)}, which no server broadcast.", query.events)
+    if common == len(piece):
+        text = f"{has} only the first {common} of the {len(own)} characters of {_shown(own)}."
+    else:
+        text = f"{has} {_shown(piece, own)}, but server {source.sender.id} broadcast {_shown(own, piece)}."
+    return Violation(DELIVERY, text, [source.sent, *query.events])
 
 
 def _check_kept(room: Room, query: Query, counts: Counter[str], previous: Query | None) -> Violation | None:
@@ -199,5 +213,5 @@ def _is_required(broadcast: Broadcast, query: Query) -> bool:
     return were_members and broadcast.due_at <= min(query.sent.at, sender.died_at)
 
 
-def _shown(text: str) -> str:
-    return f"`{text[:SHOWN_CHARACTERS_MAX]}{'...' if len(text) > SHOWN_CHARACTERS_MAX else ''}`"
+def _shown(text: str, other: str = "") -> str:
+    return f"`{clipped(text, SHOWN_CHARACTERS_MAX, other)}`"

@@ -8,6 +8,15 @@ from __future__ import annotations
 
 import random
 
+from ranges import Range
+
+SERVERS = Range("running servers", 2, 8, is_reversed=True)
+MESSAGES = Range("broadcasts in a row", 1, 2000)
+MESSAGE_BYTES = Range("bytes in a message", 1, 1_000_000)
+GAP_MS = Range("milliseconds between broadcasts", 0, 2000, is_reversed=True)
+DOWN_MS = Range("milliseconds that a server is down", 0, 60_000)
+RANGES = (SERVERS, MESSAGES, MESSAGE_BYTES, GAP_MS, DOWN_MS)
+GAPS_MS_MAX = 5000
 MASTER_BASE_PORT = 10000
 ID_COUNT = 12
 # The sleeps include the extension of all deadlines under faults.
@@ -15,8 +24,6 @@ QUIET = "sleep 1500"
 EXTENSION = "sleep 600"
 WORDS = ("hello", "two  spaces", "ping 1", "msg 0 x", "a|b:c;d", "東京🦀Zürich", "привет", "long" * 400)
 ODD_TEXTS = (" indented", "\ttabbed", "get", "crash", "broadcast x", "100% \\n {}")
-# The assignment's largest message has a million bytes.
-LONG_BYTES = (5_000, 70_000, 300_000, 999_000)
 
 
 def generate(rng: random.Random) -> list[str]:
@@ -40,7 +47,7 @@ def generate(rng: random.Random) -> list[str]:
 
 def explore(rng: random.Random) -> list[str]:
     """A script for the search: extreme messages, a sender that is killed while it writes, and a long absence."""
-    count = rng.choice((2, 3, 3, 4, 8))
+    count = SERVERS.cover(rng)
     # Servers keep dialling absent ids, which would be most of the cost of the long waits.
     script = _Script(rng, count)
     for server in rng.sample(range(count), count):
@@ -48,10 +55,7 @@ def explore(rng: random.Random) -> list[str]:
     victim = rng.choice(script.running)
     script.extreme_messages()
     script.kill_while_sending(victim)
-    script.lines += [
-        "heal",
-        f"sleep {rng.choice((2000, 15_000, 45_000 if len(script.running) < 4 else 5000))}",
-    ]
+    script.lines += ["heal", f"sleep {DOWN_MS.cover(rng, 400_000 // count**2)}"]
     script.start(victim)
     script.burst(rng.choice(script.running))
     script.lines.append("heal")
@@ -101,12 +105,17 @@ class _Script:
                 self.lines.append(f"{sender if step == 'get' else rng.choice(self.running)} {step}")
 
     def extreme_messages(self) -> None:
-        """A very long message, and some that begin with white space or look like commands."""
-        rng = self._rng
-        sender = rng.choice(self.running)
-        long = "x" * rng.choice(LONG_BYTES[: 2 if len(self.running) > 4 else None])
-        for text in (f"{rng.choice(WORDS)}{long}"[-len(long) :], *rng.sample(ODD_TEXTS, 3)):
+        """A message of any length, any number of short ones, and some that are easy to misread."""
+        rng, links = self._rng, len(self.running) - 1
+        sender, size = rng.choice(self.running), MESSAGE_BYTES.cover(rng, 2_000_000 // links**2)
+        start = rng.choice(WORDS).encode()[:size].decode(errors="ignore").rstrip()
+        for text in (start + "x" * (size - len(start.encode())), *rng.sample(ODD_TEXTS, 3)):
             self.lines.append(f"{sender} broadcast {text}")
+        self.lines.append(QUIET)
+        count = MESSAGES.cover(rng, 2000 // links)
+        gap_ms = GAP_MS.cover(rng, GAPS_MS_MAX // count)
+        for number in range(count):
+            self.lines += [f"{sender} broadcast n{number}", *[f"sleep {gap_ms}"] * bool(gap_ms)]
         self.lines.append(QUIET)
 
     def kill_while_sending(self, server: int) -> None:

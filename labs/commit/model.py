@@ -16,9 +16,9 @@ from history import DIED, Event, History, Violation
 from model_3pc_election import TOTAL_FAILURE, missing_claims, wrong_claims
 from model_3pc_outcomes import ALL_OR_NONE, IN_FLIGHT_SECONDS, NO_WAITING, Transaction, transactions
 from model_3pc_run import COMMIT, NO_URL, PROMISED_SECONDS, Life, Request, Run, numbers, read_run
-from model_3pc_scripts import explore, generate
+from model_3pc_scripts import RANGES, explore, generate
 
-__all__ = ["check", "explore", "generate"]
+__all__ = ["RANGES", "check", "explore", "generate"]
 
 RESTART, CRASH_POINTS = "Restart", "Crash points"
 # After this time without an answer, a server counts as stuck.
@@ -95,7 +95,7 @@ def _early_acks(run: Run, changes: list[Transaction]) -> Iterator[Violation]:
         if ack is None:
             continue
         outage = run.outage(ack.at)
-        if outage is not None and ack.at < outage.may_end_at:
+        if outage is not None and outage.death.at < ack.at < outage.may_end_at:
             last = " or ".join(map(str, sorted(outage.last)))
             text = f"{request.name} got `{ack.text}` before server {last}, the last to crash, had restarted."
             yield Violation(TOTAL_FAILURE, text, [outage.death, request.sent, ack], is_timing=True)

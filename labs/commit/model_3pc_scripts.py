@@ -5,7 +5,18 @@ from __future__ import annotations
 import random
 
 from model_3pc_run import AFTER_ACK, AFTER_VOTE, BEFORE_VOTE, COORDINATOR_POINTS, PRECOMMIT, VOTE_REQUEST
+from ranges import Range, sweep
 
+SERVERS = Range("servers", 2, 6, is_reversed=True)
+CHANGES = Range("changes in a row", 1, 300)
+SONG_BYTES = Range("characters in a song's name", 1, 200)
+GAP_MS = Range("milliseconds between an answer and the next change or crash", 0, 2000, is_reversed=True)
+DOWN_MS = Range("milliseconds that a server is down", 0, 65_000)
+RANGES = (SERVERS, CHANGES, SONG_BYTES, GAP_MS, DOWN_MS)
+GAPS_MS_MAX = 10_000
+# Whether the coordinator is killed, and after how many of its messages and disk accesses in a transaction.
+KILL_POINTS = [(True, step) for step in range(1, 13)] + [(False, step) for step in range(1, 9)]
+KILLS = 3
 SONGS = ("river", "hill")
 # The lab's pace takes 2 s for a command and 3.3 s for a start. No further step begins after this time.
 BUDGET_SECONDS = 46.0
@@ -26,10 +37,12 @@ def generate(rng: random.Random) -> list[str]:
 
 def explore(rng: random.Random) -> list[str]:
     """A script for the search: servers are killed during transactions, and then all fail one after another."""
-    script = _Script(rng, rng.choice([3, 3, 4, 5]))
+    script = _Script(rng, SERVERS.cover(rng))
     script.change()
-    while script.seconds < BUDGET_SECONDS:
-        rng.choices([script.change, script.restart, script.kill_in_transaction], weights=[1, 3, 4])[0]()
+    for is_coordinator, step in sweep(rng, KILL_POINTS, KILLS):
+        while len(script.alive) < 2 or (len(script.alive) < script.n and rng.random() < 0.5):
+            script.restart()
+        script.kill_in_transaction(is_coordinator, step)
     script.slow_total_failure()
     return script.lines
 
@@ -126,22 +139,17 @@ class _Script:
         # The first server back may have handed over, so the script no longer knows who leads.
         self.seconds = max(self.seconds, BUDGET_SECONDS)
 
-    def kill_in_transaction(self) -> None:
-        """Kills a server at a random message or disk access of a change, and leaves a survivor."""
+    def kill_in_transaction(self, is_coordinator: bool, step: int) -> None:
+        """Kills one of several servers at a message or disk access of a change."""
         rng, song = self.rng, self.rng.choice(SONGS)
-        if len(self.alive) < 2:
-            return
-        victim = rng.choice([self.leader, rng.choice(sorted(self.alive))])
+        victim = self.leader if is_coordinator else rng.choice(sorted(self.alive - {self.leader}))
         self.lines.append("heal")
         for _ in range(rng.randint(0, 3)):
             sender, receiver = rng.sample(sorted(self.alive), 2)
             self.lines.append(f"delay {sender} {receiver} {rng.randint(1, 100)}")
         self.lines.append("pace none")
         self._add(song, 5)
-        self.lines += [
-            f"kill {victim} after {rng.randint(1, 12 if victim == self.leader else 8)}",
-            "pace normal",
-        ]
+        self.lines += [f"kill {victim} after {step}", "pace normal"]
         self._sleep(1100)
         self._bury({victim})
         self.lines.append("pace none")
@@ -152,30 +160,41 @@ class _Script:
         """Every crash follows a change that only the survivors know, and the restarts may be far apart."""
         rng = self.rng
         self.lines.append("heal")
-        for server in sorted(self.never_started):
+        for server in sorted(set(range(self.n)) - self.alive):
             self._start(server)
-        for song in SONGS:
+        gap_ms, size = GAP_MS.cover(rng), SONG_BYTES.cover(rng)
+        count = min(CHANGES.cover(rng, 600 // self.n), 1 + GAPS_MS_MAX // (gap_ms + 1))
+        songs = [*SONGS, *dict.fromkeys(str(number).rjust(size, "s")[-size:] for number in range(count))]
+        self.lines += ["sleep 3000", "pace none"]
+        for song in songs:
             self._add(song, 5)
+            self._sleep(gap_ms)
+        together = rng.random() < 0.3
         while self.alive:
             song = rng.choice(SONGS)
             if rng.random() < 0.5:
                 self._command(-1, f"delete {song}")
             else:
                 self._add(song, 5)
-            if len(self.alive) == 1:
-                self._command(self.alive.pop(), "crash")
-            self.crash()
+            # Unlike `sleep` and `kill`, a read waits for the answer to the change.
+            self._command(-1, f"get {song}")
+            self._sleep(gap_ms)
+            for victim in rng.sample(sorted(self.alive), len(self.alive) if together else 1):
+                self.lines.append(f"kill {victim}")
+                self._bury({victim})
+            self._sleep(2700 if self.alive else 0)
+        self.lines.append("pace normal")
         first, *others = rng.sample(range(self.n), self.n)
         self._start(first)
         self._add("sea", 5)
         slow = rng.choice(others)
         for server in others:
-            if server == slow:
-                self._sleep(rng.choice([5_000, 35_000, 65_000]))
+            self._sleep(DOWN_MS.cover(rng) if server == slow else 0)
             self._start(server)
         self._sleep(2000)
         self.lines.append("pace none")
-        self.lines += [f"{server} get {song}" for server in range(self.n) for song in (*SONGS, "sea")]
+        checked = dict.fromkeys([*SONGS, "sea", songs[-1], rng.choice(songs)])
+        self.lines += [f"{server} get {song}" for server in range(self.n) for song in checked]
 
     def disturb(self) -> None:
         """Slows down, splits or merges the traffic on some links."""
@@ -203,7 +222,7 @@ class _Script:
 
     def _bury(self, servers: set[int]) -> None:
         self.alive -= servers
-        self.leader = min(self.alive, key=lambda server: (server - self.leader) % self.n)
+        self.leader = min(self.alive, key=lambda server: (server - self.leader) % self.n, default=self.leader)
 
     def _start(self, server: int) -> None:
         self.lines.append(f"{server} start {self.n} {10000 + len(self.lines)}")
@@ -215,5 +234,5 @@ class _Script:
         self.seconds += 2
 
     def _sleep(self, milliseconds: int) -> None:
-        self.lines.append(f"sleep {milliseconds}")
+        self.lines += [f"sleep {milliseconds}"] * bool(milliseconds)
         self.seconds += milliseconds / 1000

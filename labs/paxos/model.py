@@ -17,11 +17,12 @@ from chatlog_promises import (
     unprovoked_deaths,
     unsafe_answers,
 )
+from chatlog_scripts import RANGES
 from chatlog_timeline import Life, Read, Timeline
 from history import Event, History, Violation
 from model_scripts import explore, generate
 
-__all__ = ["check", "explore", "generate"]
+__all__ = ["RANGES", "check", "explore", "generate"]
 
 CRASH = "Crash on command"
 # How long a server may take to read a crash verb, and to exit at its crash point.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 from chatlog_scripts import Script
+from ranges import choose_kind
 
 
 def generate(rng: random.Random) -> list[str]:
@@ -16,7 +17,12 @@ def generate(rng: random.Random) -> list[str]:
 
 def explore(rng: random.Random) -> list[str]:
     """The lines of one script for the search."""
-    return Script(rng).walk() if rng.random() < 0.5 else Script(rng).explore(fast_share=0.8)
+    script = Script(rng)
+
+    def stream() -> list[str]:
+        return script.explore(fast_share=0.8)
+
+    return choose_kind(rng, [script.walk, stream, script.load, stream, script.crash_points, script.walk])()
 
 
 class PaxosScript(Script):

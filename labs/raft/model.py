@@ -19,11 +19,12 @@ from chatlog_promises import (
     unprovoked_deaths,
     unsafe_answers,
 )
+from chatlog_scripts import RANGES
 from chatlog_timeline import Read, Timeline
 from history import START, Event, History, Violation
 from model_scripts import explore, generate
 
-__all__ = ["check", "explore", "generate"]
+__all__ = ["RANGES", "check", "explore", "generate"]
 
 TRAFFIC = "Send only what is new"
 # What one link may carry: for heartbeats, and for each byte of the master's messages.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 from chatlog_scripts import Script
+from ranges import choose_kind
 
 
 def generate(rng: random.Random) -> list[str]:
@@ -16,7 +17,12 @@ def generate(rng: random.Random) -> list[str]:
 
 def explore(rng: random.Random) -> list[str]:
     """The lines of one script for the search."""
-    return Script(rng).race() if rng.random() < 0.3 else Script(rng).explore(fast_share=0.1)
+    script = Script(rng)
+
+    def stream() -> list[str]:
+        return script.explore(fast_share=0.1)
+
+    return choose_kind(rng, [script.race, stream, script.load, stream, script.crash_points, script.race])()
 
 
 class RaftScript(Script):

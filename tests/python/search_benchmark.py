@@ -7,7 +7,6 @@ It runs the master directly, without the grader's sandbox. A submission is a bui
 import argparse
 import json
 import os
-import random
 import resource
 import subprocess
 import sys
@@ -19,7 +18,11 @@ from grading_support import CHECKOUT
 sys.path.insert(0, str(CHECKOUT / "grading"))
 from ovid_grader.lab import lab_folder, patches, search_scripts
 from ovid_grader.lab.history import History
+from ovid_grader.lab.ranges import Dice
 from ovid_master.script import faults, labs
+
+# The scripts of one grade.
+TURNS = 20
 
 
 def cpu_seconds():
@@ -28,7 +31,7 @@ def cpu_seconds():
 
 def failure(name, model, submission, strategy, number, folder):
     """What the script of this number finds, if anything."""
-    lines = search_scripts.script(model, labs.find(name), random.Random(number))
+    lines = search_scripts.script(model, labs.find(name), Dice.of(str(number), number % TURNS))
     script = "".join(
         f"{line} {strategy}\n" if line.startswith(faults.DISRUPT) else f"{line}\n" for line in lines
     )
@@ -42,7 +45,7 @@ def failure(name, model, submission, strategy, number, folder):
         submission,
         "--history",
     ]
-    command += ["--virtual-time", f"--seed={number}", "--pace=lab", "--limit=300", f"--record={record}"]
+    command += ["--virtual-time", f"--seed={number}", "--pace=lab", "--limit=600", f"--record={record}"]
     subprocess.run(command, input=script.encode(), capture_output=True, check=False)
     events = [json.loads(line) for line in record.read_text().splitlines()]
     if violation := model.check(History.from_record(events)):
@@ -58,7 +61,7 @@ def main():
     parser.add_argument("submissions", nargs="+")
     parser.add_argument("--strategies", nargs="+", choices=faults.STRATEGIES, default=[faults.RARE])
     parser.add_argument("--scripts", type=int, default=20)
-    parser.add_argument("--first", type=int, default=1, help="the number of the first script")
+    parser.add_argument("--first", type=int, default=0, help="the number of the first script")
     parser.add_argument("--enough", type=int, help="stop after so many failures of one submission")
     options = parser.parse_args()
     model = lab_folder.find(options.lab).model

@@ -1,5 +1,6 @@
 """A lab's model judges every run, and a failed generated test becomes a short, ordinary test."""
 
+import re
 import shlex
 import shutil
 import subprocess
@@ -48,7 +49,7 @@ class Models(WithProbes):
         done = grade(*self.words, "--seeds", 1, "--shrink-seconds", 600)
         self.assertEqual(done.returncode, 1, done.stdout + done.stderr)
         self.assertIn('broken promise "Luck": the total is unlucky', done.stdout)
-        self.assertIn("script line 12: server 0 said: = 13", done.stdout)
+        self.assertEqual(re.findall(r"line (\d+): server 0 said: = 13", done.stdout), ["4"])
         saved = self.folder / "failed" / "submission" / "seed-1.input"
         self.assertEqual(saved.read_text(), "0 start 10000\n0 do x = 6\n0 do x += 7\n0 show x\n")
         command = shlex.split(done.stdout.partition("to run it: ")[2].splitlines()[0])

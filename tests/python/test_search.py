@@ -1,5 +1,6 @@
 """The faults that react to servers, the limit on messages, and the grader's search."""
 
+import itertools
 import json
 import random
 import shlex
@@ -7,6 +8,8 @@ import shutil
 import subprocess
 import sys
 import unittest
+from collections import Counter
+from unittest import mock
 
 import packages  # noqa: F401
 from grading_support import CHECKOUT, grade
@@ -14,7 +17,10 @@ from probe_support import START
 from test_relay import CONNECT
 from test_virtual_time import InVirtualTime
 
-from ovid_grader.lab import lab_folder, search_scripts
+from ovid_grader.judge import smaller
+from ovid_grader.judge.shrink import Shrinker
+from ovid_grader.lab import lab_folder, lab_model, ranges, search_scripts
+from ovid_grader.lab.history import HEARD, Event, Violation
 from ovid_master.script import faults, labs, survey
 
 LABS = ["chatroom", "commit", "paxos", "raft", "chain", "bayou"]
@@ -34,6 +40,8 @@ class Scripts(unittest.TestCase):
             ("kill", "expected `kill <id> [after <n>]`"),
             ("kill 0,1", "expected `kill"),
             ("kill 0 after", "expected `kill"),
+            ("await step 0 of 1 within 5", "expected `await step <n> of"),
+            ("await step 1 of 1 within soon", "0 to 3600000 milliseconds"),
             ("disrupt 10 1", "expected `disrupt"),
             ("disrupt soon 1 reset", "0 to 3600000 milliseconds"),
             ("disrupt 10 1 reset,heal", "'heal' is not one of partition"),
@@ -51,9 +59,62 @@ class Scripts(unittest.TestCase):
         for name in LABS:
             model, lab = lab_folder.find(name).model, labs.find(name)
             for seed in range(40):
-                script = "\n".join(search_scripts.script(model, lab, random.Random(seed)))
+                rng = ranges.Dice.of(str(seed), seed) if seed < 30 else random.Random(seed)
+                script = "\n".join(search_scripts.script(model, lab, rng))
                 found = survey.survey(script.encode(), lab)
                 self.assertEqual((found.has_mistakes, found.objections), (False, {}), (name, seed))
+
+    def test_each_assignment_states_its_ranges_and_every_grade_reaches_their_ends(self):
+        for name in LABS:
+            model, lab, values = lab_folder.find(name).model, labs.find(name), set()
+            page = CHECKOUT / ("docs/lab/chatroom.md" if name == "chatroom" else f"labs/{name}/README.md")
+
+            def cover(each, *arguments, values=values, original=ranges.Range.cover):
+                values.add((each, value := original(each, *arguments)))
+                return value
+
+            with mock.patch.object(ranges.Range, "cover", cover):
+                for turn in range(20):
+                    search_scripts.script(model, lab, ranges.Dice.of("any seed", turn))
+            for each in sys.modules[f"model_of_{name}"].RANGES:
+                self.assertIn(f"| {each.name} | {each.low:,} | {each.high:,} |", page.read_text())
+                drawn = [value for other, value in values if other == each]
+                self.assertEqual((min(drawn), max(drawn)), (each.low, each.high), (name, each))
+
+    def test_a_draw_reaches_every_order_of_magnitude(self):
+        rng, sizes = random.Random(1), ranges.Range("size", 0, 9999)
+        digits = Counter(len(str(sizes.draw(rng))) for _ in range(1000))
+        self.assertEqual(sorted(digits), [1, 2, 3, 4])
+        self.assertGreater(min(digits.values()), 150)
+
+    def test_a_grade_sweeps_all_points(self):
+        taken = [ranges.sweep(ranges.Dice.of("any seed", turn), range(20), 3) for turn in range(7)]
+        self.assertEqual({point for points in taken for point in points}, set(range(20)))
+
+
+class Reading(unittest.TestCase):
+    def test_long_answers_are_shown_around_their_difference(self):
+        answers = [Event(HEARD, 1, 1, 0, "chatLog " + "word," * 200 + end + ",more" * 200) for end in "AB"]
+        _, first, second = lab_model.explain(Violation("One log", "they differ", answers))
+        self.assertRegex(first, r"said: \[908 characters\] [a-z,]+,A,[a-z,]+ \[901 more characters\]$")
+        self.assertIn("word,B,more", second)
+
+    def test_a_race_is_found_again_with_other_seeds_and_fewer_servers(self):
+        starts = [f"{server} start 5 1000{server}" for server in range(5)]
+        noise = [f"{number % 5} msg {number} word" for number in range(200)]
+        lines = [*starts, *noise, "await step 2 of 4 within 9", "partition 0,1,2 3,4", "4 get chatLog"]
+
+        def fails_at(failure):
+            words = [line.split()[0 if line[0].isalpha() else 1] for line in failure.lines]
+            has_race = words[-3:] == ["await", "partition", "get"] and words.count("msg") >= 20
+            return len(words) if has_race and failure.seed % 3 == 0 else None
+
+        shrinker = Shrinker(labs.find("raft"), None, 1, 3000, itertools.count().__next__)
+        found = smaller.search(shrinker, smaller.Failure(lines, 3), fails_at)
+        self.assertLess(len(found.lines), 30)
+        self.assertTrue(fails_at(found))
+        self.assertEqual(found.lines[:3], [f"{each} start 3 {found.lines[each][-5:]}" for each in range(3)])
+        self.assertEqual(found.lines[-3::2], ["await step 2 of 2 within 9", "2 get chatLog"])
 
 
 class Commands(InVirtualTime):
@@ -130,7 +191,9 @@ class Commands(InVirtualTime):
         kinds = [*faults.ALL_KINDS * 2, *[",".join(faults.ALL_KINDS)] * 4]
         first = run([*start, *(f"disrupt 900 {seed} {kind}" for seed, kind in enumerate(kinds))])
         lines = [line for event in first if event["event"] == "expanded" for line in event["lines"]]
-        self.assertLessEqual({"sleep", "partition", "delay", "kill"}, {line.split()[0] for line in lines})
+        self.assertLessEqual(
+            {"sleep", "await", "partition", "delay", "kill"}, {line.split()[0] for line in lines}
+        )
         self.assertEqual(run([*start, *lines])[-1], first[-1])
 
 
@@ -152,7 +215,7 @@ class Search(InVirtualTime):
             said, f'(?s)^generated/seed-1 wrong .*broken promise "{promise}".*the search found this'
         )
         saved = (self.folder / "failed/mutant/seed-1.input").read_text()
-        self.assertNotRegex(saved, "disrupt| after ")
+        self.assertNotIn("disrupt", saved)
         command = shlex.split(said.partition("to run it: ")[2].splitlines()[0])
         again = subprocess.run(command, capture_output=True, text=True, cwd="/", check=False)
         self.assertRegex(again.stdout, f'(?s)^seed-1 wrong .*broken promise "{promise}"')
@@ -171,6 +234,37 @@ class Search(InVirtualTime):
         state = careless / "state.py"
         state.write_text(state.read_text().replace('os.replace(f"{path}.new", path)', ""))
         self.assert_found("Restart", "commit", careless)
+
+    def test_a_raft_that_sends_its_whole_backlog_in_one_datagram(self):
+        greedy = self.mutant("raft/solution", "raft.py", "first + self.BATCH_MAX", "")
+        said = self.search("raft", greedy, "--shrink-seconds", 0)
+        self.assertRegex(said, "(?s)^generated/seed-1 wrong .*does not show.*with its script 3")
+
+    def test_a_commit_server_that_writes_its_log_late(self):
+        save = "self.state.save(self.log_path)"
+        late = self.mutant(
+            "commit/reference", "node.py", save, f"asyncio.get_running_loop().call_later(0.1, lambda: {save})"
+        )
+        said = self.search("commit", late, "--shrink-seconds", 0)
+        self.assertRegex(said, '(?s)^generated/seed-1 wrong .*"Total failure".*with its script 1')
+
+    def test_a_saved_failure_that_passes_is_tried_with_other_seeds(self):
+        (self.lab / "model.py").write_text(TIRED_MODEL)
+        script = "0 start 10000\n0 show os.urandom(1)[0] < {}\n"
+        (self.lab / "tests/test.output").write_text("(promises only)\nfailed with the hash 123abc\n")
+        for below, verdict, more in (
+            (0, "correct", "searched 20 more"),
+            (64, "wrong", "found this with --seed"),
+        ):
+            (self.lab / "tests/test.input").write_text(script.format(below))
+            seeds = (
+                grade(
+                    "--lab", self.lab, self.submission, "--virtual-time", "-k", "test", "--seed", seed
+                ).stdout
+                for seed in range(20)
+            )
+            said = next(each for each in seeds if "proves nothing" in each)
+            self.assertRegex(said, f"(?s)^test {verdict} .*{more}")
 
     def test_a_chat_room_that_strips_messages(self):
         command = 'verb, _, text = line.partition(b" ")'

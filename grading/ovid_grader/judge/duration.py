@@ -61,8 +61,10 @@ def of_script(script: bytes, lab: labs.Lab | lab_file.LabFile, pace: str) -> flo
 
 
 def _own_seconds(command: Command) -> float:
-    disruption = command.fault and command.fault.disruption
-    return disruption.milliseconds / 1000 if disruption else command.seconds
+    fault = command.fault
+    if fault is None:
+        return command.seconds
+    return (fault.disruption.milliseconds if fault.disruption else fault.limit_ms) / 1000
 
 
 def _of_lab_script(script: bytes, lab: lab_file.LabFile, is_slow: bool) -> float:

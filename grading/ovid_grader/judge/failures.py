@@ -3,26 +3,53 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
 
+from ovid_grader.judge import smaller
 from ovid_grader.judge.findings import SAVED, SHRUNK, Finding, for_operator
 from ovid_grader.judge.shrink import Shrinker
 from ovid_grader.lab import lab_model
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import Violation
 from ovid_master.script import labs
-from ovid_master.system.text import printable
+from ovid_master.system.text import clipped, printable
+
+if TYPE_CHECKING:
+    from ovid_grader.judge.tester import Attempt
 
 SHRINK_SECONDS = 60.0
 # Candidates mostly wait, so several run at once where each has its own network.
 SHRINK_JOBS = 4
-SHOWN_LINES_MAX = 40
-LINES_PER_SECOND = 300
+SHOWN_LINES_MAX, SHOWN_CHARACTERS_MAX = 60, 100
+# What a run in virtual time counts for.
+RUN_SECONDS, LINES_PER_SECOND = 0.2, 400
+# The share of the time in which other seeds are tried.
+SEARCH_SHARE = 0.65
+# In the `.output` of a saved failure.
+RECORDED = "failed with the hash "
+RECORDED_HASH = re.compile(f"^{RECORDED}([0-9a-f]+)$", re.MULTILINE)
 
-# Runs a test, at the lab's pace if the flag is set, and returns the violation in its history.
-Rerun = Callable[[Case, bool], "Violation | None"]
+# Runs a test. The first flag asks for the lab's pace, and the second one for a trace.
+Rerun = Callable[[Case, bool, bool], "Attempt"]
+
+
+@dataclass(frozen=True)
+class Kept:
+    """What has become of a failure."""
+
+    findings: list[Finding]
+    # The shorter script that has replaced the test's, with its run.
+    shrunk: tuple[Case, Attempt] | None = None
+
+
+def recorded_hash(case: Case) -> str | None:
+    """The hash of the run that failed, if the test is a saved failure."""
+    found = RECORDED_HASH.search(case.expected) if lab_model.is_promises_only(case) else None
+    return found[1] if found else None
 
 
 @dataclass
@@ -37,27 +64,26 @@ class Failures:
     _promises: set[str] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def keep(self, lab: str, case: Case, violation: Violation | None, rerun: Rerun) -> list[Finding]:
+    def keep(self, lab: str, case: Case, failed: Attempt, rerun: Rerun) -> Kept:
         """Shrinks and saves the test. `lab` is the master's `--lab`."""
-        whole = lines = case.script.splitlines()
-        if violation is not None and self._is_first(violation):
-            lines, violation = self._shrink(lab, whole, violation, rerun, case.seed)
-        reason = lab_model.explain(violation) if violation is not None else []
-        found = []
-        if lines != whole:
-            text = [f"shrunk from {len(whole)} to {len(lines)} lines:"]
-            text += [f"  {number:2}  {printable(line[:100])}" for number, line in enumerate(lines, 1)]
-            found.append(Finding(SHRUNK, "\n".join([*text[: SHOWN_LINES_MAX + 1], *reason])))
+        found, shrunk = [], None
+        if failed.violation is not None and self._is_first(failed.violation):
+            shrunk = self._shrink(lab, case, failed.violation, rerun)
+        if shrunk is not None:
+            found.append(Finding(SHRUNK, _listing(case, shrunk[0])))
+            case, failed = shrunk
+        reason = lab_model.explain(failed.violation) if failed.violation is not None else []
+        reason += [f"{RECORDED}{failed.virtual.fingerprint}"] if failed.virtual else []
         saved = replace(case, name=case.name.removeprefix(lab_model.GENERATED))
         path = os.path.join(self.folder, saved.name)
         try:
             os.makedirs(self.folder, exist_ok=True)
-            _write(f"{path}.input", lines)
+            _write(f"{path}.input", case.script.splitlines())
             _write(f"{path}.output", [lab_model.PROMISES_ONLY, *reason])
             said = f"saved as {printable(path)}.input; to run it: {self.rerun_command(saved)}"
         except OSError as error:
             said = f"the script cannot be saved in {printable(self.folder)}: {error.strerror} (--failures)"
-        return [*found, for_operator(SAVED, said)]
+        return Kept([*found, for_operator(SAVED, said)], shrunk)
 
     def _is_first(self, violation: Violation) -> bool:
         """Shrinking is slow, so it is done once for each promise."""
@@ -67,31 +93,64 @@ class Failures:
         return is_first and self.shrink_seconds > 0
 
     def _shrink(
-        self, lab: str, whole: list[str], violation: Violation, rerun: Rerun, seed: int | None
-    ) -> tuple[list[str], Violation]:
-        runs: list[Case] = []
+        self, lab: str, whole: Case, violation: Violation, rerun: Rerun
+    ) -> tuple[Case, Attempt] | None:
+        lines_run: list[int] = []
 
-        def run(lines: list[str], is_slow: bool = False) -> Violation | None:
-            case = Case("shrinking", "", "\n".join(lines) + "\n", lab_model.PROMISES_ONLY, seed=seed)
-            runs.append(case)
-            found = rerun(case, is_slow)
-            is_same = found and (found.promise, found.is_timing) == (violation.promise, violation.is_timing)
-            return found if is_same else None
+        def case_of(lines: list[str], seed: int | None) -> Case:
+            return replace(whole, script="\n".join(lines) + "\n", expected=lab_model.PROMISES_ONLY, seed=seed)
 
-        def fails_at(lines: list[str]) -> int | None:
-            found = run(lines)
+        def fails_at(lines: list[str], seed: int | None) -> int | None:
+            lines_run.append(len(lines))
+            found = _same_failure(rerun(case_of(lines, seed), False, False), violation)
             return _last_line(found, lines) if found else None
 
-        shrinker = Shrinker(labs.find(lab), fails_at, self.jobs, self.shrink_seconds)
+        all_lines, seed = whole.script.splitlines(), whole.seed
+        lines = all_lines[: _last_line(violation, all_lines)]
+        shrinker = Shrinker(labs.find(lab), lambda each: fails_at(each, seed), self.jobs, self.shrink_seconds)
         if seed is not None:
             # Runs are counted instead of timed, so that the machine's speed cannot change the result.
             shrinker = replace(
-                shrinker, clock=lambda: sum(1 + run.script.count("\n") // LINES_PER_SECOND for run in runs)
+                shrinker, clock=lambda: len(lines_run) * RUN_SECONDS + sum(lines_run) / LINES_PER_SECOND
             )
-        lines = shrinker.shrink(whole, _last_line(violation, whole))
+            best = smaller.search(
+                replace(shrinker, seconds=SEARCH_SHARE * self.shrink_seconds),
+                smaller.Failure(lines, seed),
+                lambda each: fails_at(each.lines, each.seed),
+            )
+            lines, seed = best.lines, best.seed
+            shrinker = replace(shrinker, seconds=self.shrink_seconds - shrinker.clock())
+        lines = shrinker.shrink(lines, len(lines))
+        if lines == all_lines:
+            return None
         # The result may be a prefix that has never run by itself, or may have failed by chance.
-        confirmed = run(lines, violation.is_timing) if lines != whole else None
-        return (lines, confirmed) if confirmed else (whole, violation)
+        confirmed = rerun(case_of(lines, seed), violation.is_timing, True)
+        if _same_failure(confirmed, violation):
+            return case_of(lines, seed), confirmed
+        confirmed.drop_traces()
+        return None
+
+
+def _same_failure(attempt: Attempt, original: Violation) -> Violation | None:
+    """One bug can show as a fork of the log in one run and as a lost entry in the next, so any unsafe answer counts."""
+    found = (
+        attempt.violation if attempt.cause is None and attempt.did_run and not attempt.interrupted else None
+    )
+    if found is None or found.is_timing != original.is_timing:
+        return None
+    return found if found.promise == original.promise or attempt.is_unsafe else None
+
+
+def _listing(whole: Case, shrunk: Case) -> str:
+    lines = shrunk.script.splitlines()
+    text = [
+        f"  {number:2}  {printable(clipped(line, SHOWN_CHARACTERS_MAX))}"
+        for number, line in enumerate(lines, 1)
+    ]
+    if (left_out := len(lines) - SHOWN_LINES_MAX) > 0:
+        text[:left_out] = [f"      [the first {left_out} lines are only in the saved file]"]
+    seed = f", with the seed {shrunk.seed}" if shrunk.seed is not None else ""
+    return "\n".join([f"shrunk from {len(whole.script.splitlines())} to {len(lines)} lines{seed}:", *text])
 
 
 def _last_line(violation: Violation, lines: list[str]) -> int:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from ovid_grader.judge import silence
 from ovid_grader.judge.checks import CORRECT, NOT_RUN, WRONG, Check, Checks
+from ovid_grader.judge.failures import Kept
 from ovid_grader.judge.findings import (
     INTERNAL,
     INTERRUPTED,
@@ -234,11 +235,12 @@ class Runner:
         checks.planned.append(Check.SEARCH)
         if seeded.seed is None:
             return None
-        search = self.tester.search(seeded, own.virtual.refusals() if own.virtual else set())
+        search = self.tester.search(seeded, own)
         checks.searched = search.scripts
         if search.stop is None:
             passed.remark += f"; searched {search.scripts} more script{'s' * (search.scripts != 1)}"
-            if search.scripts == self.settings.search_scripts:
+            passed.findings += search.findings
+            if search.scripts == search.planned:
                 checks.finished.append(Check.SEARCH)
             else:
                 checks.cause = checks.cause or search.obstacle
@@ -265,20 +267,33 @@ class Runner:
 
     def _explained(self, result: Result, case: Case, first: Attempt, shown: Attempt) -> Result:
         """Adds the help with debugging to a wrong result. `case` has the script that failed."""
-        traces, result.failed = self.settings.traces, case
-        if case.is_hidden:
-            text = "no trace or script of a hidden test is saved without --show-hidden"
-            result.findings += [for_operator(NOTE, text)] if traces or not case.path else []
-        elif shown.traces:
-            reasons = [each.text for each in result.findings if each.blame is Blame.SUBMISSION]
-            evidence = shown.violation.evidence if shown.violation else []
-            mark_failure(os.path.join(shown.traces, MASTER_TRACE), shown.line, "\n".join(reasons), evidence)
-            result.findings += [traces.show(case.name, shown.traces)] if traces else []
+        traces, kept = self.settings.traces, Kept([])
         if not case.is_hidden and not case.path and first.heard:
             self._wait_for_earlier_seeds(case)
-            result.findings += self.tester.keep(case, shown.violation or first.violation, first.seconds)
-        result.findings.append(self._how_to_repeat(result.case))
-        return self._keep_files(result, shown)
+            kept = self.tester.keep(case, shown if shown.violation else first)
+        listing, saved = kept.findings[:-1], kept.findings[-1:]
+        if kept.shrunk is not None:
+            # Line numbers, times and logs now refer to the shorter script.
+            others = [each for each in result.findings if each not in shown.findings]
+            case, shown = kept.shrunk
+            result.findings = [*listing, *shown.findings, *others]
+            result.checks.hash = shown.virtual.fingerprint if shown.virtual else result.checks.hash
+        try:
+            result.failed = case
+            if case.is_hidden:
+                text = "no trace or script of a hidden test is saved without --show-hidden"
+                result.findings += [for_operator(NOTE, text)] if traces or not case.path else []
+            elif shown.traces:
+                reasons = [each.text for each in result.findings if each.blame is Blame.SUBMISSION]
+                evidence = shown.violation.evidence if shown.violation else []
+                mark_failure(
+                    os.path.join(shown.traces, MASTER_TRACE), shown.line, "\n".join(reasons), evidence
+                )
+                result.findings += [traces.show(case.name, shown.traces)] if traces else []
+            result.findings += [*saved, self._how_to_repeat(result.case)]
+            return self._keep_files(result, shown)
+        finally:
+            self._drop_traces(kept.shrunk[1] if kept.shrunk else None)
 
     def _keep_files(self, result: Result, attempt: Attempt) -> Result:
         if self.settings.runs and attempt.traces and not result.case.is_hidden:

@@ -6,10 +6,9 @@ import contextlib
 import threading
 from collections.abc import Iterator
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
-from ovid_grader.judge import duration, replay, search, silence, verdict
+from ovid_grader.judge import duration, failures, replay, search, silence, verdict
 from ovid_grader.judge.findings import BROKEN_PROMISE, FAULT_MODEL, STOPPED, Blame, Finding, notes
 from ovid_grader.judge.submission import Submission
 from ovid_grader.judge.tester import LAB_PACE, Attempt, Search, Settings, Tester
@@ -47,20 +46,21 @@ class ScriptTester(Tester):
         return self._attempt(case, pace, limit_seconds, True)
 
     def has_search(self, case: Case) -> bool:
-        """Generated tests have one, unless the options turn it off."""
+        """Generated tests and saved failures have one, unless the options turn it off."""
         settings = self.settings
-        is_on = settings.search_scripts > 0 and not settings.stop_at
-        can_generate = settings.model is not None and settings.model.generate is not None
-        return is_on and can_generate and case.name.startswith(lab_model.GENERATED)
+        if settings.model is None or settings.search_scripts == 0 or settings.stop_at:
+            return False
+        is_generated = settings.model.generate is not None and case.name.startswith(lab_model.GENERATED)
+        return is_generated or failures.recorded_hash(case) is not None
 
-    def search(self, case: Case, harmless: set[str]) -> Search:
+    def search(self, case: Case, passed: Attempt) -> Search:
         """Runs the scripts of the search."""
         return search.search(
             lambda trial, is_traced: self._attempt(trial, LAB_PACE, None, is_traced),
             self.settings,
             labs.find(self.lab.for_master),
             case,
-            harmless,
+            passed,
         )
 
     def _attempt(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:
@@ -152,22 +152,21 @@ class ScriptTester(Tester):
             else None
         )
 
-    def keep(self, case: Case, violation: Violation | None, seconds: float) -> list[Finding]:
+    def keep(self, case: Case, failed: Attempt) -> failures.Kept:
         """Shrinks the script and saves it as an ordinary test."""
-        if self.settings.failures is None:
-            return []
-        return self.settings.failures.keep(
-            self.lab.for_master, case, violation, partial(self._rerun, seconds)
-        )
 
-    def _rerun(self, first_seconds: float, case: Case, is_slow: bool) -> Violation | None:
-        """The violation in one more run, for shrinking."""
-        if self.submission.sandboxes.stopping.is_set():
-            return None
-        # A part of a script that takes much longer than the whole is waiting for an answer in vain.
-        limit_seconds = None if is_slow else 1.5 * first_seconds + 3
-        attempt = self._attempt(case, LAB_PACE if is_slow else self.settings.pace, limit_seconds, False)
-        return attempt.violation if attempt.cause is None else None
+        def rerun(shorter: Case, is_slow: bool, is_traced: bool) -> Attempt:
+            if self.submission.sandboxes.stopping.is_set():
+                return Attempt(False, 0.0, [], interrupted=True)
+            # A part of a script that takes much longer than the whole is waiting for an answer in vain.
+            limit_seconds = None if is_slow else 1.5 * failed.seconds + 3
+            return self._attempt(
+                shorter, LAB_PACE if is_slow else self.settings.pace, limit_seconds, is_traced
+            )
+
+        if self.settings.failures is None:
+            return failures.Kept([])
+        return self.settings.failures.keep(self.lab.for_master, case, failed, rerun)
 
     def _judge(
         self,
@@ -184,8 +183,8 @@ class ScriptTester(Tester):
         violation = model.check(History.from_record(record.events)) if model else None
         is_promises_only = lab_model.is_promises_only(case)
         difference = None if is_promises_only else self._difference(case.expected, came, record)
-        failures = record.failures() if is_promises_only else record.failures() & CUT_SHORT
-        correct = not (cause or difference or violation or failures)
+        problems = record.failures() if is_promises_only else record.failures() & CUT_SHORT
+        correct = not (cause or difference or violation or problems)
         findings = [each for each in (cause, difference, violation and self._broken(violation)) if each]
         if not correct:
             # A submission that reaches a limit can make the relay fail.

@@ -8,18 +8,22 @@ script whose run says nothing either way is an obstacle, and leaves the search u
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+from ovid_grader.judge import failures
 from ovid_grader.judge.findings import notes
 from ovid_grader.judge.tester import Attempt, Search, Settings
 from ovid_grader.lab import history, lab_model, search_scripts
 from ovid_grader.lab.cases import Case
+from ovid_grader.lab.ranges import Dice
 from ovid_master.script import lab_file, labs
 from ovid_master.system.text import printable
 from ovid_master.trace import report
 
 SCRIPTS = 4
+# A saved failure is short, so it gets this many runs in place of each script.
+SEEDS_PER_SCRIPT = 5
 # The master's problems after which the rest of a script has not run, whatever the servers did.
 UNFINISHED = (report.LIMIT, report.INTERNAL)
 # Those that a fault can cause in correct servers.
@@ -30,21 +34,21 @@ Run = Callable[[Case, bool], Attempt]
 
 
 def search(
-    run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, harmless: set[str]
+    run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, passed: Attempt
 ) -> Search:
-    """Runs the scripts that belong to a generated test and its seed, until one fails.
+    """Runs the scripts that belong to a test and its seed, until one fails.
 
-    The servers have shown that they manage without the refused calls in `harmless`, so these excuse no failure.
+    The servers have shown in `passed` that they manage without some refused calls, so these excuse no failure.
     """
-    assert settings.model is not None
-    found = Search(0, [])
-    for number in range(1, settings.search_scripts + 1):
-        rng = random.Random(f"{case.name} {case.seed} {number}")
-        lines = search_scripts.script(settings.model, lab, rng)
-        trial = replace(
-            case, path="", script="".join(f"{line}\n" for line in lines), seed=rng.randrange(10**6)
+    harmless = passed.virtual.refusals() if passed.virtual else set()
+    found = Search(0, [], planned=settings.search_scripts)
+    if recorded := failures.recorded_hash(case):
+        found.planned *= SEEDS_PER_SCRIPT
+        found.findings = notes(
+            f"the saved failure had the hash {recorded}. This run differs from it, so its pass proves nothing: "
+            "an edit can change the timing and leave the bug. The script is therefore tried with other seeds"
         )
-        trial.expected = lab_model.PROMISES_ONLY
+    for number, trial in enumerate(_trials(settings, lab, case, found.planned), 1):
         first = run(trial, False)
         if first.interrupted or not first.did_run:
             return replace(found, stop=(trial, first))
@@ -53,8 +57,9 @@ def search(
         why = first.virtual.obstacle(settings.has_power_loss or may_excuse)
         if first.is_unsafe or (_has_failed(first) and not why):
             if confirmed := _confirm(run, trial, first):
-                texts = [f"the search found this with its script {number}", *confirmed[1].despite()]
-                return Search(found.scripts + 1, notes(*texts), confirmed)
+                how = f"--seed {trial.seed}" if recorded else f"its script {number}"
+                texts = [f"the search found this with {how}", *confirmed[1].despite()]
+                return Search(found.scripts + 1, [*found.findings, *notes(*texts)], confirmed)
             why = "its failure did not repeat with the same seed"
         if why and first.violation and not first.virtual.abandoned:
             why = f'the promise "{printable(first.violation.promise)}" was broken, but {why}'
@@ -64,6 +69,24 @@ def search(
         if first.virtual.abandoned:
             break  # The other scripts would end in the same way, and each costs seconds.
     return found
+
+
+def _trials(settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, count: int) -> Iterator[Case]:
+    assert settings.model is not None
+    test = case.name.rpartition("-")[2]
+    for number in range(count):
+        seed = f"{case.name} {case.seed} {number + 1}"
+        if failures.recorded_hash(case):
+            yield replace(case, seed=random.Random(seed).randrange(10**6))
+            continue
+        # The default tests and scripts together take the first turns.
+        rounds, place = divmod(number, SCRIPTS)
+        turn = (rounds * lab_model.SEEDS + (int(test) - 1 if test.isdecimal() else 0)) * SCRIPTS + place
+        rng = Dice.of(seed, turn)
+        script = "".join(f"{line}\n" for line in search_scripts.script(settings.model, lab, rng))
+        yield replace(
+            case, path="", script=script, expected=lab_model.PROMISES_ONLY, seed=rng.randrange(10**6)
+        )
 
 
 def _early_end(attempt: Attempt) -> str | None:

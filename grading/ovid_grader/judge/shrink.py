@@ -35,7 +35,7 @@ class Shrinker:
         tried = {tuple(lines)}
         with ThreadPoolExecutor(self.jobs) as pool:
             while self.clock() < ends_at:
-                steps = self._steps(lines)
+                steps = self.steps(lines)
                 parts = min(parts, len(steps))
                 candidates = [
                     each for each in self._candidates(lines, steps, parts) if tuple(each) not in tried
@@ -53,15 +53,17 @@ class Shrinker:
 
     def _candidates(self, lines: list[str], steps: list[set[int]], parts: int) -> list[list[str]]:
         """The script without each of `parts` runs of steps."""
-        found = []
-        for part in range(parts):
-            removed = set().union(*steps[part * len(steps) // parts : (part + 1) * len(steps) // parts])
-            candidate = _without_idle_heals([line for at, line in enumerate(lines) if at not in removed])
-            if not survey.survey("\n".join(candidate).encode(), self.lab).has_mistakes:
-                found.append(candidate)
-        return found
+        runs = (steps[part * len(steps) // parts : (part + 1) * len(steps) // parts] for part in range(parts))
+        # The later a line, the less its removal changes.
+        return [each for each in (self.without(lines, run) for run in runs) if each is not None][::-1]
 
-    def _steps(self, lines: list[str]) -> list[set[int]]:
+    def without(self, lines: list[str], steps: list[set[int]]) -> list[str] | None:
+        """The script without these steps, or None if that is not a valid script."""
+        removed = set().union(*steps)
+        rest = _without_idle_lines([line for at, line in enumerate(lines) if at not in removed])
+        return None if survey.survey("\n".join(rest).encode(), self.lab).has_mistakes else rest
+
+    def steps(self, lines: list[str]) -> list[set[int]]:
         """The sets of line indexes that can be removed together."""
         steps: list[set[int]] = []
         open_steps: dict[str, set[int]] = {}
@@ -104,10 +106,14 @@ def _role(command: Command | Mistake) -> tuple[str, str]:
     return OPENS, ""
 
 
-def _without_idle_heals(lines: list[str]) -> list[str]:
-    kept, has_fault = [], False
+def _without_idle_lines(lines: list[str]) -> list[str]:
+    """Drops each `heal` that ends no fault, and each `pace` that the next line overrides."""
+    kept: list[str] = []
+    has_fault = False
     for line in lines:
         word = line.partition(" ")[0]
+        if word == PACE and kept and kept[-1].startswith(f"{PACE} "):
+            kept.pop()
         if word != faults.HEAL or has_fault:
             kept.append(line)
         if word in (faults.PARTITION, faults.DELAY, faults.SPLIT, faults.MERGE, faults.DISRUPT, faults.HEAL):

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from ovid_grader.judge.checks import Check
-from ovid_grader.judge.failures import Failures
+from ovid_grader.judge.failures import Failures, Kept
 from ovid_grader.judge.findings import BROKEN_PROMISE, UNAVAILABLE, WRONG_OUTPUT, Blame, Finding
 from ovid_grader.judge.replay import Replay
 from ovid_grader.judge.run_folder import RunFolder
@@ -122,6 +122,7 @@ class Search:
     # The script at which it stopped, with its run: a failure, or a run that has no verdict.
     stop: tuple[Case, Attempt] | None = None
     obstacle: str = ""  # why a script was not searched
+    planned: int = 0
 
 
 class Tester(ABC):
@@ -144,17 +145,14 @@ class Tester(ABC):
         """Whether the test has a search where virtual time is available."""
         return False
 
-    def search(self, case: Case, harmless: set[str]) -> Search:
-        """Looks for a failure beyond a test that has passed, despite the refused calls in `harmless`.
-
-        The test must have a search and a seed.
-        """
+    def search(self, case: Case, passed: Attempt) -> Search:
+        """Looks for a failure beyond a test that has passed. The test must have a search and a seed."""
         raise NotImplementedError
 
     def trial(self, cases: list[Case]) -> tuple[str, str] | None:
         """A script that shows whether servers answer at all, and its description; see silence.py."""
         return None
 
-    def keep(self, case: Case, violation: Violation | None, seconds: float) -> list[Finding]:
-        """Shrinks and saves a generated test that failed after `seconds`."""
-        return []
+    def keep(self, case: Case, failed: Attempt) -> Kept:
+        """Shrinks and saves a generated test that has failed."""
+        return Kept([])

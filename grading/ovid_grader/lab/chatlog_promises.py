@@ -6,6 +6,7 @@ deadline below.
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator
 
@@ -20,6 +21,8 @@ RESTART = "Restart"
 
 # How long a server may lag behind another one, normally and after a disturbance.
 LAG_SECONDS, RECOVERY_SECONDS = 1.0, 3.0
+# Each so many entries allow the time for recovery once.
+CATCH_UP_ENTRIES = 50
 ANSWER_SECONDS = 20.0
 # With longer delays only safety is required.
 PROGRESS_DELAY_SECONDS_MAX = 0.1
@@ -31,11 +34,10 @@ IsDue = Callable[[Timeline, Event, Read], bool]
 
 
 def unsafe_answers(run: Timeline, traffic: dict[tuple[int, int], int] | None) -> Iterator[Violation]:
-    """The violations that no timing can excuse."""
+    """The violations that no timing can excuse. The first one has the earliest evidence."""
     yield from _acks_without_traffic(run, traffic)
-    yield from _acks_without_quorum(run)
-    yield from _unjustified_entries(run)
-    yield from _forks(run)
+    checks = (_acks_without_quorum(run), _unjustified_entries(run), _forks(run))
+    yield from heapq.merge(*checks, key=lambda violation: max(event.at for event in violation.evidence))
 
 
 def unanswered_requests(run: Timeline) -> Iterator[Violation]:
@@ -119,7 +121,9 @@ def missing_entries(run: Timeline, is_due: IsDue) -> Iterator[Violation]:
     for read in run.reads:
         question, answer = read.question, read.answer
         conditions = run.conditions_at(answer.at + NOTICE_SECONDS)
-        is_settled = question.at >= conditions.since + RECOVERY_SECONDS and not conditions.delay_seconds
+        entries = sum(each.sends[0].at <= conditions.since for each in run.messages.values())
+        recovery_seconds = RECOVERY_SECONDS * max(1.0, entries / CATCH_UP_ENTRIES)
+        is_settled = question.at >= conditions.since + recovery_seconds and not conditions.delay_seconds
         if not is_settled or not _has_majority(run, conditions, answer.server):
             continue
         due = [

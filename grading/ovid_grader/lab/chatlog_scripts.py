@@ -9,16 +9,27 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable
 
+from ovid_grader.lab.chatlog_promises import CATCH_UP_ENTRIES
+from ovid_grader.lab.ranges import Range, sweep
+
+SERVERS = Range("servers", 3, 7, is_reversed=True)
+MESSAGES = Range("messages", 1, 500)
+WORD_BYTES = Range("characters in a word", 1, 200)
+GAP_MS = Range("milliseconds between messages", 0, 2000, is_reversed=True)
+FAULT_MS = Range("milliseconds that a fault lasts", 0, 60_000)
+RANGES = (SERVERS, MESSAGES, WORD_BYTES, GAP_MS, FAULT_MS)
+# The master waits for acknowledgements after so many messages, and the gaps of a script add up to at most this.
+WINDOW, GAPS_MS_MAX = 20, 20_000
+# Of a server's messages and disk accesses after a new message, those after which it is killed.
+CRASH_STEPS = range(1, 9)
 WORDS = ("river", "hill", "sea", "wood", "lake", "field", "cloud", "stone")
 EPISODES = 3
 FIRST_PORT = 10000
 # Longer than the model's RECOVERY_SECONDS and LAG_SECONDS, so that the last reads must be complete.
 RECOVERY_MS, LAG_MS = 3100, 1100
-# The assignments promise quick recovery for so many entries.
-CATCH_UP_ENTRIES = 50
 # For the search: the number of rounds and of messages, and the range of a round's milliseconds.
 SLOW, FAST = (80, 64, (300, 1300)), (300, 330, (20, 200))
-READ_ROUNDS = 30
+READ_ROUNDS = 80
 WALK_ROUNDS, WALK_DELAY_MS = 60, 10
 # The rounds for three servers, and the longest delay of a round.
 RACE_ROUNDS, RACE_DELAYS_MS = 20, (40, 150, 400)
@@ -111,6 +122,63 @@ class Script:
                 proposer = rng.choice(members)
         return self._settle()
 
+    def load(self) -> list[str]:
+        """The lines of a script for the search that covers the ranges: a majority works while the others are away."""
+        rng = self._rng
+        self.servers = list(range(SERVERS.cover(rng)))
+        count, size = MESSAGES.cover(rng, 1500 // len(self.servers)), WORD_BYTES.cover(rng)
+        gap_ms, fault_ms = GAP_MS.cover(rng, GAPS_MS_MAX // count), FAULT_MS.cover(rng)
+        away = rng.sample(self.servers, rng.randint(1, (len(self.servers) - 1) // 2))
+        present, is_crash = self._others(away), rng.random() < 0.5
+        self._add("pace none")
+        self.start(self.servers)
+        self.commit(rng.choice(self.servers))
+        if is_crash:
+            self._add(*(f"kill {server}" for server in away))
+        else:
+            self._partition(away, present)
+        for number in range(count):
+            self._words.append(f"{len(self._words)}x".ljust(size, "0")[-size:] if size > 1 else "x")
+            self._open.append(self._send(rng.choice(present), len(self._words) - 1))
+            if len(self._open) == WINDOW or number == count - 1:
+                self._await(self._open)
+            self._add(*[f"sleep {gap_ms}"] * bool(gap_ms))
+        self._read(present)
+        self._add(f"sleep {fault_ms}")
+        # Without a reset, the held data would bring the others up to date.
+        self._add(*["reset * *"] * (not is_crash), "heal")
+        self.start(away if is_crash else [])
+        return self._settle(may_be_lost=False)
+
+    def crash_points(self) -> list[str]:
+        """The lines of a script for the search that kills a server at each step of committing a message.
+
+        The message needs both members of a bare majority. After the kill, only the victim's disk can tell the third
+        server about it.
+        """
+        rng = self._rng
+        self.servers = list(range(3))
+        self._add("pace none")
+        self.start(self.servers)
+        members = rng.sample(self.servers, 2)
+        points = [(role, step) for step in CRASH_STEPS for role in (0, 1)]
+        for role, step in sweep(rng, points, len(points)):
+            sender, victim, (outsider,) = members[0], members[role], self._others(members)
+            self._partition(members, [outsider])
+            self.commit(sender)
+            self._add("sleep 5")
+            self._send(sender)
+            self._add(f"kill {victim} after {step}", "sleep 20")
+            self._partition(*([server] for server in self.servers))
+            self._add("reset * *")
+            self._read(self._others([victim, outsider]))
+            self.start([victim])
+            members = rng.sample([victim, outsider], 2)
+            self._partition(members, self._others(members))
+            self.commit(outsider)
+            self._read([outsider])
+        return self._settle()
+
     def race(self) -> list[str]:
         """The lines of a script for the search in which all servers time out at once, again and again.
 
@@ -143,16 +211,19 @@ class Script:
                 # If there are two leaders, each now appends a different entry.
                 for server in self.servers:
                     self._send_alike(server)
+            self._read(self.servers)
         return self._settle()
 
-    def _settle(self) -> list[str]:
+    def _settle(self, may_be_lost: bool = True) -> list[str]:
         self._add("heal")
         # The master resends the messages that have died with their servers.
-        self._add(*(f"{self._rng.choice(self.servers)} waitForAck {mid}" for mid in range(len(self._words))))
+        mids = range(len(self._words) if may_be_lost else 0)
+        self._add(*(f"{self._rng.choice(self.servers)} waitForAck {mid}" for mid in mids))
         self._add("pace normal")
         self._read(self.servers[:1])
-        self._add(f"sleep {HELD_MS + RECOVERY_MS * len(self._words) // CATCH_UP_ENTRIES}")
-        self.finish()
+        self._check_recovery(
+            HELD_MS + RECOVERY_MS * max(CATCH_UP_ENTRIES, len(self._words) + 1) // CATCH_UP_ENTRIES
+        )
         return self.lines
 
     def _send_alike(self, server: int) -> None:
@@ -253,7 +324,11 @@ class Script:
         self._await([self._send(server)])
 
     def finish(self) -> None:
-        self._add("heal", f"sleep {RECOVERY_MS - LAG_MS}")
+        self._add("heal")
+        self._check_recovery(RECOVERY_MS)
+
+    def _check_recovery(self, after_ms: int) -> None:
+        self._add(f"sleep {after_ms - LAG_MS}")
         self.commit(self._rng.choice(self.servers))
         # Unlike `sleep`, a read waits for the acknowledgement.
         self._read(self.servers[:1])

@@ -13,7 +13,7 @@ from ovid_grader.lab import history
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.history import Event, History, Violation
 from ovid_master import aliases
-from ovid_master.system.text import printable
+from ovid_master.system.text import clipped, common_length, printable
 
 FILE, FILES = "model.py", "model*.py"
 # The first line of an `.output` that leaves the verdict to the model. The lines after it are a comment.
@@ -90,14 +90,14 @@ def explain(violation: Violation) -> list[str]:
     """The broken promise and the events that show it, as lines of text."""
     events = sorted(violation.evidence, key=lambda event: event.at)[-EVIDENCE_MAX:]
     sentence = f'broken promise "{violation.promise}": {violation.text}'
-    return [printable(line) for line in (_shortened(sentence, 4), *map(_describe, events))]
+    lines = [clipped(sentence, 4 * TEXT_CHARACTERS_MAX), *(_describe(event, events) for event in events)]
+    return [printable(line) for line in lines]
 
 
-def _describe(event: Event) -> str:
-    phrase = PHRASES[event.kind].format(server=event.server, text=_shortened(event.text))
+def _describe(event: Event, all_events: list[Event]) -> str:
+    """A long text is shown where it begins to differ from the most similar one."""
+    others = (each.text for each in all_events if each.text != event.text)
+    closest = max(others, key=lambda text: common_length(text, event.text), default="")
+    text = clipped(event.text, TEXT_CHARACTERS_MAX, closest)
+    phrase = PHRASES[event.kind].format(server=event.server, text=text)
     return f"  at {event.at:5.2f} s, script line {event.line}: {phrase}"
-
-
-def _shortened(text: str, factor: int = 1) -> str:
-    limit = factor * TEXT_CHARACTERS_MAX
-    return text if len(text) <= limit else f"{text[:limit]} [{len(text) - limit} more characters]"

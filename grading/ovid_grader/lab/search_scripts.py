@@ -5,19 +5,20 @@ from __future__ import annotations
 import random
 
 from ovid_grader.lab.lab_model import Model
+from ovid_grader.lab.ranges import choose_kind
 from ovid_master.script import faults, lab_file, labs
 from ovid_master.script.script import SLEEP, Command, Mistake, read_through
 from ovid_master.system.text import encode
 
-# This share of the scripts are disrupted generated scripts even if the model has `explore`.
-GENERIC_SHARE = 0.2
+# Whether `explore` writes each of ten scripts, if the model has it. The other one is a disrupted generated script.
+IS_EXPLORED = (*[True] * 9, False)
 LONG_WAIT_MS = (5_000, 40_000)
 
 
 def script(model: Model, lab: labs.Lab | lab_file.LabFile, rng: random.Random) -> list[str]:
     """The lines of one script. The model must have `generate`."""
     assert model.generate is not None
-    if model.explore is not None and rng.random() >= GENERIC_SHARE:
+    if model.explore is not None and choose_kind(rng, IS_EXPLORED):
         return model.explore(rng)
     return _disrupted(model.generate(rng), lab, rng)
 

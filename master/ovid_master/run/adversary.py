@@ -1,7 +1,8 @@
-"""The commands that react to what the servers do: `disrupt`, and `kill ID after N`.
+"""The commands that react to what the servers do: `disrupt`, `await` and `kill ID after N`.
 
 The adversary acts only through ordinary script lines, and only between the steps of virtual time. It records these
-lines, so a lab's model sees familiar events, and a script with them in place of the command gives the same run.
+lines, so a lab's model sees familiar events, and a script with them in place of `disrupt` gives the same run. A fault
+that follows a message is recorded after an `await` for that message, so it still does if the servers' timing changes.
 
 It does not know the wire format. A message's *shape* is the set of its words and its rough length, and a step's
 *behaviour* is the shapes that it sends, together with those of the server's previous step. Every behaviour gets about
@@ -27,8 +28,8 @@ from ovid_master.system import clock
 from ovid_master.virtual_time.virtual_time import Activity
 
 WORD = re.compile(rb"[A-Za-z]{2,}")
-# How long `kill ... after` waits for an idle server.
-KILL_WAIT_SECONDS = 1.0
+# A recorded `await` allows this much more time than its step took.
+AWAIT_MARGIN_MS = 300
 # Each `disrupt` aims at a number of faults from this range.
 STRIKES = (1.2, 8.0)
 CHANCE_MAX = 0.5
@@ -60,6 +61,9 @@ class Adversary:
         self._share = 0.0  # the number of faults that all commands so far have aimed at
         self._style_seed: int | None = None
         self._lines: list[str] = []
+        # The time since the last of those lines, and each server's steps in it.
+        self._waited_ms = 0.0
+        self._steps: Counter[int] = Counter()
 
     def note(self, command: Command) -> None:
         """Remembers how each server was started, and the partition."""
@@ -73,20 +77,16 @@ class Adversary:
         if self._grid.network.virtual is None:
             raise Mistake(f"Invalid command: {command.text}", "it needs --virtual-time")
         self._grid.check_fault(fault, command.text)
-        self._lines = []
+        if fault.disruption is None:
+            server, left = fault.ids()[0], iter(range(fault.after - 1, -1, -1))
+            self._wait(fault.limit_ms / 1000, lambda activity: activity.server == server and not next(left))
+            return fault.kind == faults.AWAIT or self._execute(f"{faults.KILL} {server}")
+        self._lines, self._waited_ms, self._steps = [], 0.0, Counter()
         try:
-            return (
-                self._disrupt(fault.disruption)
-                if fault.disruption
-                else self._kill(fault.ids()[0], fault.after)
-            )
+            return self._disrupt(fault.disruption)
         finally:
+            self._record_wait(None)
             self._grid.out.event("expanded", lines=self._lines)
-
-    def _kill(self, server: int, count: int) -> bool:
-        left = iter(range(count - 1, -1, -1))
-        self._wait(KILL_WAIT_SECONDS, lambda activity: activity.server == server and not next(left))
-        return self._do(f"{faults.KILL} {server}")
 
     def _disrupt(self, disruption: Disruption) -> bool:
         rng = random.Random(disruption.seed)
@@ -107,7 +107,10 @@ class Adversary:
             now = clock.now() + clock.current.resolution_seconds * 2
             if trigger or now >= calm_until:
                 calm_until = now + self._calm_seconds(rng, disruption, wanted)
-                for seconds, line in strikes.choose(self._cluster(), trigger):
+                plan = strikes.choose(self._cluster(), trigger)
+                if plan and trigger:
+                    self._record_wait(trigger)
+                for seconds, line in plan:
                     agenda.append(
                         _Planned(now + seconds if seconds else 0.0, len(self._lines) + len(agenda), line)
                     )
@@ -156,8 +159,9 @@ class Adversary:
         assert virtual is not None
 
         def watch(activity: Activity) -> bool:
-            if not found and is_trigger(activity):
-                found.append(activity)
+            if not found:
+                self._steps[activity.server] += 1
+                found.extend([activity] if is_trigger(activity) else [])
             return bool(found)
 
         virtual.watcher = watch
@@ -165,19 +169,22 @@ class Adversary:
             self._grid.wait(lambda: bool(found), seconds)
         finally:
             virtual.watcher = None
-            self._record_sleep((clock.now() - began_at) * 1000)
+            self._waited_ms += (clock.now() - began_at) * 1000
         return found[0] if found else None
 
-    def _record_sleep(self, milliseconds: float) -> None:
-        if self._lines and self._lines[-1].startswith(SLEEP):
-            milliseconds += float(self._lines.pop().split()[1])
-        if milliseconds:
-            self._lines.append(f"{SLEEP} {milliseconds:.3f}")
+    def _record_wait(self, trigger: Activity | None) -> None:
+        if trigger is not None:
+            count, limit_ms = self._steps[trigger.server], int(self._waited_ms) + AWAIT_MARGIN_MS
+            self._lines.append(f"{faults.AWAIT} step {count} of {trigger.server} within {limit_ms}")
+        elif self._waited_ms:
+            self._lines.append(f"{SLEEP} {self._waited_ms:.3f}".removesuffix(".000"))
+        self._waited_ms, self._steps = 0.0, Counter()
 
     def _do(self, line: str) -> bool:
         word, _, server = line.partition(" ")
         if word == START:
             line = self._restart_line(self._starts[int(server)])
+        self._record_wait(None)
         self._lines.append(line)
         return self._execute(line)
 

@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 
 PARTITION, RESET, PAUSE, DELAY, SPLIT, MERGE = "partition", "reset", "pause", "delay", "split", "merge"
-HEAL, RESUME, KILL, DISRUPT = "heal", "resume", "kill", "disrupt"
+HEAL, RESUME, KILL, DISRUPT, AWAIT = "heal", "resume", "kill", "disrupt", "await"
 # The faults that a lab allows by default. `heal` and `resume` only end faults.
 KINDS = (PARTITION, RESET, PAUSE, DELAY, SPLIT, MERGE)
 # A lab has to list `kill`, because its model must expect deaths that no command announces.
@@ -32,9 +32,16 @@ COMMANDS = {
         "disrupt <milliseconds> <seed> <faults> [<strategy>]",
         "inject faults, such as `partition,reset`, in reaction to the servers' messages",
     ),
+    AWAIT: (
+        "await step <n> of <id> within <milliseconds>",
+        "wait for a server's n-th message or disk access, so that the next line follows it at once",
+    ),
 }
+AWAIT_ID_PLACE = 4
 ALL_PORTS = ((1, 65535),)
 DELAY_MS_MAX = 3_600_000
+# How long `kill ... after` waits for an idle server.
+KILL_WAIT_MS = 1000.0
 ID = re.compile(r"[0-9]{1,9}")
 
 
@@ -60,8 +67,9 @@ class Fault:
     # The groups of a partition, or the senders and the receivers. An empty group stands for all servers.
     groups: tuple[tuple[int, ...], ...] = ()
     delay_ms: float = 0.0
-    after: int = 0  # for `kill`, the number of events to wait for
+    after: int = 0  # for `kill` and `await`, the number of events to wait for
     disruption: Disruption | None = None
+    limit_ms: float = 0.0  # how long to wait for those events
 
     def ids(self) -> list[int]:
         """All servers that the command names."""
@@ -92,8 +100,8 @@ def parse(words: list[str]) -> Fault:
     """Parses a line whose first word is in COMMANDS."""
     kind, *arguments = words
     form = COMMANDS[kind][0]
-    if kind in (KILL, DISRUPT):
-        fault = _kill(arguments) if kind == KILL else _disrupt(arguments)
+    if kind in (KILL, DISRUPT, AWAIT):
+        fault = {KILL: _kill, DISRUPT: _disrupt, AWAIT: _await}[kind](arguments)
         if fault is None:
             raise FaultError(f"expected `{form}`")
         return fault
@@ -114,7 +122,18 @@ def parse(words: list[str]) -> Fault:
 
 def _kill(arguments: list[str]) -> Fault | None:
     found = re.fullmatch(f"({ID.pattern})(?: after ({ID.pattern}))?", " ".join(arguments))
-    return Fault(KILL, ((int(found[1]),),), after=int(found[2] or 0)) if found else None
+    if found is None:
+        return None
+    return Fault(
+        KILL, ((int(found[1]),),), after=int(found[2] or 0), limit_ms=KILL_WAIT_MS if found[2] else 0.0
+    )
+
+
+def _await(arguments: list[str]) -> Fault | None:
+    found = re.fullmatch(rf"step ({ID.pattern}) of ({ID.pattern}) within (\S+)", " ".join(arguments))
+    if found is None or not int(found[1]):
+        return None
+    return Fault(AWAIT, ((int(found[2]),),), after=int(found[1]), limit_ms=_milliseconds(found[3]))
 
 
 def _disrupt(arguments: list[str]) -> Fault | None:

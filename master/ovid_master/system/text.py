@@ -81,6 +81,19 @@ def printable(text: str, keep: str = "") -> str:
     return "".join(each if each in keep or _is_harmless(each) else escaped(each) for each in text)
 
 
+def common_length(text: str, other: str) -> int:
+    """The length of the common prefix."""
+    differences = (place for place, (one, two) in enumerate(zip(text, other)) if one != two)
+    return next(differences, min(len(text), len(other)))
+
+
+def clipped(text: str, limit: int, other: str = "") -> str:
+    """At most `limit` characters of a text, around its first difference from `other`. Brackets count the rest."""
+    start = max(0, min(common_length(text, other) - limit // 2, len(text) - limit))
+    before, after = f"[{start} characters] " * bool(start), len(text) - start - limit
+    return before + text[start : start + limit] + f" [{after} more characters]" * (after > 0)
+
+
 def escaped(character: str) -> str:
     """A character by a sign or by its number."""
     code = ord(character)

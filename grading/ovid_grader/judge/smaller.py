@@ -1,0 +1,94 @@
+"""Searches for a smaller failure than one that delta debugging cannot shrink.
+
+In a run with random timers, removing a line changes all that follows, so a failure that rests on a race disappears.
+But the lines just before the violation make that race likely. This search therefore tries short parts of the script,
+and the script with fewer servers, each with a new seed.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import re
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+from ovid_grader.judge.shrink import Shrinker
+from ovid_master.script import faults, lab_file, labs
+from ovid_master.script.script import Command, Mistake, read_through
+
+# Delta debugging is cheap enough for a script of this length.
+SHORT_LINES = 25
+STEPS_MIN = 4
+SERVERS_MIN = 3
+# Several candidates run at once. Their number is fixed, so that the result is the same on every machine.
+BATCH = 4
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A script, and the seed with which it fails."""
+
+    lines: list[str]
+    seed: int
+
+
+def search(shrinker: Shrinker, best: Failure, fails_at: Callable[[Failure], int | None]) -> Failure:
+    """The shortest failure that was found in the shrinker's time. `fails_at` is like the shrinker's."""
+    rng, ends_at = random.Random(best.seed), shrinker.clock() + shrinker.seconds
+    with ThreadPoolExecutor(shrinker.jobs) as pool:
+        while len(best.lines) > SHORT_LINES and shrinker.clock() < ends_at:
+            scripts = (_variant(shrinker, best.lines, rng) for _ in range(10 * BATCH))
+            batch = [Failure(each, rng.randrange(10**6)) for each in scripts if each][:BATCH]
+            if not batch:
+                break
+            results = zip(batch, pool.map(fails_at, batch))
+            found = [Failure(each.lines[:at], each.seed) for each, at in results if at]
+            best = min([best, *found], key=lambda each: len(each.lines))
+    return best
+
+
+def _variant(shrinker: Shrinker, lines: list[str], rng: random.Random) -> list[str] | None:
+    """A shorter script, unless the choice has led to an invalid one."""
+    steps, roll = shrinker.steps(lines), rng.random()
+    if roll < 0.2 and (fewer := _with_fewer_servers(lines, shrinker.lab, rng)):
+        return shrinker.without(fewer, []) if len(fewer) < len(lines) else None
+    if len(steps) <= STEPS_MIN:
+        return None
+    kept = round(
+        math.exp(rng.uniform(math.log(max(STEPS_MIN, min(12, len(steps) / 2))), math.log(len(steps))))
+    )
+    removed = max(len(steps) - kept, len(steps) // 8, 1)
+    first = 0 if roll < 0.7 else rng.randrange(len(steps) - removed)
+    return shrinker.without(lines, steps[first : first + removed])
+
+
+def _with_fewer_servers(lines: list[str], lab: labs.Lab | lab_file.LabFile, rng: random.Random) -> list[str]:
+    """The script without one or two servers, and with the others renumbered. Empty if the lab has no such size."""
+    commands = [each for _, each in read_through("\n".join(lines).encode(), lab)]
+    counts = {each.count for each in commands if isinstance(each, Command) and each.count}
+    if len(counts) != 1 or (count := counts.pop()) <= SERVERS_MIN:
+        return []
+    kept = sorted(rng.sample(range(count), max(SERVERS_MIN, count - rng.randint(1, 2))))
+    ids = {str(old): str(new) for new, old in enumerate(kept)}
+    renamed = (None if isinstance(each, Mistake) else _renumbered(each, ids) for each in commands)
+    return [line for line in renamed if line]
+
+
+def _renumbered(command: Command, ids: dict[str, str]) -> str | None:
+    """The line with the new ids, or None if it needs a server that is gone."""
+    words = command.text.split(" ")
+    if command.verb is not None and command.server >= 0:
+        if command.count:
+            words[2 + command.verb.arguments.index(lab_file.COUNT)] = str(len(ids))
+        return " ".join([ids[words[0]], *words[1:]]) if words[0] in ids else None
+    if command.fault is None or not command.fault.groups:
+        return command.text
+    first = faults.AWAIT_ID_PLACE if command.fault.kind == faults.AWAIT else 1
+    for place in range(first, first + len(command.fault.groups)):
+        if words[place] != "*":
+            words[place] = ",".join(ids[each] for each in re.findall(r"\d+", words[place]) if each in ids)
+    line = [word for word in words if word]
+    is_complete = len(line) > 2 if command.fault.kind == faults.PARTITION else len(line) == len(words)
+    return " ".join(line) if is_complete else None

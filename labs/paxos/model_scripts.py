@@ -22,7 +22,18 @@ def explore(rng: random.Random) -> list[str]:
     def stream() -> list[str]:
         return script.explore(fast_share=0.8)
 
-    return choose_kind(rng, [script.walk, stream, script.load, stream, script.crash_points, script.walk])()
+    often = [script.walk, stream]
+    kinds = [
+        *often,
+        script.load,
+        script.takeovers,
+        *often,
+        script.crash_points,
+        script.load,
+        *often,
+        script.takeovers,
+    ]
+    return choose_kind(rng, kinds)()
 
 
 class PaxosScript(Script):

@@ -6,6 +6,7 @@ deadline.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 from itertools import chain
@@ -21,10 +22,10 @@ from chatlog_promises import (
 )
 from chatlog_scripts import RANGES
 from chatlog_timeline import Read, Timeline
-from history import START, Event, History, Violation
+from history import START, Event, History, State, Violation
 from model_scripts import explore, generate
 
-__all__ = ["RANGES", "check", "explore", "generate"]
+__all__ = ["RANGES", "check", "explore", "generate", "invariants"]
 
 TRAFFIC = "Send only what is new"
 # What one link may carry: for heartbeats, and for each byte of the master's messages.
@@ -45,6 +46,34 @@ def check(history: History) -> Violation | None:
         _excess_traffic(run, history),
     )
     return next(violations, None)
+
+
+def invariants(states: list[State]) -> str | None:
+    """The first change of `term`, `role` or `vote` that Figure 2 forbids."""
+    leaders: dict[int, State] = {}
+    votes: dict[tuple[int, int], State] = {}
+    latest: dict[int, tuple[int, State]] = {}
+    for state in states:
+        server, vote = state.server, state.fields.get("vote", "")
+        if not re.fullmatch(r"[0-9]{1,18}", state.fields.get("term", "")):
+            continue
+        term, when = int(state.fields["term"]), f"at {state.at:.3f} s"
+        earlier_term, earlier = latest.get(server, (term, state))
+        latest[server] = term, state
+        if term < earlier_term:
+            return (
+                f"server {server} was in term {earlier_term} at {earlier.at:.3f} s, and in term {term} {when}"
+            )
+        if state.fields.get("role", "").lower() == "leader":
+            first = leaders.setdefault(term, state)
+            if first.server != server:
+                return f"term {term} has two leaders: server {first.server} at {first.at:.3f} s, and {server} {when}"
+        if vote.isdecimal():
+            first = votes.setdefault((server, term), state)
+            if first.fields["vote"] != vote:
+                both = f"for {first.fields['vote']} at {first.at:.3f} s, and for {vote} {when}"
+                return f"server {server} voted twice in term {term}: {both}"
+    return None
 
 
 def _overtaken_messages(run: Timeline) -> Iterator[Violation]:

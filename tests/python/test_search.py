@@ -248,6 +248,23 @@ class Search(InVirtualTime):
         said = self.search("commit", late, "--shrink-seconds", 0)
         self.assertRegex(said, '(?s)^generated/seed-1 wrong .*"Total failure".*with its script 1')
 
+    def test_published_states_explain_a_failure_and_never_cause_one(self):
+        state = '{"state": {"term": raft.term, "role": ROLE, "vote": VOTE}}'
+        for role, vote, note in (
+            ("raft.role", "raft.storage.voted_for", None),
+            ('"Leader"', "-1", "has two leaders"),
+            ("raft.role", "len(chat.words)", "voted twice in term"),
+        ):
+            shown = state.replace("ROLE", role).replace("VOTE", vote)
+            printing = f"        print(__import__('json').dumps({shown}), flush=True)\n        for ack in"
+            server = self.mutant("raft/solution", "server.py", "        for ack in", printing)
+            words = ["-k", "1-election/three-servers", "--runs", self.folder / "runs", "--virtual-time"]
+            said = grade("--lab", "raft", server, *words).stdout
+            self.assertIn("1 of 1 correct", said)
+            self.assertEqual("break an invariant" in said, note is not None, said)
+            self.assertIn(note or "", said)
+            shutil.rmtree(server)
+
     def test_a_saved_failure_that_passes_is_tried_with_other_seeds(self):
         (self.lab / "model.py").write_text(TIRED_MODEL)
         script = "0 start 10000\n0 show os.urandom(1)[0] < {}\n"

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from ovid_grader.judge import duration, failures, replay, search, silence, verdict
+from ovid_grader.judge import duration, failures, published, replay, search, silence, verdict
 from ovid_grader.judge.findings import BROKEN_PROMISE, FAULT_MODEL, STOPPED, Blame, Finding, notes
 from ovid_grader.judge.submission import Submission
 from ovid_grader.judge.tester import LAB_PACE, Attempt, Search, Settings, Tester
@@ -90,6 +90,7 @@ class ScriptTester(Tester):
             blame = Blame.LAB if lab_model.is_promises_only(case) else Blame.NOBODY
             attempt.correct = False
             attempt.findings.append(Finding(FAULT_MODEL, f"note: script line {line}: {text}", blame, line))
+        attempt.findings += published.check(settings.model, traces_to)
         attempt.traces, attempt.is_hurried = traces_to, pace != LAB_PACE
         if case.seed is not None:
             attempt.virtual = replay.of_record(record, finished.outcome)

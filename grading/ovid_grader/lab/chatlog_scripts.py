@@ -22,6 +22,8 @@ RANGES = (SERVERS, MESSAGES, WORD_BYTES, GAP_MS, FAULT_MS)
 WINDOW, GAPS_MS_MAX = 20, 20_000
 # Of a server's messages and disk accesses after a new message, those after which it is killed.
 CRASH_STEPS = range(1, 9)
+# The same for a server that helps to choose a new leader.
+TAKEOVER_STEPS = range(1, 15)
 WORDS = ("river", "hill", "sea", "wood", "lake", "field", "cloud", "stone")
 EPISODES = 3
 FIRST_PORT = 10000
@@ -33,7 +35,7 @@ READ_ROUNDS = 80
 WALK_ROUNDS, WALK_DELAY_MS = 60, 10
 # The rounds for three servers, and the longest delay of a round.
 RACE_ROUNDS, RACE_DELAYS_MS = 20, (40, 150, 400)
-SIZES = (3, 3, 3, 3, 4, 5, 5)
+SIZES = (5, 3, 4, 3, 5, 3)
 # Deep bugs take several partitions in a row, which other faults only get in the way of. So half of the scripts have
 # no others, and the rest has each with this chance.
 OTHER_FAULTS = {"delay": 0.7, "pause": 0.3, "kill": 0.6, "split": 0.3, "merge": 0.2}
@@ -68,7 +70,7 @@ class Script:
         In this share of the scripts, commands and faults follow each other faster than timeouts fire.
         """
         rng = self._rng
-        self.servers = list(range(rng.choice(SIZES)))
+        self.servers = list(range(sweep(rng, SIZES, 1)[0]))
         kinds = ["partition", "reset"]
         if rng.random() < 0.5:
             kinds += [kind for kind, chance in OTHER_FAULTS.items() if rng.random() < chance]
@@ -178,6 +180,38 @@ class Script:
             self.commit(outsider)
             self._read([outsider])
         return self._settle()
+
+    def takeovers(self) -> list[str]:
+        """The lines of a script for the search that interrupts a change of leader at each of its steps.
+
+        A server is cut off with a message, and the other two begin to go on without it. After the interruption, it
+        gets its message committed with one of them, and then the other one has to agree.
+        """
+        rng = self._rng
+        self.servers = list(range(3))
+        self._add("pace none")
+        self.start(self.servers)
+        self._add(f"delay * * {WALK_DELAY_MS}")
+        old, new, third = rng.sample(self.servers, 3)
+        for step in sweep(rng, TAKEOVER_STEPS, len(TAKEOVER_STEPS)):
+            # After two majorities with only this server in common, it is the one that leads.
+            for partner in (third, new):
+                self._meet(old, partner)
+                self.commit(old)
+                self._read([old])
+            self._meet(new, third)
+            stranded = self._send(old)
+            self._add(f"await step {step} of {third} within {HELD_MS}")
+            self._meet(old, third)
+            self._await([stranded])
+            self._read([old])
+            old, new = new, old
+        return self._settle()
+
+    def _meet(self, *members: int) -> None:
+        """Lets only these servers communicate, and drops what is in flight."""
+        self._partition(members, self._others(list(members)))
+        self._add("reset * *")
 
     def race(self) -> list[str]:
         """The lines of a script for the search in which all servers time out at once, again and again.

@@ -78,5 +78,14 @@ class Violation:
     is_timing: bool = False
 
 
+@dataclass(frozen=True)
+class State:
+    """What a server has published about itself, after a change."""
+
+    at: float
+    server: int
+    fields: dict[str, str]  # a value that is not a string is in JSON
+
+
 def _sizes(links: list[list[int]]) -> dict[tuple[int, int], int]:
     return {(sender, receiver): size for sender, receiver, size in links}

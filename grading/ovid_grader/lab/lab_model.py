@@ -11,13 +11,14 @@ from dataclasses import dataclass
 
 from ovid_grader.lab import history
 from ovid_grader.lab.cases import Case, UsageError
-from ovid_grader.lab.history import Event, History, Violation
+from ovid_grader.lab.history import Event, History, State, Violation
 from ovid_master import aliases
 from ovid_master.system.text import clipped, common_length, printable
 
 FILE, FILES = "model.py", "model*.py"
 # The first line of an `.output` that leaves the verdict to the model. The lines after it are a comment.
 PROMISES_ONLY = "(promises only)"
+OPTIONAL = ("generate", "explore", "invariants")
 GENERATED = "generated/"
 SEEDS = 5
 EVIDENCE_MAX = 8
@@ -40,6 +41,7 @@ class Model:
     check: Callable[[History], Violation | None]
     generate: Callable[[random.Random], list[str]] | None
     explore: Callable[[random.Random], list[str]] | None = None
+    invariants: Callable[[list[State]], str | None] | None = None
 
     def cases(self, seeds: int) -> list[Case]:
         """The generated tests for the seeds from 1 to `seeds`."""
@@ -65,7 +67,7 @@ def load(folder: str) -> Model | None:
     sys.dont_write_bytecode = True
     try:
         spec.loader.exec_module(module)
-        return Model(module.check, getattr(module, "generate", None), getattr(module, "explore", None))
+        return Model(module.check, *(getattr(module, name, None) for name in OPTIONAL))
     except (Exception, SystemExit) as error:
         raise UsageError(printable(f"{path}: {type(error).__name__}: {error}")) from error
     finally:

@@ -1,0 +1,44 @@
+"""Checks the states that servers have published against the lab's invariants. The result is never more than a note."""
+
+from __future__ import annotations
+
+import json
+import os
+
+from ovid_grader.judge.findings import Finding, notes
+from ovid_grader.judge.traces import MASTER_TRACE
+from ovid_grader.lab.history import State
+from ovid_grader.lab.lab_model import TEXT_CHARACTERS_MAX, Model
+from ovid_master.system.text import clipped, printable
+
+PREFIX = "state: "
+
+
+def check(model: Model | None, traces: str | None) -> list[Finding]:
+    """A note on the first broken invariant in the run whose files are in the folder `traces`."""
+    if model is None or model.invariants is None or traces is None:
+        return []
+    broken = model.invariants(_states(os.path.join(traces, MASTER_TRACE)))
+    if not broken:
+        return []
+    text = printable(clipped(broken, 2 * TEXT_CHARACTERS_MAX))
+    return notes(f"the published states break an invariant, which does not affect the grade: {text}")
+
+
+def _states(path: str) -> list[State]:
+    """A server can write to its trace, so whatever is malformed counts as not published."""
+    try:
+        with open(path, "rb") as file:
+            events = [json.loads(line) for line in file if PREFIX.encode() in line]
+        found = [
+            State(each["at_ns"] / 1e9, int(each["server"]), _fields(each["text"].removeprefix(PREFIX)))
+            for each in events
+            if each["event"] == "note" and each["text"].startswith(PREFIX)
+        ]
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return []
+    return sorted(found, key=lambda state: state.at)
+
+
+def _fields(text: str) -> dict[str, str]:
+    return {name: str(value) for name, value in json.loads(text).items()}

@@ -11,10 +11,10 @@ import random
 from ranges import Range
 
 SERVERS = Range("running servers", 2, 8, is_reversed=True)
-MESSAGES = Range("broadcasts in a row", 1, 2000)
+MESSAGES = Range("broadcasts in a row", 1, 1000)
 MESSAGE_BYTES = Range("bytes in a message", 1, 1_000_000)
 GAP_MS = Range("milliseconds between broadcasts", 0, 2000, is_reversed=True)
-DOWN_MS = Range("milliseconds that a server is down", 0, 60_000)
+DOWN_MS = Range("additional milliseconds before a restart", 0, 60_000)
 RANGES = (SERVERS, MESSAGES, MESSAGE_BYTES, GAP_MS, DOWN_MS)
 GAPS_MS_MAX = 5000
 MASTER_BASE_PORT = 10000

@@ -11,7 +11,7 @@ SERVERS = Range("servers", 2, 6, is_reversed=True)
 CHANGES = Range("changes in a row", 1, 300)
 SONG_BYTES = Range("characters in a song's name", 1, 200)
 GAP_MS = Range("milliseconds between an answer and the next change or crash", 0, 2000, is_reversed=True)
-DOWN_MS = Range("milliseconds that a server is down", 0, 65_000)
+DOWN_MS = Range("additional milliseconds before a restart", 0, 65_000)
 RANGES = (SERVERS, CHANGES, SONG_BYTES, GAP_MS, DOWN_MS)
 GAPS_MS_MAX = 10_000
 # Whether the coordinator is killed, and after how many of its messages and disk accesses in a transaction.

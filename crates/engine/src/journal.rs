@@ -57,7 +57,8 @@ struct State {
 
 struct Entry {
     key: u64,
-    action: Box<dyn Fn(&mut Engine)>,
+    /// Returns whether it has succeeded.
+    action: Box<dyn Fn(&mut Engine) -> bool>,
     result: Box<dyn Any>,
     /// The time and the digest of the run after the call.
     after: (Time, u64),
@@ -123,7 +124,7 @@ impl Journal {
         state.is_recording &= state.place < ENTRIES_MAX && state.output_bytes < OUTPUT_BYTES_MAX;
         match &result {
             Ok(result) if state.is_recording => {
-                let action = Box::new(move |engine: &mut Engine| drop(action(engine)));
+                let action = Box::new(move |engine: &mut Engine| action(engine).is_ok());
                 state.entries.push(Entry { key, action, result: Box::new(result.clone()), after });
                 state.place += 1;
             }
@@ -213,8 +214,7 @@ impl State {
         log::debug!("engine: restored a snapshot at_ms={}", engine.now().as_nanos() / 1_000_000);
         let steps = engine.steps();
         for entry in &self.entries[from.place..] {
-            (entry.action)(&mut engine);
-            if (engine.now(), engine.digest()) != entry.after {
+            if !(entry.action)(&mut engine) || (engine.now(), engine.digest()) != entry.after {
                 return Err(io::Error::other("the programs did not repeat an earlier run"));
             }
         }

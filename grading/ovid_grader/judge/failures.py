@@ -113,6 +113,7 @@ class Failures:
             shrinker = replace(
                 shrinker, clock=lambda: len(lines_run) * RUN_SECONDS + sum(lines_run) / LINES_PER_SECOND
             )
+            shrinker = replace(shrinker, batch=smaller.BATCH)
             best = smaller.search(
                 replace(shrinker, seconds=SEARCH_SHARE * self.shrink_seconds),
                 smaller.Failure(lines, seed),

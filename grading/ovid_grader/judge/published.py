@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 
-from ovid_grader.judge.findings import Finding, notes
+from ovid_grader.judge.findings import NOTE, Finding, for_operator, notes
 from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.lab.history import State
 from ovid_grader.lab.lab_model import TEXT_CHARACTERS_MAX, Model
@@ -18,7 +18,10 @@ def check(model: Model | None, traces: str | None) -> list[Finding]:
     """A note on the first broken invariant in the run whose files are in the folder `traces`."""
     if model is None or model.invariants is None or traces is None:
         return []
-    broken = model.invariants(_states(os.path.join(traces, MASTER_TRACE)))
+    try:
+        broken = model.invariants(_states(os.path.join(traces, MASTER_TRACE)))
+    except Exception as error:  # Otherwise a server could cancel its verdict by what it prints.
+        return [for_operator(NOTE, printable(f"the model's `invariants` failed: {error!r:.200}"))]
     if not broken:
         return []
     text = printable(clipped(broken, 2 * TEXT_CHARACTERS_MAX))
@@ -35,7 +38,7 @@ def _states(path: str) -> list[State]:
             for each in events
             if each["event"] == "note" and each["text"].startswith(PREFIX)
         ]
-    except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError):
         return []
     return sorted(found, key=lambda state: state.at)
 

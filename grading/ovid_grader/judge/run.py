@@ -277,7 +277,10 @@ class Runner:
             others = [each for each in result.findings if each not in shown.findings]
             case, shown = kept.shrunk
             result.findings = [*listing, *shown.findings, *others]
-            result.checks.hash = shown.virtual.fingerprint if shown.virtual else result.checks.hash
+            result.came = shown.came
+            if shown.virtual is not None:
+                result.seconds, result.remark = shown.seconds, shown.timing()
+                result.checks.hash = shown.virtual.fingerprint
         try:
             result.failed = case
             if case.is_hidden:

@@ -44,6 +44,7 @@ def search(
     found = Search(0, [], planned=settings.search_scripts)
     if recorded := failures.recorded_hash(case):
         found.planned *= SEEDS_PER_SCRIPT
+    if recorded and passed.virtual and passed.virtual.fingerprint != recorded:
         found.findings = notes(
             f"the saved failure had the hash {recorded}. This run differs from it, so its pass proves nothing: "
             "an edit can change the timing and leave the bug. The script is therefore tried with other seeds"

@@ -27,6 +27,8 @@ class Shrinker:
     jobs: int
     seconds: float
     clock: Callable[[], float] = time.monotonic
+    # The number of candidates in each round, if it must not depend on `jobs`.
+    batch: int | None = None
 
     def shrink(self, lines: list[str], last_line: int) -> list[str]:
         """The shortest failing script that was found in the time given."""
@@ -40,14 +42,14 @@ class Shrinker:
                 candidates = [
                     each for each in self._candidates(lines, steps, parts) if tuple(each) not in tried
                 ]
-                batch = candidates[: self.jobs]
+                batch = candidates[: self.batch or self.jobs]
                 if not batch and parts == len(steps):
                     break
                 tried.update(map(tuple, batch))
                 failing = [each[:at] for each, at in zip(batch, pool.map(self.fails_at, batch)) if at]
                 if failing:
                     lines = min(failing, key=len)
-                elif len(candidates) <= self.jobs:
+                elif len(candidates) == len(batch):
                     parts *= 2
         return lines
 

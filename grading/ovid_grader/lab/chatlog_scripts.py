@@ -16,7 +16,7 @@ SERVERS = Range("servers", 3, 7, is_reversed=True)
 MESSAGES = Range("messages", 1, 500)
 WORD_BYTES = Range("characters in a word", 1, 200)
 GAP_MS = Range("milliseconds between messages", 0, 2000, is_reversed=True)
-FAULT_MS = Range("milliseconds that a fault lasts", 0, 60_000)
+FAULT_MS = Range("milliseconds that an outage lasts after the last message", 0, 60_000)
 RANGES = (SERVERS, MESSAGES, WORD_BYTES, GAP_MS, FAULT_MS)
 # The master waits for acknowledgements after so many messages, and the gaps of a script add up to at most this.
 WINDOW, GAPS_MS_MAX = 20, 20_000

@@ -244,7 +244,7 @@ impl<'a, S: Subject> Session<'a, S> {
         };
         let recording = attempt(has_successors && self.can_rewind.load(Ordering::Relaxed)).or_else(|error| {
             let Some(why) = error.downcast_ref::<RewindError>() else { return Err(error) };
-            if self.can_rewind.swap(false, Ordering::Relaxed) {
+            if self.can_rewind.swap(false, Ordering::Relaxed) && !self.is_stopped() {
                 show(&format!("A snapshot cannot be restored, so all runs begin at the start: {why}"));
             }
             fs::remove_dir_all(&folder)?;

@@ -22,17 +22,8 @@ def explore(rng: random.Random) -> list[str]:
     def stream() -> list[str]:
         return script.explore(fast_share=0.8)
 
-    often = [script.walk, stream]
-    kinds = [
-        *often,
-        script.load,
-        script.takeovers,
-        *often,
-        script.crash_points,
-        script.load,
-        *often,
-        script.takeovers,
-    ]
+    load, walk = script.load, script.walk
+    kinds = [walk, stream, load, walk, script.crash_points, walk, load, stream, script.takeovers, walk]
     return choose_kind(rng, kinds)()
 
 

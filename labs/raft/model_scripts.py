@@ -22,17 +22,11 @@ def explore(rng: random.Random) -> list[str]:
     def stream() -> list[str]:
         return script.explore(fast_share=0.1)
 
-    often = [script.race, stream]
-    kinds = [
-        *often,
-        script.load,
-        script.takeovers,
-        *often,
-        script.crash_points,
-        script.load,
-        *often,
-        script.takeovers,
-    ]
+    def walk() -> list[str]:
+        return script.walk(rounds=20, has_minority=True)
+
+    load, race = script.load, script.race
+    kinds = [race, stream, load, script.takeovers, walk, race, stream, script.crash_points, load]
     return choose_kind(rng, kinds)()
 
 

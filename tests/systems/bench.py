@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures the CPU time of etcd, ZooKeeper and the Paxos lab in virtual time, against real time or another ovid.
+"""Measures the CPU time of etcd, ZooKeeper and the labs in virtual time, against real time or another ovid.
 
 The CPU time is that of the whole machine, which must be idle: the kernel does not add all traced processes to
-their parents' times. docs/results/systems.md has the results.
+their parents' times. docs/results/systems.md and search.md have the results.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLE = ROOT / "examples" / "systems" / "etcd"
+LABS = ("bayou", "chain", "chatroom", "commit", "paxos", "raft")
 PAXOS = ROOT / "labs" / "paxos" / "reference"
 SERVERS = {f"n{number}": f"127.0.10.{number}" for number in (1, 2, 3)}
 # A node learns its name from its first request.
@@ -42,6 +43,13 @@ def cost(run: Callable[[Path], object]) -> float:
         before = cpu_seconds()
         run(Path(folder))
         return cpu_seconds() - before
+
+
+def grade(lab: str, ovid: str) -> float:
+    """The CPU time of a whole grade of the lab's solution in Python."""
+    solution = ROOT / "labs" / lab / ("solution" if lab == "raft" else "reference")
+    words = [ovid, "grade", "--lab", lab, solution, "--jobs=2"]
+    return cost(lambda folder: subprocess.run(words, cwd=folder, check=True, capture_output=True))
 
 
 def seeds(ovid: str, system: Path, count: int, has_faults: bool = False) -> float:
@@ -130,6 +138,7 @@ def main() -> None:
             lambda ovid: (seeds(ovid, zookeeper, 6) - seeds(ovid, zookeeper, 2)) / 4,
             None,
         ),
+        **{f"a grade of {lab}": (partial(grade, lab), None) for lab in LABS},
     }
     print("| CPU seconds: median (range) | virtual time | the other ovid | real time |\n|---|---|---|---|")
     for name, (virtual, real) in rows.items():

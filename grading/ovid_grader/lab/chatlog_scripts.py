@@ -90,11 +90,12 @@ class Script:
                 self._black_out()
         return self._settle()
 
-    def walk(self) -> list[str]:
+    def walk(self, rounds: int = WALK_ROUNDS, has_minority: bool = False) -> list[str]:
         """The lines of a script for the search in which each message commits in another bare majority.
 
         The next majority either replaces one member or keeps only one, and no other server learns of a decision
-        before the majority changes. Safety then rests on single acceptors, as in the protocols' proofs.
+        before the majority changes. Safety then rests on single acceptors, as in the protocols' proofs. With
+        `has_minority`, the other two servers can reach each other, and get messages too.
         """
         rng = self._rng
         self.servers = list(range(5))
@@ -103,9 +104,12 @@ class Script:
         self.start(self.servers)
         members = rng.sample(self.servers, self._majority)
         proposer, stale = members[0], set[int]()
-        for _ in range(WALK_ROUNDS):
+        for _ in range(rounds):
             self._add("heal")
-            self._partition(members, *([server] for server in self._others(members)))
+            others = self._others(members)
+            self._partition(members, *([others] if has_minority else ([server] for server in others)))
+            for server in others if has_minority else []:
+                self._send(server)
             self._add(f"delay {proposer} * {WALK_DELAY_MS}")
             if stale.intersection(members):
                 self._sleep(100, 300)  # for its retransmissions

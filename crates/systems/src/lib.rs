@@ -2,10 +2,10 @@
 //!
 //! The user's clients are the nodes of a Maelstrom run, so seeds, shrinking and checkers are those of the
 //! crate `maelstrom`. A [`run`] passes lines between them and the [`cluster`], whose hosts are each a
-//! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers until they are [`ready`], and carry out the
-//! [`injection`] of the planned [`faults`]. Beside or instead of a workload, they run the user's own
-//! [`commands`], and programs state [`properties`]. [`results`] and [`reports`] present the outcome, with its
-//! [`evidence`].
+//! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the
+//! planned [`faults`]. Beside or instead of a workload, they run the user's own [`commands`], and programs
+//! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`]. Runs
+//! [`reuse`] the snapshots of earlier ones.
 
 mod args;
 mod boot;

@@ -41,8 +41,9 @@ Rerun = Callable[[Case, bool, bool], "Attempt"]
 class Kept:
     """What has become of a failure."""
 
+    # Where it is saved.
     findings: list[Finding]
-    # The shorter script that has replaced the test's, with its run.
+    # The shorter script that has replaced the test's, with its run. The run's first finding lists it.
     shrunk: tuple[Case, Attempt] | None = None
 
 
@@ -66,11 +67,11 @@ class Failures:
 
     def keep(self, lab: str, case: Case, failed: Attempt, rerun: Rerun) -> Kept:
         """Shrinks and saves the test. `lab` is the master's `--lab`."""
-        found, shrunk = [], None
+        shrunk = None
         if failed.violation is not None and self._is_first(failed.violation):
             shrunk = self._shrink(lab, case, failed.violation, rerun)
         if shrunk is not None:
-            found.append(Finding(SHRUNK, _listing(case, shrunk[0])))
+            shrunk[1].findings.insert(0, Finding(SHRUNK, _listing(case, shrunk[0])))
             case, failed = shrunk
         reason = lab_model.explain(failed.violation) if failed.violation is not None else []
         reason += [f"{RECORDED}{failed.virtual.fingerprint}"] if failed.virtual else []
@@ -83,7 +84,7 @@ class Failures:
             said = f"saved as {printable(path)}.input; to run it: {self.rerun_command(saved)}"
         except OSError as error:
             said = f"the script cannot be saved in {printable(self.folder)}: {error.strerror} (--failures)"
-        return Kept([*found, for_operator(SAVED, said)], shrunk)
+        return Kept([for_operator(SAVED, said)], shrunk)
 
     def _is_first(self, violation: Violation) -> bool:
         """Shrinking is slow, so it is done once for each promise."""
@@ -111,9 +112,10 @@ class Failures:
         if seed is not None:
             # Runs are counted instead of timed, so that the machine's speed cannot change the result.
             shrinker = replace(
-                shrinker, clock=lambda: len(lines_run) * RUN_SECONDS + sum(lines_run) / LINES_PER_SECOND
+                shrinker,
+                clock=lambda: len(lines_run) * RUN_SECONDS + sum(lines_run) / LINES_PER_SECOND,
+                batch=smaller.BATCH,
             )
-            shrinker = replace(shrinker, batch=smaller.BATCH)
             best = smaller.search(
                 replace(shrinker, seconds=SEARCH_SHARE * self.shrink_seconds),
                 smaller.Failure(lines, seed),

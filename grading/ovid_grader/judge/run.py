@@ -271,12 +271,11 @@ class Runner:
         if not case.is_hidden and not case.path and first.heard:
             self._wait_for_earlier_seeds(case)
             kept = self.tester.keep(case, shown if shown.violation else first)
-        listing, saved = kept.findings[:-1], kept.findings[-1:]
         if kept.shrunk is not None:
             # Line numbers, times and logs now refer to the shorter script.
             others = [each for each in result.findings if each not in shown.findings]
             case, shown = kept.shrunk
-            result.findings = [*listing, *shown.findings, *others]
+            result.findings = [*shown.findings, *others]
             result.came = shown.came
             if shown.virtual is not None:
                 result.seconds, result.remark = shown.seconds, shown.timing()
@@ -293,7 +292,7 @@ class Runner:
                     os.path.join(shown.traces, MASTER_TRACE), shown.line, "\n".join(reasons), evidence
                 )
                 result.findings += [traces.show(case.name, shown.traces)] if traces else []
-            result.findings += [*saved, self._how_to_repeat(result.case)]
+            result.findings += [*kept.findings, self._how_to_repeat(result.case)]
             return self._keep_files(result, shown)
         finally:
             self._drop_traces(kept.shrunk[1] if kept.shrunk else None)

@@ -7,7 +7,6 @@ and the script with fewer servers, each with a new seed.
 
 from __future__ import annotations
 
-import math
 import random
 import re
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from ovid_grader.judge.shrink import Shrinker
+from ovid_master.run.strikes import spread
 from ovid_master.script import faults, lab_file, labs
 from ovid_master.script.script import Command, Mistake, read_through
 
@@ -39,7 +39,8 @@ def search(shrinker: Shrinker, best: Failure, fails_at: Callable[[Failure], int 
     rng, ends_at = random.Random(best.seed), shrinker.clock() + shrinker.seconds
     with ThreadPoolExecutor(shrinker.jobs) as pool:
         while len(best.lines) > SHORT_LINES and shrinker.clock() < ends_at:
-            scripts = (_variant(shrinker, best.lines, rng) for _ in range(10 * BATCH))
+            steps = shrinker.steps(best.lines)
+            scripts = (_variant(shrinker, best.lines, steps, rng) for _ in range(10 * BATCH))
             batch = [Failure(each, rng.randrange(10**6)) for each in scripts if each][:BATCH]
             if not batch:
                 break
@@ -49,16 +50,16 @@ def search(shrinker: Shrinker, best: Failure, fails_at: Callable[[Failure], int 
     return best
 
 
-def _variant(shrinker: Shrinker, lines: list[str], rng: random.Random) -> list[str] | None:
+def _variant(
+    shrinker: Shrinker, lines: list[str], steps: list[set[int]], rng: random.Random
+) -> list[str] | None:
     """A shorter script, unless the choice has led to an invalid one."""
-    steps, roll = shrinker.steps(lines), rng.random()
+    roll = rng.random()
     if roll < 0.2 and (fewer := _with_fewer_servers(lines, shrinker.lab, rng)):
         return shrinker.without(fewer, []) if len(fewer) < len(lines) else None
     if len(steps) <= STEPS_MIN:
         return None
-    kept = round(
-        math.exp(rng.uniform(math.log(max(STEPS_MIN, min(12, len(steps) / 2))), math.log(len(steps))))
-    )
+    kept = round(spread(rng, max(STEPS_MIN, min(12, len(steps) / 2)), len(steps)))
     removed = max(len(steps) - kept, len(steps) // 8, 1)
     first = 0 if roll < 0.7 else rng.randrange(len(steps) - removed)
     return shrinker.without(lines, steps[first : first + removed])

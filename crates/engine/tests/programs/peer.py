@@ -47,8 +47,14 @@ def poll(links, flags):
 
 
 def block(link):
+    def receive():
+        data = link.recv(150)
+        # The guest must choose a thread before the next stop, when the other reader may no longer be ready.
+        os.sched_yield()
+        return data
+
     while True:
-        attempt("recv", lambda: link.recv(700))
+        attempt("recv", receive)
 
 
 for _ in range(2):

@@ -68,6 +68,12 @@ impl Raft {
         self.now.since(progress.current_at) > self.patience()
     }
 
+    /// Whether this member knows its leader, but has yet to compare logs with it. After a restart from an older
+    /// copy of the disk, the comparison starts a repair, which needs a majority of the others.
+    fn is_unmatched(&self) -> bool {
+        self.follower.leader.is_some() && self.follower.agreed == Index(0) && self.repair.is_none()
+    }
+
     /// How long a lack of progress is normal.
     fn patience(&self) -> Duration {
         PATIENCE_MIN.max(self.options.election * 4)
@@ -103,6 +109,7 @@ impl Raft {
             let id = MemberId::of(&member.name);
             member.behind = match &self.leadership {
                 Some(leadership) => leadership.progress.get(&id).is_some_and(|progress| self.lags(progress)),
+                None if id == self.id && self.is_unmatched() => true,
                 None => self.health.behind.get(&id).is_some_and(is_fresh),
             };
             member.disk_full = self.has_full_disk(id);

@@ -2,6 +2,7 @@
 
 use ovid_agent::{Index, Term};
 
+use super::health::health;
 use crate::raft::Options;
 use crate::raft::message::{Candidacy, Message};
 use crate::raft::testing::{Cluster, Image, id, ms};
@@ -42,6 +43,28 @@ fn a_rolled_back_member_catches_up_and_counts_again() {
         write(&mut cluster, "a", 1);
         assert_eq!((cluster.records("b").len(), cluster.status("a").term), (53, Term(1)));
     }
+}
+
+#[test]
+fn a_rolled_back_member_is_not_healthy_before_the_loss_is_detected() {
+    let mut cluster = Cluster::new(&["a", "b", "c"]);
+    cluster.elect("a");
+    let copy = cluster.node("b").durable.clone();
+    write(&mut cluster, "a", 3);
+    roll_back(&mut cluster, "b", copy);
+    let mut has_known_its_leader = false;
+    while !is_warned(&cluster, "b") {
+        if cluster.status("b").leader.is_some() {
+            has_known_its_leader = true;
+            assert_eq!(health(&cluster, "b").0, 0, "the loss of c would stop the repair");
+        }
+        if !cluster.deliver_one() {
+            cluster.advance(ms(1));
+        }
+    }
+    assert!(has_known_its_leader);
+    cluster.advance(ms(1000));
+    assert_eq!(health(&cluster, "b"), (1, Vec::new()));
 }
 
 #[test]

@@ -47,7 +47,7 @@ from ovid_master.system.text import Lines, printable
 from ovid_master.system.traced_host import Unavailable
 from ovid_master.trace import report
 from ovid_master.trace.report import OutputLost, Report
-from ovid_master.virtual_time.engine import Unsupported
+from ovid_master.virtual_time.engine import Lent, Unsupported
 from ovid_master.virtual_time.virtual_time import Flood, Stopped, VirtualTime
 
 aliases.install()
@@ -70,7 +70,7 @@ def main(words: list[str]) -> int:
     whole = None if interactive else read_whole(options.script)
     if options.dry_run:
         return dry_run(options, lab, whole)
-    virtual = virtual_time_of(options, lab, interactive)
+    virtual = virtual_time_of(options, lab, interactive, whole)
     if virtual and whole is None:  # Virtual time cannot wait for the rest of a script.
         whole = sys.stdin.buffer.read()
     out = open_report(options, trace_directory(options.trace) if options.trace else None)
@@ -130,7 +130,9 @@ def find_lab(name: str) -> Lab | LabFile:
         raise
 
 
-def virtual_time_of(options: argparse.Namespace, lab: Lab | LabFile, interactive: bool) -> VirtualTime | None:
+def virtual_time_of(
+    options: argparse.Namespace, lab: Lab | LabFile, interactive: bool, script: bytes | None
+) -> VirtualTime | None:
     """Installs the virtual clock if the options ask for it."""
     if not options.virtual_time:
         if options.seed is not None or options.power_loss:
@@ -147,7 +149,9 @@ def virtual_time_of(options: argparse.Namespace, lab: Lab | LabFile, interactive
     if sys.platform != "linux":
         usage("--virtual-time needs Linux")
     seed, limit = 1 if options.seed is None else options.seed, max(options.limit or 0, LIMIT_SECONDS)
-    virtual = clock.current = VirtualTime(seed, options.power_loss, lab.fault_model.messages_max, limit)
+    key = repr([bool(options.trace), survey.opening(script or b"", lab)]) if options.engine else ""
+    virtual = VirtualTime(seed, options.power_loss, lab.fault_model.messages_max, limit, options.engine, key)
+    clock.current = virtual
     virtual.stop_at = options.stop_at or math.inf
     return virtual
 
@@ -326,6 +330,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         help="the mechanism for --isolate network and all (default: namespaces where they work, otherwise ptrace)",
     )
     parser.add_argument("--surroundings", type=Surroundings.from_text, help=argparse.SUPPRESS)
+    parser.add_argument("--engine", type=Lent.from_text, help=argparse.SUPPRESS)
     parser.add_argument(
         "--server-folders",
         metavar="DIR",
@@ -420,7 +425,7 @@ def make_settings(
     if obstacle and options.trace:
         out.note(f"the trace will not show messages between servers: {obstacle}")
     homes = made_directory(options.server_folders).resolve() if options.server_folders else None
-    if homes is not None and any(homes.iterdir()):
+    if homes is not None and not options.engine and any(homes.iterdir()):
         usage(f"{homes} is not empty; --server-folders needs a new or empty directory")
     try:
         servers = Network(directory, out, level, lab.ports, obstacle, homes, virtual, tracing)
@@ -512,5 +517,10 @@ def usage(text: str) -> None:
     sys.exit(STATUS_USAGE)
 
 
+def program() -> int:
+    """The whole program, which the grader calls in its sandbox."""
+    return quiet_on_closed_pipe(lambda: main(sys.argv[1:]))
+
+
 if __name__ == "__main__":
-    sys.exit(quiet_on_closed_pipe(lambda: main(sys.argv[1:])))
+    sys.exit(program())

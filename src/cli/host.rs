@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
-use ovid_engine::Settings;
+use ovid_engine::remote::Shelf;
 use ovid_stepper::{Error, Host, Mount, NetworkPlan, Program};
 
 #[derive(Debug, Args)]
@@ -45,12 +45,12 @@ pub(super) struct HostArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct EngineArgs {
-    /// Decides random numbers, latencies and thread scheduling
+    /// Keep snapshots in this folder, so that later runs can continue from them
+    #[arg(long, requires = "store_bytes")]
+    store: Option<PathBuf>,
+    /// The memory and the disk space for those snapshots
     #[arg(long)]
-    seed: u64,
-    /// The number of steps after which a server is taken to poll
-    #[arg(long)]
-    steps: u64,
+    store_bytes: Option<u64>,
 }
 
 pub(super) fn run(args: HostArgs) -> anyhow::Result<ExitCode> {
@@ -73,8 +73,8 @@ pub(super) fn run(args: HostArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub(super) fn run_engine(args: &EngineArgs) -> anyhow::Result<ExitCode> {
-    let settings = Settings { seed: args.seed, shares_cpu: true, steps_max: args.steps };
+    let shelf = args.store.clone().zip(args.store_bytes).map(|(store, bytes)| Shelf::new(store, bytes));
     let replies = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    ovid_engine::remote::serve(settings, io::stdin().lock(), replies).context("the engine has failed")?;
+    ovid_engine::remote::serve(shelf, io::stdin().lock(), replies).context("the engine has failed")?;
     Ok(ExitCode::SUCCESS)
 }

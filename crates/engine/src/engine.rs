@@ -277,6 +277,10 @@ impl Engine {
         self.steps
     }
 
+    pub(crate) fn set_steps_max(&mut self, steps: u64) {
+        self.settings.steps_max = steps;
+    }
+
     pub(crate) fn interface_for_master(&self, host: u32) -> Interface {
         Interface::of_master(&self.network, host)
     }

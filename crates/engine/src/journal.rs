@@ -50,6 +50,8 @@ struct State {
     place: usize,
     /// The programs' output in those entries.
     output_bytes: usize,
+    /// The most output that any run has recorded.
+    recorded_bytes: usize,
     is_recording: bool,
     checkpoints: Vec<Checkpoint>,
     error: Option<RewindError>,
@@ -68,26 +70,36 @@ struct Checkpoint {
     /// The number of entries before it.
     place: usize,
     snapshot: Snapshot,
-    record: Record,
+    record: Option<Record>,
+    /// Whether the driver has asked for it.
+    is_requested: bool,
 }
 
 impl Journal {
     /// Without `storage`, it records no calls and cannot be rewound.
     pub fn new(engine: Engine, record: &Path, storage: Option<Storage>) -> io::Result<Self> {
         engine.network().set_record(Record::open(record)?);
-        let (entries, place, output_bytes, checkpoints, error) = Default::default();
-        Ok(Self(Rc::new(RefCell::new(State {
+        let journal = Self::without_file(engine, storage);
+        record.clone_into(&mut journal.0.borrow_mut().record);
+        Ok(journal)
+    }
+
+    /// For a run whose record, if it gets one, is in memory.
+    pub(crate) fn without_file(engine: Engine, storage: Option<Storage>) -> Self {
+        let (record, entries, place, output_bytes, checkpoints, error) = Default::default();
+        Self(Rc::new(RefCell::new(State {
             now: engine.now(),
             engine: Some(engine),
             is_recording: storage.is_some(),
             storage,
-            record: record.to_owned(),
+            record,
             entries,
             place,
             output_bytes,
+            recorded_bytes: 0,
             checkpoints,
             error,
-        }))))
+        })))
     }
 
     pub fn now(&self) -> Time {
@@ -145,7 +157,7 @@ impl Journal {
         });
         for (_, _, event) in &events {
             if let Event::Output(_, bytes) | Event::Report(_, bytes) = event {
-                self.0.borrow_mut().output_bytes += bytes.len();
+                self.count_output(bytes.len());
             }
         }
         self.0.borrow().error.clone().map_or(Ok(events), Err)
@@ -158,7 +170,7 @@ impl Journal {
         if !state.is_recording || state.engine.is_none() {
             return Ok(());
         }
-        state.save().inspect_err(|_| state.is_recording = false)
+        state.save(true).inspect_err(|_| state.is_recording = false)
     }
 
     /// Ends the recording. The programs run, and the hosts' folders are up to date and may be used freely.
@@ -186,6 +198,33 @@ impl Journal {
         (state.engine, state.record, state.now) = (None, record.to_owned(), Time::ZERO);
         (state.place, state.output_bytes, state.is_recording, state.error) = (0, 0, true, None);
     }
+
+    /// Like [`Journal::rewind`], for a journal without a file.
+    pub(crate) fn end(&self) {
+        self.rewind(Path::new(""));
+    }
+
+    /// Counts the size of a call's result. The recording ends at a limit.
+    pub(crate) fn count_output(&self, bytes: usize) {
+        let state = &mut *self.0.borrow_mut();
+        state.output_bytes += bytes;
+        state.recorded_bytes = state.recorded_bytes.max(state.output_bytes.min(OUTPUT_BYTES_MAX));
+    }
+
+    /// Includes another folder in all later snapshots.
+    pub(crate) fn add_folder(&self, folder: &Path) {
+        if let Some(Storage { folders, .. }) = &mut self.0.borrow_mut().storage
+            && !folders.iter().any(|other| other == folder)
+        {
+            folders.push(folder.to_owned());
+        }
+    }
+
+    /// The memory and the disk space that it takes at most.
+    pub(crate) fn bytes(&self) -> u64 {
+        let state = self.0.borrow();
+        state.recorded_bytes as u64 + state.checkpoints.iter().map(|it| it.snapshot.bytes).sum::<u64>()
+    }
 }
 
 impl State {
@@ -210,7 +249,9 @@ impl State {
         let from =
             self.checkpoints.last_mut().ok_or_else(|| io::Error::other("the runs start differently"))?;
         let mut engine = from.snapshot.restore()?;
-        engine.network().set_record(from.record.copy_to(&self.record)?);
+        if let Some(record) = &mut from.record {
+            engine.network().set_record(record.copy_to(&self.record)?);
+        }
         log::debug!("engine: restored a snapshot at_ms={}", engine.now().as_nanos() / 1_000_000);
         let steps = engine.steps();
         for entry in &self.entries[from.place..] {
@@ -220,23 +261,26 @@ impl State {
         }
         let is_worthwhile = engine.steps() - steps >= STEPS_MIN;
         self.engine = Some(engine);
-        if is_worthwhile && let Err(error) = self.save() {
+        if is_worthwhile && let Err(error) = self.save(false) {
             log::debug!("engine: cannot save the run why={error}");
         }
         Ok(())
     }
 
-    fn save(&mut self) -> io::Result<()> {
+    fn save(&mut self, is_requested: bool) -> io::Result<()> {
         let (Some(engine), Some(storage)) = (&mut self.engine, &self.storage) else { return Ok(()) };
-        if self.checkpoints.len() == SNAPSHOTS_MAX {
-            // The first one serves all runs.
-            self.checkpoints.remove(1);
+        if self.checkpoints.last().is_some_and(|last| last.place == self.place) {
+            return Ok(());
+        }
+        if self.checkpoints.iter().filter(|it| it.place > 0).count() == SNAPSHOTS_MAX {
+            // The first one serves all runs, and those that the driver has asked for serve most.
+            self.checkpoints.remove(self.checkpoints.iter().position(|it| !it.is_requested).unwrap_or(1));
         }
         let store = storage.store.join(self.place.to_string());
         fs::create_dir_all(&store)?;
         let snapshot = engine.save(&storage.folders, &store)?;
-        let record = engine.network().record().expect("a journal has one").copy_to(&store.join("record"))?;
-        self.checkpoints.push(Checkpoint { place: self.place, snapshot, record });
+        let record = engine.network().record().map(|it| it.copy_to(&store.join("record"))).transpose()?;
+        self.checkpoints.push(Checkpoint { place: self.place, snapshot, record, is_requested });
         Ok(())
     }
 }

@@ -10,8 +10,9 @@ use serde_json::Value;
 
 /// A capture file. Messages and the programs' output each have a limit, so neither displaces the other.
 pub struct Record {
-    file: BufWriter<File>,
-    path: PathBuf,
+    /// Without a file, the lines wait in `lines`.
+    file: Option<(BufWriter<File>, PathBuf)>,
+    lines: Vec<u8>,
     traffic_room: isize,
     output_room: isize,
     /// The first failure to write.
@@ -21,20 +22,27 @@ pub struct Record {
 impl Record {
     /// Another process may append to the file too, after [`Record::flush`].
     pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self {
-            file: BufWriter::with_capacity(1 << 16, File::options().append(true).create(true).open(path)?),
-            path: path.to_owned(),
-            traffic_room: BYTES_MAX,
-            output_room: BYTES_MAX,
-            error: None,
-        })
+        let file = BufWriter::with_capacity(1 << 16, File::options().append(true).create(true).open(path)?);
+        Ok(Self { file: Some((file, path.to_owned())), ..Self::in_memory() })
     }
 
-    /// A record that continues this one in another file.
+    pub(crate) fn in_memory() -> Self {
+        Self { file: None, lines: Vec::new(), traffic_room: BYTES_MAX, output_room: BYTES_MAX, error: None }
+    }
+
+    /// The new lines of a record in memory.
+    pub(crate) fn take(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.lines)
+    }
+
+    /// A record that continues this one in another file, or in memory if it has no file.
     pub(crate) fn copy_to(&mut self, path: &Path) -> io::Result<Self> {
         self.flush()?;
-        std::fs::copy(&self.path, path)?;
-        Ok(Self { traffic_room: self.traffic_room, output_room: self.output_room, ..Self::open(path)? })
+        let copy = match &self.file {
+            Some((_, own)) => std::fs::copy(own, path).and_then(|_| Self::open(path))?,
+            None => Self::in_memory(),
+        };
+        Ok(Self { traffic_room: self.traffic_room, output_room: self.output_room, ..copy })
     }
 
     /// Appends an event. `fields` is a JSON object.
@@ -54,7 +62,7 @@ impl Record {
 
     /// Writes what is buffered, and reports any earlier failure.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.error.take().map_or_else(|| self.file.flush(), Err)
+        self.error.take().map_or_else(|| self.file.iter_mut().try_for_each(|(file, _)| file.flush()), Err)
     }
 
     /// Appends an event of the network, unless there is no room left for those. `fields` are members of a
@@ -81,8 +89,9 @@ impl Record {
         let (micros, comma) = (at.as_nanos() / 1000, if members.is_empty() { "" } else { "," });
         let (seconds, fraction) = (micros / 1_000_000, micros % 1_000_000);
         let line = format!("{{\"event\":\"{event}\",\"at\":{seconds}.{fraction:06}{comma}{members}}}\n");
-        if let Err(error) = self.file.write_all(line.as_bytes()) {
-            self.error.get_or_insert(error);
+        match &mut self.file {
+            Some((file, _)) => self.error = self.error.take().or(file.write_all(line.as_bytes()).err()),
+            None => self.lines.extend(line.as_bytes()),
         }
         line.len().cast_signed()
     }

@@ -2,276 +2,111 @@
 //! other side.
 //!
 //! Each line of the input is a JSON array of requests. A request is an array of a name, a host and arguments;
-//! [`Master::answer`] lists them. The reply is one line with the `result` of the last request, the `now_us`
-//! and the `hash` of the run, and the `events` since the last reply. Byte strings and paths are Latin-1.
+//! [`Server::answer`] and the module [`requests`] list them. The reply is one line with the `result` of the
+//! last request, the `now_us` and the `hash` of the run, and the `events` since the last reply. Byte strings
+//! and paths are Latin-1.
+//!
+//! One process can serve several masters in turn. Each makes all its requests as if it were the first, and a
+//! [`Journal`] skips those that it has in common with an earlier one.
 
-use std::ffi::OsString;
+mod requests;
+mod shelf;
+
+use std::cell::Cell;
+use std::fs::File;
 use std::io::{self, BufRead, Write};
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::rc::Rc;
 
-use ovid_agent::sorted::SortedMap;
-use ovid_agent::time::Time;
-use ovid_stepper::net::{self, Errno, Network as _, Protocol, SocketId};
 use serde_json::{Value, json};
 
-use crate::links::{Cut, Faults};
-use crate::network::Interface;
-use crate::{Engine, Error, Event, Host, Mount, Notice, Program, Record, Settings, Stream};
+use self::requests::{Answer, Connections, Master, path_of};
+pub use self::shelf::Shelf;
+use crate::{Engine, Journal, Record, Settings};
 
-struct Master {
-    engine: Engine,
-    /// The master's connections, by their numbers, each with whether the master waits to write to it.
-    connections: SortedMap<u64, (Interface, bool)>,
-    events: Vec<Value>,
+struct Server {
+    shelf: Option<Shelf>,
+    run: Option<Run>,
+    /// It depends on the length of the script, so it must not keep two runs from sharing their start.
+    steps_max: Rc<Cell<u64>>,
+    /// What has happened since the last reply.
+    reply: Answer,
 }
 
-/// Serves requests until they end, and then kills the programs.
-pub fn serve(settings: Settings, requests: impl BufRead, mut replies: impl Write) -> io::Result<()> {
-    let mut master =
-        Master { engine: Engine::new(settings), connections: SortedMap::new(), events: Vec::new() };
+struct Run {
+    journal: Journal,
+    connections: Connections,
+    /// The master appends to this file too.
+    record: Option<File>,
+}
+
+/// Serves requests until they end, and then kills the programs. Without a shelf, runs share nothing.
+pub fn serve(shelf: Option<Shelf>, requests: impl BufRead, mut replies: impl Write) -> io::Result<()> {
+    let mut server = Server { shelf, run: None, steps_max: Rc::default(), reply: Answer::default() };
     for line in requests.lines() {
-        let mut result = Value::Null;
         for request in serde_json::from_str::<Vec<Vec<Value>>>(&line?)? {
-            let invalid =
-                || io::Error::other(format!("the master sent an invalid request: {:?}", request.first()));
-            result = master.answer(&request).ok_or_else(invalid)?;
+            server.answer(request)?;
         }
-        master.collect_events();
-        master.engine.network().record().map_or(Ok(()), Record::flush)?;
-        let (now_us, hash) = (micros(master.engine.now()), master.engine.fingerprint());
-        let reply = json!({"result": result, "now_us": now_us, "hash": hash, "events": std::mem::take(&mut master.events)});
+        let Answer { result, now_us, hash, events, .. } = &mut server.reply;
+        let reply = json!({"result": result.take(), "now_us": now_us, "hash": hash, "events": std::mem::take(events)});
         replies.write_all(format!("{reply}\n").as_bytes())?;
     }
     Ok(())
 }
 
-impl Master {
-    /// `None` if the request is malformed.
-    fn answer(&mut self, request: &[Value]) -> Option<Value> {
-        let [name, host, arguments @ ..] = request else { return None };
-        let (host, engine) = (u32::try_from(host.as_u64()?).ok()?, &mut self.engine);
-        match (name.as_str()?, arguments) {
-            ("record", [path]) => engine.network().set_record(Record::open(&path_of(path)?).ok()?),
-            ("rate", [per_second]) => engine.network().allowance().per_second = per_second.as_f64(),
-            ("command", []) => engine.network().allowance().commands += 1,
-            ("host", [private_port]) => {
-                engine.network().add_host(host, None);
-                private_port
-                    .as_u64()
-                    .and_then(|port| port.try_into().ok())
-                    .inspect(|&port| engine.network().hide_port(host, port));
+impl Server {
+    fn answer(&mut self, request: Vec<Value>) -> io::Result<()> {
+        let name = request.first().and_then(Value::as_str).unwrap_or_default().to_owned();
+        let invalid = || io::Error::other(format!("the master sent an invalid request: {name:?}"));
+        match (&*name, request.get(2..).ok_or_else(invalid)?, &mut self.run) {
+            // Runs with the same key are likely to start in the same way.
+            ("begin", [Value::String(key), seed, steps], None) => {
+                let (seed, steps_max) = seed.as_u64().zip(steps.as_u64()).ok_or_else(invalid)?;
+                let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max });
+                let journal = match &mut self.shelf {
+                    Some(shelf) => shelf.lend(&format!("{seed} {key}"), engine)?,
+                    None => Journal::without_file(engine, None),
+                };
+                self.steps_max.set(steps_max);
+                self.run = Some(Run { journal, connections: Connections::new(), record: None });
             }
-            ("start", [program]) => {
-                engine.lose_power(host);
-                return Some(match engine.start(host, program_of(program)?) {
-                    Ok(()) => Value::Null,
-                    Err(Error::Unavailable(why)) => json!(["unavailable", why]),
-                    Err(error @ Error::Start(_)) => json!(["unstartable", error.to_string()]),
-                    Err(error) => json!(["failed", error.to_string()]),
+            ("record", [path], Some(run)) => {
+                run.record = Some(File::options().append(true).open(path_of(path).ok_or_else(invalid)?)?);
+                run.journal.call((), |engine| engine.network().set_record(Record::in_memory()));
+            }
+            // A host may change this folder.
+            ("folder", [path], Some(run)) => {
+                if let Some(shelf) = &mut self.shelf {
+                    shelf.add_folder(&run.journal, &path_of(path).ok_or_else(invalid)?)?;
+                }
+            }
+            // Later runs are likely to differ from here on.
+            ("save", [], Some(run)) => {
+                if let Err(error) = run.journal.save() {
+                    log::debug!("engine: cannot save the run why={error}");
+                }
+            }
+            ("end", [], Some(run)) => {
+                run.journal.end();
+                self.run = None;
+            }
+            (_, _, Some(run)) => {
+                let (connections, steps_max) = (run.connections.clone(), Rc::clone(&self.steps_max));
+                let (key, advances) = (request.clone(), Cell::new(None));
+                let answer = run.journal.try_call(key, move |engine| {
+                    engine.set_steps_max(steps_max.get());
+                    Master::new(engine, connections.clone(), &advances).answer(&request).map(Some).ok_or(())
                 });
-            }
-            ("kill", []) => drop(engine.lose_power(host)),
-            ("pause", [is_paused]) => engine.set_paused(host, is_paused.as_bool()?),
-            ("killed", []) => engine.network().interrupt_writes(host),
-            ("died", []) => engine.network().lose_held_data(host),
-            ("links", [links]) => {
-                let links: SortedMap<_, _> = links.as_array()?.iter().map(link_of).collect::<Option<_>>()?;
-                engine.network().change_links(links.keys().copied(), |ends, faults| *faults = links[&ends]);
-            }
-            ("reset", [links]) => {
-                let links: Vec<(u32, u32)> = serde_json::from_value(links.clone()).ok()?;
-                engine.network().reset(|ends| links.contains(&ends));
-            }
-            ("scan", []) => return Some(engine.network().has_open_ports(host).into()),
-            ("traffic", []) => return Some(json!(engine.network().traffic())),
-            ("waits", []) => {
-                return Some(engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into());
-            }
-            ("cores", [prefix]) => {
-                let written = engine
-                    .stepper(host)
-                    .map_or(Ok(Vec::new()), |it| it.write_cores(&path_of(prefix).unwrap_or_default()));
-                let names = |paths: Vec<PathBuf>| {
-                    paths.iter().filter_map(|it| it.file_name()?.to_str().map(Value::from)).collect()
+                let Some(mut answer) = answer.map_err(|()| invalid())? else {
+                    return run.journal.leave().map_err(io::Error::other);
                 };
-                return Some(
-                    written.map_or_else(|error| error.to_string().into(), |paths| Value::Array(names(paths))),
-                );
+                run.journal.count_output(answer.bytes);
+                run.record.iter().try_for_each(|mut file| file.write_all(&answer.record))?;
+                run.connections = std::mem::take(&mut answer.connections);
+                answer.events.splice(0..0, std::mem::take(&mut self.reply.events));
+                self.reply = answer;
             }
-            ("stacks", []) => engine.print_stacks(host),
-            ("run", [until_us, stop_us, is_watching, is_listening]) => {
-                engine.set_watching(is_watching.as_bool()?);
-                let time = |value: &Value| value.as_u64().map(|us| Time::from_nanos(us.saturating_mul(1000)));
-                return Some(self.run(time(until_us)?, time(stop_us), is_listening.as_bool()?));
-            }
-            ("connect", [port]) => return Some(self.connect(host, port.as_u64()?.try_into().ok()?)),
-            (name, [number, arguments @ ..]) => return self.transfer(name, number.as_u64()?, arguments),
-            _ => return None,
+            _ => return Err(invalid()),
         }
-        Some(Value::Null)
-    }
-
-    /// Runs until the time `until`, or until the master has something to do. The result is `"stopped"` if
-    /// nothing more happens up to `stop`, and otherwise the connections that are ready, if the master is
-    /// listening.
-    fn run(&mut self, until: Time, stop: Option<Time>, is_listening: bool) -> Value {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the master must get to see a signal, and then goes on"
-        )]
-        let (mut output_bytes, mut may_be_ready, began) = (0, true, Instant::now());
-        loop {
-            if is_listening && may_be_ready {
-                let is_ready = |(&number, (interface, writes)): (&u64, &(Interface, bool))| {
-                    let wanted =
-                        net::READABLE | net::ERROR | net::HANGUP | if *writes { net::WRITABLE } else { 0 };
-                    (interface.events(SocketId(number)) & wanted != 0).then_some(number)
-                };
-                let ready: Vec<_> = self.connections.iter().filter_map(is_ready).collect();
-                if !ready.is_empty() {
-                    return ready.into();
-                }
-            }
-            if output_bytes > OUTPUT_BYTES_MAX || began.elapsed() > TURN_MAX {
-                return json!([]);
-            } else if stop
-                .is_some_and(|stop| self.engine.next_due().map_or(until, |due| due.min(until)) > stop)
-            {
-                return "stopped".into();
-            } else if !self.engine.advance(until) {
-                return json!([]);
-            }
-            output_bytes = output_bytes.saturating_add(self.collect_events());
-            may_be_ready = self.engine.network().take_master_wake();
-        }
-    }
-
-    /// Returns the size of the output, or the largest number if the master must see an event at once.
-    fn collect_events(&mut self) -> usize {
-        let mut weight = 0_usize;
-        while let Some((at, host, event)) = self.engine.take_event() {
-            weight = weight.saturating_add(if let Event::Output(_, bytes) = &event {
-                bytes.len()
-            } else {
-                usize::MAX
-            });
-            let (name, value) = match event {
-                Event::Output(stream, bytes) => {
-                    (if stream == Stream::Out { "out" } else { "err" }, text_of(&bytes))
-                }
-                Event::Exited(status) => ("exited", ovid_stepper::exit_code(status).into()),
-                Event::Report(..) | Event::SyncFailed | Event::ReplacingFile => continue,
-                Event::Ended => {
-                    // Where a lab's servers can lose power, every end of a server is such a loss.
-                    self.engine.lose_power(host);
-                    ("ended", Value::Null)
-                }
-                Event::Notice(notice @ Notice::Refused(_)) => ("refused", notice.to_string().into()),
-                Event::Notice(notice) => ("leak", notice.to_string().into()),
-                Event::Activity { messages, is_using_disk } => {
-                    let messages: Vec<_> =
-                        messages.iter().map(|(to, bytes)| json!([to, text_of(bytes)])).collect();
-                    ("activity", json!([messages, is_using_disk]))
-                }
-                Event::Flood(text) => ("flood", text.into()),
-                Event::Failed(why) => ("failed", why.into()),
-                Event::Cancelled => ("failed", Error::Cancelled.to_string().into()),
-            };
-            self.events.push(json!([micros(at), host, name, value]));
-        }
-        weight
-    }
-
-    /// The number of a new connection to a port of a host, or null if nothing accepts it at once.
-    fn connect(&mut self, host: u32, port: u16) -> Value {
-        let interface = self.engine.interface_for_master(host);
-        let Ok(id) = interface.open(Protocol::Tcp, false) else { return Value::Null };
-        let address = Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        if interface.connect(id, address).or_else(|_| interface.connect(id, address)).is_err() {
-            interface.close(id);
-            return Value::Null;
-        }
-        self.connections.insert(id.0, (interface, false));
-        id.0.into()
-    }
-
-    /// Handles a request that concerns a connection. An error is a negative number.
-    fn transfer(&mut self, name: &str, number: u64, arguments: &[Value]) -> Option<Value> {
-        let ((interface, writes), id) = (self.connections.get_mut(&number)?, SocketId(number));
-        let result = match (name, arguments) {
-            ("send", [text]) => {
-                let bytes = bytes_of(text)?;
-                let result = interface.send(id, &bytes, None);
-                *writes = result.map_or_else(|errno| errno == Errno::AGAIN, |count| count < bytes.len());
-                result.map(Value::from)
-            }
-            ("receive", [capacity]) => interface
-                .receive(id, capacity.as_u64()?.try_into().ok()?, false)
-                .map(|(bytes, _)| text_of(&bytes)),
-            ("close", []) => {
-                interface.close(id);
-                self.connections.remove(&number);
-                Ok(Value::Null)
-            }
-            _ => return None,
-        };
-        Some(result.unwrap_or_else(|Errno(errno)| (-errno).into()))
+        Ok(())
     }
 }
-
-fn program_of(fields: &Value) -> Option<Program> {
-    let list = |name: &str| fields[name].as_array().map(|entries| entries.iter());
-    let mount = |it: &Value| Some(Mount::new(path_of(&it[0])?, path_of(&it[1])?, it[2].as_bool()?));
-    let mut host = Host::default();
-    host.mounts = list("mounts")?.map(mount).collect::<Option<_>>()?;
-    (host.name, host.temporary) = (fields["name"].as_str().map(Into::into), path_of(&fields["temporary"]));
-    let mut words = list("words")?.map(|word| path_of(word).map(OsString::from));
-    let mut program = Program::new(words.next()??, path_of(&fields["folder"])?, 0);
-    program.arguments = words.collect::<Option<_>>()?;
-    let variable = |it: &Value| Some((path_of(&it[0])?.into(), path_of(&it[1])?.into()));
-    program.environment = Some(list("environment")?.map(variable).collect::<Option<_>>()?);
-    program.loses_unsynced_writes = fields["power_loss"].as_bool()?;
-    (program.host, program.stall_limit) = (Some(host), STALL_LIMIT);
-    Some(program)
-}
-
-/// The relay of real time rejects connections across a partition, so a lab's links do too.
-fn link_of(link: &Value) -> Option<((u32, u32), Faults)> {
-    let (from, to, is_cut, delay_us, is_split, is_merged): (_, _, bool, _, _, _) =
-        serde_json::from_value(link.clone()).ok()?;
-    let faults = Faults {
-        cut: is_cut.then_some(Cut::Reject),
-        delay: Duration::from_micros(delay_us),
-        is_split,
-        is_merged,
-    };
-    Some(((from, to), faults))
-}
-
-fn bytes_of(text: &Value) -> Option<Vec<u8>> {
-    let text = text.as_str()?;
-    if text.is_ascii() { Some(text.into()) } else { text.chars().map(|it| it.try_into().ok()).collect() }
-}
-
-fn text_of(bytes: &[u8]) -> Value {
-    let ascii = str::from_utf8(bytes).ok().filter(|text| text.is_ascii());
-    ascii.map_or_else(|| bytes.iter().copied().map(char::from).collect::<String>().into(), Value::from)
-}
-
-fn path_of(text: &Value) -> Option<PathBuf> {
-    #[cfg(unix)]
-    return bytes_of(text).map(|bytes| <OsString as std::os::unix::ffi::OsStringExt>::from_vec(bytes).into());
-    #[cfg(not(unix))]
-    return text.as_str().map(Into::into);
-}
-
-fn micros(time: Time) -> u64 {
-    time.as_nanos() / 1000
-}
-
-/// A server that counts in an endless loop wastes this much time at every start.
-const STALL_LIMIT: Duration = Duration::from_secs(1);
-const TURN_MAX: Duration = Duration::from_millis(200);
-const OUTPUT_BYTES_MAX: usize = 1 << 20;

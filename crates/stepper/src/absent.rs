@@ -130,6 +130,11 @@ impl Relocation {
     pub fn restore(folders: &[PathBuf], store: &Path) -> std::io::Result<Self> {
         Self::save(folders, store)
     }
+
+    /// Cannot be called.
+    pub fn bytes(&self) -> u64 {
+        match self.0 {}
+    }
 }
 
 /// Always fails.

@@ -28,8 +28,7 @@ from ovid_grader.judge.tester import Attempt, Settings, Tester
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import Violation
 from ovid_grader.lab.maelstrom_lab import FIGURES, PROGRAM, MaelstromCase, MaelstromLab
-from ovid_grader.sandbox.order import Limits
-from ovid_grader.sandbox.sandbox import Finished
+from ovid_grader.sandbox.order import Finished, Limits
 from ovid_master.system import own_program
 from ovid_master.system.text import printable
 

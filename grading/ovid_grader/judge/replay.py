@@ -61,9 +61,10 @@ def of_record(record: Record, outcome: Outcome) -> Replay:
 
     def first(kind: str) -> str | None:
         found = (event for event in record.events if event.get("kind", event["event"]) == kind)
-        return next(
-            (f"server {each.get('server')} {printable(str(each.get('text')))}" for each in found), None
-        )
+        if (each := next(found, None)) is None:
+            return None
+        who = "it" if each.get("server") is None else f"server {each['server']}"
+        return f"{who} {printable(str(each.get('text')))}"
 
     last = record.events[-1] if record.events else {}
     abandoned = TOO_SLOW if outcome.limit == "time" else first(report.UNSUPPORTED)

@@ -10,6 +10,7 @@ from typing import Any
 
 from ovid_grader.judge import duration, failures, published, replay, search, silence, verdict
 from ovid_grader.judge.findings import BROKEN_PROMISE, FAULT_MODEL, STOPPED, Blame, Finding, notes
+from ovid_grader.judge.sessions import Sessions
 from ovid_grader.judge.submission import Submission
 from ovid_grader.judge.tester import LAB_PACE, Attempt, Search, Settings, Tester
 from ovid_grader.lab import comparison, history, lab_model
@@ -17,11 +18,12 @@ from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import History, Violation
 from ovid_grader.lab.lab_folder import ScriptLab
 from ovid_grader.sandbox import ports
-from ovid_grader.sandbox.order import Limits
-from ovid_grader.sandbox.sandbox import Finished
+from ovid_grader.sandbox.order import Finished, Limits
+from ovid_grader.sandbox.work_folder import remove_tree
 from ovid_master.run import network
 from ovid_master.run.trials import PTRACE
 from ovid_master.script import lab_file, labs
+from ovid_master.script.survey import Survey
 from ovid_master.system.text import encode, printable
 from ovid_master.trace import report
 
@@ -40,6 +42,9 @@ class ScriptTester(Tester):
         super().__init__(submission, settings)
         self.lab = lab
         self._machine_ports = threading.Lock()
+        self._sessions = Sessions(submission)
+        # Only a pass counts in a session, so one is used only while runs pass, and have nothing to remark.
+        self._is_passing = False
 
     def attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
         """One run of the script."""
@@ -64,7 +69,32 @@ class ScriptTester(Tester):
         )
 
     def _attempt(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:
-        settings, needs = self.settings, self.lab.survey(case)
+        attempt = self._in_session(case, limit_seconds, is_traced) if self._is_passing else None
+        if attempt is not None and not attempt.correct:
+            attempt.drop_traces()
+        if attempt is None or not attempt.correct:
+            attempt = self._in_new_sandbox(case, pace, limit_seconds, is_traced)
+        self._is_passing = attempt.correct and not attempt.findings
+        return attempt
+
+    def _in_session(self, case: Case, limit_seconds: float | None, is_traced: bool) -> Attempt | None:
+        """None if no session has run the script to its end."""
+        needs, is_separate = self.lab.survey(case), labs.find(self.lab.for_master).separate
+        if case.seed is None or not is_separate or len(needs.servers) > network.SERVERS_MAX:
+            return None
+        limits = replace(self.settings.limits, seconds=limit_seconds or self._limit_seconds(case))
+        longer, arguments = self._master_call(case, LAB_PACE, PTRACE, limits)
+        traces_to = self.new_trace_folder() if is_traced else None
+        finished = self._sessions.run(longer, arguments, case.script, traces_to, case.is_hidden)
+        attempt = finished and self._read(case, LAB_PACE, needs, limits, finished, traces_to)
+        if attempt and attempt.virtual and not attempt.virtual.abandoned and not attempt.cause:
+            return attempt
+        if traces_to is not None:
+            remove_tree(traces_to)
+        return None
+
+    def _in_new_sandbox(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:
+        needs = self.lab.survey(case)
         # Waiting is free in virtual time, so the servers get the assignment's deadlines.
         pace = pace if case.seed is None else LAB_PACE
         relay = PTRACE if case.seed is not None else self.submission.isolation.relay
@@ -74,12 +104,19 @@ class ScriptTester(Tester):
                 return Attempt.unavailable(f"the relay supports at most {network.SERVERS_MAX} servers")
         if needs.faults and not relay:
             return Attempt.unavailable("this test injects faults, but the relay is unavailable")
-        limits = replace(settings.limits, seconds=limit_seconds or self._limit_seconds(case))
+        limits = replace(self.settings.limits, seconds=limit_seconds or self._limit_seconds(case))
         traces_to = self.new_trace_folder() if is_traced else None
         with self._ports(case, relay) as held:
             if held:
                 return Attempt.unavailable(f"port {held[0]} is in use by {ports.holder(held[0])}")
-            finished = self._run_master(case, pace, relay, limits, traces_to)
+            longer, arguments = self._master_call(case, pace, relay, limits)
+            finished = self.submission.run(longer, arguments, case.script, traces_to, relay)
+        return self._read(case, pace, needs, limits, finished, traces_to)
+
+    def _read(
+        self, case: Case, pace: str, needs: Survey, limits: Limits, finished: Finished, traces_to: str | None
+    ) -> Attempt:
+        settings = self.settings
         record = verdict.Record.read(finished.record)
         if stopped := next((event for event in record.events if event["event"] == "stopped"), None):
             return Attempt(False, 0.0, self._stopped(case, stopped), traces=traces_to)
@@ -122,9 +159,8 @@ class ScriptTester(Tester):
         with self._machine_ports:
             yield ports.wait_until_free(ports.needed(case.script, self.lab.for_master), PORTS_SECONDS)
 
-    def _run_master(
-        self, case: Case, pace: str, relay: str, limits: Limits, traces_to: str | None
-    ) -> Finished:
+    def _master_call(self, case: Case, pace: str, relay: str, limits: Limits) -> tuple[Limits, list[str]]:
+        """The limits of the sandbox, and the master's options."""
         settings, lab = self.settings, self.lab.for_master
         assert limits.seconds is not None and settings.limits.seconds is not None
         arguments = ["--pace", pace, "--lab", lab, "--reply-framing", settings.framing or self.lab.framing]
@@ -138,8 +174,7 @@ class ScriptTester(Tester):
             # A short limit for one run is in virtual seconds, and must not depend on the machine's speed.
             real_seconds = REAL_TIME_FACTOR * settings.limits.seconds
         # The master keeps the limit itself and then ends its servers in order; the sandbox ends a master that cannot.
-        longer = replace(limits, seconds=real_seconds + MASTER_SECONDS)
-        return self.submission.run(longer, arguments, case.script, traces_to, relay)
+        return replace(limits, seconds=real_seconds + MASTER_SECONDS), arguments
 
     def trial(self, cases: list[Case]) -> tuple[str, str] | None:
         """The lab's own trial, or else its shortest test that expects an answer."""
@@ -161,9 +196,10 @@ class ScriptTester(Tester):
                 return Attempt(False, 0.0, [], interrupted=True)
             # A part of a script that takes much longer than the whole is waiting for an answer in vain.
             limit_seconds = None if is_slow else 1.5 * failed.seconds + 3
-            return self._attempt(
-                shorter, LAB_PACE if is_slow else self.settings.pace, limit_seconds, is_traced
-            )
+            # Only the traced run of the shortest script is reported, so the others may fail in a session.
+            shared = None if is_traced else self._in_session(shorter, limit_seconds, False)
+            pace = LAB_PACE if is_slow else self.settings.pace
+            return shared or self._in_new_sandbox(shorter, pace, limit_seconds, is_traced)
 
         if self.settings.failures is None:
             return failures.Kept([])

@@ -85,9 +85,8 @@ def _trials(settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, co
         turn = (rounds * lab_model.SEEDS + (int(test) - 1 if test.isdecimal() else 0)) * SCRIPTS + place
         rng = Dice.of(seed, turn)
         script = "".join(f"{line}\n" for line in search_scripts.script(settings.model, lab, rng))
-        yield replace(
-            case, path="", script=script, expected=lab_model.PROMISES_ONLY, seed=rng.randrange(10**6)
-        )
+        # With the test's own seed, the scripts share the servers' starts.
+        yield replace(case, path="", script=script, expected=lab_model.PROMISES_ONLY)
 
 
 def _early_end(attempt: Attempt) -> str | None:

@@ -16,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
 from ovid_grader import MASTER
@@ -28,8 +28,8 @@ from ovid_grader.judge.verdict import limit_text
 from ovid_grader.sandbox import cgroups, concealment, container, environment, ovid_program
 from ovid_grader.sandbox.isolation import Isolation, readable_by_others
 from ovid_grader.sandbox.lines import Lines
-from ovid_grader.sandbox.order import MIB, Limits, Order
-from ovid_grader.sandbox.sandbox import Finished, Sandboxes
+from ovid_grader.sandbox.order import HOSTS_FOLDER, MIB, Finished, Limits, Order
+from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
 from ovid_grader.sandbox.work_folder import WorkFolder, remove_tree
 from ovid_master.run.trials import NAMESPACES
@@ -97,6 +97,8 @@ class Submission:
         self.folder = os.path.realpath(self.folder)
         self.work_folder = WorkFolder()
         self.work = self.work_folder.path
+        self.resources = contextlib.ExitStack()
+        self.resources.callback(self.work_folder.close)
         # Others may pass through, to what is theirs, but not look around.
         os.chmod(self.work, 0o711)
         self.built = os.path.join(self.work, "built")
@@ -125,7 +127,7 @@ class Submission:
 
     def close(self) -> None:
         """Remove everything that was laid out."""
-        self.work_folder.close()
+        self.resources.close()
 
     def build(
         self,
@@ -198,24 +200,27 @@ class Submission:
 
         `relay` is the mechanism of the relay, if the run has one.
         """
-        order, output, traces = self._order_of_test(limits, traces_to)
-        order.master = os.path.join(self.master, "master.py")
-        order.stepper = self.stepper
-        order.script, order.relay = script, relay == NAMESPACES
-        if relay:
-            arguments = [
-                *arguments,
-                "--relay",
-                relay,
-                *["--surroundings", order.surroundings] * bool(order.surroundings),
-            ]
-        # They stay until the sandbox ends, so that they count against the disk limit.
-        arguments = [*arguments, "--server-folders", os.path.join(order.environment["TMPDIR"], "ovid-hosts")]
-        if traces is not None:
-            order.environment[trace_files.VARIABLE] = traces
-            arguments = [*arguments, "--trace", traces]
-        order.arguments = ["-", "--directory", order.folder, "--server-output", output, *arguments]
+        order = self.master_order(limits)
+        order.script, order.relay, order.traces = script, relay == NAMESPACES, traces_to
+        order.arguments = self.master_arguments(order, arguments, traces_to is not None, relay)
         return self._run(order)
+
+    def master_order(self, limits: Limits) -> Order:
+        """A sandbox for the master, which still needs its arguments and a script."""
+        order = self._order(self.built, limits)
+        order.master, order.stepper = os.path.join(self.master, "master.py"), self.stepper
+        return order
+
+    @staticmethod
+    def master_arguments(order: Order, arguments: list[str], is_traced: bool, relay: str) -> list[str]:
+        """Adds the options that depend on the sandbox."""
+        words, temporary = ["-", "--directory", order.folder, *arguments], order.environment["TMPDIR"]
+        words += ["--server-output", order.output]
+        # They stay until the sandbox ends, so that they count against the disk limit.
+        words += ["--server-folders", os.path.join(temporary, HOSTS_FOLDER)]
+        words += ["--relay", relay] if relay else []
+        words += ["--surroundings", order.surroundings] if relay and order.surroundings else []
+        return words + ["--trace", os.path.join(temporary, trace_files.FOLDER)] * is_traced
 
     def run_program(self, limits: Limits, command: list[str], standard_input: str) -> Finished:
         """A program in place of the master, in a fresh copy of what was built."""
@@ -230,17 +235,11 @@ class Submission:
         traces_to: str | None,
     ) -> Finished:
         """ovid in place of the master. `arguments` gets the folders for temporary files, servers' errors and traces."""
-        order, output, traces = self._order_of_test(limits, traces_to)
-        order.stepper = self.stepper
-        order.command = [self.stepper, *arguments(order.environment["TMPDIR"], output, traces)]
-        return self._run(order)
-
-    def _order_of_test(self, limits: Limits, traces_to: str | None) -> tuple[Order, str, str | None]:
-        """What all tests have in common, and the sandbox's folders for the errors of servers and for traces."""
         order = self._order(self.built, limits)
-        order.traces = traces_to
-        output = os.path.join(order.private, "output") if order.private else OUTPUT_FOLDER
-        return order, output, traces_to and os.path.join(order.environment["TMPDIR"], trace_files.FOLDER)
+        order.stepper, order.traces, temporary = self.stepper, traces_to, order.environment["TMPDIR"]
+        traces = traces_to and os.path.join(temporary, trace_files.FOLDER)
+        order.command = [self.stepper, *arguments(temporary, order.output, traces)]
+        return self._run(order)
 
     def _master_folder(self) -> str:
         """The master's code, where the submission's identity can read it."""
@@ -252,17 +251,23 @@ class Submission:
         return copy
 
     def _run(self, order: Order, on_line: Callable[[str], None] | None = None) -> Finished:
-        parents = self.isolation.cgroup_parents
-        order.cgroups = cgroups.create(parents, f"{cgroups.PREFIX}{os.getpid()}-{id(order)}", order.limits)
-        try:
+        with self.occupy(order):
             finished = self.sandboxes.run(order, on_line)
             if order.private and order.keep and finished.outcome.status == 0:
                 copy_tree(order.folder, order.keep, self.isolation.uid, [])
+        return finished
+
+    @contextlib.contextmanager
+    def occupy(self, order: Order) -> Iterator[None]:
+        """Gives a sandbox its control groups, and afterwards removes them and its files."""
+        parents = self.isolation.cgroup_parents
+        order.cgroups = cgroups.create(parents, f"{cgroups.PREFIX}{os.getpid()}-{id(order)}", order.limits)
+        try:
+            yield
         finally:
             cgroups.remove(order.cgroups)
             if order.private:
                 remove_tree(order.private)
-        return finished
 
     def _copy(self, source: str, target: str) -> None:
         try:
@@ -384,6 +389,7 @@ class Submission:
             order.environment = self._environment("/tmp/home", RUN_FOLDER, "/tmp")
         else:
             self._lay_out(order, tree)
+        order.output = os.path.join(order.private, "output") if order.private else OUTPUT_FOLDER
         if self.isolation.is_traced:
             places = {path: self._copies.get(path, path) for path in [*needed, "/run/current-system"]}
             order.stepper = self.stepper

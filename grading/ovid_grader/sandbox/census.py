@@ -105,3 +105,19 @@ def descendants(everyone: list[Process], ancestor: int) -> list[Process]:
             found.append(child)
             waiting.append(child.pid)
     return found
+
+
+def size_of(folder: str, entries_max: int = 20_000) -> int:
+    """Bytes in the files under a folder, as far as they can be counted quickly."""
+    total, waiting = 0, [folder]
+    while waiting and entries_max > 0:
+        with contextlib.suppress(OSError), os.scandir(waiting.pop()) as entries:
+            for entry in entries:
+                entries_max -= 1
+                with contextlib.suppress(OSError):
+                    if entry.is_dir(follow_symlinks=False):
+                        waiting.append(entry.path)
+                    else:
+                        found = entry.stat(follow_symlinks=False)
+                        total += found.st_size // max(1, found.st_nlink)
+    return total

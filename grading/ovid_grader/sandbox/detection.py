@@ -12,8 +12,8 @@ from ovid_grader import MASTER
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.sandbox import environment, isolation, ovid_program
 from ovid_grader.sandbox.isolation import Isolation
-from ovid_grader.sandbox.order import Limits, Order
-from ovid_grader.sandbox.sandbox import Finished, Sandboxes
+from ovid_grader.sandbox.order import Finished, Limits, Order
+from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master import CHECKOUT
 from ovid_master.run.trials import NAMESPACES, PTRACE
 from ovid_master.system import own_program

@@ -26,8 +26,10 @@ from ovid_grader.sandbox import environment
 
 JAIL = os.path.join(os.path.dirname(os.path.realpath(__file__)), "jail.py")
 # The pipes of one request, in the order in which they are sent. The keeper holds the last two.
-PIPES = ("stdin", "stdout", "stderr", "record", "outcome", "kill", "reaped")
-WRITTEN_BY_GRADER = ("stdin", "kill")
+PIPES = ("stdin", "stdout", "stderr", "requests", "record", "outcome", "kill", "reaped")
+WRITTEN_BY_GRADER = ("stdin", "requests", "kill")
+# The supervisor gets these as arguments.
+PASSED = ("requests", "record", "outcome")
 EXIT_SECONDS = 5.0
 
 
@@ -37,11 +39,11 @@ class Child:
     def __init__(self, pipes: dict[str, int]) -> None:
         self.pipes = pipes
 
-    def write(self, data: bytes) -> None:
-        """Writes to the supervisor's standard input, unless the supervisor has exited."""
+    def write(self, data: bytes, pipe: str = "stdin") -> None:
+        """Writes to the supervisor, unless it has exited."""
         with contextlib.suppress(OSError):
             while data:
-                data = data[os.write(self.pipes["stdin"], data) :]
+                data = data[os.write(self.pipes[pipe], data) :]
 
     def close(self) -> None:
         """Kills the supervisor, and with it its sandbox, and waits until it has been reaped."""
@@ -122,8 +124,8 @@ def _stop(control: socket.socket, process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-def serve(supervise: Callable[[int, int], None]) -> None:
-    """Serves the requests on standard input until it ends. A supervisor runs `supervise(record, outcome)`."""
+def serve(supervise: Callable[[int, int, int], None]) -> None:
+    """Serves the requests on standard input until it ends. A supervisor runs `supervise`."""
     gc.freeze()  # A collection in a child would otherwise copy every page that holds an object.
     while pipes := _receive():
         _reap(os.WNOHANG)
@@ -171,12 +173,12 @@ def _exit_after(function: Callable[..., None], *arguments: object) -> NoReturn:
         os._exit(0)
 
 
-def _keep(pipes: dict[str, int], supervise: Callable[[int, int], None]) -> None:
+def _keep(pipes: dict[str, int], supervise: Callable[[int, int, int], None]) -> None:
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         os.dup2(pipes[name], number)
         os.close(pipes[name])
     pid = _fork(_become_supervisor, pipes, supervise)
-    for descriptor in (0, 1, 2, pipes["record"], pipes["outcome"]):
+    for descriptor in (0, 1, 2, *(pipes[name] for name in PASSED)):
         os.close(descriptor)
     # If the grader has died instead, the supervisor notices that by itself.
     if pid and os.read(pipes["kill"], 1):
@@ -186,10 +188,10 @@ def _keep(pipes: dict[str, int], supervise: Callable[[int, int], None]) -> None:
         os.waitpid(pid, 0)
 
 
-def _become_supervisor(pipes: dict[str, int], supervise: Callable[[int, int], None]) -> None:
+def _become_supervisor(pipes: dict[str, int], supervise: Callable[[int, int, int], None]) -> None:
     os.setsid()
     for name in ("kill", "reaped"):
         os.close(pipes[name])
-    for name in ("record", "outcome"):
+    for name in PASSED:
         os.set_inheritable(pipes[name], False)
-    supervise(pipes["record"], pipes["outcome"])
+    supervise(*(pipes[name] for name in PASSED))

@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import importlib
 import json
 import os
 import resource
-import runpy
 import select
 import signal
 import stat
 import sys
 import traceback
+from collections.abc import Callable
 from pathlib import Path
+from typing import NoReturn
 
+from ovid_grader.sandbox import session
 from ovid_grader.sandbox.logs import excerpt
 from ovid_grader.sandbox.order import Order
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, View
@@ -51,8 +54,8 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
     os.close(0)
     os.close(1)
     os.close(2)
-    if order.record_descriptor >= 0:
-        os.close(order.record_descriptor)
+    for descriptor in {order.requests_descriptor, order.record_descriptor} - {-1}:
+        os.close(descriptor)
     _tell(report, started=True)
     status = _wait(payload, wake, command)
     # Who has to be ended may be a fork bomb, which grows as long as anybody looks at it.
@@ -136,10 +139,18 @@ def start_payload(order: Order) -> int:
     if pid:
         os.close(script)
         return pid
+
+    def run() -> int:
+        _become_payload(order, script)
+        return _run(order)
+
+    _exit_after(run)
+
+
+def _exit_after(function: Callable[[], int]) -> NoReturn:
     status = 70
     try:
-        _become_payload(order, script)
-        status = _run(order)
+        status = function()
     except SystemExit as error:
         status = _status_of(error)
     except BaseException:  # this process must never go on as a second supervisor
@@ -185,7 +196,7 @@ def _become_payload(order: Order, script: int) -> None:
             with open(f"{folder}/cgroup.procs", "w", encoding="ascii") as file:
                 file.write(str(os.getpid()))
     os.dup2(script, 0)
-    _close_all_but({0, 1, 2, order.record_descriptor, order.stepper_descriptor})
+    _close_all_but({0, 1, 2, order.requests_descriptor, order.record_descriptor, order.stepper_descriptor})
     _lower_identity(order)
     _set_limits(order)
     os.umask(0o022)
@@ -296,8 +307,14 @@ def _run(order: Order) -> int:
         except OSError as error:
             print(f"{order.command[0]}: {error.strerror}", file=sys.stderr)
             return 127
-    # The master runs in this process and not in a new interpreter: it starts at once, and stays unreadable.
     sys.path.insert(0, os.path.dirname(order.master))
+    if order.is_session:
+        session.serve(order, lambda own: _exit_after(lambda: _run_master(own)))
+        return 0
+    return _run_master(order)
+
+
+def _run_master(order: Order) -> int:
+    """The master runs in this process and not in a new interpreter: it starts at once, and stays unreadable."""
     sys.argv = [order.master, *order.arguments, "--record", f"/dev/fd/{order.record_descriptor}"]
-    runpy.run_path(order.master, run_name="__main__")
-    return 0
+    return int(importlib.import_module("master").program())

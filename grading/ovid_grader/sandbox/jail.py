@@ -21,6 +21,7 @@ sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.dirname(os.path.realp
 
 from ovid_grader import MASTER
 from ovid_grader.sandbox import census, cgroups, forkserver
+from ovid_grader.sandbox.census import size_of
 from ovid_grader.sandbox.inside import exit_status, read_logs, run_as_init, start_payload
 from ovid_grader.sandbox.order import Order, Outcome
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
@@ -57,7 +58,7 @@ class Supervisor:
 
     def let_go_of_pipes(self) -> None:
         """Only the sandbox writes to the grader's pipes now, so that their ends mean its end."""
-        for descriptor in (1, 2, self.order.record_descriptor):
+        for descriptor in (1, 2, self.order.requests_descriptor, self.order.record_descriptor):
             if descriptor >= 0:
                 os.close(descriptor)
 
@@ -153,22 +154,6 @@ def cgroup_limit(groups: list[str]) -> str | None:
                 if int(values.get(key, "0")) > 0:
                     return limit
     return None
-
-
-def size_of(folder: str, entries_max: int = 20_000) -> int:
-    """Bytes in the files under a folder, as far as they can be counted quickly."""
-    total, waiting = 0, [folder]
-    while waiting and entries_max > 0:
-        with contextlib.suppress(OSError), os.scandir(waiting.pop()) as entries:
-            for entry in entries:
-                entries_max -= 1
-                with contextlib.suppress(OSError):
-                    if entry.is_dir(follow_symlinks=False):
-                        waiting.append(entry.path)
-                    else:
-                        found = entry.stat(follow_symlinks=False)
-                        total += found.st_size // max(1, found.st_nlink)
-    return total
 
 
 class InNamespaces(Supervisor):
@@ -425,7 +410,7 @@ class WithProcesses(Supervisor):
         return None
 
 
-def supervise(record: int, report: int) -> None:
+def supervise(requests: int, record: int, report: int) -> None:
     """Carry out the order on standard input. The master writes to `record`, and the outcome goes to `report`."""
     if sys.platform == "linux":
         linux.control(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -441,6 +426,10 @@ def supervise(record: int, report: int) -> None:
     line, _, early_words = data.partition(b"\n")
     order = Order.from_line(line)
     os.environ["TMPDIR"] = order.private or "/tmp"
+    if order.is_session:
+        order.requests_descriptor = requests
+    else:
+        os.close(requests)
     if order.command:
         os.close(record)
     else:
@@ -467,7 +456,7 @@ def preload_master() -> None:
     """Import what every run of the master needs, once for all sandboxes."""
     for name in (
         "master",
-        "pkgutil",
+        "ovid_master.trace.tracing",
         "locale",
         *(["ovid_master.relay.relay"] if sys.platform == "linux" else []),
     ):

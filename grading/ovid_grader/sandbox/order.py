@@ -15,6 +15,8 @@ MIB = 1024 * 1024
 # A Java machine has 20 to 130 threads, by the number of cores, and a server may have some for each link.
 THREADS_PER_PROCESS = 32
 THREADS_MIN = 4096
+# In the temporary folder of a test.
+HOSTS_FOLDER = "ovid-hosts"
 
 
 @dataclass
@@ -60,6 +62,9 @@ class Order:
     relay: bool = False  # whether the master may create namespaces for the servers
     surroundings: str = ""  # without namespaces: the view that ovid gives to what it traces
     trial: str = ""  # what to try in place of running the master; see `detection`
+    output: str = ""  # the folder for the servers' output
+    is_session: bool = False  # whether the master runs for each request; see `session`
+    requests_descriptor: int = -1
     record_descriptor: int = -1
     stepper_descriptor: int = -1
     python: str = sys.executable
@@ -97,3 +102,14 @@ class Outcome:
     def from_line(line: bytes) -> Outcome:
         """The outcome that `to_line` wrote."""
         return Outcome(**json.loads(line))
+
+
+@dataclass
+class Finished:
+    """All that came out of one sandbox."""
+
+    outcome: Outcome
+    stdout: bytes
+    stderr: bytes
+    record: bytes
+    seconds: float

@@ -2,31 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import selectors
 import threading
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
 
 from ovid_grader.sandbox.forkserver import Child, ForkServer
 from ovid_grader.sandbox.lines import Lines
-from ovid_grader.sandbox.order import Order, Outcome
+from ovid_grader.sandbox.order import Finished, Order, Outcome
 
 # How much longer than its limit a sandbox may take to be set up and to end before its supervisor is ended as well.
 GRACE_SECONDS = 30.0
 DRAIN_SECONDS = 1.0
-
-
-@dataclass
-class Finished:
-    """All that came out of one sandbox."""
-
-    outcome: Outcome
-    stdout: bytes
-    stderr: bytes
-    record: bytes
-    seconds: float
 
 
 @dataclass
@@ -54,6 +44,13 @@ class Sandboxes:
     def run(self, order: Order, on_line: Callable[[str], None] | None = None) -> Finished:
         """Carry out one order; each line that is printed in the sandbox goes to `on_line` as it comes."""
         started_at = time.monotonic()
+        with self.start(order) as child:
+            lines = {name: Lines(on_line) for name in ("stdout", "stderr")} if on_line else {}
+            return self._attend(child, order, started_at, lines)
+
+    @contextlib.contextmanager
+    def start(self, order: Order) -> Iterator[Child]:
+        """A supervisor that has got its order. It is killed afterwards."""
         with self._lock:
             server = self._servers.setdefault(order.python, ForkServer(order.python))
         child = server.fork()
@@ -63,8 +60,13 @@ class Sandboxes:
                 self._running.add(child)
             if self.stopping.is_set():
                 child.write(b"i")
-            lines = {name: Lines(on_line) for name in ("stdout", "stderr")} if on_line else {}
-            return self._attend(child, order, started_at, lines)
+            yield child
+            if order.is_session:
+                # Only the supervisor can end a sandbox that has no namespaces.
+                child.write(b"i")
+                self._attend(
+                    child, replace(order, limits=replace(order.limits, seconds=0)), time.monotonic(), {}
+                )
         finally:
             with self._lock:
                 self._running.discard(child)

@@ -115,6 +115,8 @@ class LabRun(BaseRun):
             self.grid.inject(command.fault, command.text)
             if command.fault.kind == faults.KILL:
                 self.living.difference_update(command.fault.ids())
+                if self.is_hurried:  # It has not waited for the victim's answers, which can no longer come.
+                    self._pending = [each for each in self._pending if each.server not in command.fault.ids()]
             return True
         assert verb is not None
         if verb.does == lab_file.START:

@@ -54,6 +54,7 @@ class BaseRun:
             table, settings.launcher, settings.network, out, settings.framing, settings.limit_seconds
         )
         self.is_hurried = False  # by `pace none`
+        self._is_starting = True  # whether the script has only started servers so far
         self._adversary = Adversary(self.grid, lab, self._execute_for_adversary)
 
     def execute(self, number: int, raw: bytes) -> bool:
@@ -65,6 +66,7 @@ class BaseRun:
         self.grid.turn(0)  # Whatever has happened since the last line is told before this one.
         try:
             command = parse(number, line, self.lab)
+            self._save_after_starts(command)
             return command.word != EXIT and self._dispatch(command)
         except Mistake as mistake:
             self.out.message(mistake.message)
@@ -85,6 +87,12 @@ class BaseRun:
             return [str(each) for each in sorted(self.grid.servers)]
         has_target = len(before) == self.lab.has_ids and all(word.lstrip("-").isdigit() for word in before)
         return list(self.lab.verbs) if has_target else []
+
+    def _save_after_starts(self, command: Command) -> None:
+        if self._is_starting and command.word != PACE and not (command.verb and command.verb.does == START):
+            self._is_starting = False
+            if self.grid.network.virtual:
+                self.grid.network.virtual.save()
 
     def _dispatch(self, command: Command) -> bool:
         if command.word == PACE:

@@ -24,6 +24,16 @@ class Survey:
 commands = read_through  # Deprecated.
 
 
+def opening(data: bytes, lab: Lab | lab_file.LabFile) -> list[str]:
+    """The commands up to the one that starts the first server."""
+    texts = []
+    for _, command in read_through(data, lab):
+        texts += [] if isinstance(command, Mistake) else [command.text]
+        if isinstance(command, Mistake) or command.port:
+            break
+    return texts
+
+
 def survey(data: bytes, lab: Lab | lab_file.LabFile) -> Survey:
     """Reads a script."""
     found = Survey()

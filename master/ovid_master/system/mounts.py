@@ -51,12 +51,12 @@ class Files:
     def __init__(
         self, submission: Path, home: Path, surroundings: Surroundings | None, is_copy: bool
     ) -> None:
-        """With `is_copy`, the host has its own copy of the submission."""
-        self._home = home
+        """With `is_copy`, the host has its own copy of the submission. An earlier run may have made `home`."""
+        self._home, is_new = home, not (home / "stepper").exists()
         for name in ("tmp", "shm", "covers", "stepper"):
-            (home / name).mkdir(parents=True)
+            (home / name).mkdir(parents=True, exist_ok=True)
         self.folder = home / "files" if is_copy else submission
-        if is_copy:
+        if is_copy and is_new:
             hosts.copy_submission(submission, self.folder, home, self._link)
         self.shown_folder = surroundings.folder if surroundings else str(submission)
         self.host_name = HOST_NAME if surroundings else None
@@ -70,6 +70,10 @@ class Files:
         self.mounts: dict[str, Mount] = {}
         self._plan(surroundings)
         self._make_placeholder(self.environment.get("HOME", os.environ.get("HOME", "/")), True)
+
+    def writable_folders(self) -> list[Path]:
+        """The real folders in which the host can change files."""
+        return [self.folder, self._home / "tmp", self._home / "shm"]
 
     def shown_command(self, words: list[str]) -> list[str]:
         """A command whose program has the path by which the host sees it."""
@@ -111,7 +115,7 @@ class Files:
     def _cover(self, path: str) -> None:
         empty = self._home / "covers" / str(len(self.mounts))
         if os.path.isdir(self._real(path)):
-            empty.mkdir()
+            empty.mkdir(exist_ok=True)
         else:
             empty.touch()
         self.mounts[path] = Mount(path, str(empty), False)

@@ -8,7 +8,7 @@ import os
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import IO, Any, NamedTuple
 
 from ovid_master.system import groups, own_program, process
 from ovid_master.system.traced_host import KILL_SECONDS, Unavailable
@@ -22,16 +22,30 @@ class Unsupported(Exception):
         self.server = server
 
 
-class Engine:
-    """It starts with the first request that needs a reply."""
+class Lent(NamedTuple):
+    """An engine that outlives this master, and continues a run from the snapshots of earlier ones."""
 
-    def __init__(self, options: list[str], on_event: Callable[[int, str, Any], None]) -> None:
+    pid: int
+    requests: int  # descriptors
+    replies: int
+
+    @staticmethod
+    def from_text(text: str) -> Lent:
+        """The value of the master's `--engine`."""
+        return Lent(*map(int, text.split(",")))
+
+
+class Engine:
+    """Unless it is lent, it starts with the first request that needs a reply."""
+
+    def __init__(self, on_event: Callable[[int, str, Any], None], lent: Lent | None = None) -> None:
         """`on_event` gets the server, the name and the value of each event, while `now_us` is the event's time."""
         self.program = -1  # a descriptor of ovid
         self.now_us, self.hash = 0, "0" * 12
         self.is_closed = False
         self._failure: Unsupported | None = None
-        self._options, self._on_event = options, on_event
+        self.lent, self._on_event = lent, on_event
+        self._pipes: tuple[IO[bytes], IO[bytes]] | None = None
         self._requests: list[list[object]] = []
         self._popen: subprocess.Popen[bytes] | None = None
         self._record: groups.Record | None = None
@@ -66,11 +80,14 @@ class Engine:
 
     def close(self) -> None:
         """Returns when all servers are gone."""
+        if self.lent:
+            self._requests = []
+            self.ask_quietly("end", 0)
         popen, self._popen, self.is_closed = self._popen, None, True
+        for pipe in self._pipes or ():
+            with contextlib.suppress(OSError):
+                pipe.close()
         if popen is not None:
-            assert popen.stdin is not None and popen.stdout is not None
-            with contextlib.suppress(OSError), popen.stdout:
-                popen.stdin.close()
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(popen, KILL_SECONDS)
             popen.kill()
@@ -79,13 +96,15 @@ class Engine:
             self._errors.close()
 
     def _exchange(self, line: bytes) -> Any:  # noqa: ANN401 - JSON
-        is_new = self._popen is None
-        popen = self._popen = self._popen or self._start()
-        assert popen.stdin is not None and popen.stdout is not None
+        is_new = self._pipes is None
+        requests, replies = self._pipes = self._pipes or self._start()
         with contextlib.suppress(OSError, ValueError):
-            popen.stdin.write(line)
-            popen.stdin.flush()
-            return json.loads(popen.stdout.readline())
+            requests.write(line)
+            requests.flush()
+            return json.loads(replies.readline())
+        if self.lent:
+            self.is_closed = True
+            raise Unsupported(None, "the engine has ended")
         self._errors.seek(0)
         lines = self._errors.read().decode(errors="replace").splitlines()[-process.TAIL_LINES :]
         quoted = "".join(f"\n    | {line}" for line in lines)
@@ -94,25 +113,33 @@ class Engine:
             raise Unavailable(own_program.TOO_OLD + quoted)
         raise Unsupported(None, f"the engine {'has failed' if quoted else 'was killed'}{quoted}")
 
-    def _start(self) -> subprocess.Popen[bytes]:
-        _stay_on_this_cpu()
+    def _start(self) -> tuple[IO[bytes], IO[bytes]]:
+        _stay_on_this_cpu([self.lent.pid] if self.lent else [])
+        if self.lent:
+            return os.fdopen(self.lent.requests, "wb"), os.fdopen(self.lent.replies, "rb")
         # Under the grader, the master may have no temporary folder that it can write to.
         self._errors = os.fdopen(os.memfd_create("engine-errors"), "w+b")
         try:
-            popen = subprocess.Popen(
-                ["ovid", "engine", *self._options],
-                executable=f"/proc/self/fd/{self.program}",
-                pass_fds=[self.program],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=self._errors,
-                preexec_fn=process.child_setup(),  # noqa: PLW1509 - no other thread runs in virtual time
-            )
+            popen = self._popen = spawn(self.program, [], self._errors)
         except OSError as error:
             self.is_closed = True
             raise Unavailable(f"the program ovid does not start: {error.strerror}") from error
         self._record = groups.record(groups.SERVER, popen.pid, "ovid engine")
-        return popen
+        assert popen.stdin is not None and popen.stdout is not None
+        return popen.stdin, popen.stdout
+
+
+def spawn(program: int, options: list[str], errors: IO[bytes] | None) -> subprocess.Popen[bytes]:
+    """Starts an engine. `program` is a descriptor of ovid."""
+    return subprocess.Popen(
+        ["ovid", "engine", *options],
+        executable=f"/proc/self/fd/{program}",
+        pass_fds=[program],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=errors,
+        preexec_fn=process.child_setup(),  # noqa: PLW1509 - no other thread runs in virtual time
+    )
 
 
 def text_of(value: str | bytes | Path) -> str:
@@ -120,9 +147,10 @@ def text_of(value: str | bytes | Path) -> str:
     return os.fsencode(value).decode("latin-1")
 
 
-def _stay_on_this_cpu() -> None:
-    """Taking turns is several times faster on one CPU. The engine and the servers inherit it."""
+def _stay_on_this_cpu(others: list[int]) -> None:
+    """Taking turns is several times faster on one CPU. New processes inherit it, and the `others` follow."""
     with contextlib.suppress(OSError):
         # The CPU is field 39, and the fields after the name start with the third.
         cpu = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[36]
-        os.sched_setaffinity(0, {int(cpu)})
+        for pid in (0, *others):
+            os.sched_setaffinity(pid, {int(cpu)})

@@ -17,7 +17,7 @@ from ovid_master.system.hosts import Host
 from ovid_master.system.process import ERR, OUT, Launcher
 from ovid_master.trace import capture, report
 from ovid_master.trace.report import Report
-from ovid_master.virtual_time.engine import Engine, Unsupported, text_of
+from ovid_master.virtual_time.engine import Engine, Lent, Unsupported, text_of
 from ovid_master.virtual_time.stepped_process import SteppedProcess
 from ovid_master.virtual_time.virtual_host import FIRST_NUMBER, VirtualHost
 
@@ -64,10 +64,14 @@ class VirtualTime(Clock):
         has_power_loss: bool,
         messages_per_second: float | None = None,
         limit_seconds: float = 120,
+        lent: Lent | None = None,
+        key: str = "",
     ) -> None:
+        """Runs with the same `key` are likely to start in the same way, which a `lent` engine makes use of."""
         self.seed, self._has_power_loss = seed, has_power_loss
         steps = int(min(limit_seconds * STEPS_PER_SECOND, US_MAX))
-        self.engine = Engine([f"--seed={seed % 2**64}", f"--steps={steps}"], self._take)
+        self.engine = Engine(self._take, lent)
+        self.engine.tell("begin", 0, key, seed % 2**64, steps)
         self.engine.tell(
             "rate", 0, MESSAGES_PER_SECOND if messages_per_second is None else messages_per_second
         )
@@ -83,6 +87,8 @@ class VirtualTime(Clock):
     def attach(self, program: int, out: Report) -> None:
         """Sets the descriptor of ovid, and where notices and the traffic go."""
         self.engine.program, self._out = program, out
+        if self.engine.lent:
+            self.engine.ask("scan", 0)  # Once it has answered, the hosts' folders are as they were at first.
         if out.capture:
             self.engine.tell("record", 0, text_of(out.capture.folder.absolute() / capture.FILE))
 
@@ -93,6 +99,10 @@ class VirtualTime(Clock):
         assert isinstance(host, VirtualHost)
         self._processes[server] = SteppedProcess(launcher, host, number, words, self._has_power_loss)
         return self._processes[server]
+
+    def save(self) -> None:
+        """Lets later runs continue from here."""
+        self.engine.tell("save", 0)
 
     def set_paused(self, server: int, is_paused: bool) -> None:
         """A paused server gets no steps."""

@@ -17,6 +17,8 @@ pub struct Snapshot {
     frozen: Engine,
     folders: Vec<PathBuf>,
     store: PathBuf,
+    /// Its memory and its files.
+    pub(crate) bytes: u64,
 }
 
 impl Engine {
@@ -26,9 +28,9 @@ impl Engine {
     /// A snapshot may have 4 GiB of memory and 1 GiB of files. Its programs must have no connection on a
     /// named Unix socket, no named pipe, and no inotify instance or pidfd.
     pub fn save(&mut self, folders: &[PathBuf], store: &Path) -> io::Result<Snapshot> {
-        let frozen = Relocation::save(folders, store).and_then(|relocation| self.duplicate(&relocation));
-        let frozen = frozen.inspect_err(|_| drop(std::fs::remove_dir_all(store)))?;
-        Ok(Snapshot { frozen, folders: folders.to_vec(), store: store.to_owned() })
+        let copy = Relocation::save(folders, store).and_then(|it| Ok((self.duplicate(&it)?, it.bytes())));
+        let (frozen, bytes) = copy.inspect_err(|_| drop(std::fs::remove_dir_all(store)))?;
+        Ok(Snapshot { frozen, folders: folders.to_vec(), store: store.to_owned(), bytes })
     }
 
     /// Makes all further choices as `seed` decides.

@@ -292,17 +292,27 @@ pub(crate) fn set_soft_limit(resource: libc::__rlimit_resource_t, value: u64) {
 /// program take turns, which is several times faster on one CPU than across two. Threads that work in
 /// parallel should pass consecutive numbers.
 pub fn pin_thread(number: usize) {
-    let mut mask = [0_u64; 16];
-    // SAFETY: the call writes at most the given size.
-    unsafe { libc::syscall(libc::SYS_sched_getaffinity, 0, size_of_val(&mask), mask.as_mut_ptr()) };
+    let mut mask = affinity();
     let allowed: Vec<usize> =
         (0..64 * mask.len()).filter(|cpu| mask[cpu / 64] >> (cpu % 64) & 1 == 1).collect();
     // The offset keeps several instances of ovid from all choosing the same CPU.
     let Some(place) = (number + std::process::id() as usize).checked_rem(allowed.len()) else { return };
     mask.fill(0);
     mask[allowed[place] / 64] = 1 << (allowed[place] % 64);
+    set_affinity(0, mask);
+}
+
+/// The CPUs on which the calling thread may run.
+pub(crate) fn affinity() -> [u64; 16] {
+    let mut mask = [0; 16];
+    // SAFETY: the call writes at most the given size.
+    unsafe { libc::syscall(libc::SYS_sched_getaffinity, 0, size_of_val(&mask), mask.as_mut_ptr()) };
+    mask
+}
+
+pub(crate) fn set_affinity(thread: i32, mask: [u64; 16]) {
     // SAFETY: the call reads at most the given size.
-    unsafe { libc::syscall(libc::SYS_sched_setaffinity, 0, size_of_val(&mask), mask.as_ptr()) };
+    unsafe { libc::syscall(libc::SYS_sched_setaffinity, thread, size_of_val(&mask), mask.as_ptr()) };
 }
 
 pub(crate) fn new_descriptor(result: c_long) -> io::Result<OwnedFd> {

@@ -93,6 +93,8 @@ impl Stepper {
     }
 
     fn fork_exactly(&mut self, tracee: Tracee) -> Option<Tracee> {
+        // The stepper may have moved to another CPU since it saved the process.
+        sys::set_affinity(tracee.0, sys::affinity());
         let advice = advice_against_forks(tracee);
         for &[start, length, kind] in &advice {
             // The opposite advice has the next number.

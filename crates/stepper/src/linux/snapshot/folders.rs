@@ -52,6 +52,11 @@ impl Relocation {
         pairs.iter().try_for_each(|(from, to)| this.copy(from, to)).map(|()| this)
     }
 
+    /// The memory and the disk space that the copy has taken so far.
+    pub fn bytes(&self) -> u64 {
+        self.memory_bytes.get() + self.disk_bytes.get()
+    }
+
     /// The path of the copy, if the file is in one of the folders.
     pub(in crate::linux) fn path(&self, original: &Path) -> Option<PathBuf> {
         self.pairs

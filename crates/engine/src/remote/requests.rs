@@ -1,0 +1,298 @@
+//! The master's requests that concern the run itself.
+
+use std::cell::Cell;
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use ovid_agent::sorted::SortedMap;
+use ovid_agent::time::Time;
+use ovid_stepper::net::{self, Errno, Network as _, Protocol, SocketId};
+use serde_json::{Value, json};
+
+use crate::links::{Cut, Faults};
+use crate::{Engine, Error, Event, Host, Mount, Notice, Program, Record, Stream};
+
+/// The master's connections, by their numbers, each with its host and whether the master waits to write to it.
+pub(super) type Connections = SortedMap<u64, (u32, bool)>;
+
+/// Everything that comes of one request.
+#[derive(Clone, Default)]
+pub(super) struct Answer {
+    pub(super) result: Value,
+    pub(super) now_us: u64,
+    pub(super) hash: String,
+    pub(super) events: Vec<Value>,
+    pub(super) record: Vec<u8>,
+    pub(super) connections: Connections,
+    /// Roughly the memory that it takes.
+    pub(super) bytes: usize,
+}
+
+/// Carries out one request.
+pub(super) struct Master<'a> {
+    engine: &'a mut Engine,
+    connections: Connections,
+    events: Vec<Value>,
+    bytes: usize,
+    /// Where the wall clock has ended this request before. A repetition must end there too.
+    advances: &'a Cell<Option<u64>>,
+}
+
+impl<'a> Master<'a> {
+    pub(super) fn new(
+        engine: &'a mut Engine,
+        connections: Connections,
+        advances: &'a Cell<Option<u64>>,
+    ) -> Self {
+        Self { engine, connections, events: Vec::new(), bytes: ANSWER_BYTES, advances }
+    }
+
+    /// `None` if the request is malformed.
+    pub(super) fn answer(mut self, request: &[Value]) -> Option<Answer> {
+        let result = self.carry_out(request)?;
+        self.collect_events();
+        let Self { engine, connections, events, bytes, .. } = self;
+        let record = engine.network().record().map(Record::take).unwrap_or_default();
+        let texts = request.iter().chain([&result]).filter_map(Value::as_str).map(str::len);
+        let bytes = bytes + record.len() + texts.sum::<usize>();
+        let (now_us, hash) = (micros(engine.now()), engine.fingerprint());
+        Some(Answer { result, now_us, hash, events, record, connections, bytes })
+    }
+
+    fn carry_out(&mut self, request: &[Value]) -> Option<Value> {
+        let [name, host, arguments @ ..] = request else { return None };
+        let (host, engine) = (u32::try_from(host.as_u64()?).ok()?, &mut *self.engine);
+        match (name.as_str()?, arguments) {
+            ("rate", [per_second]) => engine.network().allowance().per_second = per_second.as_f64(),
+            ("command", []) => engine.network().allowance().commands += 1,
+            ("host", [private_port]) => {
+                engine.network().add_host(host, None);
+                private_port
+                    .as_u64()
+                    .and_then(|port| port.try_into().ok())
+                    .inspect(|&port| engine.network().hide_port(host, port));
+            }
+            ("start", [program]) => {
+                engine.lose_power(host);
+                return Some(match engine.start(host, program_of(program)?) {
+                    Ok(()) => Value::Null,
+                    Err(Error::Unavailable(why)) => json!(["unavailable", why]),
+                    Err(error @ Error::Start(_)) => json!(["unstartable", error.to_string()]),
+                    Err(error) => json!(["failed", error.to_string()]),
+                });
+            }
+            ("kill", []) => drop(engine.lose_power(host)),
+            ("pause", [is_paused]) => engine.set_paused(host, is_paused.as_bool()?),
+            ("killed", []) => engine.network().interrupt_writes(host),
+            ("died", []) => engine.network().lose_held_data(host),
+            ("links", [links]) => {
+                let links: SortedMap<_, _> = links.as_array()?.iter().map(link_of).collect::<Option<_>>()?;
+                engine.network().change_links(links.keys().copied(), |ends, faults| *faults = links[&ends]);
+            }
+            ("reset", [links]) => {
+                let links: Vec<(u32, u32)> = serde_json::from_value(links.clone()).ok()?;
+                engine.network().reset(|ends| links.contains(&ends));
+            }
+            ("scan", []) => return Some(engine.network().has_open_ports(host).into()),
+            ("traffic", []) => return Some(json!(engine.network().traffic())),
+            ("waits", []) => {
+                return Some(engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into());
+            }
+            ("cores", [prefix]) => {
+                let written = engine
+                    .stepper(host)
+                    .map_or(Ok(Vec::new()), |it| it.write_cores(&path_of(prefix).unwrap_or_default()));
+                let names = |paths: Vec<PathBuf>| {
+                    paths.iter().filter_map(|it| it.file_name()?.to_str().map(Value::from)).collect()
+                };
+                return Some(
+                    written.map_or_else(|error| error.to_string().into(), |paths| Value::Array(names(paths))),
+                );
+            }
+            ("stacks", []) => engine.print_stacks(host),
+            ("run", [until_us, stop_us, is_watching, is_listening]) => {
+                engine.set_watching(is_watching.as_bool()?);
+                let time = |value: &Value| value.as_u64().map(|us| Time::from_nanos(us.saturating_mul(1000)));
+                return Some(self.run(time(until_us)?, time(stop_us), is_listening.as_bool()?));
+            }
+            ("connect", [port]) => return Some(self.connect(host, port.as_u64()?.try_into().ok()?)),
+            (name, [number, arguments @ ..]) => return self.transfer(name, number.as_u64()?, arguments),
+            _ => return None,
+        }
+        Some(Value::Null)
+    }
+
+    /// Runs until the time `until`, or until the master has something to do. The result is `"stopped"` if
+    /// nothing more happens up to `stop`, and otherwise the connections that are ready, if the master is
+    /// listening.
+    fn run(&mut self, until: Time, stop: Option<Time>, is_listening: bool) -> Value {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the master must get to see a signal, and then goes on"
+        )]
+        let (mut output_bytes, mut may_be_ready, began) = (0, true, Instant::now());
+        let (earlier, mut advances) = (self.advances.replace(Some(u64::MAX)), 0);
+        loop {
+            if is_listening && may_be_ready {
+                let is_ready = |(&number, &(host, writes)): (&u64, &(u32, bool))| {
+                    let interface = self.engine.interface_for_master(host);
+                    let wanted =
+                        net::READABLE | net::ERROR | net::HANGUP | if writes { net::WRITABLE } else { 0 };
+                    (interface.events(SocketId(number)) & wanted != 0).then_some(number)
+                };
+                let ready: Vec<_> = self.connections.iter().filter_map(is_ready).collect();
+                if !ready.is_empty() {
+                    return ready.into();
+                }
+            }
+            let is_late = earlier.map_or_else(|| began.elapsed() > TURN_MAX, |count| advances == count);
+            if output_bytes > OUTPUT_BYTES_MAX || is_late {
+                self.advances.set(Some(advances));
+                return json!([]);
+            } else if stop
+                .is_some_and(|stop| self.engine.next_due().map_or(until, |due| due.min(until)) > stop)
+            {
+                return "stopped".into();
+            } else if !self.engine.advance(until) {
+                return json!([]);
+            }
+            advances += 1;
+            output_bytes = output_bytes.saturating_add(self.collect_events());
+            may_be_ready = self.engine.network().take_master_wake();
+        }
+    }
+
+    /// Returns the size of the output, or the largest number if the master must see an event at once.
+    fn collect_events(&mut self) -> usize {
+        let mut weight = 0_usize;
+        while let Some((at, host, event)) = self.engine.take_event() {
+            self.bytes += ANSWER_BYTES;
+            weight = weight.saturating_add(if let Event::Output(_, bytes) = &event {
+                self.bytes += bytes.len();
+                bytes.len()
+            } else {
+                usize::MAX
+            });
+            let (name, value) = match event {
+                Event::Output(stream, bytes) => {
+                    (if stream == Stream::Out { "out" } else { "err" }, text_of(&bytes))
+                }
+                Event::Exited(status) => ("exited", ovid_stepper::exit_code(status).into()),
+                Event::Report(..) | Event::SyncFailed | Event::ReplacingFile => continue,
+                Event::Ended => {
+                    // Where a lab's servers can lose power, every end of a server is such a loss.
+                    self.engine.lose_power(host);
+                    ("ended", Value::Null)
+                }
+                Event::Notice(notice @ Notice::Refused(_)) => ("refused", notice.to_string().into()),
+                Event::Notice(notice) => ("leak", notice.to_string().into()),
+                Event::Activity { messages, is_using_disk } => {
+                    let messages: Vec<_> =
+                        messages.iter().map(|(to, bytes)| json!([to, text_of(bytes)])).collect();
+                    ("activity", json!([messages, is_using_disk]))
+                }
+                Event::Flood(text) => ("flood", text.into()),
+                Event::Failed(why) => ("failed", why.into()),
+                Event::Cancelled => ("failed", Error::Cancelled.to_string().into()),
+            };
+            self.events.push(json!([micros(at), host, name, value]));
+        }
+        weight
+    }
+
+    /// The number of a new connection to a port of a host, or null if nothing accepts it at once.
+    fn connect(&mut self, host: u32, port: u16) -> Value {
+        let interface = self.engine.interface_for_master(host);
+        let Ok(id) = interface.open(Protocol::Tcp, false) else { return Value::Null };
+        let address = Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        if interface.connect(id, address).or_else(|_| interface.connect(id, address)).is_err() {
+            interface.close(id);
+            return Value::Null;
+        }
+        self.connections.insert(id.0, (host, false));
+        id.0.into()
+    }
+
+    /// Handles a request that concerns a connection. An error is a negative number.
+    fn transfer(&mut self, name: &str, number: u64, arguments: &[Value]) -> Option<Value> {
+        let ((host, writes), id) = (self.connections.get_mut(&number)?, SocketId(number));
+        let interface = self.engine.interface_for_master(*host);
+        let result = match (name, arguments) {
+            ("send", [text]) => {
+                let bytes = bytes_of(text)?;
+                let result = interface.send(id, &bytes, None);
+                *writes = result.map_or_else(|errno| errno == Errno::AGAIN, |count| count < bytes.len());
+                result.map(Value::from)
+            }
+            ("receive", [capacity]) => interface
+                .receive(id, capacity.as_u64()?.try_into().ok()?, false)
+                .map(|(bytes, _)| text_of(&bytes)),
+            ("close", []) => {
+                interface.close(id);
+                self.connections.remove(&number);
+                Ok(Value::Null)
+            }
+            _ => return None,
+        };
+        Some(result.unwrap_or_else(|Errno(errno)| (-errno).into()))
+    }
+}
+
+fn program_of(fields: &Value) -> Option<Program> {
+    let list = |name: &str| fields[name].as_array().map(|entries| entries.iter());
+    let mount = |it: &Value| Some(Mount::new(path_of(&it[0])?, path_of(&it[1])?, it[2].as_bool()?));
+    let mut host = Host::default();
+    host.mounts = list("mounts")?.map(mount).collect::<Option<_>>()?;
+    (host.name, host.temporary) = (fields["name"].as_str().map(Into::into), path_of(&fields["temporary"]));
+    let mut words = list("words")?.map(|word| path_of(word).map(OsString::from));
+    let mut program = Program::new(words.next()??, path_of(&fields["folder"])?, 0);
+    program.arguments = words.collect::<Option<_>>()?;
+    let variable = |it: &Value| Some((path_of(&it[0])?.into(), path_of(&it[1])?.into()));
+    program.environment = Some(list("environment")?.map(variable).collect::<Option<_>>()?);
+    program.loses_unsynced_writes = fields["power_loss"].as_bool()?;
+    (program.host, program.stall_limit) = (Some(host), STALL_LIMIT);
+    Some(program)
+}
+
+/// The relay of real time rejects connections across a partition, so a lab's links do too.
+fn link_of(link: &Value) -> Option<((u32, u32), Faults)> {
+    let (from, to, is_cut, delay_us, is_split, is_merged): (_, _, bool, _, _, _) =
+        serde_json::from_value(link.clone()).ok()?;
+    let faults = Faults {
+        cut: is_cut.then_some(Cut::Reject),
+        delay: Duration::from_micros(delay_us),
+        is_split,
+        is_merged,
+    };
+    Some(((from, to), faults))
+}
+
+fn bytes_of(text: &Value) -> Option<Vec<u8>> {
+    let text = text.as_str()?;
+    if text.is_ascii() { Some(text.into()) } else { text.chars().map(|it| it.try_into().ok()).collect() }
+}
+
+fn text_of(bytes: &[u8]) -> Value {
+    let ascii = str::from_utf8(bytes).ok().filter(|text| text.is_ascii());
+    ascii.map_or_else(|| bytes.iter().copied().map(char::from).collect::<String>().into(), Value::from)
+}
+
+pub(super) fn path_of(text: &Value) -> Option<PathBuf> {
+    #[cfg(unix)]
+    return bytes_of(text).map(|bytes| <OsString as std::os::unix::ffi::OsStringExt>::from_vec(bytes).into());
+    #[cfg(not(unix))]
+    return text.as_str().map(Into::into);
+}
+
+fn micros(time: Time) -> u64 {
+    time.as_nanos() / 1000
+}
+
+/// A server that counts in an endless loop wastes this much time at every start.
+const STALL_LIMIT: Duration = Duration::from_secs(1);
+const TURN_MAX: Duration = Duration::from_millis(200);
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+/// What an answer or an event takes apart from its data.
+const ANSWER_BYTES: usize = 500;

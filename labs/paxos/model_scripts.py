@@ -22,9 +22,11 @@ def explore(rng: random.Random) -> list[str]:
     def stream() -> list[str]:
         return script.explore(fast_share=0.8)
 
-    load, walk = script.load, script.walk
-    kinds = [walk, stream, load, walk, script.crash_points, walk, load, stream, script.takeovers, walk]
-    return choose_kind(rng, kinds)()
+    def walk() -> list[str]:
+        return script.walk(restart_share=0.15)
+
+    usual = [walk, stream, script.load, walk, script.crash_points, script.takeovers, walk]
+    return choose_kind(rng, [*usual, script.echoes, *usual, stream, script.load, script.race])()
 
 
 class PaxosScript(Script):

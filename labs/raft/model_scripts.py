@@ -23,11 +23,10 @@ def explore(rng: random.Random) -> list[str]:
         return script.explore(fast_share=0.1)
 
     def walk() -> list[str]:
-        return script.walk(rounds=20, has_minority=True)
+        return script.walk(rounds=20, has_minority=True, restart_share=0.6)
 
-    load, race = script.load, script.race
-    kinds = [race, stream, load, script.takeovers, walk, race, stream, script.crash_points, load]
-    return choose_kind(rng, kinds)()
+    usual = [script.race, stream, script.load, script.takeovers, walk, script.race, script.crash_points]
+    return choose_kind(rng, [*usual, script.echoes, *usual, walk, stream, script.load])()
 
 
 class RaftScript(Script):

@@ -32,9 +32,11 @@ RECOVERY_MS, LAG_MS = 3100, 1100
 # For the search: the number of rounds and of messages, and the range of a round's milliseconds.
 SLOW, FAST = (80, 64, (300, 1300)), (300, 330, (20, 200))
 READ_ROUNDS = 80
-WALK_ROUNDS, WALK_DELAY_MS = 60, 10
+WALK_ROUNDS, WALK_DELAY_MS = 30, 10
 # The rounds for three servers, and the longest delay of a round.
-RACE_ROUNDS, RACE_DELAYS_MS = 20, (40, 150, 400)
+RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 20, (40, 150, 400), (200, 500)
+ECHO_ROUNDS, ECHO_MS = 3, 5000
+USUALLY = 0.85
 SIZES = (5, 3, 4, 3, 5, 3)
 # Deep bugs take several partitions in a row, which other faults only get in the way of. So half of the scripts have
 # no others, and the rest has each with this chance.
@@ -70,14 +72,12 @@ class Script:
         In this share of the scripts, commands and faults follow each other faster than timeouts fire.
         """
         rng = self._rng
-        self.servers = list(range(sweep(rng, SIZES, 1)[0]))
+        self._begin(sweep(rng, SIZES, 1)[0])
         kinds = ["partition", "reset"]
         if rng.random() < 0.5:
             kinds += [kind for kind, chance in OTHER_FAULTS.items() if rng.random() < chance]
         rounds, messages, round_ms = FAST if rng.random() < fast_share else SLOW
         blackout, burst = rng.randrange(3 * rounds), rng.choice((1, 1, 3))
-        self._add("pace none")
-        self.start(self.servers)
         for number in range(rounds):
             for server in self.servers:
                 if rng.random() < messages / rounds / len(self.servers) / burst:
@@ -90,54 +90,105 @@ class Script:
                 self._black_out()
         return self._settle()
 
-    def walk(self, rounds: int = WALK_ROUNDS, has_minority: bool = False) -> list[str]:
+    def walk(
+        self, rounds: int = WALK_ROUNDS, has_minority: bool = False, restart_share: float = 0.0
+    ) -> list[str]:
         """The lines of a script for the search in which each message commits in another bare majority.
 
         The next majority either replaces one member or keeps only one, and no other server learns of a decision
-        before the majority changes. Safety then rests on single acceptors, as in the protocols' proofs. With
-        `has_minority`, the other two servers can reach each other, and get messages too.
+        before the majority changes. Safety then rests on single acceptors, as in the protocols' proofs. That is
+        mostly the newest member, which has missed the election, and it restarts in `restart_share` of the cases.
+        With `has_minority`, servers that leave together can reach each other, and get messages too.
         """
         rng = self._rng
-        self.servers = list(range(5))
-        self._majority = 3
-        self._add("pace none")
-        self.start(self.servers)
-        members = rng.sample(self.servers, self._majority)
-        proposer, stale = members[0], set[int]()
+        self._begin(5)
+        members = rng.sample(self.servers, 3)
+        proposer, stale, keeps_one = members[0], set[int](), False
+        outside = [self._others(members)]
         for _ in range(rounds):
+            outside = outside if has_minority else [[server] for server in self._others(members)]
             self._add("heal")
-            others = self._others(members)
-            self._partition(members, *([others] if has_minority else ([server] for server in others)))
-            for server in others if has_minority else []:
+            if returning := sorted(stale.intersection(members)):
+                # Their outdated proposals get the first chance.
+                self._partition(
+                    {members[0], *returning}, *([it] for it in self._others([members[0], *returning]))
+                )
+                for server in returning * rng.randint(1, 3):
+                    self._send(server)
+                self._sleep(100, 300)
+            stale.difference_update(members)
+            self._partition(members, *outside)
+            for server in self._others(members) if has_minority else []:
                 self._send(server)
             self._add(f"delay {proposer} * {WALK_DELAY_MS}")
-            if stale.intersection(members):
-                self._sleep(100, 300)  # for its retransmissions
-            stale.difference_update(members)
             self.commit(proposer)
             self._partition(*([server] for server in self.servers))
             self._add("reset * *")
             self._read([proposer])
-            kept = self._majority - 1 if rng.random() < 0.5 else 1
-            members = rng.sample(members, kept) + rng.sample(self._others(members), self._majority - kept)
+            keeps_one = keeps_one != (rng.random() < USUALLY)
+            others, followers = self._others(members), [each for each in members if each != proposer]
+            if keeps_one:
+                kept = [self._usually(followers[-1:], members)]
+                members, outside = [*kept, *rng.sample(others, 2)], [self._others([*kept, *others])]
+            else:
+                leaving = self._usually(followers, members)
+                joining = self._usually([each for each in others if each not in stale], others)
+                members = [*(each for each in members if each != leaving), joining]
+                outside = [[each] for each in self._others(members)]
+            if keeps_one and rng.random() < restart_share:
+                self._restart(members[0])
             if proposer not in members:
                 # It keeps proposing with an outdated view.
                 stale.add(proposer)
                 for _ in range(rng.randint(1, 3)):
                     self._send(proposer)
-                proposer = rng.choice(members)
+                proposer = self._usually(members[:1], members)
+        return self._settle()
+
+    def echoes(self) -> list[str]:
+        """The lines of a script for the search in which a leader gets the replies to an earlier leadership.
+
+        They arrive when it leads again, and lacks one acceptor for a new message.
+        """
+        rng = self._rng
+        self._begin(5)
+        for number in range(ECHO_ROUNDS):
+            leader, ghost, *rest = rng.sample(self.servers, 5)
+            for partners in (rest[1:], [ghost, rest[0]]):
+                self._meet(leader, *partners)
+                self.commit(leader)
+            self._meet(leader, ghost)
+            self._add(f"delay {leader} {ghost} {WALK_DELAY_MS}")
+            for _ in range(WINDOW):
+                self._send((ghost, ghost, leader)[number % 3])
+            self._add(f"sleep {WALK_DELAY_MS // 2}", f"delay {ghost} * {ECHO_MS}", "sleep 100")
+            self._add(f"delay * {ghost} {ECHO_MS}")
+            for members in (rest, [leader, *rest[:2]]):
+                self._partition(members, self._others([*members, ghost]))
+                self.commit(members[0])
+            # The only other member with the latest entry is too slow to win.
+            self._partition([leader, *rest[1:]], rest[:1])
+            self._add(f"pause {rest[1]}", f"sleep {HELD_MS // 2}", f"resume {rest[1]}")
+            self.commit(leader)
+            self._partition([leader, rest[1]], rest[::2])
+            self._send(leader)
+            self._add(f"sleep {ECHO_MS - HELD_MS // 2}")
+            self._read([leader])
+            self._add("reset * *", "heal")
+            self._meet(ghost, *rest[::2])
+            self.commit(ghost)
+            self._read([ghost])
+        self._add("heal", f"sleep {ECHO_MS}")  # Delayed datagrams are still on their way.
         return self._settle()
 
     def load(self) -> list[str]:
         """The lines of a script for the search that covers the ranges: a majority works while the others are away."""
         rng = self._rng
-        self.servers = list(range(SERVERS.cover(rng)))
+        self._begin(SERVERS.cover(rng))
         count, size = MESSAGES.cover(rng, 1500 // len(self.servers)), WORD_BYTES.cover(rng)
         gap_ms, fault_ms = GAP_MS.cover(rng, GAPS_MS_MAX // count), FAULT_MS.cover(rng)
         away = rng.sample(self.servers, rng.randint(1, (len(self.servers) - 1) // 2))
         present, is_crash = self._others(away), rng.random() < 0.5
-        self._add("pace none")
-        self.start(self.servers)
         self.commit(rng.choice(self.servers))
         if is_crash:
             self._add(*(f"kill {server}" for server in away))
@@ -163,9 +214,7 @@ class Script:
         server about it.
         """
         rng = self._rng
-        self.servers = list(range(3))
-        self._add("pace none")
-        self.start(self.servers)
+        self._begin(3)
         members = rng.sample(self.servers, 2)
         points = [(role, step) for step in CRASH_STEPS for role in (0, 1)]
         for role, step in sweep(rng, points, len(points)):
@@ -192,9 +241,7 @@ class Script:
         gets its message committed with one of them, and then the other one has to agree.
         """
         rng = self._rng
-        self.servers = list(range(3))
-        self._add("pace none")
-        self.start(self.servers)
+        self._begin(3)
         self._add(f"delay * * {WALK_DELAY_MS}")
         old, new, third = rng.sample(self.servers, 3)
         for step in sweep(rng, TAKEOVER_STEPS, len(TAKEOVER_STEPS)):
@@ -224,33 +271,49 @@ class Script:
         and the links' delays decide who hears of whom first.
         """
         rng = self._rng
-        self.servers = list(range(rng.choice((3, 5))))
-        self._add("pace none")
-        self.start(self.servers)
+        self._begin(sweep(rng, (3, 5), 1)[0])
         for _ in range(RACE_ROUNDS * 3 // len(self.servers)):
+            pivot, *others = rng.sample(self.servers, len(self.servers))
             self._add("heal")
-            self.commit(rng.choice(self.servers))
+            if rng.random() < 0.5:
+                self.commit(pivot)
+                self._meet(*others)  # It misses an entry.
+            self.commit(rng.choice(others))
             self._sleep(10, 200)
-            self._add(*(f"pause {server}" for server in self.servers), "reset * *", f"sleep {HELD_MS}")
+            self._add(
+                *(f"pause {server}" for server in self.servers), "reset * *", "heal", f"sleep {HELD_MS}"
+            )
             slow_ms = rng.choice(RACE_DELAYS_MS)
             for sender in self.servers:
                 for receiver in self._others([sender]):
                     if rng.random() < 0.7:
                         self._add(f"delay {sender} {receiver} {rng.randint(1, slow_ms)}")
-            if rng.random() < 0.3:
-                # Two groups hear of each other only through the remaining server.
-                _, *others = rng.sample(self.servers, len(self.servers))
+            if rng.random() < 0.6:
+                # Two groups hear of each other only through the pivot.
                 self._partition(others[::2], others[1::2])
             self._add(*(f"resume {server}" for server in self.servers))
             has_kills = rng.random() < 0.1
             for _ in range(4):
-                ms = rng.randint(slow_ms // 2, slow_ms)
+                ms = rng.randint(*RACE_STEP_MS)
                 self._add(f"disrupt {ms} {rng.randrange(10**6)} kill" if has_kills else f"sleep {ms}")
                 # If there are two leaders, each now appends a different entry.
-                for server in self.servers:
+                for server in others:
                     self._send_alike(server)
             self._read(self.servers)
         return self._settle()
+
+    def _begin(self, count: int) -> None:
+        """Starts so many servers for a script of the search."""
+        self.servers, self._majority = list(range(count)), count // 2 + 1
+        self._add("pace none")
+        self.start(self.servers)
+
+    def _usually(self, preferred: list[int], possible: list[int]) -> int:
+        return self._rng.choice(preferred if preferred and self._rng.random() < USUALLY else possible)
+
+    def _restart(self, server: int) -> None:
+        self._add("sleep 5", f"kill {server}")  # It answers the last read first.
+        self.start([server])
 
     def _settle(self, may_be_lost: bool = True) -> list[str]:
         self._add("heal")

@@ -50,7 +50,8 @@ def explore(rng: random.Random) -> list[str]:
     count = SERVERS.cover(rng)
     # Servers keep dialling absent ids, which would be most of the cost of the long waits.
     script = _Script(rng, count)
-    for server in rng.sample(range(count), count):
+    # Scripts that start in the same way continue from one snapshot.
+    for server in random.Random(count).sample(range(count), count):
         script.start(server)
     victim = rng.choice(script.running)
     script.extreme_messages()

@@ -56,10 +56,11 @@ class _Script:
         self.seconds = 0.0
         self.n = n or rng.choice([3, 3, 4])
         self.alive: set[int] = set()
-        first, *others = rng.sample(range(self.n), self.n)
+        # The search chooses `n`. Its scripts of one size start in the same way, and so continue from one snapshot.
+        first, *others = (random.Random(n) if n else rng).sample(range(self.n), self.n)
         self.leader = first
         self._start(first)
-        self._sleep(700)
+        self._sleep(0 if n else 700)
         # One server may start late.
         self.never_started = {others.pop()} if rng.random() < 0.25 else set()
         for server in others:

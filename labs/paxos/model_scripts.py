@@ -26,7 +26,7 @@ def explore(rng: random.Random) -> list[str]:
         return script.walk(restart_share=0.15)
 
     usual = [walk, stream, script.load, walk, script.crash_points, script.takeovers, walk]
-    return choose_kind(rng, [*usual, script.echoes, *usual, stream, script.load, script.race])()
+    return choose_kind(rng, [*usual, script.echoes, *usual, stream, script.load, walk])()
 
 
 class PaxosScript(Script):

@@ -273,8 +273,9 @@ impl Engine {
         hash(&self.digests)
     }
 
-    pub(crate) fn steps(&self) -> u64 {
-        self.steps
+    /// The cost of the run so far, in steps.
+    pub(crate) fn work(&self) -> u64 {
+        self.steps + START_STEPS * self.digests.len() as u64
     }
 
     pub(crate) fn set_steps_max(&mut self, steps: u64) {
@@ -389,5 +390,7 @@ const STALL_US_MAX: u64 = 8000;
 /// A prime, so that steps of 211 visit every process id.
 const PIDS: u64 = 29_989;
 const START_DELAY_NS_MAX: u64 = 20_000_000;
+/// A start of Python costs about as much as so many steps.
+const START_STEPS: u64 = 500;
 const STACKS_STEPS: u32 = 100;
 const STACKS_TIME: Duration = Duration::from_millis(20);

@@ -253,13 +253,13 @@ impl State {
             engine.network().set_record(record.copy_to(&self.record)?);
         }
         log::debug!("engine: restored a snapshot at_ms={}", engine.now().as_nanos() / 1_000_000);
-        let steps = engine.steps();
+        let work = engine.work();
         for entry in &self.entries[from.place..] {
             if !(entry.action)(&mut engine) || (engine.now(), engine.digest()) != entry.after {
                 return Err(io::Error::other("the programs did not repeat an earlier run"));
             }
         }
-        let is_worthwhile = engine.steps() - steps >= STEPS_MIN;
+        let is_worthwhile = engine.work() - work >= STEPS_MIN;
         self.engine = Some(engine);
         if is_worthwhile && let Err(error) = self.save(false) {
             log::debug!("engine: cannot save the run why={error}");

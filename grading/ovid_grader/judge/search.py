@@ -105,9 +105,12 @@ def _has_failed(attempt: Attempt) -> bool:
 
 
 def _confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | None:
-    """Repeats a failure, if possible with a script that spells out the faults."""
+    """Repeats a failure, if possible with a script that spells out the faults and ends at the wrong answer."""
     assert first.virtual is not None
-    for case in (replace(trial, script=first.virtual.expand(trial.script)), trial):
+    lines = trial.script.splitlines(keepends=True)
+    if first.is_unsafe and first.violation and first.violation.evidence:
+        lines = lines[: max(event.line for event in first.violation.evidence)]
+    for case in (replace(trial, script=first.virtual.expand("".join(lines))), trial):
         again = run(case, True)
         is_whole = again.virtual is not None and not again.virtual.abandoned
         is_same = again.is_unsafe or (not first.is_unsafe and is_whole and _has_failed(again))

@@ -30,11 +30,12 @@ FIRST_PORT = 10000
 # Longer than the model's RECOVERY_SECONDS and LAG_SECONDS, so that the last reads must be complete.
 RECOVERY_MS, LAG_MS = 3100, 1100
 # For the search: the number of rounds and of messages, and the range of a round's milliseconds.
-SLOW, FAST = (80, 64, (300, 1300)), (300, 330, (20, 200))
-READ_ROUNDS = 80
+SLOW, FAST = (50, 40, (300, 1300)), (120, 120, (20, 200))
+READ_ROUNDS = 50
 WALK_ROUNDS, WALK_DELAY_MS = 30, 10
-# The rounds for three servers, and the longest delay of a round.
-RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 20, (40, 150, 400), (200, 500)
+# The rounds by the number of servers, the longest delay of a round, and the time between its messages.
+RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = {3: 15, 5: 9}, (40, 150, 400), (200, 500)
+LATE_VOTE_MS = (300, 900)
 ECHO_ROUNDS, ECHO_MS = 3, 5000
 USUALLY = 0.85
 SIZES = (5, 3, 4, 3, 5, 3)
@@ -159,9 +160,12 @@ class Script:
                 self.commit(leader)
             self._meet(leader, ghost)
             self._add(f"delay {leader} {ghost} {WALK_DELAY_MS}")
-            for _ in range(WINDOW):
-                self._send((ghost, ghost, leader)[number % 3])
-            self._add(f"sleep {WALK_DELAY_MS // 2}", f"delay {ghost} * {ECHO_MS}", "sleep 100")
+            # The replies to the first half arrive in time.
+            for pause_ms in (5 * WALK_DELAY_MS, WALK_DELAY_MS // 2):
+                for _ in range(WINDOW // 2):
+                    self._send((ghost, ghost, leader)[number % 3])
+                self._add(f"sleep {pause_ms}")
+            self._add(f"delay {ghost} * {ECHO_MS}", "sleep 100")
             self._add(f"delay * {ghost} {ECHO_MS}")
             for members in (rest, [leader, *rest[:2]]):
                 self._partition(members, self._others([*members, ghost]))
@@ -265,42 +269,57 @@ class Script:
         self._add("reset * *")
 
     def race(self) -> list[str]:
-        """The lines of a script for the search in which all servers time out at once, again and again.
+        """The lines of a script for the search in which rivals stand for election, again and again.
 
-        Randomised timeouts make rival candidates rare. After a pause of the whole cluster, every timer has expired,
-        and the links' delays decide who hears of whom first.
+        Randomised timeouts make that rare. So the rivals mostly cannot hear each other, and one server, the pivot,
+        decides between them.
         """
         rng = self._rng
-        self._begin(sweep(rng, (3, 5), 1)[0])
-        for _ in range(RACE_ROUNDS * 3 // len(self.servers)):
+        self._begin(sweep(rng, (3, 5, 3, 3), 1)[0])
+        for number in range(RACE_ROUNDS[len(self.servers)]):
             pivot, *others = rng.sample(self.servers, len(self.servers))
             self._add("heal")
-            if rng.random() < 0.5:
-                self.commit(pivot)
-                self._meet(*others)  # It misses an entry.
-            self.commit(rng.choice(others))
-            self._sleep(10, 200)
-            self._add(
-                *(f"pause {server}" for server in self.servers), "reset * *", "heal", f"sleep {HELD_MS}"
-            )
-            slow_ms = rng.choice(RACE_DELAYS_MS)
-            for sender in self.servers:
-                for receiver in self._others([sender]):
-                    if rng.random() < 0.7:
-                        self._add(f"delay {sender} {receiver} {rng.randint(1, slow_ms)}")
-            if rng.random() < 0.6:
-                # Two groups hear of each other only through the pivot.
-                self._partition(others[::2], others[1::2])
-            self._add(*(f"resume {server}" for server in self.servers))
-            has_kills = rng.random() < 0.1
+            (self._unseat if number % 3 == 0 else self._expire)(pivot, others)
             for _ in range(4):
-                ms = rng.randint(*RACE_STEP_MS)
-                self._add(f"disrupt {ms} {rng.randrange(10**6)} kill" if has_kills else f"sleep {ms}")
+                self._sleep(*RACE_STEP_MS)
                 # If there are two leaders, each now appends a different entry.
                 for server in others:
                     self._send_alike(server)
             self._read(self.servers)
         return self._settle()
+
+    def _expire(self, pivot: int, others: list[int]) -> None:
+        """After a pause, every timer has expired, and the links' delays decide who hears of whom first."""
+        rng = self._rng
+        if rng.random() < 0.6:
+            self.commit(pivot)
+            self._meet(*others)  # The pivot misses an entry.
+        self.commit(rng.choice(others))
+        self._sleep(10, 200)
+        self._add(*(f"pause {server}" for server in self.servers), "reset * *", "heal", f"sleep {HELD_MS}")
+        slow_ms = rng.choice(RACE_DELAYS_MS)
+        for sender in self.servers:
+            for receiver in self._others([sender]):
+                if rng.random() < 0.7:
+                    self._add(f"delay {sender} {receiver} {rng.randint(1, slow_ms)}")
+        if rng.random() < 0.7:
+            self._partition(others[::2], others[1::2])
+        self._add(*(f"resume {server}" for server in self.servers))
+
+    def _unseat(self, pivot: int, others: list[int]) -> None:
+        """The pivot leads and restarts. Its votes then arrive late, and it may restart again in the election."""
+        rng = self._rng
+        for side in (others[::2], others[1::2]):
+            self._meet(pivot, *side)
+            self.commit(pivot)
+        self._partition(others[::2], others[1::2])
+        self._sleep(250, 350)
+        self._restart(pivot)
+        self._add(f"delay {pivot} * {rng.randint(*LATE_VOTE_MS)}")
+        if rng.random() < 0.6:
+            self._add(f"await step {rng.choice(CRASH_STEPS)} of {pivot} within {HELD_MS}")
+            self._restart(pivot)
+        self._sleep(*LATE_VOTE_MS)
 
     def _begin(self, count: int) -> None:
         """Starts so many servers for a script of the search."""

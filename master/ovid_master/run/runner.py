@@ -14,6 +14,7 @@ from ovid_master.script.faults import KILL
 from ovid_master.script.lab_file import CRASH, START, LabFile
 from ovid_master.script.labs import Lab
 from ovid_master.script.script import EXIT, HURRIED, PACE, Command, Mistake, check, clean, doubt, parse
+from ovid_master.script.survey import is_opening
 from ovid_master.system import clock
 from ovid_master.system.process import Launcher
 from ovid_master.system.text import decode
@@ -89,7 +90,7 @@ class BaseRun:
         return list(self.lab.verbs) if has_target else []
 
     def _save_after_starts(self, command: Command) -> None:
-        if self._is_starting and command.word != PACE and not (command.verb and command.verb.does == START):
+        if self._is_starting and not is_opening(command):
             self._is_starting = False
             if self.grid.network.virtual:
                 self.grid.network.virtual.save()

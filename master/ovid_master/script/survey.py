@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass, field
 
 from ovid_master.script import lab_file
 from ovid_master.script.faults import Fault
 from ovid_master.script.labs import Lab
-from ovid_master.script.script import Mistake, read_through
+from ovid_master.script.script import PACE, Command, Mistake, read_through
 
 
 @dataclass
@@ -25,13 +26,14 @@ commands = read_through  # Deprecated.
 
 
 def opening(data: bytes, lab: Lab | lab_file.LabFile) -> list[str]:
-    """The commands up to the one that starts the first server."""
-    texts = []
-    for _, command in read_through(data, lab):
-        texts += [] if isinstance(command, Mistake) else [command.text]
-        if isinstance(command, Mistake) or command.port:
-            break
-    return texts
+    """The first lines of a script, as long as they only start servers."""
+    commands = (each for _, each in read_through(data, lab) if not isinstance(each, Mistake))
+    return [command.text for command in itertools.takewhile(is_opening, commands)]
+
+
+def is_opening(command: Command) -> bool:
+    """Whether the command can be part of the `opening`."""
+    return bool(command.port) or command.word == PACE
 
 
 def survey(data: bytes, lab: Lab | lab_file.LabFile) -> Survey:

@@ -30,6 +30,7 @@ impl Engine {
     pub fn save(&mut self, folders: &[PathBuf], store: &Path) -> io::Result<Snapshot> {
         let copy = Relocation::save(folders, store).and_then(|it| Ok((self.duplicate(&it)?, it.bytes())));
         let (frozen, bytes) = copy.inspect_err(|_| drop(std::fs::remove_dir_all(store)))?;
+        let bytes = bytes.max(self.running.len() as u64 * PROGRAM_BYTES_MIN);
         Ok(Snapshot { frozen, folders: folders.to_vec(), store: store.to_owned(), bytes })
     }
 
@@ -79,3 +80,6 @@ impl Drop for Snapshot {
         let _ = std::fs::remove_dir_all(&self.store);
     }
 }
+
+/// Even a tiny program counts for this much, so that a limit on bytes also limits the number of processes.
+const PROGRAM_BYTES_MIN: u64 = 3 << 20;

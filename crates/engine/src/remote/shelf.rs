@@ -71,4 +71,4 @@ fn original(store: &Path, number: usize) -> PathBuf {
     store.join(format!("original-{number}"))
 }
 
-const JOURNALS_MAX: usize = 8;
+const JOURNALS_MAX: usize = 16;

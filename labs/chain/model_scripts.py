@@ -52,7 +52,9 @@ def explore(rng: random.Random) -> list[str]:
     for number in range(ROUNDS):
         script.burst(UPDATES.cover(rng, 600 // count) if number == 1 else UPDATES.draw(rng, 4))
         script.lines.append("snapshot")
-    return [*script.lines, *(f"get {song}" for song in SONGS)]
+    script.lines += [f"get {song}" for song in SONGS]
+    script.hand_over()
+    return [*script.lines, *(f"get {song}" for song in SONGS), "snapshot"]
 
 
 class _Script:
@@ -118,6 +120,15 @@ class _Script:
             self.lines.append(f"crash {place}")
             del self._living[place]
         self.lines += ["pace normal", "sleep 2000"]
+
+    def hand_over(self) -> None:
+        """Leaves only a new server, which has got all that it knows when it joined."""
+        self.heal()
+        if self._started < SERVERS_MAX:
+            self.start()
+        while len(self._living) > 1:
+            self._living.pop()
+            self._change(f"crash {len(self._living)}")
 
     def change_faults(self) -> None:
         rng = self._rng

@@ -37,7 +37,7 @@ WALK_ROUNDS, WALK_DELAY_MS = 30, 10
 RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = {3: 15, 5: 9}, (40, 150, 400), (200, 500)
 LATE_VOTE_MS = (300, 900)
 ECHO_ROUNDS, ECHO_MS = 3, 5000
-USUALLY = 0.85
+USUALLY, STALE_SHARE = 0.85, 0.3
 SIZES = (5, 3, 4, 3, 5, 3)
 # Deep bugs take several partitions in a row, which other faults only get in the way of. So half of the scripts have
 # no others, and the rest has each with this chance.
@@ -133,10 +133,12 @@ class Script:
                 members, outside = [*kept, *rng.sample(others, 2)], [self._others([*kept, *others])]
             else:
                 leaving = self._usually(followers, members)
-                joining = self._usually([each for each in others if each not in stale], others)
+                returns = rng.random() < STALE_SHARE
+                joining = rng.choice([each for each in others if (each in stale) == returns] or others)
                 members = [*(each for each in members if each != leaving), joining]
                 outside = [[each] for each in self._others(members)]
-            if keeps_one and rng.random() < restart_share:
+            # A server that has returned has replaced some of its entries, which is easy to forget on disk.
+            if keeps_one and (members[0] in returning or rng.random() < restart_share):
                 self._restart(members[0])
             if proposer not in members:
                 # It keeps proposing with an outdated view.

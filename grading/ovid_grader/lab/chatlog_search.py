@@ -1,0 +1,341 @@
+"""The kinds of scripts that the search runs against a replicated chat log.
+
+Each takes a situation from the safety proofs of majority protocols, and repeats it with random roles and timing. None
+depends on a design, such as which server leads.
+"""
+
+from __future__ import annotations
+
+from ovid_grader.lab.chatlog_promises import CATCH_UP_ENTRIES
+from ovid_grader.lab.chatlog_steps import RECOVERY_MS, Steps
+from ovid_grader.lab.ranges import Range, sweep
+
+SERVERS = Range("servers", 3, 7, is_reversed=True)
+MESSAGES = Range("messages", 1, 500)
+WORD_BYTES = Range("characters in a word", 1, 200)
+GAP_MS = Range("milliseconds between messages", 0, 2000, is_reversed=True)
+FAULT_MS = Range("milliseconds that an outage lasts after the last message", 0, 60_000)
+RANGES = (SERVERS, MESSAGES, WORD_BYTES, GAP_MS, FAULT_MS)
+# The master waits for acknowledgements after so many messages, and the gaps of a script add up to at most this.
+WINDOW, GAPS_MS_MAX = 20, 20_000
+# Of a server's messages and disk accesses after a new message, those after which it is killed.
+CRASH_STEPS = range(1, 9)
+# The same for a server that helps to choose a new leader.
+TAKEOVER_STEPS = range(1, 15)
+# For `explore`: the number of rounds and of messages, and the range of a round's milliseconds.
+SLOW, FAST = (50, 40, (300, 1300)), (120, 120, (20, 200))
+READ_ROUNDS = 50
+WALK_ROUNDS, WALK_DELAY_MS = 30, 10
+# The rounds for three servers, the longest delay of a round, and the time between its messages.
+RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 15, (40, 150, 400), (200, 500)
+LATE_VOTE_MS = (300, 900)
+# The rounds of `echoes`, and the delay of the old replies.
+ECHO_ROUNDS, ECHO_MS = 3, 5000
+# In a walk, the chance of each preferred choice, and that of the return of an earlier leader.
+USUALLY, STALE_SHARE = 0.85, 0.3
+SIZES = (5, 3, 4, 3, 5, 3)
+# Deep bugs take several partitions in a row, which other faults only get in the way of. So half of the scripts have
+# no others, and the rest has each with this chance.
+OTHER_FAULTS = {"delay": 0.7, "pause": 0.3, "kill": 0.6, "split": 0.3, "merge": 0.2}
+# For how long `disrupt` may hold data back.
+HELD_MS = 2000
+
+
+class SearchScript(Steps):
+    """Each public method returns the lines of a whole script."""
+
+    def explore(self, fast_share: float) -> list[str]:
+        """A stream of messages and reads, while `disrupt` chooses the faults.
+
+        In this share of the scripts, commands and faults follow each other faster than timeouts fire.
+        """
+        rng = self._rng
+        self._begin(sweep(rng, SIZES, 1)[0])
+        kinds = ["partition", "reset"]
+        if rng.random() < 0.5:
+            kinds += [kind for kind, chance in OTHER_FAULTS.items() if rng.random() < chance]
+        rounds, messages, round_ms = FAST if rng.random() < fast_share else SLOW
+        blackout, burst = rng.randrange(3 * rounds), rng.choice((1, 1, 3))
+        for number in range(rounds):
+            for server in self.servers:
+                if rng.random() < messages / rounds / len(self.servers) / burst:
+                    for _ in range(rng.randint(1, 2 * burst - 1)):
+                        self._send_alike(server)
+            self._add(f"disrupt {rng.randint(*round_ms)} {rng.randrange(10**6)} {','.join(kinds)}")
+            if rng.random() < READ_ROUNDS / rounds:
+                self._read(self.servers)
+            if number == blackout:
+                self._black_out()
+        return self._settle()
+
+    def walk(
+        self, rounds: int = WALK_ROUNDS, has_minority: bool = False, restart_share: float = 0.0
+    ) -> list[str]:
+        """Each message commits in another bare majority.
+
+        The next majority either replaces one member or keeps only one, and no other server learns of a decision
+        before the majority changes. Safety then rests on single acceptors, as in the protocols' proofs. That is
+        mostly the newest member, which has missed the election, and it restarts in `restart_share` of the cases.
+        With `has_minority`, servers that leave together can reach each other, and get messages too.
+        """
+        rng = self._rng
+        self._begin(5)
+        members = rng.sample(self.servers, 3)
+        proposer, stale, keeps_one = members[0], set[int](), False
+        outside = [self._others(members)]
+        for _ in range(rounds):
+            outside = outside if has_minority else [[server] for server in self._others(members)]
+            self._add("heal")
+            if returning := sorted(stale.intersection(members)):
+                # Their outdated proposals get the first chance.
+                self._partition(
+                    {members[0], *returning}, *([it] for it in self._others([members[0], *returning]))
+                )
+                for server in returning * rng.randint(1, 3):
+                    self._send(server)
+                self._sleep(100, 300)
+            stale.difference_update(members)
+            self._partition(members, *outside)
+            for server in self._others(members) if has_minority else []:
+                self._send(server)
+            self._add(f"delay {proposer} * {WALK_DELAY_MS}")
+            self.commit(proposer)
+            self._partition(*([server] for server in self.servers))
+            self._add("reset * *")
+            self._read([proposer])
+            keeps_one = keeps_one != (rng.random() < USUALLY)
+            others, followers = self._others(members), [each for each in members if each != proposer]
+            if keeps_one:
+                kept = [self._usually(followers[-1:], members)]
+                members, outside = [*kept, *rng.sample(others, 2)], [self._others([*kept, *others])]
+            else:
+                leaving = self._usually(followers, members)
+                returns = rng.random() < STALE_SHARE
+                joining = rng.choice([each for each in others if (each in stale) == returns] or others)
+                members = [*(each for each in members if each != leaving), joining]
+                outside = [[each] for each in self._others(members)]
+            # A server that has returned has replaced some of its entries, which is easy to forget on disk.
+            if keeps_one and (members[0] in returning or rng.random() < restart_share):
+                self._restart(members[0])
+            if proposer not in members:
+                # It keeps proposing with an outdated view.
+                stale.add(proposer)
+                for _ in range(rng.randint(1, 3)):
+                    self._send(proposer)
+                proposer = self._usually(members[:1], members)
+        return self._settle()
+
+    def echoes(self) -> list[str]:
+        """A leader gets the replies to an earlier leadership.
+
+        They arrive when it leads again, and lacks one acceptor for a new message.
+        """
+        rng = self._rng
+        self._begin(5)
+        for number in range(ECHO_ROUNDS):
+            leader, ghost, *rest = rng.sample(self.servers, 5)
+            for partners in (rest[1:], [ghost, rest[0]]):
+                self._meet(leader, *partners)
+                self.commit(leader)
+            self._meet(leader, ghost)
+            self._add(f"delay {leader} {ghost} {WALK_DELAY_MS}")
+            # The replies to the first half arrive in time.
+            for pause_ms in (5 * WALK_DELAY_MS, WALK_DELAY_MS // 2):
+                for _ in range(WINDOW // 2):
+                    self._send((ghost, ghost, leader)[number % 3])
+                self._add(f"sleep {pause_ms}")
+            self._add(f"delay {ghost} * {ECHO_MS}", "sleep 100")
+            self._add(f"delay * {ghost} {ECHO_MS}")
+            for members in (rest, [leader, *rest[:2]]):
+                self._partition(members, self._others([*members, ghost]))
+                self.commit(members[0])
+            # The only other member with the latest entry is too slow to win.
+            self._partition([leader, *rest[1:]], rest[:1])
+            self._add(f"pause {rest[1]}", f"sleep {HELD_MS // 2}", f"resume {rest[1]}")
+            self.commit(leader)
+            self._partition([leader, rest[1]], rest[::2])
+            self._send(leader)
+            self._add(f"sleep {ECHO_MS - HELD_MS // 2}")
+            self._read([leader])
+            self._add("reset * *", "heal")
+            self._meet(ghost, *rest[::2])
+            self.commit(ghost)
+            self._read([ghost])
+        self._add("heal", f"sleep {ECHO_MS}")  # Delayed datagrams are still on their way.
+        return self._settle()
+
+    def load(self) -> list[str]:
+        """Covers the ranges: a majority works while the others are away."""
+        rng = self._rng
+        self._begin(SERVERS.cover(rng))
+        count, size = MESSAGES.cover(rng, 1500 // len(self.servers)), WORD_BYTES.cover(rng)
+        gap_ms, fault_ms = GAP_MS.cover(rng, GAPS_MS_MAX // count), FAULT_MS.cover(rng)
+        away = rng.sample(self.servers, rng.randint(1, (len(self.servers) - 1) // 2))
+        present, is_crash = self._others(away), rng.random() < 0.5
+        self.commit(rng.choice(self.servers))
+        if is_crash:
+            self._add(*(f"kill {server}" for server in away))
+        else:
+            self._partition(away, present)
+        for number in range(count):
+            self._words.append(f"{len(self._words)}x".ljust(size, "0")[-size:] if size > 1 else "x")
+            self._open.append(self._send(rng.choice(present), len(self._words) - 1))
+            if len(self._open) == WINDOW or number == count - 1:
+                self._await(self._open)
+            self._add(*[f"sleep {gap_ms}"] * bool(gap_ms))
+        self._read(present)
+        self._add(f"sleep {fault_ms}")
+        # Without a reset, the held data would bring the others up to date.
+        self._add(*["reset * *"] * (not is_crash), "heal")
+        self.start(away if is_crash else [])
+        return self._settle(may_be_lost=False)
+
+    def crash_points(self) -> list[str]:
+        """Kills a server at each step of committing a message.
+
+        The message needs both members of a bare majority. After the kill, only the victim's disk can tell the third
+        server about it.
+        """
+        rng = self._rng
+        self._begin(3)
+        members = rng.sample(self.servers, 2)
+        points = [(role, step) for step in CRASH_STEPS for role in (0, 1)]
+        for role, step in sweep(rng, points, len(points)):
+            sender, victim, (outsider,) = members[0], members[role], self._others(members)
+            self._partition(members, [outsider])
+            self.commit(sender)
+            self._add("sleep 5")
+            self._send(sender)
+            self._add(f"kill {victim} after {step}", "sleep 20")
+            self._partition(*([server] for server in self.servers))
+            self._add("reset * *")
+            self._read(self._others([victim, outsider]))
+            self.start([victim])
+            members = rng.sample([victim, outsider], 2)
+            self._partition(members, self._others(members))
+            self.commit(outsider)
+            self._read([outsider])
+        return self._settle()
+
+    def takeovers(self) -> list[str]:
+        """Interrupts a change of leader at each of its steps.
+
+        A server is cut off with a message, and the other two begin to go on without it. After the interruption, it
+        gets its message committed with one of them, and then the other one has to agree.
+        """
+        rng = self._rng
+        self._begin(3)
+        self._add(f"delay * * {WALK_DELAY_MS}")
+        old, new, third = rng.sample(self.servers, 3)
+        for step in sweep(rng, TAKEOVER_STEPS, len(TAKEOVER_STEPS)):
+            # After two majorities with only this server in common, it is the one that leads.
+            for partner in (third, new):
+                self._meet(old, partner)
+                self.commit(old)
+                self._read([old])
+            self._meet(new, third)
+            stranded = self._send(old)
+            self._add(f"await step {step} of {third} within {HELD_MS}")
+            self._meet(old, third)
+            self._await([stranded])
+            self._read([old])
+            old, new = new, old
+        return self._settle()
+
+    def race(self) -> list[str]:
+        """Rivals stand for election, again and again.
+
+        Randomised timeouts make that rare. So the rivals mostly cannot hear each other, and one server, the pivot,
+        decides between them.
+        """
+        rng = self._rng
+        self._begin(sweep(rng, (3, 5, 3, 3), 1)[0])
+        for number in range(RACE_ROUNDS * 3 // len(self.servers)):
+            pivot, *others = rng.sample(self.servers, len(self.servers))
+            self._add("heal")
+            (self._unseat if number % 3 == 0 else self._expire)(pivot, others)
+            for _ in range(4):
+                self._sleep(*RACE_STEP_MS)
+                # If there are two leaders, each now appends a different entry.
+                for server in others:
+                    self._send_alike(server)
+            self._read(self.servers)
+        return self._settle()
+
+    def _expire(self, pivot: int, others: list[int]) -> None:
+        """After a pause, every timer has expired, and the links' delays decide who hears of whom first."""
+        rng = self._rng
+        if rng.random() < 0.6:
+            self.commit(pivot)
+            self._meet(*others)  # The pivot misses an entry.
+        self.commit(rng.choice(others))
+        self._sleep(10, 200)
+        self._add(*(f"pause {server}" for server in self.servers), "reset * *", "heal", f"sleep {HELD_MS}")
+        slow_ms = rng.choice(RACE_DELAYS_MS)
+        for sender in self.servers:
+            for receiver in self._others([sender]):
+                if rng.random() < 0.7:
+                    self._add(f"delay {sender} {receiver} {rng.randint(1, slow_ms)}")
+        if rng.random() < 0.7:
+            self._partition(others[::2], others[1::2])
+        self._add(*(f"resume {server}" for server in self.servers))
+
+    def _unseat(self, pivot: int, others: list[int]) -> None:
+        """The pivot leads and restarts. Its votes then arrive late, and it may restart again in the election."""
+        rng = self._rng
+        for side in (others[::2], others[1::2]):
+            self._meet(pivot, *side)
+            self.commit(pivot)
+        self._partition(others[::2], others[1::2])
+        self._sleep(250, 350)
+        self._restart(pivot)
+        self._add(f"delay {pivot} * {rng.randint(*LATE_VOTE_MS)}")
+        if rng.random() < 0.6:
+            self._add(f"await step {rng.choice(CRASH_STEPS)} of {pivot} within {HELD_MS}")
+            self._restart(pivot)
+        self._sleep(*LATE_VOTE_MS)
+
+    def _begin(self, count: int) -> None:
+        """Starts so many servers."""
+        self.servers, self._majority = list(range(count)), count // 2 + 1
+        self._add("pace none")
+        self.start(self.servers)
+
+    def _meet(self, *members: int) -> None:
+        """Lets only these servers communicate, and drops what is in flight."""
+        self._partition(members, self._others(list(members)))
+        self._add("reset * *")
+
+    def _usually(self, preferred: list[int], possible: list[int]) -> int:
+        return self._rng.choice(preferred if preferred and self._rng.random() < USUALLY else possible)
+
+    def _restart(self, server: int) -> None:
+        self._add("sleep 5", f"kill {server}")  # It answers the last read first.
+        self.start([server])
+
+    def _settle(self, may_be_lost: bool = True) -> list[str]:
+        self._add("heal")
+        # The master resends the messages that have died with their servers.
+        mids = range(len(self._words) if may_be_lost else 0)
+        self._add(*(f"{self._rng.choice(self.servers)} waitForAck {mid}" for mid in mids))
+        self._add("pace normal")
+        self._read(self.servers[:1])
+        self._check_recovery(
+            HELD_MS + RECOVERY_MS * max(CATCH_UP_ENTRIES, len(self._words) + 1) // CATCH_UP_ENTRIES
+        )
+        return self.lines
+
+    def _send_alike(self, server: int) -> None:
+        """Repeats a message, or sends a new one. To `disrupt`, words that differ only in digits look alike."""
+        if self._words and self._rng.random() < 0.1:
+            self._send(server, self._rng.randrange(len(self._words)))
+        else:
+            self._words.append(f"m{len(self._words)}x".ljust(200 * (self._rng.random() < 0.05), "0"))
+            self._send(server, len(self._words) - 1)
+
+    def _black_out(self) -> None:
+        """All servers die right after an acknowledgement."""
+        self._add("heal")
+        self.commit(self._rng.choice(self.servers))
+        self._add(*(f"kill {server}" for server in self.servers))
+        self.start(self.servers)

@@ -25,8 +25,9 @@ def explore(rng: random.Random) -> list[str]:
     def walk() -> list[str]:
         return script.walk(rounds=20, has_minority=True, restart_share=0.6)
 
-    usual = [script.race, stream, script.load, script.takeovers, walk, script.race, script.crash_points]
-    return choose_kind(rng, [*usual, script.echoes, *usual, walk, stream, script.load])()
+    usual, race = [script.race, stream, script.load, script.takeovers, walk], script.race
+    kinds = [*usual, race, script.crash_points, script.echoes, *usual, race, walk, stream, script.load, race]
+    return choose_kind(rng, kinds)()
 
 
 class RaftScript(Script):

@@ -1,5 +1,6 @@
 """Runs that continue from the snapshots of earlier ones must give what a run in a new sandbox gives."""
 
+import os
 import re
 import subprocess
 import sys
@@ -8,8 +9,9 @@ from grading_support import CHECKOUT, PATIENCE_SECONDS, SERVE, TWO_SERVERS, With
 
 # Runs the grader, and reports each sandbox that it starts for a script.
 COUNTING = """
-import runpy, sys
+import os, runpy, sys
 sys.path.insert(0, sys.argv[1])
+from ovid_grader.sandbox import container
 from ovid_grader.sandbox.sandbox import Sandboxes
 original = Sandboxes.start
 def start(self, order):
@@ -17,6 +19,7 @@ def start(self, order):
         print("SESSION" if order.is_session else "SANDBOX", file=sys.stderr)
     return original(self, order)
 Sandboxes.start = start
+container.memory_max = lambda: int(os.environ["CONTAINER_MIB"]) << 20
 sys.argv[:2] = [sys.argv[1] + "/grading.py"]
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
@@ -46,7 +49,7 @@ class Sessions(WithFolder):
         (self.tests / f"{name}.input").write_text(script)
         (self.tests / f"{name}.output").write_text(f"messages {word}\n")
 
-    def grade(self, *words):
+    def grade(self, *words, container_mib=1 << 20):
         """The verdicts with their hashes, the kinds of the sandboxes, and the saved files of the tests."""
         runs = self.folder / "runs"
         command = [
@@ -59,7 +62,14 @@ class Sessions(WithFolder):
             self.tests,
         ]
         command += ["--virtual-time", "--jobs", "1", "--runs", runs, *words]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False)
+        done = subprocess.run(
+            command,
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_SECONDS,
+            check=False,
+            env={**os.environ, "CONTAINER_MIB": str(container_mib)},
+        )
         if "virtual time is not available" in done.stderr:
             self.skipTest(done.stderr)
         verdicts = dict(re.findall(r"^(\w) (\w+ \(.*hash \w+)", done.stdout, re.MULTILINE))
@@ -92,6 +102,8 @@ class Sessions(WithFolder):
         self.assertEqual([name for name, verdict in verdicts.items() if "wrong" in verdict], ["c"])
         # Twice for c, and then d, which shows that runs pass again.
         self.assertEqual(sandboxes, ["SANDBOX", "SESSION", *["SANDBOX"] * 3])
+        # In a small container, the session has to make room for them.
+        self.assertEqual(self.grade(container_mib=768)[:2], (verdicts, [*sandboxes, "SESSION"]))
 
     def test_the_snapshots_do_not_count_against_a_limit(self):
         ballast = """python3 -c 'open("ballast", "w").write("x" * 30_000_000)'"""

@@ -265,6 +265,20 @@ class Search(InVirtualTime):
             self.assertIn(note or "", said)
             shutil.rmtree(server)
 
+    def test_the_search_saves_a_script_that_only_breaks_an_invariant(self):
+        # Only the search's scripts have words that begin with m.
+        state = '{"state": {"term": 5 - any(word[0] == "m" for word in chat.words)}}'
+        printing = f"        print(__import__('json').dumps({state}), flush=True)\n        for ack in"
+        server = self.mutant("raft/solution", "server.py", "        for ack in", printing)
+        said = self.search("raft", server, "--search", 1, "--runs", self.folder / "runs")
+        self.assertRegex(
+            said, "(?s)^generated/seed-1 correct .*script 1, the published states break.*in term 4"
+        )
+        self.assertLess(len((self.folder / "failed/mutant/seed-1.input").read_text().splitlines()), 100)
+        command = shlex.split(said.partition("to run it: ")[2].splitlines()[0])
+        again = subprocess.run(command, capture_output=True, text=True, cwd="/", check=False)
+        self.assertRegex(again.stdout, "(?s)^seed-1 correct .*break an invariant.*in term 4", again.stderr)
+
     def test_a_saved_failure_that_passes_is_tried_with_other_seeds(self):
         (self.lab / "model.py").write_text(TIRED_MODEL)
         script = "0 start 10000\n0 show os.urandom(1)[0] < {}\n"

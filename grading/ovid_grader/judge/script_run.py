@@ -42,7 +42,7 @@ class ScriptTester(Tester):
         super().__init__(submission, settings)
         self.lab = lab
         self._machine_ports = threading.Lock()
-        self._sessions = Sessions(submission)
+        self._sessions = Sessions(submission, self.settings)
         # Only a pass counts in a session, so one is used only while runs pass, and have nothing to remark.
         self._is_passing = False
 
@@ -66,6 +66,7 @@ class ScriptTester(Tester):
             labs.find(self.lab.for_master),
             case,
             passed,
+            lambda lead, attempt: self.keep(lead, attempt).findings,
         )
 
     def _attempt(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:
@@ -80,7 +81,8 @@ class ScriptTester(Tester):
     def _in_session(self, case: Case, limit_seconds: float | None, is_traced: bool) -> Attempt | None:
         """None if no session has run the script to its end."""
         needs, is_separate = self.lab.survey(case), labs.find(self.lab.for_master).separate
-        if case.seed is None or not is_separate or len(needs.servers) > network.SERVERS_MAX:
+        is_plain = is_separate and len(needs.servers) <= network.SERVERS_MAX and not self.settings.stop_at
+        if case.seed is None or not is_plain:
             return None
         limits = replace(self.settings.limits, seconds=limit_seconds or self._limit_seconds(case))
         longer, arguments = self._master_call(case, LAB_PACE, PTRACE, limits)
@@ -110,6 +112,7 @@ class ScriptTester(Tester):
             if held:
                 return Attempt.unavailable(f"port {held[0]} is in use by {ports.holder(held[0])}")
             longer, arguments = self._master_call(case, pace, relay, limits)
+            self._sessions.make_room()
             finished = self.submission.run(longer, arguments, case.script, traces_to, relay)
         return self._read(case, pace, needs, limits, finished, traces_to)
 
@@ -127,7 +130,8 @@ class ScriptTester(Tester):
             blame = Blame.LAB if lab_model.is_promises_only(case) else Blame.NOBODY
             attempt.correct = False
             attempt.findings.append(Finding(FAULT_MODEL, f"note: script line {line}: {text}", blame, line))
-        attempt.findings += published.check(settings.model, traces_to)
+        attempt.published = published.check(settings.model, traces_to)
+        attempt.findings += attempt.published.findings if attempt.published else []
         attempt.traces, attempt.is_hurried = traces_to, pace != LAB_PACE
         if case.seed is not None:
             attempt.virtual = replay.of_record(record, finished.outcome)

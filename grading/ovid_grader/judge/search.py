@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from ovid_grader.judge import failures
-from ovid_grader.judge.findings import notes
+from ovid_grader.judge.findings import Finding, notes
 from ovid_grader.judge.tester import Attempt, Search, Settings
 from ovid_grader.lab import history, lab_model, search_scripts
 from ovid_grader.lab.cases import Case
@@ -31,10 +31,12 @@ UNPLANNED = (report.NO_START, report.DIED, report.CLOSED, report.NO_ANSWER, repo
 
 # Runs a script. The flag says whether the run may be traced.
 Run = Callable[[Case, bool], Attempt]
+# Saves a script, and says where.
+Keep = Callable[[Case, Attempt], list[Finding]]
 
 
 def search(
-    run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, passed: Attempt
+    run: Run, settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, passed: Attempt, keep: Keep
 ) -> Search:
     """Runs the scripts that belong to a test and its seed, until one fails.
 
@@ -49,8 +51,15 @@ def search(
             f"the saved failure had the hash {recorded}. This run differs from it, so its pass proves nothing: "
             "an edit can change the timing and leave the bug. The script is therefore tried with other seeds"
         )
+    # A broken invariant shows a bug more often than a broken promise does, but needs a trace.
+    lead: tuple[int, Case, Attempt] | None = None
+    seeks_lead = passed.published is not None and not recorded and not case.is_hidden
     for number, trial in enumerate(_trials(settings, lab, case, found.planned), 1):
-        first = run(trial, False)
+        first = run(trial, seeks_lead and lead is None)
+        first.drop_traces()
+        first.traces = None
+        if first.published and first.published.broken_at is not None:
+            lead = number, trial, first
         if first.interrupted or not first.did_run:
             return replace(found, stop=(trial, first))
         assert first.virtual is not None
@@ -69,7 +78,21 @@ def search(
         found.obstacle = found.obstacle or (f"in its script {number}, {why}" if why else "")
         if first.virtual.abandoned:
             break  # The other scripts would end in the same way, and each costs seconds.
+    found.findings += _explain_lead(keep, *lead) if lead else []
     return found
+
+
+def _explain_lead(keep: Keep, number: int, trial: Case, attempt: Attempt) -> list[Finding]:
+    """Notes on a script that breaks an invariant but no promise. It is saved up to that moment."""
+    assert attempt.virtual is not None and attempt.published is not None
+    at, events = attempt.published.broken_at, attempt.virtual.events
+    last = max(
+        (each["line"] for each in events if each["event"] == "command" and each["at"] <= at), default=1
+    )
+    script = attempt.virtual.expand("".join(trial.script.splitlines(keepends=True)[:last]))
+    text = f"in the search's script {number}, {attempt.published.findings[0].text}"
+    # Without the run's hash, the saved script is no failure that other seeds would have to repeat.
+    return [*notes(text), *keep(replace(trial, script=script), Attempt(True, 0.0, []))]
 
 
 def _trials(settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, count: int) -> Iterator[Case]:

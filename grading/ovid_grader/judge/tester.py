@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from ovid_grader.judge.checks import Check
 from ovid_grader.judge.failures import Failures, Kept
 from ovid_grader.judge.findings import BROKEN_PROMISE, UNAVAILABLE, WRONG_OUTPUT, Blame, Finding
+from ovid_grader.judge.published import Published
 from ovid_grader.judge.replay import Replay
 from ovid_grader.judge.run_folder import RunFolder
 from ovid_grader.judge.submission import Submission
@@ -75,6 +76,7 @@ class Attempt:
     # Whether the servers broke a promise in a way that neither more time nor a luckier run can excuse.
     is_unsafe: bool = False
     fallback: str = ""  # why this run in real time replaces one in virtual time
+    published: Published | None = None
 
     @staticmethod
     def unavailable(reason: str) -> Attempt:

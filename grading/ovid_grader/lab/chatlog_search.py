@@ -27,7 +27,7 @@ SLOW, FAST = (50, 40, (300, 1300)), (120, 120, (20, 200))
 READ_ROUNDS = 50
 WALK_ROUNDS, WALK_DELAY_MS = 30, 10
 # The rounds for three servers, the longest delay of a round, and the time between its messages.
-RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 15, (40, 150, 400), (200, 500)
+RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 18, (60, 200, 400), (200, 500)
 LATE_VOTE_MS = (300, 900)
 # The rounds of `echoes`, and the delay of the old replies.
 ECHO_ROUNDS, ECHO_MS = 3, 5000
@@ -249,11 +249,14 @@ class SearchScript(Steps):
         decides between them.
         """
         rng = self._rng
-        self._begin(sweep(rng, (3, 5, 3, 3), 1)[0])
+        self._begin(sweep(rng, (3, 5, 3, 3, 3), 1)[0])
         for number in range(RACE_ROUNDS * 3 // len(self.servers)):
             pivot, *others = rng.sample(self.servers, len(self.servers))
             self._add("heal")
-            (self._unseat if number % 3 == 0 else self._expire)(pivot, others)
+            if number % 3 == 0:
+                self._unseat(pivot, others)
+            else:
+                self._expire(pivot, others, number % 3 == 1)
             for _ in range(4):
                 self._sleep(*RACE_STEP_MS)
                 # If there are two leaders, each now appends a different entry.
@@ -262,23 +265,26 @@ class SearchScript(Steps):
             self._read(self.servers)
         return self._settle()
 
-    def _expire(self, pivot: int, others: list[int]) -> None:
+    def _expire(self, pivot: int, others: list[int], is_pivotal: bool) -> None:
         """After a pause, every timer has expired, and the links' delays decide who hears of whom first."""
         rng = self._rng
-        if rng.random() < 0.6:
+        if is_pivotal and rng.random() < USUALLY:
             self.commit(pivot)
             self._meet(*others)  # The pivot misses an entry.
         self.commit(rng.choice(others))
         self._sleep(10, 200)
         self._add(*(f"pause {server}" for server in self.servers), "reset * *", "heal", f"sleep {HELD_MS}")
         slow_ms = rng.choice(RACE_DELAYS_MS)
+        is_tie = not is_pivotal and rng.random() < 0.6
         for sender in self.servers:
             for receiver in self._others([sender]):
-                if rng.random() < 0.7:
-                    self._add(f"delay {sender} {receiver} {rng.randint(1, slow_ms)}")
-        if rng.random() < 0.7:
+                if is_tie or rng.random() < 0.7:
+                    self._add(f"delay {sender} {receiver} {slow_ms if is_tie else rng.randint(1, slow_ms)}")
+        if is_pivotal:
             self._partition(others[::2], others[1::2])
         self._add(*(f"resume {server}" for server in self.servers))
+        for server in [] if is_pivotal else self.servers:
+            self._send_alike(server)
 
     def _unseat(self, pivot: int, others: list[int]) -> None:
         """The pivot leads and restarts. Its votes then arrive late, and it may restart again in the election."""

@@ -64,6 +64,7 @@ class Order:
     trial: str = ""  # what to try in place of running the master; see `detection`
     output: str = ""  # the folder for the servers' output
     is_session: bool = False  # whether the master runs for each request; see `session`
+    snapshot_bytes: int = 0  # what a session may keep between two runs
     requests_descriptor: int = -1
     record_descriptor: int = -1
     stepper_descriptor: int = -1

@@ -24,8 +24,6 @@ from ovid_master.system import trace_files
 
 STREAMS = ("stdout", "stderr", "record")
 FILE_ENDINGS = (".jsonl", trace_files.LOG, ".out", ".err", ".log")
-# Of a test's memory limit.
-SNAPSHOT_SHARE = 0.25
 
 
 class Session:
@@ -73,7 +71,7 @@ def serve(order: Order, become_master: Callable[[Order], NoReturn]) -> None:
 
     limits, temporary = order.limits, Path(os.path.realpath(order.environment["TMPDIR"]))
     hosts = temporary / HOSTS_FOLDER
-    options = [f"--store={hosts / 'saved'}", f"--store-bytes={int(SNAPSHOT_SHARE * limits.memory_bytes)}"]
+    options = [f"--store={hosts / 'saved'}", f"--store-bytes={order.snapshot_bytes}"]
     popen = engine.spawn(order.stepper_descriptor, options, None)
     assert popen.stdin is not None and popen.stdout is not None
     lent = f"--engine={popen.pid},{popen.stdin.fileno()},{popen.stdout.fileno()}"

@@ -63,7 +63,7 @@ impl Server {
                 let (seed, steps_max) = seed.as_u64().zip(steps.as_u64()).ok_or_else(invalid)?;
                 let engine = Engine::new(Settings { seed, shares_cpu: true, steps_max });
                 let journal = match &mut self.shelf {
-                    Some(shelf) => shelf.lend(&format!("{seed} {key}"), engine)?,
+                    Some(kept) => kept.lend(&format!("{seed} {key}"), engine)?,
                     None => Journal::without_file(engine, None),
                 };
                 self.steps_max.set(steps_max);
@@ -75,8 +75,8 @@ impl Server {
             }
             // A host may change this folder.
             ("folder", [path], Some(run)) => {
-                if let Some(shelf) = &mut self.shelf {
-                    shelf.add_folder(&run.journal, &path_of(path).ok_or_else(invalid)?)?;
+                if let Some(kept) = &mut self.shelf {
+                    kept.add_folder(&run.journal, &path_of(path).ok_or_else(invalid)?)?;
                 }
             }
             // Later runs are likely to differ from here on.

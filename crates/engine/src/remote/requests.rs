@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use crate::links::{Cut, Faults};
 use crate::{Engine, Error, Event, Host, Mount, Notice, Program, Record, Stream};
 
-/// The master's connections, by their numbers, each with its host and whether the master waits to write to it.
+/// The master's connections, by their numbers, each with its host and whether the master waits to write to
+/// it.
 pub(super) type Connections = SortedMap<u64, (u32, bool)>;
 
 /// Everything that comes of one request.

@@ -24,8 +24,8 @@ impl Shelf {
         Self { store, bytes_max, journals: VecDeque::new(), created: 0, folders: Vec::new() }
     }
 
-    /// Undoes the last run's changes to the folders, and returns the journal for the next one. `engine` is used
-    /// if the key is new.
+    /// Undoes the last run's changes to the folders, and returns the journal for the next one. `engine` is
+    /// used if the key is new.
     pub(super) fn lend(&mut self, key: &str, engine: Engine) -> io::Result<Journal> {
         for (number, (folder, is_used)) in self.folders.iter_mut().enumerate() {
             if std::mem::take(is_used) {

@@ -68,8 +68,8 @@ impl Raft {
         self.now.since(progress.current_at) > self.patience()
     }
 
-    /// Whether this member knows its leader, but has yet to compare logs with it. After a restart from an older
-    /// copy of the disk, the comparison starts a repair, which needs a majority of the others.
+    /// Whether this member knows its leader, but has yet to compare logs with it. After a restart from an
+    /// older copy of the disk, the comparison starts a repair, which needs a majority of the others.
     fn is_unmatched(&self) -> bool {
         self.follower.leader.is_some() && self.follower.agreed == Index(0) && self.repair.is_none()
     }

@@ -124,20 +124,12 @@ fn a_backup_ends_no_session() {
     for key in 0..100 {
         leader.wait_for(&["kv", "put", &key.to_string(), &value], str::is_empty);
     }
-    // On a busy machine, a daemon can be declared failed at any time. A backup that stalls it does so every
-    // time.
-    let keeps_the_sessions = |attempt: u32| {
-        other.wait_for(&["members"], |members| members.matches("alive").count() == 2);
-        let created = [&leader, &other].map(|daemon| daemon.fetch("PUT /v1/session/create", "localhost"));
-        let file = folder.path().join(format!("keys-{attempt}.json"));
-        other
-            .wait_for(&["kv", "backup", file.to_str().expect("text")], |output| output.contains("keys: 101"));
-        other.wait_for(&["members"], |members| members.matches("alive").count() == 2);
-        let listed = leader.fetch("GET /v1/session/list", "localhost");
-        let mut ids = created.iter().map(|response| response.split_once(r#""ID":""#)?.1.split('"').next());
-        ids.all(|id| id.is_some_and(|id| listed.contains(id)))
-    };
-    assert!((0..3).any(keeps_the_sessions));
+    let sessions = [&leader, &other].map(|daemon| daemon.fetch("PUT /v1/session/create", "localhost"));
+    let file = folder.path().join("keys.json");
+    other.wait_for(&["kv", "backup", file.to_str().expect("text")], |output| output.contains("keys: 101"));
+    other.wait_for(&["members"], |members| members.matches("alive").count() == 2);
+    let listed = leader.fetch("GET /v1/session/list", "localhost");
+    assert_eq!(listed.matches("serfHealth").count(), 2, "{sessions:?} {listed}");
 }
 
 #[test]

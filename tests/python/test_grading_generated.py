@@ -131,6 +131,18 @@ class Shrinking(unittest.TestCase):
             shrunk, [*starts, "partition 0 1,2", "0 msg 2 b", "heal", "0 waitForAck 2", "0 get chatLog"]
         )
 
+    def test_requests_for_one_key_are_removed_one_by_one(self):
+        lines = ["addReplica 10000", "pace none", *(f"add sea u{number}" for number in range(300)), "get sea"]
+        needed, runs = ["add sea u7", "add sea u200", "get sea"], []
+
+        def fails_at(script):
+            runs.append(script)
+            return len(script) if set(needed) <= set(script) else None
+
+        shrunk = Shrinker(labs.find("chain"), fails_at, 4, 60).shrink(lines, len(lines))
+        self.assertEqual(shrunk, lines[:2] + needed)
+        self.assertLess(len(runs), 60)
+
 
 if __name__ == "__main__":
     unittest.main()

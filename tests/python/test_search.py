@@ -110,7 +110,7 @@ class Reading(unittest.TestCase):
             return len(words) if has_race and failure.seed % 3 == 0 else None
 
         shrinker = Shrinker(labs.find("raft"), None, 1, 3000, itertools.count().__next__)
-        found = smaller.search(shrinker, smaller.Failure(lines, 3), fails_at)
+        found = smaller.shortest(shrinker, smaller.Failure(lines, 3), fails_at)
         self.assertLess(len(found.lines), 30)
         self.assertTrue(fails_at(found))
         self.assertEqual(found.lines[:3], [f"{each} start 3 {found.lines[each][-5:]}" for each in range(3)])

@@ -27,8 +27,6 @@ SHRINK_JOBS = 4
 SHOWN_LINES_MAX, SHOWN_CHARACTERS_MAX = 60, 100
 # What a run in virtual time counts for.
 RUN_SECONDS, LINES_PER_SECOND = 0.2, 400
-# The share of the time in which other seeds are tried.
-SEARCH_SHARE = 0.65
 # In the `.output` of a saved failure.
 RECORDED = "failed with the hash "
 RECORDED_HASH = re.compile(f"^{RECORDED}([0-9a-f]+)$", re.MULTILINE)
@@ -104,10 +102,10 @@ class Failures:
         def fails_at(lines: list[str], seed: int | None) -> int | None:
             lines_run.append(len(lines))
             found = _same_failure(rerun(case_of(lines, seed), False, False), violation)
-            return _last_line(found, lines) if found else None
+            return last_line(found, lines) if found else None
 
         all_lines, seed = whole.script.splitlines(), whole.seed
-        lines = all_lines[: _last_line(violation, all_lines)]
+        lines = all_lines[: last_line(violation, all_lines)]
         shrinker = Shrinker(labs.find(lab), lambda each: fails_at(each, seed), self.jobs, self.shrink_seconds)
         if seed is not None:
             # Runs are counted instead of timed, so that the machine's speed cannot change the result.
@@ -116,14 +114,11 @@ class Failures:
                 clock=lambda: len(lines_run) * RUN_SECONDS + sum(lines_run) / LINES_PER_SECOND,
                 batch=smaller.BATCH,
             )
-            best = smaller.search(
-                replace(shrinker, seconds=SEARCH_SHARE * self.shrink_seconds),
-                smaller.Failure(lines, seed),
-                lambda each: fails_at(each.lines, each.seed),
-            )
+            first = smaller.Failure(lines, seed)
+            best = smaller.shortest(shrinker, first, lambda each: fails_at(each.lines, each.seed))
             lines, seed = best.lines, best.seed
-            shrinker = replace(shrinker, seconds=self.shrink_seconds - shrinker.clock())
-        lines = shrinker.shrink(lines, len(lines))
+        else:
+            lines = shrinker.shrink(lines, len(lines))
         if lines == all_lines:
             return None
         # The result may be a prefix that has never run by itself, or may have failed by chance.
@@ -156,7 +151,8 @@ def _listing(whole: Case, shrunk: Case) -> str:
     return "\n".join([f"shrunk from {len(whole.script.splitlines())} to {len(lines)} lines{seed}:", *text])
 
 
-def _last_line(violation: Violation, lines: list[str]) -> int:
+def last_line(violation: Violation, lines: list[str]) -> int:
+    """The number of the last line of a script that the violation needs."""
     return max((event.line for event in violation.evidence), default=len(lines))
 
 

@@ -131,8 +131,8 @@ def _confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | No
     """Repeats a failure, if possible with a script that spells out the faults and ends at the wrong answer."""
     assert first.virtual is not None
     lines = trial.script.splitlines(keepends=True)
-    if first.is_unsafe and first.violation and first.violation.evidence:
-        lines = lines[: max(event.line for event in first.violation.evidence)]
+    if first.is_unsafe and first.violation:
+        lines = lines[: failures.last_line(first.violation, lines)]
     for case in (replace(trial, script=first.virtual.expand("".join(lines))), trial):
         again = run(case, True)
         is_whole = again.virtual is not None and not again.virtual.abandoned

@@ -2,7 +2,7 @@
 
 In a run with random timers, removing a line changes all that follows, so a failure that rests on a race disappears.
 But the lines just before the violation make that race likely. This search therefore tries short parts of the script,
-and the script with fewer servers, each with a new seed.
+and the script with fewer servers, with new seeds too.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import random
 import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ovid_grader.judge.shrink import Shrinker
 from ovid_master.run.strikes import spread
@@ -24,6 +24,10 @@ STEPS_MIN = 4
 SERVERS_MIN = 3
 # Several candidates run at once. Their number is fixed, so that the result is the same on every machine.
 BATCH = 4
+# For each turn of the search, the number of batches in a row that may find nothing.
+PATIENCE = (4, 10, 10)
+# The chance that the next batch has the seed of one that has found nothing.
+KEEPS_SEED = 0.6
 
 
 @dataclass(frozen=True)
@@ -34,19 +38,48 @@ class Failure:
     seed: int
 
 
-def search(shrinker: Shrinker, best: Failure, fails_at: Callable[[Failure], int | None]) -> Failure:
-    """The shortest failure that was found in the shrinker's time. `fails_at` is like the shrinker's."""
+def shortest(shrinker: Shrinker, best: Failure, fails_at: Callable[[Failure], int | None]) -> Failure:
+    """The shortest failure that was found in the shrinker's time. `fails_at` is like the shrinker's.
+
+    The search and delta debugging take turns.
+    """
     rng, ends_at = random.Random(best.seed), shrinker.clock() + shrinker.seconds
+
+    def own(seed: int) -> Shrinker:
+        return replace(
+            shrinker,
+            fails_at=lambda lines: fails_at(Failure(lines, seed)),
+            seconds=ends_at - shrinker.clock(),
+        )
+
+    for turn, patience in enumerate(PATIENCE):
+        found = _search(own(best.seed), best, fails_at, patience, rng)
+        if found != best or turn == 0:
+            best = Failure(own(found.seed).shrink(found.lines, len(found.lines)), found.seed)
+    return best
+
+
+def _search(
+    shrinker: Shrinker,
+    best: Failure,
+    fails_at: Callable[[Failure], int | None],
+    patience: int,
+    rng: random.Random,
+) -> Failure:
+    ends_at, seed, misses = shrinker.clock() + shrinker.seconds, best.seed, 0
     with ThreadPoolExecutor(shrinker.jobs) as pool:
-        while len(best.lines) > SHORT_LINES and shrinker.clock() < ends_at:
+        while len(best.lines) > SHORT_LINES and shrinker.clock() < ends_at and misses < patience:
             steps = shrinker.steps(best.lines)
             scripts = (_variant(shrinker, best.lines, steps, rng) for _ in range(10 * BATCH))
-            batch = [Failure(each, rng.randrange(10**6)) for each in scripts if each][:BATCH]
+            batch = [Failure(each, seed) for each in scripts if each][:BATCH]
             if not batch:
                 break
             results = zip(batch, pool.map(fails_at, batch))
             found = [Failure(each.lines[:at], each.seed) for each, at in results if at]
             best = min([best, *found], key=lambda each: len(each.lines))
+            misses = 0 if found else misses + 1
+            # Runs with one seed share the servers' starts.
+            seed = seed if found or rng.random() < KEEPS_SEED else rng.randrange(10**6)
     return best
 
 

@@ -83,7 +83,7 @@ class Supervisor:
             folder = os.path.join(self.order.environment["TMPDIR"], trace_files.FOLDER)
             trace_files.collect(root + folder, self.order.traces)
             trace_files.collect(root + folder, self.order.traces, (trace_files.LOG,))
-            trace_files.collect(root + outputs, self.order.traces, (".out", ".err", ".log"))
+            trace_files.collect(root + outputs, self.order.traces, trace_files.OUTPUTS)
             if any(word.startswith("--stop-at") for word in self.order.arguments):
                 trace_files.collect(
                     root + folder, self.order.traces, trace_files.DUMPS, trace_files.DUMP_BYTES_MAX

@@ -23,7 +23,7 @@ from ovid_grader.sandbox.order import HOSTS_FOLDER, Finished, Order, Outcome
 from ovid_master.system import trace_files
 
 STREAMS = ("stdout", "stderr", "record")
-FILE_ENDINGS = (".jsonl", trace_files.LOG, ".out", ".err", ".log")
+FILE_ENDINGS = (*trace_files.TRACES, trace_files.LOG, *trace_files.OUTPUTS)
 
 
 class Session:

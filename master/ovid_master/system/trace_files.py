@@ -13,14 +13,13 @@ FOLDER = "ovid-trace"  # in the temporary folder of a test
 BYTES_MAX = 64 << 20
 FILES_MAX = 1000
 LOG = "log.txt"
+TRACES, OUTPUTS = (".jsonl",), (".out", ".err", ".log")
 # What `--stop-at` writes. Most of a core file is holes.
 DUMPS, DUMP_BYTES_MAX = (".core", ".exe"), 4 << 30
 BLOCK_BYTES = 1 << 16
 
 
-def collect(
-    source: str, target: str, endings: tuple[str, ...] = (".jsonl",), bytes_max: int = BYTES_MAX
-) -> None:
+def collect(source: str, target: str, endings: tuple[str, ...] = TRACES, bytes_max: int = BYTES_MAX) -> None:
     """Copies the files with these endings from `source`, which a submission controls, into the folder `target`."""
     try:
         folder = os.open(source, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)

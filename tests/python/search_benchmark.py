@@ -5,6 +5,7 @@ It runs the master directly, without the grader's sandbox. A submission is a bui
 """
 
 import argparse
+import itertools
 import json
 import os
 import resource
@@ -29,9 +30,16 @@ def cpu_seconds():
     return sum(sum(resource.getrusage(who)[:2]) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
 
 
-def failure(name, model, submission, strategy, number, folder):
-    """What the script of this number finds, if anything."""
-    lines = search_scripts.script(model, labs.find(name), Dice.of(str(number), number % TURNS))
+def scripts(options, model):
+    """The numbers and the lines of the scripts. Strategies differ only in those with `disrupt`."""
+    for number in itertools.count(options.first):
+        lines = search_scripts.script(model, labs.find(options.lab), Dice.of(str(number), number % TURNS))
+        if len(options.strategies) == 1 or any(line.startswith(faults.DISRUPT) for line in lines):
+            yield number, lines
+
+
+def failure(name, model, submission, strategy, number, lines, folder):
+    """What a script finds, if anything."""
     script = "".join(
         f"{line} {strategy}\n" if line.startswith(faults.DISRUPT) else f"{line}\n" for line in lines
     )
@@ -71,13 +79,15 @@ def main():
                 folder, submission, found, began = Path(temporary), Path(path).resolve(), {}, cpu_seconds()
                 if patches.find(path):
                     patches.read(path).write(submission := folder / "submission")
-                for number in range(options.first, options.first + options.scripts):
-                    if text := failure(options.lab, model, submission, strategy, number, folder):
+                count = 0
+                for number, lines in itertools.islice(scripts(options, model), options.scripts):
+                    count += 1
+                    if text := failure(options.lab, model, submission, strategy, number, lines, folder):
                         found[number] = text
                     if len(found) == options.enough:
                         break
             print(
-                f"{os.path.basename(path)}, {strategy}: {len(found)} of {number - options.first + 1} scripts fail, "
+                f"{os.path.basename(path)}, {strategy}: {len(found)} of {count} scripts fail, "
                 f"{cpu_seconds() - began:.1f} CPU s",
                 *(f"\n    {each}: {text[:160]}" for each, text in list(found.items())[:2]),
                 flush=True,

@@ -37,6 +37,22 @@ STATE = """#!/bin/sh
 printf '{"antithesis_assert": {"assert_type": "%s", "must_hit": %s, "hit": %s, ' $1 $2 $3 >$ANTITHESIS_SDK_LOCAL_OUTPUT
 printf '"condition": %s, "message": "%s", "details": {"n": 7}}}' $4 "$5" >$ANTITHESIS_OUTPUT_DIR/sdk.jsonl
 """
+# Only a pause that begins within 20 µs of a renewal breaks the lease.
+LEASER = """#!/usr/bin/python3 -S
+import os, time
+def state(kind, holds, name):
+    fields = f'"assert_type": "{kind}", "must_hit": true, "hit": true, "condition": {str(holds).lower()}'
+    os.write(records, f'{{"antithesis_assert": {{{fields}, "message": "{name}"}}}}'.encode())
+records = os.open(os.environ["ANTITHESIS_SDK_LOCAL_OUTPUT"], os.O_WRONLY | os.O_CREAT)
+for tick in range(1, 10**6):
+    state("sometimes", True, "the clock ticks")
+    time.sleep(0.01)
+    if tick % 100 == 0:
+        began = time.monotonic()
+        state("sometimes", True, "the lease is renewed")
+        time.sleep(0.00002)
+        state("always", time.monotonic() - began < 0.02, "the lease holds")
+"""
 
 
 class Bank(InFolder):
@@ -151,6 +167,13 @@ class Properties(Bank):
             )
             found = self.ovid("--seed", 1, status=1)
             self.assertRegex(found, f'(?s)The assertion "money" {text}.* on n1.*"n":7.* 0.0 virtual seconds')
+
+    def test_faults_are_aimed_at_a_rare_assertion(self):
+        self.write('run = "./audit"', '["pause"]', "./bank & ./leaser")
+        self.put("leaser", LEASER)
+        self.assertIn('"the lease holds" is false', self.ovid("--seeds", 12, "--shrink-limit", 0, status=1))
+        self.edit("leaser", 'state("sometimes", True, "the lease is renewed")', "pass")
+        self.ovid("--seeds", 12, status=0)
 
     def test_a_record_is_read_even_if_the_file_is_replaced_or_malformed(self):
         replace = (

@@ -15,6 +15,7 @@ use ovid_stepper::{Error, Notice, PageCache, Program, Step, Stepper, Stream};
 pub use self::snapshot::Snapshot;
 use crate::network::{Interface, Network};
 use crate::numbers::{hash, whole_microseconds};
+use crate::shape::shape;
 
 /// What differs between the users of the engine.
 #[derive(Clone, Copy, Debug)]
@@ -66,8 +67,9 @@ pub enum Event {
     /// While the run is watched: a step has sent messages or used the disk. The messages are still on the
     /// wire.
     Activity {
-        /// The receiver and the first bytes of each.
-        messages: Vec<(u32, Vec<u8>)>,
+        receivers: Vec<u32>,
+        /// A hash of the messages' first words and rough lengths. Messages of one kind mostly share it.
+        shape: u64,
         is_using_disk: bool,
     },
     /// The program has exceeded the rate of messages, as the text explains.
@@ -357,7 +359,9 @@ impl Engine {
         }
         let (messages, flood) = self.network().finish_step(host, self.now);
         if self.is_watching && (step.is_using_disk || !messages.is_empty()) {
-            self.emit(end, host, Event::Activity { messages, is_using_disk: step.is_using_disk });
+            let shape = shape(messages.iter().map(|(_, bytes)| &bytes[..]));
+            let receivers = messages.iter().map(|&(receiver, _)| receiver).collect();
+            self.emit(end, host, Event::Activity { receivers, shape, is_using_disk: step.is_using_disk });
         }
         let events = [status.map(Event::Exited), step.exit.map(|_| Event::Ended), flood.map(Event::Flood)];
         for event in events.into_iter().flatten() {

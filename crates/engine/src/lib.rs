@@ -18,6 +18,7 @@ mod network;
 mod numbers;
 mod record;
 pub mod remote;
+mod shape;
 
 pub use ovid_stepper::{EPOCH_NS, Error, Host, Mount, Notice, Program, Stream, mirror, pin_thread};
 

@@ -263,7 +263,7 @@ impl Stepper {
     }
 
     /// Advances the program's clock to `now_ns`, unless it is already later, and runs the program until all
-    /// its threads wait or it has been busy for a virtual millisecond.
+    /// its threads wait, it has been busy for a virtual millisecond, or it has written a report.
     pub fn step(&mut self, now_ns: u64) -> Result<Step, Error> {
         self.shared.clock.advance_to(now_ns);
         self.step_end_ns = self.shared.clock.now() + STEP_NS_MAX;
@@ -378,6 +378,8 @@ impl Stepper {
         self.failure.is_some()
             || self.shared.clock.now() >= self.step_end_ns
             || self.output_bytes > STEP_BYTES_MAX
+            // A fault can then follow an assertion directly.
+            || !self.reports.is_empty()
     }
 
     fn next_deadline(&self) -> u64 {

@@ -18,6 +18,7 @@ use ovid_engine::{Journal, Record, links, mirror};
 use serde_json::{Value, json};
 
 pub(crate) use self::events::{News, describe_exit};
+use crate::aim::Aim;
 use crate::damage::{Damage, Inventory};
 use crate::evidence::Observations;
 use crate::file::{Command, Kind, System};
@@ -49,6 +50,8 @@ pub(crate) struct Cluster<'a> {
     pub(crate) cuts: BTreeMap<u64, (Vec<(u32, u32)>, links::Cut)>,
     /// For each fault that waits, by its number: a host, the steps left to it, and which steps count.
     pub(crate) countdowns: BTreeMap<u64, (u32, u64, Trigger)>,
+    /// Set during the time for faults, if the run has any.
+    pub(crate) aim: Option<Aim>,
 }
 
 /// The hosts of a cluster before anything has run on them.
@@ -76,6 +79,8 @@ pub(crate) struct Node {
     pub(crate) conditions: Conditions,
     /// When it last renamed or deleted a file.
     pub(crate) last_replacement: Option<Time>,
+    /// The shape of the messages of its latest step that was watched.
+    last_shape: u64,
     /// Its files when the system became ready, if a fault may damage one.
     pub(crate) inventory: Inventory,
     /// What a client was sent before the load, which it needs again after a restart.
@@ -169,6 +174,7 @@ impl<'a> Cluster<'a> {
                     starts,
                     conditions,
                     last_replacement,
+                    last_shape: 0,
                     inventory,
                     introduction,
                 },
@@ -190,6 +196,7 @@ impl<'a> Cluster<'a> {
             active_faults: Vec::new(),
             cuts: BTreeMap::new(),
             countdowns: BTreeMap::new(),
+            aim: None,
         };
         cluster.record("origin", &json!({"unix_ns": ovid_engine::EPOCH_NS}));
         cluster.record("names", &json!({"names": names}));
@@ -350,7 +357,7 @@ impl<'a> Cluster<'a> {
     /// Runs the engine until `end`, or until something has changed.
     pub(crate) fn run_until(&mut self, end: Time) -> anyhow::Result<()> {
         while !self.has_changed {
-            let events = self.engine.advance(end, !self.countdowns.is_empty())?;
+            let events = self.engine.advance(end, self.aim.is_some() || !self.countdowns.is_empty())?;
             if events.is_empty() {
                 break;
             }

@@ -23,6 +23,9 @@ pub(crate) struct Fault {
     pub(crate) kind: Kind,
     /// From the start of the load. Clocks are skewed before the servers start.
     pub(crate) at_us: u64,
+    /// It may begin up to this much earlier, at a [rare moment](crate::aim). Only then can one that is
+    /// due after the time limit begin at all.
+    pub(crate) gap_us: u64,
     pub(crate) duration_us: u64,
     /// Whether it lasts for its whole duration even after the time limit.
     pub(crate) is_long: bool,
@@ -72,20 +75,22 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
         let (mut rng, mut targets) = (rng.fork(), targets(kind));
         rng.shuffle(&mut targets);
         let mut at_us = if kind == Kind::ClockSkew { 0 } else { rng.below(2 * mean_us) };
+        let mut free_us = 0;
         for place in 0..if kind == Kind::ClockSkew || kind.destroys_data() { 1 } else { usize::MAX } {
-            if at_us >= micros(time_limit) {
+            let gap_us = if matches!(kind, Kind::Custom(_)) { 0 } else { at_us - free_us };
+            if at_us - gap_us >= micros(time_limit) {
                 break;
             }
             // A custom fault takes the servers in turn, as a rolling upgrade does.
             let turn = place % targets.len();
             let targets = if matches!(kind, Kind::Custom(_)) { &targets[turn..=turn] } else { &targets };
             let fault = Fault::new(kind, long == Some((kind, place)), system, [targets, &drivers], &mut rng);
-            let gap_us = fault.duration_us + 1 + rng.below(2 * mean_us);
-            faults.push(Fault { at_us, ..fault });
-            at_us += gap_us;
+            free_us = at_us + fault.duration_us + 1;
+            faults.push(Fault { at_us, gap_us, ..fault });
+            at_us = free_us + rng.below(2 * mean_us);
         }
     }
-    faults.sort_by_key(|fault| fault.at_us);
+    faults.sort_by_key(|fault| (fault.at_us - fault.gap_us, fault.at_us));
     (1..).zip(faults).map(|(number, fault)| Fault { number, ..fault }).collect()
 }
 
@@ -150,6 +155,7 @@ impl Fault {
             number: 0,
             kind,
             at_us: 0,
+            gap_us: 0,
             duration_us,
             is_long,
             victims,

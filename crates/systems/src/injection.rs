@@ -8,6 +8,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 
+use crate::aim::Aim;
 use crate::boot::POLL_INTERVAL;
 use crate::cluster::{Cluster, FOREVER, News, Trigger};
 use crate::faults::Fault;
@@ -37,7 +38,7 @@ impl Context<'_> {
         let (origin, first) = (self.now(), Duration::from_micros(schedule.first_us));
         let (limit, is_over) =
             (origin + schedule.time_limit, |it: &mut Cluster<'_>| it.calm_until == FOREVER);
-        let (mut healed, mut lead) = (limit, Duration::ZERO);
+        let (mut long, mut lead) = (None, Duration::ZERO);
         // Computing takes no virtual time, so a suite may be over within milliseconds. All faults therefore
         // come earlier once it has sent some number of messages.
         let (drivers, mut rng) = (self.system().test.drivers(self.seed()), Rng::new(self.seed() ^ 1 << 61));
@@ -47,20 +48,29 @@ impl Context<'_> {
             self.count_down(0, (host, rng.between(1..=most), Trigger::Activity), origin + first).await;
             lead = (origin + first).since(self.now().min(origin + first));
         }
+        // Also if no fault is selected, so that the attempts at shrinking begin alike.
+        let has_faults = !self.system().faults().is_empty();
+        let aim = Aim::new(self.now(), self.system().fault_interval, rng);
+        self.cluster().aim = has_faults.then_some(aim);
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
-            let start = origin + Duration::from_micros(fault.at_us).saturating_sub(lead);
+            let [start, due] = [fault.at_us - fault.gap_us, fault.at_us]
+                .map(|at_us| origin + Duration::from_micros(at_us).saturating_sub(lead));
             self.wait(start, is_over).await;
-            if self.cluster().is_calm() {
+            if due.max(self.now()) < self.cluster().calm_until {
                 continue;
             }
             // The planned end comes before the next fault of this kind, even if this one starts late.
-            let end = start + Duration::from_micros(fault.duration_us);
-            healed = healed.max(if fault.is_long { end } else { limit });
+            let end = due + Duration::from_micros(fault.duration_us);
+            long = long.or(fault.is_long.then_some(((fault.number, fault.kind), end)));
             let end = if fault.is_long { end } else { end.min(limit) };
             self.cluster().active_faults.push((fault.number, fault.kind));
-            self.spawn(self.clone().carry_out(fault, end, limit));
+            self.spawn(self.clone().carry_out(fault, [due, end, limit]));
         }
-        self.wait(healed, is_over).await;
+        self.wait(limit, is_over).await;
+        self.cluster().aim = None;
+        if let Some((fault, end)) = long {
+            self.wait(end, |cluster| is_over(cluster) || !cluster.active_faults.contains(&fault)).await;
+        }
         self.cluster().is_healed = true;
         self.cluster().has_changed = true;
         self.wait(FOREVER, |cluster| cluster.active_faults.is_empty()).await;
@@ -76,7 +86,9 @@ impl Context<'_> {
         Ok(())
     }
 
-    async fn carry_out(self, fault: Fault, end: Time, limit: Time) -> anyhow::Result<()> {
+    async fn carry_out(self, fault: Fault, [due, end, limit]: [Time; 3]) -> anyhow::Result<()> {
+        let is_on_target = self.now() < due && self.await_rare_moment(&fault, due.min(limit)).await;
+        let end = end.min(self.now() + Duration::from_micros(fault.duration_us));
         let (planned, is_custom) = (self.now(), matches!(fault.kind, Kind::Custom(_)));
         let first = fault.victims[0];
         if is_custom || fault.kind.destroys_data() {
@@ -87,9 +99,9 @@ impl Context<'_> {
             self.wait(limit, |cluster| is_next(cluster) && cluster.is_serving(first)).await;
         }
         if fault.kind.is_crash() || fault.kind.hits_clients() {
-            self.await_crash_point(&fault, limit).await;
+            self.await_crash_point(&fault, is_on_target, limit).await;
         }
-        let is_too_late = is_custom && self.now() >= limit;
+        let is_too_late = is_custom && self.now() >= limit || !is_on_target && due >= limit;
         if !self.cluster().is_calm() && !is_too_late {
             let keeps_duration = fault.kind == Kind::ClientPause && !fault.is_long;
             self.apply(&fault, if keeps_duration { limit.min(end + self.now().since(planned)) } else { end })
@@ -101,10 +113,24 @@ impl Context<'_> {
         Ok(())
     }
 
+    /// Waits for a rare moment, and half of the time for up to three more steps. Returns whether one came.
+    async fn await_rare_moment(&self, fault: &Fault, deadline: Time) -> bool {
+        let number = fault.number;
+        self.cluster().aim.iter_mut().for_each(|aim| aim.arm(fault));
+        let is_armed = |it: &Cluster<'_>| it.aim.as_ref().is_some_and(|aim| aim.is_armed(number));
+        self.wait(deadline, |cluster| !is_armed(cluster) || cluster.calm_until == FOREVER).await;
+        let has_come = self.cluster().aim.as_mut().is_some_and(|aim| !aim.disarm(number));
+        if has_come && fault.after % 2 == 1 {
+            let steps = (fault.victims[0], 1 + fault.after / 4, Trigger::Activity);
+            self.count_down(number, steps, deadline.min(self.now() + AIM_WAIT)).await;
+        }
+        has_come
+    }
+
     /// A missing sync shows right after a message or before a write. A snapshot or a compaction is most
     /// fragile while it replaces files, so half of the crashes of a server that has done that lately wait for
-    /// the next.
-    async fn await_crash_point(&self, fault: &Fault, limit: Time) {
+    /// the next. The others follow at once if they are on target.
+    async fn await_crash_point(&self, fault: &Fault, is_on_target: bool, limit: Time) {
         let (host, now) = (fault.victims[0], self.now());
         let replaces_files =
             self.cluster().node(host).last_replacement.is_some_and(|at| now.since(at) < RARE_WAIT);
@@ -114,6 +140,7 @@ impl Context<'_> {
                     if fault.after.is_multiple_of(3) { 0 } else { 1 << Rng::new(fault.seed).between(6..=15) };
                 (Trigger::Replacement, fault.after % 2, RARE_WAIT, delay_us)
             }
+            _ if is_on_target => return,
             _ if !hosts::is_server(host) => (Trigger::Activity, fault.after, RARE_WAIT, 0),
             Some(delay_us) => (Trigger::Disk, fault.after, SERVER_WAIT, delay_us),
             None => (Trigger::Activity, fault.after, SERVER_WAIT, 0),
@@ -252,4 +279,5 @@ impl Context<'_> {
 
 /// How long a fault waits for an idle victim.
 const SERVER_WAIT: Duration = Duration::from_secs(1);
+const AIM_WAIT: Duration = Duration::from_millis(50);
 const RARE_WAIT: Duration = Duration::from_secs(5);

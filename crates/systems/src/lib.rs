@@ -7,6 +7,7 @@
 //! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`]. Runs
 //! [`reuse`] the snapshots of earlier ones.
 
+mod aim;
 mod args;
 mod boot;
 mod cluster;

@@ -82,8 +82,8 @@ impl Subject for &System {
     ) -> anyhow::Result<Recording> {
         let time_limit = Duration::from_secs(trial.case.time_limit_s);
         let mut faults = faults::plan(self, trial.case.seed, time_limit);
-        let first_us =
-            faults.iter().find(|fault| fault.kind != Kind::ClockSkew).map_or(0, |fault| fault.at_us);
+        let times = faults.iter().filter(|fault| fault.kind != Kind::ClockSkew).map(|fault| fault.at_us);
+        let first_us = times.min().unwrap_or(0);
         faults.retain(|fault| trial.case.selection.keeps_fault(fault.number));
         let skews: Vec<_> = faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).cloned().collect();
         let cluster = reuse::cluster(self, &trial, &skews).context("cannot prepare the servers' hosts")?;

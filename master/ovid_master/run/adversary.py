@@ -4,15 +4,14 @@ The adversary acts only through ordinary script lines, and only between the step
 lines, so a lab's model sees familiar events, and a script with them in place of `disrupt` gives the same run. A fault
 that follows a message is recorded after an `await` for that message, so it still does if the servers' timing changes.
 
-It does not know the wire format. A message's *shape* is the set of its words and its rough length, and a step's
-*behaviour* is the shapes that it sends, together with those of the server's previous step. Every behaviour gets about
-the same number of faults. Most of them therefore follow rare messages, such as votes, rather than heartbeats.
+It does not know the wire format. A step's *behaviour* is the shape that the engine gives its messages, together with
+that of the server's previous step. Every behaviour gets about the same number of faults. Most of them therefore follow
+rare messages, such as votes, rather than heartbeats.
 """
 
 from __future__ import annotations
 
 import random
-import re
 from collections import Counter
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
@@ -27,7 +26,6 @@ from ovid_master.script.script import SLEEP, Command, Mistake
 from ovid_master.system import clock
 from ovid_master.virtual_time.virtual_time import Activity
 
-WORD = re.compile(rb"[A-Za-z]{2,}")
 # A recorded `await` allows this much more time than its step took.
 AWAIT_MARGIN_MS = 300
 # Each `disrupt` aims at a number of faults from this range.
@@ -57,7 +55,7 @@ class Adversary:
         self._restarts = 0
         self._groups: tuple[tuple[int, ...], ...] = ()
         self._seen: Counter[Hashable] = Counter()
-        self._previous: dict[int, Hashable] = {}
+        self._previous: dict[int, int] = {}
         self._share = 0.0  # the number of faults that all commands so far have aimed at
         self._style_seed: int | None = None
         self._lines: list[str] = []
@@ -133,9 +131,8 @@ class Adversary:
             return 0.0
         behaviour: Hashable = None
         if disruption.strategy == faults.RARE:
-            shapes = frozenset(_shape(data) for _, data in activity.messages)
-            behaviour = self._previous.get(activity.server), shapes
-            self._previous[activity.server] = shapes
+            behaviour = self._previous.get(activity.server), activity.shape
+            self._previous[activity.server] = activity.shape
         self._seen[behaviour] += 1
         return min(CHANCE_MAX, self._share / len(self._seen) / self._seen[behaviour])
 
@@ -194,7 +191,3 @@ class Adversary:
         words = list(start.words)
         words[start.verb.arguments.index(PORT)] = str(FIRST_RESTART_PORT + self._restarts % 1000)
         return " ".join([str(start.server), start.word, *words])
-
-
-def _shape(data: bytes) -> Hashable:
-    return frozenset(WORD.findall(data)), len(data).bit_length()

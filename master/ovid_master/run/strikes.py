@@ -66,11 +66,9 @@ class Strikes:
             return []
         trigger = trigger if trigger and trigger.server in cluster.servers else None
         server = trigger.server if trigger else self._rng.choice(cluster.running)
-        receivers = (
-            [receiver for receiver, _ in trigger.messages if receiver in cluster.servers] if trigger else []
-        )
+        receivers = [each for each in trigger.receivers if each in cluster.servers] if trigger else []
         receivers = receivers or _without(cluster.servers, [server])
-        if trigger and not trigger.messages and KILL in self._kinds and self._rng.random() < 0.08:
+        if trigger and not trigger.receivers and KILL in self._kinds and self._rng.random() < 0.08:
             return self._kill(cluster, server, receivers)
         action = self._rng.choices(self._actions, self._weights)[0] if receivers else None
         return action(cluster, server, receivers) if action else []

@@ -48,7 +48,8 @@ class Activity:
     """What a server has done in one step."""
 
     server: int
-    messages: list[tuple[int, bytes]]  # the receiver and the first bytes of each
+    receivers: list[int]
+    shape: int  # a hash of the messages' words and rough lengths
     is_using_disk: bool
 
 
@@ -158,8 +159,7 @@ class VirtualTime(Clock):
         if name in (OUT, ERR):
             process.take_output(name, value.encode("latin-1"))
         elif name == "activity" and self.watcher is not None:
-            messages = [(receiver, text.encode("latin-1")) for receiver, text in value[0]]
-            self._is_interrupted |= self.watcher(Activity(server, messages, value[1]))
+            self._is_interrupted |= self.watcher(Activity(server, *value))
         elif name == "exited":
             process.exit_code = value
         elif name == "ended":

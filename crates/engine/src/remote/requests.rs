@@ -189,10 +189,8 @@ impl<'a> Master<'a> {
                 }
                 Event::Notice(notice @ Notice::Refused(_)) => ("refused", notice.to_string().into()),
                 Event::Notice(notice) => ("leak", notice.to_string().into()),
-                Event::Activity { messages, is_using_disk } => {
-                    let messages: Vec<_> =
-                        messages.iter().map(|(to, bytes)| json!([to, text_of(bytes)])).collect();
-                    ("activity", json!([messages, is_using_disk]))
+                Event::Activity { receivers, shape, is_using_disk } => {
+                    ("activity", json!([receivers, shape, is_using_disk]))
                 }
                 Event::Flood(text) => ("flood", text.into()),
                 Event::Failed(why) => ("failed", why.into()),

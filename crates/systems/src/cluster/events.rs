@@ -1,6 +1,7 @@
 //! Handles what the programs do: their output, their assertions and their exits.
 
 use std::collections::BTreeMap;
+use std::hash::Hash;
 use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
@@ -12,6 +13,7 @@ use ovid_engine::{Event, Notice, Stream};
 use serde_json::json;
 
 use super::{Cluster, Trigger};
+use crate::aim::Source;
 use crate::file::{Kind, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
 use crate::properties::{self, Assertion, PROPERTIES_MAX, Reader, Record, SDK_NOTICE};
@@ -65,7 +67,9 @@ impl Cluster<'_> {
                 let text = format!("{} {notice}.", node.name);
                 self.tell(News::Notice(notice, text));
             }
-            Event::Activity { is_using_disk, .. } => {
+            Event::Activity { shape, is_using_disk, .. } => {
+                let previous = std::mem::replace(&mut node.last_shape, shape);
+                self.aim(host, Source::Step, (previous, shape, is_using_disk));
                 self.count_step(host, |trigger| {
                     trigger == Trigger::Activity || trigger == Trigger::Disk && is_using_disk
                 });
@@ -92,6 +96,14 @@ impl Cluster<'_> {
             records.into_iter().chain(readers.into_values().chain([stray]).filter_map(Reader::finish))
         {
             self.take_record(host, record);
+        }
+    }
+
+    /// Counts what a host has done, and may let the faults that wait for such a moment begin.
+    fn aim(&mut self, host: u32, source: Source, behaviour: impl Hash) {
+        let now = self.engine.now();
+        if let Some(aim) = &mut self.aim {
+            self.has_changed |= aim.observe(now, host, source, behaviour);
         }
     }
 
@@ -158,6 +170,9 @@ impl Cluster<'_> {
     fn take_assertion(&mut self, host: u32, assertion: &Assertion) {
         let (name, held) = (&assertion.message, assertion.held());
         properties::observe(&mut self.seen.properties, name, assertion.kind(), held);
+        if held == Some(true) {
+            self.aim(host, Source::Assertion, name);
+        }
         self.seen.has_asserting_server |= hosts::is_server(host) && held.is_some();
         if held == Some(false) {
             let text = assertion.describe_failure(&hosts::name(host));

@@ -102,6 +102,7 @@ class Reading(unittest.TestCase):
     def test_a_race_is_found_again_with_other_seeds_and_fewer_servers(self):
         starts = [f"{server} start 5 1000{server}" for server in range(5)]
         noise = [f"{number % 5} msg {number} word" for number in range(200)]
+        noise += [f"-1 waitForAck {number}" for number in range(195, 200)]
         lines = [*starts, *noise, "await step 2 of 4 within 9", "partition 0,1,2 3,4", "4 get chatLog"]
 
         def fails_at(failure):
@@ -112,6 +113,8 @@ class Reading(unittest.TestCase):
         shrinker = Shrinker(labs.find("raft"), None, 1, 3000, itertools.count().__next__)
         found = smaller.shortest(shrinker, smaller.Failure(lines, 3), fails_at)
         self.assertLess(len(found.lines), 30)
+        sent, awaited = ({line.split()[2] for line in found.lines if it in line} for it in ("msg", "waitFor"))
+        self.assertLessEqual(awaited, sent)
         self.assertTrue(fails_at(found))
         self.assertEqual(found.lines[:3], [f"{each} start 3 {found.lines[each][-5:]}" for each in range(3)])
         self.assertEqual(found.lines[-3::2], ["await step 2 of 2 within 9", "2 get chatLog"])
@@ -296,6 +299,25 @@ class Search(InVirtualTime):
             )
             said = next(each for each in seeds if "proves nothing" in each)
             self.assertRegex(said, f"(?s)^test {verdict} .*{more}")
+
+    def test_a_saved_failure_may_end_with_a_wait_that_only_a_bug_can_satisfy(self):
+        tests, solution = self.folder / "saved", CHECKOUT / "labs/raft/solution"
+        tests.mkdir()
+        starts = "".join(f"{server} start 3 1000{server}\n" for server in range(3))
+        for name, asked, rest in (
+            ("minority", 0, ""),
+            ("majority", 1, ""),
+            ("unfinished", 0, "1 get chatLog\n"),
+        ):
+            script = f"{starts}partition 0 1,2\n{asked} msg 1 a\n-1 waitForAck 1\n{rest}"
+            (tests / f"{name}.input").write_text(script)
+            (tests / f"{name}.output").write_text(
+                '(promises only)\nbroken promise "a"\nfailed with the hash 1\n'
+            )
+        silent = self.mutant("raft/solution", "server.py", "        for ack in", "        for ack in [] and")
+        for server, verdict in ((solution, "correct"), (silent, "wrong")):
+            said = grade("--lab", "raft", server, "--tests", tests, "--virtual-time", "--search", 0).stdout
+            self.assertRegex(said, f"(?ms)^majority {verdict} .*^minority correct .*^unfinished wrong ")
 
     def test_a_chat_room_that_strips_messages(self):
         command = 'verb, _, text = line.partition(b" ")'

@@ -7,16 +7,18 @@ import re
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ovid_grader.judge import smaller
 from ovid_grader.judge.findings import SAVED, SHRUNK, Finding, for_operator
 from ovid_grader.judge.shrink import Shrinker
 from ovid_grader.lab import lab_model
 from ovid_grader.lab.cases import Case
-from ovid_grader.lab.history import Violation
-from ovid_master.script import labs
-from ovid_master.system.text import clipped, printable
+from ovid_grader.lab.history import FAULT, Violation
+from ovid_master.script import lab_file, labs
+from ovid_master.script.script import Command, read_through
+from ovid_master.system.text import clipped, encode, printable
+from ovid_master.trace import report
 
 if TYPE_CHECKING:
     from ovid_grader.judge.tester import Attempt
@@ -30,6 +32,7 @@ RUN_SECONDS, LINES_PER_SECOND = 0.2, 400
 # In the `.output` of a saved failure.
 RECORDED = "failed with the hash "
 RECORDED_HASH = re.compile(f"^{RECORDED}([0-9a-f]+)$", re.MULTILINE)
+BROKEN = re.compile("^broken promise ", re.MULTILINE)
 
 # Runs a test. The first flag asks for the lab's pace, and the second one for a trace.
 Rerun = Callable[[Case, bool, bool], "Attempt"]
@@ -49,6 +52,19 @@ def recorded_hash(case: Case) -> str | None:
     """The hash of the run that failed, if the test is a saved failure."""
     found = RECORDED_HASH.search(case.expected) if lab_model.is_promises_only(case) else None
     return found[1] if found else None
+
+
+def is_rightly_unanswered(lab: str, case: Case, events: list[dict[str, Any]]) -> bool:
+    """Whether a saved failure lacks only the answer that its last line awaits, after a fault.
+
+    That answer may have been the mistake, as when a minority acknowledges. The model decides whether it is due.
+    """
+    lines = [event.get("line") for event in events if event.get("kind") == report.NO_ANSWER]
+    if not lines or recorded_hash(case) is None or not BROKEN.search(case.expected):
+        return False
+    *_, (number, last) = read_through(encode(case.script), labs.find(lab))
+    is_wait = isinstance(last, Command) and last.verb is not None and last.verb.does == lab_file.AWAIT
+    return is_wait and lines == [number] and any(event["event"] == FAULT for event in events)
 
 
 @dataclass

@@ -225,6 +225,8 @@ class ScriptTester(Tester):
         is_promises_only = lab_model.is_promises_only(case)
         difference = None if is_promises_only else self._difference(case.expected, came, record)
         problems = record.failures() if is_promises_only else record.failures() & CUT_SHORT
+        if model and failures.is_rightly_unanswered(self.lab.for_master, case, record.events):
+            problems -= {report.NO_ANSWER}
         correct = not (cause or difference or violation or problems)
         findings = [each for each in (cause, difference, violation and self._broken(violation)) if each]
         if not correct:

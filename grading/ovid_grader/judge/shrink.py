@@ -102,6 +102,16 @@ class Shrinker:
         return steps
 
 
+def without_vain_waits(lines: list[str], lab: labs.Lab | lab_file.LabFile) -> list[str]:
+    """Drops each line that awaits the answer to a request that no earlier line sends."""
+    asked, kept = set[str](), []
+    for number, command in read_through("\n".join(lines).encode(), lab):
+        role, key = _role(command)
+        asked.update([key] if role == ASKS else [])
+        kept += [lines[number - 1]] if role != JOINS or key in asked else []
+    return kept
+
+
 def _by_kind(lines: list[str], steps: Steps) -> list[Steps]:
     """The steps of each command that occurs more than once, such as all delays."""
     kinds: dict[str, Steps] = {}

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
-from ovid_grader.judge.shrink import Shrinker
+from ovid_grader.judge.shrink import Shrinker, without_vain_waits
 from ovid_master.run.strikes import spread
 from ovid_master.script import faults, lab_file, labs
 from ovid_master.script.script import Command, Mistake, read_through
@@ -107,7 +107,7 @@ def _with_fewer_servers(lines: list[str], lab: labs.Lab | lab_file.LabFile, rng:
     kept = sorted(rng.sample(range(count), max(SERVERS_MIN, count - rng.randint(1, 2))))
     ids = {str(old): str(new) for new, old in enumerate(kept)}
     renamed = (None if isinstance(each, Mistake) else _renumbered(each, ids) for each in commands)
-    return [line for line in renamed if line]
+    return without_vain_waits([line for line in renamed if line], lab)
 
 
 def _renumbered(command: Command, ids: dict[str, str]) -> str | None:

@@ -79,7 +79,8 @@ def _predict(run: Run, request: Request) -> Transaction:
     outage = run.outage(sent_at)
     begins_at = sent_at if outage is None else max(sent_at, outage.may_end_at)
     ends_at = request.answer.at if request.answer else min(coordinator.end_at, run.end_at)
-    if begins_at > ends_at:
+    # Under `pace none`, a kill can come at the same instant as the command.
+    if begins_at > ends_at or begins_at >= coordinator.end_at:
         return Transaction(request, begins_at, [])
     certain = run.alive(begins_at)
     possible = [life for life in run.lives if life.start.at <= ends_at and life.end_at > begins_at]

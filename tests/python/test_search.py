@@ -319,6 +319,20 @@ class Search(InVirtualTime):
             said = grade("--lab", "raft", server, "--tests", tests, "--virtual-time", "--search", 0).stdout
             self.assertRegex(said, f"(?ms)^majority {verdict} .*^minority correct .*^unfinished wrong ")
 
+    def test_a_change_may_be_lost_with_its_coordinator_and_may_wait_for_the_last_server(self):
+        tests = self.folder / "saved"
+        tests.mkdir()
+        lost = "-1 add a b|-1 get a|-1 delete a|kill 0|sleep 3000|1 get a"
+        for name, rest in (("lost", lost), ("waits", "kill 1|kill 0|pace normal|1 start 2 10002|-1 add a b")):
+            script = f"0 start 2 10000|1 start 2 10001|pace none|{rest}|"
+            (tests / f"{name}.input").write_text(script.replace("|", "\n"))
+            (tests / f"{name}.output").write_text(
+                '(promises only)\nbroken promise "a"\nfailed with the hash 1\n'
+            )
+        solution = CHECKOUT / "labs/commit/reference"
+        said = grade("--lab", "commit", solution, "--tests", tests, "--virtual-time", "--search", 0).stdout
+        self.assertIn("2 of 2 correct", said)
+
     def test_a_chat_room_that_strips_messages(self):
         command = 'verb, _, text = line.partition(b" ")'
         strips = self.mutant("chatroom/reference", "server.py", command, command + "; text = text.lstrip()")

@@ -14,7 +14,7 @@ from ovid_grader.judge.findings import SAVED, SHRUNK, Finding, for_operator
 from ovid_grader.judge.shrink import Shrinker
 from ovid_grader.lab import lab_model
 from ovid_grader.lab.cases import Case
-from ovid_grader.lab.history import FAULT, Violation
+from ovid_grader.lab.history import DIED, FAULT, SENT, Violation
 from ovid_master.script import lab_file, labs
 from ovid_master.script.script import Command, read_through
 from ovid_master.system.text import clipped, encode, printable
@@ -55,7 +55,7 @@ def recorded_hash(case: Case) -> str | None:
 
 
 def is_rightly_unanswered(lab: str, case: Case, events: list[dict[str, Any]]) -> bool:
-    """Whether a saved failure lacks only the answer that its last line awaits, after a fault.
+    """Whether a saved failure lacks only the answer to its last line, after a fault.
 
     That answer may have been the mistake, as when a minority acknowledges. The model decides whether it is due.
     """
@@ -64,7 +64,9 @@ def is_rightly_unanswered(lab: str, case: Case, events: list[dict[str, Any]]) ->
         return False
     *_, (number, last) = read_through(encode(case.script), labs.find(lab))
     is_wait = isinstance(last, Command) and last.verb is not None and last.verb.does == lab_file.AWAIT
-    return is_wait and lines == [number] and any(event["event"] == FAULT for event in events)
+    is_sent = any(event["event"] == SENT and event.get("line") == number for event in events)
+    has_fault = any(event["event"] in (FAULT, DIED) for event in events)
+    return (is_wait or is_sent) and has_fault and lines == [number]
 
 
 @dataclass

@@ -24,8 +24,8 @@ STEPS_MIN = 4
 SERVERS_MIN = 3
 # Several candidates run at once. Their number is fixed, so that the result is the same on every machine.
 BATCH = 4
-# For each turn of the search, the number of batches in a row that may find nothing.
-PATIENCE = (4, 10, 10)
+# Each round of the search stops after this many consecutive batches without a failure.
+MISSES_MAX = (4, 10, 10)
 # The chance that the next batch has the seed of one that has found nothing.
 KEEPS_SEED = 0.6
 
@@ -52,8 +52,8 @@ def shortest(shrinker: Shrinker, best: Failure, fails_at: Callable[[Failure], in
             seconds=ends_at - shrinker.clock(),
         )
 
-    for turn, patience in enumerate(PATIENCE):
-        found = _search(own(best.seed), best, fails_at, patience, rng)
+    for turn, misses_max in enumerate(MISSES_MAX):
+        found = _search(own(best.seed), best, fails_at, misses_max, rng)
         if found != best or turn == 0:
             best = Failure(own(found.seed).shrink(found.lines, len(found.lines)), found.seed)
     return best
@@ -63,12 +63,12 @@ def _search(
     shrinker: Shrinker,
     best: Failure,
     fails_at: Callable[[Failure], int | None],
-    patience: int,
+    misses_max: int,
     rng: random.Random,
 ) -> Failure:
     ends_at, seed, misses = shrinker.clock() + shrinker.seconds, best.seed, 0
     with ThreadPoolExecutor(shrinker.jobs) as pool:
-        while len(best.lines) > SHORT_LINES and shrinker.clock() < ends_at and misses < patience:
+        while len(best.lines) > SHORT_LINES and shrinker.clock() < ends_at and misses < misses_max:
             steps = shrinker.steps(best.lines)
             scripts = (_variant(shrinker, best.lines, steps, rng) for _ in range(10 * BATCH))
             batch = [Failure(each, seed) for each in scripts if each][:BATCH]

@@ -25,5 +25,5 @@ pub use ovid_stepper::{EPOCH_NS, Error, Host, Mount, Notice, Program, Stream, mi
 pub use self::engine::{Engine, Event, Settings, Snapshot};
 pub use self::journal::{Journal, RewindError, Storage};
 pub use self::network::Network;
-pub use self::numbers::whole_microseconds;
+pub use self::numbers::{hash, whole_microseconds};
 pub use self::record::Record;

@@ -5,7 +5,7 @@
 //! the seed alone decides a run.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::hash::Hash;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
@@ -68,12 +68,11 @@ impl Aim {
     }
 
     fn picks(&mut self, now: Time, source: Source, behaviour: impl Hash) -> bool {
-        let (counts, mut hasher) = (self.counts.entry(source).or_default(), DefaultHasher::new());
-        behaviour.hash(&mut hasher);
-        if counts.len() == BEHAVIOURS_MAX && !counts.contains_key(&hasher.finish()) {
+        let (counts, key) = (self.counts.entry(source).or_default(), ovid_engine::hash(&behaviour));
+        if counts.len() == BEHAVIOURS_MAX && !counts.contains_key(&key) {
             return false;
         }
-        let count = *counts.entry(hasher.finish()).and_modify(|it| *it = it.saturating_add(1)).or_insert(1);
+        let count = *counts.entry(key).and_modify(|it| *it = it.saturating_add(1)).or_insert(1);
         let share = if source == Source::Assertion { ASSERTION_SHARE } else { STEP_SHARE };
         // The chance is the number of intervals, divided by the number of behaviours and by the count.
         let elapsed = (now.since(self.began) + self.interval) * share / count;

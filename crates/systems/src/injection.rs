@@ -36,8 +36,7 @@ impl Context<'_> {
     /// Injects the other faults, and then waits until the servers are ready again.
     pub(crate) async fn inject(self, schedule: Schedule) -> anyhow::Result<()> {
         let (origin, first) = (self.now(), Duration::from_micros(schedule.first_us));
-        let (limit, is_over) =
-            (origin + schedule.time_limit, |it: &mut Cluster<'_>| it.calm_until == FOREVER);
+        let limit = origin + schedule.time_limit;
         let (mut long, mut lead) = (None, Duration::ZERO);
         // Computing takes no virtual time, so a suite may be over within milliseconds. All faults therefore
         // come earlier once it has sent some number of messages.
@@ -118,7 +117,7 @@ impl Context<'_> {
         let number = fault.number;
         self.cluster().aim.iter_mut().for_each(|aim| aim.arm(fault));
         let is_armed = |it: &Cluster<'_>| it.aim.as_ref().is_some_and(|aim| aim.is_armed(number));
-        self.wait(deadline, |cluster| !is_armed(cluster) || cluster.calm_until == FOREVER).await;
+        self.wait(deadline, |cluster| !is_armed(cluster) || is_over(cluster)).await;
         let has_come = self.cluster().aim.as_mut().is_some_and(|aim| !aim.disarm(number));
         if has_come && fault.after % 2 == 1 {
             let steps = (fault.victims[0], 1 + fault.after / 4, Trigger::Activity);
@@ -277,7 +276,14 @@ impl Context<'_> {
     }
 }
 
+/// Whether the run takes no more faults.
+fn is_over(cluster: &mut Cluster<'_>) -> bool {
+    cluster.calm_until == FOREVER
+}
+
 /// How long a fault waits for an idle victim.
 const SERVER_WAIT: Duration = Duration::from_secs(1);
+/// How long it waits for further steps after a rare moment.
 const AIM_WAIT: Duration = Duration::from_millis(50);
+/// How long a crash waits for an idle client, or for the next replacement of a file.
 const RARE_WAIT: Duration = Duration::from_secs(5);

@@ -22,6 +22,7 @@ pub(crate) enum Tier {
 
 /// Runs the files of a tier, and fails if any of their tests does.
 pub(crate) fn run(tier: Tier) {
+    let _running = exclude();
     let (shared, others): (Vec<_>, Vec<_>) =
         files(tier).into_iter().partition(|name| ON_SHARED_PORTS.contains(&&**name));
     // The tests start hundreds of graders, and each would compile its source if PYTHONDONTWRITEBYTECODE is
@@ -55,6 +56,13 @@ pub(crate) fn run(tier: Tier) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let lines = reports.iter().flat_map(|report| report.text.lines());
     lines.filter(|line| line.contains("... skipped ") && !line.contains(NEEDS_CGROUP_V2)).for_each(skip);
+}
+
+/// Waits until no Python test runs, and keeps them from starting. Linux shares the CPUs among sessions, and
+/// each sandbox is one, so beside them a server can need ten seconds for one second of work.
+pub(crate) fn exclude() -> MutexGuard<'static, ()> {
+    static RUNNING: Mutex<()> = Mutex::new(());
+    lock(&RUNNING)
 }
 
 /// Without network namespaces, graded servers use the lab's ports on this machine, so only one test may run

@@ -66,6 +66,17 @@ class Replay(InDocker, test_virtual_time.Replay):
         self.assertRegex(first, r"^\(\d+, \d+, \d+, ")
         self.assertEqual(first, second)
 
+    def test_the_memory_map_repeats_and_agrees_with_stat(self):
+        mapped = "__import__('mmap').mmap(os.open('mapped', os.O_RDWR), 1), __import__('mmap').mmap(-1, 1)"
+        lines = f"({mapped}) and [line.split()[4:] for line in open('/proc/self/maps') if 's 0' in line]"
+        script = f"{START}0 show open('mapped', 'w').write('x')\n0 show {lines}\n"
+        script += "0 show [str(os.stat('mapped').st_ino), os.path.abspath('mapped')]"
+        first, second = (self.master(script).stdout for _ in range(2))
+        _, mappings, file = first.splitlines()
+        self.assertIn(file, mappings)
+        self.assertIn("/dev/zero", mappings)
+        self.assertEqual(first, second)
+
 
 class Files(InDocker):
     test_files_are_private_and_survive_a_restart = (

@@ -100,9 +100,18 @@ impl Stepper {
         } else {
             self.host.real_paths(call, &self.ids).ok()?.pop()?
         };
+        self.own_metadata(&path).map(|metadata| (path, metadata))
+    }
+
+    /// The inode that `stat` shows for a real path in one of those folders.
+    pub(super) fn own_inode(&mut self, path: &Path) -> Option<u64> {
+        let metadata = self.own_metadata(path)?;
+        Some(self.attributes.of(&metadata, self.shared.clock.now()).inode)
+    }
+
+    fn own_metadata(&self, path: &Path) -> Option<Metadata> {
         let is_own = self.host.own_folders().any(|folder| path.starts_with(folder));
-        let metadata = is_own.then(|| path.symlink_metadata().ok())??;
-        Some((path, metadata))
+        is_own.then(|| path.symlink_metadata().ok())?
     }
 
     fn describe_file(&mut self, call: &Call, path: &Path, metadata: &Metadata) -> Result<(), Errno> {

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use super::{Action, Call};
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::{Errno, Mapping, Tracee};
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::calls::attributes::MEMORY_MINOR;
@@ -49,6 +49,7 @@ impl Stepper {
         let pages = RESIDENT_BYTES / 4096;
         match rest {
             ["statm"] => Some(format!("{pages} {pages} 0 0 0 {pages} 0\n")),
+            ["maps"] => Some(self.memory_map(task.tracee)),
             ["smaps" | "smaps_rollup"] => Some(String::new()),
             ["io"] => with_zeros(&task.tracee.proc_path("io")),
             ["net", "snmp" | "snmp6" | "netstat" | "sockstat" | "sockstat6"] => with_zeros(path),
@@ -88,6 +89,26 @@ impl Stepper {
         let text = format!("socket:[{}]", inode(socket.id));
         let text = &text.as_bytes()[..text.len().min(values[2] as usize)];
         call.tracee.write(values[1], text).map(|()| Action::Return(text.len() as i64))
+    }
+
+    /// The kernel's list, without the inodes and real paths of the files that each run creates anew.
+    fn memory_map(&mut self, tracee: Tracee) -> String {
+        let mut text = String::new();
+        for line in tracee.proc_file("maps").lines() {
+            let Some(mapping) = Mapping::parse(line).filter(|it| it.inode != 0) else {
+                let _ = writeln!(text, "{line}");
+                continue;
+            };
+            let path = Path::new(&mapping.path);
+            let inode = if mapping.path.ends_with(" (deleted)") {
+                DELETED_INODE
+            } else {
+                self.own_inode(path).unwrap_or(mapping.inode)
+            };
+            let columns = format!("{}{inode}", line.split_inclusive(' ').take(4).collect::<String>());
+            let _ = writeln!(text, "{columns:<72} {}", self.host.shown(path).display());
+        }
+        text
     }
 
     fn thread_state(&self, slot: usize) -> &'static str {
@@ -233,3 +254,5 @@ fn uuid([high, low]: [u64; 2]) -> String {
 }
 
 const RESIDENT_BYTES: u64 = 16 << 20;
+/// For every mapped file without a name, which includes shared memory.
+const DELETED_INODE: u64 = 1;

@@ -32,10 +32,14 @@ def cpu_seconds():
 
 def scripts(options, model):
     """The numbers and the lines of the scripts. Strategies differ only in those with `disrupt`."""
+    latest = options.first
     for number in itertools.count(options.first):
         lines = search_scripts.script(model, labs.find(options.lab), Dice.of(str(number), number % TURNS))
         if len(options.strategies) == 1 or any(line.startswith(faults.DISRUPT) for line in lines):
+            latest = number
             yield number, lines
+        elif number - latest > 10 * TURNS:
+            sys.exit(f"the scripts of {options.lab} have no `disrupt`, so its strategies cannot differ")
 
 
 def failure(name, model, submission, strategy, number, lines, folder):

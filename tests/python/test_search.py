@@ -208,8 +208,8 @@ class Search(InVirtualTime):
         (copy / file).write_text(text.replace(old, new))
         return copy
 
-    def search(self, lab, submission, *words):
-        words = ["--virtual-time", "-k", "generated/seed-1", "--failures", self.folder / "failed", *words]
+    def search(self, lab, submission, *words, test="generated/seed-1"):
+        words = ["--virtual-time", "-k", test, "--failures", self.folder / "failed", *words]
         return grade("--lab", lab, submission, *words).stdout
 
     def assert_found(self, promise, lab, submission):
@@ -242,6 +242,12 @@ class Search(InVirtualTime):
         greedy = self.mutant("raft/solution", "raft.py", "first + self.BATCH_MAX", "")
         said = self.search("raft", greedy, "--shrink-seconds", 0)
         self.assertRegex(said, "(?s)^generated/seed-1 wrong .*does not show.*with its script 3")
+
+    def test_a_raft_whose_candidates_keep_the_votes_of_earlier_terms(self):
+        kept = "None, self.votes if self.role == CANDIDATE else set(), 0.0"
+        hoarder = self.mutant("raft/solution", "raft.py", "None, set(), 0.0", kept)
+        said = self.search("raft", hoarder, "--shrink-seconds", 0, test="generated/seed-2")
+        self.assertRegex(said, '(?s)^generated/seed-2 wrong .*"(One log|Acknowledged is final)"')
 
     def test_a_commit_server_that_writes_its_log_late(self):
         save = "self.state.save(self.log_path)"
@@ -318,6 +324,7 @@ class Search(InVirtualTime):
         for server, verdict in ((solution, "correct"), (silent, "wrong")):
             said = grade("--lab", "raft", server, "--tests", tests, "--virtual-time", "--search", 0).stdout
             self.assertRegex(said, f"(?ms)^majority {verdict} .*^minority correct .*^unfinished wrong ")
+            self.assertRegex(said, "(?ms)^minority correct .*the last line got no answer.*^unfinished")
 
     def test_a_change_may_be_lost_with_its_coordinator_and_may_wait_for_the_last_server(self):
         tests = self.folder / "saved"

@@ -225,7 +225,8 @@ class ScriptTester(Tester):
         is_promises_only = lab_model.is_promises_only(case)
         difference = None if is_promises_only else self._difference(case.expected, came, record)
         problems = record.failures() if is_promises_only else record.failures() & CUT_SHORT
-        if model and failures.is_rightly_unanswered(self.lab.for_master, case, record.events):
+        is_excused = model and failures.is_rightly_unanswered(self.lab.for_master, case, record.events)
+        if is_excused:
             problems -= {report.NO_ANSWER}
         correct = not (cause or difference or violation or problems)
         findings = [each for each in (cause, difference, violation and self._broken(violation)) if each]
@@ -237,6 +238,8 @@ class ScriptTester(Tester):
             # The master failed before it wrote its record.
             said = finished.stderr.decode("utf-8", "replace").strip().splitlines()[-8:]
             findings += notes(*(f"master.py said: {printable(line)}" for line in said))
+        if correct and is_excused:
+            findings += notes("the last line got no answer, and the lab's model does not demand one")
         if is_killed_at_end:
             findings += notes(
                 "master.py was killed at the end: `stopall` kills processes that this submission did not start"

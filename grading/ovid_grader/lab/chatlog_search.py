@@ -31,6 +31,8 @@ RACE_ROUNDS, RACE_DELAYS_MS, RACE_STEP_MS = 18, (60, 200, 400), (200, 500)
 LATE_VOTE_MS = (300, 900)
 # The rounds of `echoes`, and the delay of the old replies.
 ECHO_ROUNDS, ECHO_MS = 3, 5000
+# The rounds of `_canvass`, and how long a candidate meets each voter.
+CANVASS_ROUNDS, CANVASS_MS = 9, (900, 1600)
 # In a walk, the chance of each preferred choice, and that of the return of an earlier leader.
 USUALLY, STALE_SHARE = 0.85, 0.3
 SIZES = (5, 3, 4, 3, 5, 3)
@@ -126,9 +128,10 @@ class SearchScript(Steps):
         return self._settle()
 
     def echoes(self) -> list[str]:
-        """A leader gets the replies to an earlier leadership.
+        """Servers get support that is out of date.
 
-        They arrive when it leads again, and lacks one acceptor for a new message.
+        The replies to an earlier leadership arrive when a server leads again, and lacks one acceptor for a new
+        message. Afterwards, candidates collect their majorities one server at a time.
         """
         rng = self._rng
         self._begin(5)
@@ -162,6 +165,8 @@ class SearchScript(Steps):
             self.commit(ghost)
             self._read([ghost])
         self._add("heal", f"sleep {ECHO_MS}")  # Delayed datagrams are still on their way.
+        for number in range(CANVASS_ROUNDS):
+            self._canvass(is_late=number % 3 == 2)
         return self._settle()
 
     def load(self) -> list[str]:
@@ -264,6 +269,38 @@ class SearchScript(Steps):
                     self._send_alike(server)
             self._read(self.servers)
         return self._settle()
+
+    def _canvass(self, is_late: bool) -> None:
+        """A candidate meets one voter before the others commit a message, and another voter afterwards.
+
+        With `is_late`, a partition holds back the first voter's reply until then.
+        """
+        candidate, first, second, leader, follower = self._rng.sample(self.servers, 5)
+        self._meet(candidate, leader, follower)
+        self._add(f"pause {second}")
+        self.commit(leader)
+        self._sleep(*CANVASS_MS)  # The first voter gives up on its leader, which may be the candidate.
+        self._meet(candidate, first)
+        self._add(f"delay {first} {candidate} {HELD_MS * is_late}")
+        stranded = self._send(candidate)
+        self._sleep(*CANVASS_MS)
+        if is_late:
+            # The second voter learns of a new leadership, so the candidate will have to stand again.
+            self._add(f"resume {second}")
+            self._partition([candidate], [leader], [first, second, follower])
+            self.commit(follower)
+        self._partition([candidate], [second], [first, leader, follower])
+        self._add(f"sleep {HELD_MS}")  # The candidate's ballots overtake those of the majority.
+        self._add(f"delay {follower} * {WALK_DELAY_MS}")
+        self.commit(follower)
+        self._partition([candidate, second], [first], [leader], [follower])
+        self._add(*[f"resume {second}"] * (not is_late))
+        self._read([follower])
+        self._sleep(*CANVASS_MS)
+        self._add("delay * * 0")
+        self._partition([candidate, first, second], [leader], [follower])
+        self._await([stranded])
+        self._read([candidate])
 
     def _expire(self, pivot: int, others: list[int], is_pivotal: bool) -> None:
         """After a pause, every timer has expired, and the links' delays decide who hears of whom first."""

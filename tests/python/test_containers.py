@@ -68,7 +68,7 @@ class Replay(InDocker, test_virtual_time.Replay):
 
     def test_the_memory_map_repeats_and_agrees_with_stat(self):
         mapped = "__import__('mmap').mmap(os.open('mapped', os.O_RDWR), 1), __import__('mmap').mmap(-1, 1)"
-        lines = f"({mapped}) and [line.split()[4:] for line in open('/proc/self/maps') if 's 0' in line]"
+        lines = f"({mapped}, [line.split()[4:] for line in open('/proc/self/maps') if 's 0' in line])[-1]"
         script = f"{START}0 show open('mapped', 'w').write('x')\n0 show {lines}\n"
         script += "0 show [str(os.stat('mapped').st_ino), os.path.abspath('mapped')]"
         first, second = (self.master(script).stdout for _ in range(2))

@@ -277,7 +277,7 @@ class SearchScript(Steps):
         """
         candidate, first, second, leader, follower = self._rng.sample(self.servers, 5)
         self._meet(candidate, leader, follower)
-        self._add(f"pause {second}")
+        self._add("sleep 100", f"pause {second}")  # It answers the last read first.
         self.commit(leader)
         self._sleep(*CANVASS_MS)  # The first voter gives up on its leader, which may be the candidate.
         self._meet(candidate, first)

@@ -161,6 +161,19 @@ class Commands(InVirtualTime):
         """
         self.check(steps, "--pace", "lab")
 
+    def test_pace_none_does_not_wait_for_a_paused_server(self):
+        lines = [
+            "pace none",
+            "0 show time.sleep(0.5)",
+            "pause 0",
+            "1 show 1",
+            "1 show 2",
+            "sleep 10",
+            "resume 0",
+        ]
+        done = self.master(START + "\n".join([*lines, "1 show 3\n"]))
+        self.assertEqual((done.stdout.split(), done.returncode), (["1", "2", "None", "3"], 0), done.stderr)
+
     def test_reacting_needs_virtual_time(self):
         self.master_options = ()
         done = self.master(f"{START}disrupt 10 1 reset\n")
@@ -359,6 +372,15 @@ class Search(InVirtualTime):
         self.assertRegex(
             said, r'(?s)^generated/seed-1 wrong .*broken promise "Stamina".*the search found this'
         )
+
+    def test_a_script_that_ends_early_is_reported(self):
+        lines = ["0 start 10000", "pause 0", "0 show 1", "0 show 2", "resume 0"]
+        (self.lab / "model.py").write_text(f"{TIRED_MODEL}\nexplore = lambda rng: {lines}\n")
+        shutil.copytree(self.submission, self.lab / "solution")
+        note = "the search's script 1 ran only to line 4 of 5: no answer to `show` of line 3"
+        self.assertIn(note, self.search(self.lab, self.submission, "--search", 1))
+        said = grade("--lab", self.lab, "--check", "--virtual-time", "--search", 1).stdout
+        self.assertIn(f"note: in generated/seed-1, {note}", said)
 
 
 # The servers count as wrong once they have run for longer than any generated script.

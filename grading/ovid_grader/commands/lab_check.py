@@ -56,6 +56,7 @@ class Row:
     caught_by: list[str] = field(default_factory=list)  # all tests that it was seen to fail
     broken: list[str] = field(default_factory=list)  # the promises that the grader named in those tests
     is_virtual: bool = False  # whether a test ran in virtual time
+    early_ends: list[str] = field(default_factory=list)
 
     def line(self, width: int) -> str:
         """The row of the summary."""
@@ -96,6 +97,8 @@ def check(
     width = max(len(row.name) for row in rows)
     for row in _graded(rows, options, every, is_matrix, jobs, lab.folder is None, progress):
         progress.say(row.line(width))
+        for text in [] if row.should_fail else row.early_ends:
+            progress.say(f"    note: {text}")
         if row.should_fail and row.caught_by:
             breaks = f"breaks {printable(row.promise)}; " if row.promise else ""
             progress.say(f"    {breaks}caught by {', '.join(row.caught_by)}")
@@ -235,5 +238,6 @@ def _grade_on_transport(row: Row, transport: Path, options: list[str], every: li
 
 def _note_failures(row: Row, verdicts: dict[str, Verdict]) -> None:
     row.is_virtual = any("virtual" in verdict.remark for verdict in verdicts.values())
+    row.early_ends = [f"in {test}, {text}" for test, each in verdicts.items() for text in each.early_ends]
     row.caught_by = trial_grading.wrong_tests(verdicts)
     row.broken = sorted({promise for test in row.caught_by for promise in verdicts[test].promises})

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ovid_grader import GRADER
+from ovid_grader.judge.findings import ENDED_EARLY
 from ovid_grader.judge.run import CORRECT, NOT_RUN, WRONG
 from ovid_master.system.text import printable
 
@@ -26,6 +27,7 @@ class Verdict:
     remark: str = ""  # in virtual time, it has the run's hash
     promises: tuple[str, ...] = ()
     trouble: str = ""  # why the test did not run
+    early_ends: tuple[str, ...] = ()  # of the search's scripts
 
 
 def grade(options: list[str], submission: str | None, tests: list[str]) -> dict[str, Verdict]:
@@ -76,4 +78,5 @@ def _verdict(test: str, result: dict[str, Any] | None, printed: str) -> Verdict:
         said = ((result and result["explanation"]) or printed).strip().splitlines() or ["no reason given"]
         return Verdict(NOT_RUN, trouble=f"{test} did not run: {printable(said[-1])}")
     promises = tuple(each["promise"] for each in result["findings"] if each["promise"])
-    return Verdict(result["verdict"], result["remark"], promises)
+    early_ends = tuple(each["text"] for each in result["findings"] if each["kind"] == ENDED_EARLY)
+    return Verdict(result["verdict"], result["remark"], promises, early_ends=early_ends)

@@ -19,7 +19,7 @@ WRONG_OUTPUT, BROKEN_PROMISE, INVALID, FIGURE = "wrong_output", "broken_promise"
 STANDARD_ERROR, NOTE, SHRUNK, SAVED, TRACE, REPEAT = "stderr", "note", "shrunk", "saved", "trace", "repeat"
 STANDARD_OUTPUT = "stdout"
 # A check that one test did not get.
-REAL_TIME, UNSEARCHED = "real_time", "unsearched"
+REAL_TIME, UNSEARCHED, ENDED_EARLY = "real_time", "unsearched", "ended_early"
 # Caveats about a whole run.
 SELF_CHECK, NO_RELAY, NO_VIRTUAL_TIME = "self_check", "no_relay", "no_virtual_time"
 

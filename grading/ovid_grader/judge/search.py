@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from ovid_grader.judge import failures
-from ovid_grader.judge.findings import Finding, notes
+from ovid_grader.judge.findings import ENDED_EARLY, Finding, notes
 from ovid_grader.judge.tester import Attempt, Search, Settings
 from ovid_grader.lab import history, lab_model, search_scripts
 from ovid_grader.lab.cases import Case
@@ -75,6 +75,7 @@ def search(
             why = f'the promise "{printable(first.violation.promise)}" was broken, but {why}'
         why = why or _early_end(first)
         found.scripts += not why
+        found.findings += [] if why or recorded else _skipped_lines(number, trial, first)
         found.obstacle = found.obstacle or (f"in its script {number}, {why}" if why else "")
         if first.virtual.abandoned:
             break  # The other scripts would end in the same way, and each costs seconds.
@@ -121,6 +122,18 @@ def _early_end(attempt: Attempt) -> str | None:
         printable(str(event["text"]).partition("\n")[0]) for event in events if event.get("kind") in kinds
     )
     return attempt.cause.text if attempt.cause else next(problems, None)
+
+
+def _skipped_lines(number: int, trial: Case, attempt: Attempt) -> list[Finding]:
+    """Reports a script that the master gave up on, although the model has no objection."""
+    assert attempt.virtual is not None
+    events, length = attempt.virtual.events, len(trial.script.splitlines())
+    last = max((event["line"] for event in events if event["event"] == "command"), default=0)
+    problems = [event for event in events if event["event"] == "problem" and event["line"] == last]
+    if last == length or not problems:
+        return []
+    why = printable(str(problems[-1]["text"]).partition("\n")[0])
+    return [Finding(ENDED_EARLY, f"the search's script {number} ran only to line {last} of {length}: {why}")]
 
 
 def _has_failed(attempt: Attempt) -> bool:

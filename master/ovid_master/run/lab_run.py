@@ -198,7 +198,10 @@ class LabRun(BaseRun):
         return f"within {self.seconds.answer:g} s" if self._is_any_running() else "(no server is running)"
 
     def _holding(self) -> list[Pending]:
-        return [each for each in self._pending if each.verb.wait == lab_file.UNTIL_ANSWER]
+        """After `pace none`, a server can be paused before it answers. The script then goes on without it."""
+        excused = self.grid.network.paused if self.is_hurried else ()
+        awaited = (each for each in self._pending if each.verb.wait == lab_file.UNTIL_ANSWER)
+        return [each for each in awaited if each.server not in excused]
 
     def _give_up(self, text: str, server: int | None = None, question: int | None = None) -> None:
         """The course's master would wait until its time is over, so nothing of the script follows."""
@@ -385,7 +388,8 @@ class LabRun(BaseRun):
                     self._rival, self._claimant = self._claimant, claimant
                 self._pending.clear()  # Who had to answer before may have died of it.
             return
-        asked = next((each for each in self._pending if each.verb.is_answered_by(word)), None)
+        matching = (each for each in self._pending if each.verb.is_answered_by(word))
+        asked = min(matching, key=lambda each: each.server in self.grid.network.paused, default=None)
         if asked is not None:
             asked.left -= 1
             if asked.left <= 0:

@@ -34,7 +34,7 @@ impl View {
         let root = given.iter().find(|mount| mount.shown == Path::new("/"));
         let mut mounts = vec![root.cloned().unwrap_or_else(|| Mount::new("/", "/", true))];
         mounts.extend_from_slice(given);
-        // Some real paths reach the program, for example through /proc/self/maps. They keep working.
+        // Real paths that reach the program keep working.
         mounts.extend(given.iter().map(|mount| Mount::new(&mount.real, &mount.real, mount.is_writable)));
         let places = mounts.iter().enumerate().rev();
         let by_shown = places.map(|(place, mount)| (bytes(&mount.shown).to_vec(), place)).collect();

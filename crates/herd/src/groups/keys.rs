@@ -44,7 +44,7 @@ use self::seal::{OVERHEAD, Secret};
 use super::group::{Access, GroupRef};
 use super::message::{BODY_BYTES_MAX, Content};
 use super::person::{Identity, PersonId};
-use super::policy::{GroupPolicy, Role};
+use super::policy::{GroupPolicy, Mark, Role};
 
 /// A user's keys for one group. The encoded keyring contains the secret keys, so a file that holds it must be
 /// readable only by the user.
@@ -236,11 +236,18 @@ impl Keyring {
             .collect()
     }
 
+    /// The key that `body` distributes, if it was created while `me` was removed. No follower hands it over.
+    pub(super) fn withheld(&self, me: PersonId, body: &Bytes) -> Option<KeyId> {
+        let Ok(Body::NewKey(sealed)) = Reader::new(body).read_all() else { return None };
+        self.new_key(&sealed).filter(|new| new.epoch.removed.contains(&Mark::of(me))).map(|new| new.id)
+    }
+
+    fn new_key(&self, sealed: &[u8]) -> Option<NewKey> {
+        Reader::copying(&Envelope::of(&self.group)?.open(sealed)?).read_all().ok()
+    }
+
     fn learn(&mut self, me: &Identity, creator: PersonId, sealed: &[u8]) -> Opened {
-        let new = Envelope::of(&self.group).and_then(|envelope| envelope.open(sealed));
-        let Some(new) = new.and_then(|bytes| Reader::copying(&bytes).read_all::<NewKey>().ok()) else {
-            return Opened::Damaged;
-        };
+        let Some(new) = self.new_key(sealed) else { return Opened::Damaged };
         let id = new.id;
         if self.keys.iter().any(|key| key.id == id) {
             return Opened::Learned(id);

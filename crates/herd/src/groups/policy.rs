@@ -310,11 +310,6 @@ impl GroupPolicy {
         self.view.is_removed(person)
     }
 
-    /// The time at which a user was readmitted after a removal, or 0.
-    pub(super) fn readmitted_at_ms(&self, person: PersonId) -> u64 {
-        self.view.readmitted_at_ms(person)
-    }
-
     /// The members of a private group whose encryption keys are known.
     pub fn members(&self) -> &BTreeMap<PersonId, Member> {
         &self.view.members

@@ -146,6 +146,7 @@ impl Encryption {
             // already have been shown, so it does not wait again. A more recent message restarts its wait.
             let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
             let must_wait = self.unread.must_wait(message, age < KEY_TIMEOUT);
+            self.note_withheld(me, message);
             match self.keys.read(message.id.stream.author, &message.body) {
                 Opened::Missing(key) => self.unread.lock(Arc::clone(message), key, waits_until),
                 Opened::Content(content) if must_wait => {
@@ -160,6 +161,12 @@ impl Encryption {
             }
         }
         self.request_at = (!self.unread.is_unlocked()).then_some(at.now);
+    }
+
+    fn note_withheld(&mut self, me: PersonId, message: &Message) {
+        if let Some(key) = self.keys.withheld(me, &message.body) {
+            self.unread.withhold(key, message.place());
+        }
     }
 
     /// Notes that a message needs a missing key.
@@ -214,10 +221,6 @@ impl Follower {
     /// Decrypts the messages that the history has released for display, and emits their events.
     pub(super) fn settle(&mut self, at: Moment, me: &Me) {
         self.revoke_farewell(at, me);
-        let readmitted_ms = self.policy.readmitted_at_ms(me.identity.id());
-        if std::mem::replace(&mut self.encryption.unread.readmitted_ms, readmitted_ms) != readmitted_ms {
-            self.show_ready(at.now);
-        }
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {
             self.mail.has_changed = true;
@@ -226,6 +229,7 @@ impl Follower {
             has_learned |= matches!(opened, Opened::Learned(_));
             let content = match opened {
                 Opened::Missing(key) => {
+                    self.encryption.note_withheld(me.identity.id(), &message);
                     self.encryption.lacks_key(at.now, &message, key);
                     None
                 }

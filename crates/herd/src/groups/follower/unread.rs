@@ -23,8 +23,8 @@ pub(super) struct Unread {
     due_at: Option<Time>,
     /// The last result of [`Unread::take_held`].
     stored: Vec<MessageId>,
-    /// When the user was readmitted to the group. Earlier messages may have keys that the user never gets.
-    pub(super) readmitted_ms: u64,
+    /// The keys that the user is not entitled to, with the messages that distribute them.
+    withheld: SortedMap<KeyId, Place>,
 }
 
 #[derive(Debug)]
@@ -56,18 +56,31 @@ const STORED_MAX: usize = 100;
 impl Unread {
     /// Notes that a message needs a missing key.
     pub(super) fn lock(&mut self, message: Arc<Message>, key: KeyId, waits_until: Time) {
+        if self.withheld.contains_key(&key) && self.must_wait(&message, true) {
+            // Its successors do not wait for this key, but they do wait for its predecessors.
+            self.hold(waits_until, &message, None);
+        }
         if self.locked.len() < UNREAD_MAX {
             self.locked.insert(message.place(), Locked { message, key, waits_until });
         }
     }
 
+    /// Notes that the key in the message at `place` will never arrive, so that nothing waits for it.
+    pub(super) fn withhold(&mut self, key: KeyId, place: Place) {
+        if self.withheld.len() < UNREAD_MAX {
+            self.withheld.insert(key, place);
+        }
+    }
+
     /// Whether a message must wait for a predecessor. A predecessor in `behind` always makes it wait. A
-    /// locked predecessor does so only if `waits_for_keys` is set.
+    /// locked predecessor does so only if `waits_for_keys` is set, and its key is not withheld.
     pub(super) fn must_wait(&self, message: &Message, waits_for_keys: bool) -> bool {
-        message.after.iter().any(|place| {
-            let expects_key = waits_for_keys && place.time_ms >= self.readmitted_ms;
-            self.behind.contains_key(place) || (expects_key && self.locked.contains_key(place))
-        })
+        let expects_key =
+            |place| self.locked.get(place).is_some_and(|it| !self.withheld.contains_key(&it.key));
+        message
+            .after
+            .iter()
+            .any(|place| self.behind.contains_key(place) || (waits_for_keys && expects_key(place)))
     }
 
     /// Holds a message back. If the queue is full, returns the content instead, to be shown immediately.
@@ -152,6 +165,7 @@ impl Unread {
     pub(super) fn retain(&mut self, is_kept: impl Fn(Place) -> bool) {
         self.locked.retain(|place, _| is_kept(*place));
         self.behind.retain(|place, _| is_kept(*place));
+        self.withheld.retain(|_, place| is_kept(*place));
     }
 
     pub(super) fn missing_keys(&self) -> SortedSet<KeyId> {
@@ -222,6 +236,18 @@ mod tests {
         unread.hold(Time::ZERO, &question, Some(text("is it?")));
         assert_eq!(ready(&mut unread, Time::ZERO), [1, 3, 4]);
         assert_eq!((unread.due_at(), unread.is_held(answer.place())), (None, false));
+    }
+
+    #[test]
+    fn a_withheld_key_holds_up_nothing_and_keeps_the_order_around_it() {
+        let (mut unread, [.., more]) = conversation();
+        let (secret, withheld) = (message(5, &[&more]), KeyId([2; 16]));
+        let reply = message(6, &[&secret]);
+        unread.withhold(withheld, secret.place());
+        unread.lock(secret, withheld, Time::ZERO + KEY_TIMEOUT);
+        assert!(unread.must_wait(&reply, true), "the question's key may still arrive");
+        assert_eq!(ready(&mut unread, Time::ZERO + KEY_TIMEOUT), [3, 4]);
+        assert!(!unread.must_wait(&reply, true));
     }
 
     #[test]

@@ -86,10 +86,6 @@ impl View {
         self.removed.contains_key(&person)
     }
 
-    pub(super) fn readmitted_at_ms(&self, person: PersonId) -> u64 {
-        self.removed.get(&person).filter(|(_, yes)| !yes).map_or(0, |((since_ms, _), _)| *since_ms)
-    }
-
     /// The time at which a user's mute ends, or zero if the user is not muted.
     pub(super) fn muted_until(&self, person: PersonId) -> u64 {
         if self.can_moderate(person) {

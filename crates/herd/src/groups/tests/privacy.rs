@@ -98,12 +98,18 @@ fn a_readmitted_user_is_a_member_but_misses_what_was_said_meanwhile() {
 
 #[test]
 fn a_message_that_waits_for_a_key_is_shown_once_across_restarts() {
-    // The third clock dates "meanwhile" after the readmission, so the readmitted user expects its key.
-    let mut nodes = Nodes::with_clocks(vec![NOON, NOON, NOON + 20_000], false);
-    nodes.tea(0, &[1, 2]);
-    nodes.script(&[(0, "remove tea n1"), (2, "say tea meanwhile"), (0, "readmit tea n1")]);
+    // A newcomer gets "meanwhile" from a readmitted user, who does not have its key.
+    let mut nodes = Nodes::new(3, false);
+    nodes.tea(2, &[0]);
+    nodes.script(&[(2, "remove tea n0"), (2, "say tea meanwhile"), (2, "readmit tea n0")]);
+    nodes.done(2, "moderator tea n0");
+    let invitation = nodes.done(2, "invite tea");
+    nodes.run(5);
     nodes.world.crash(Peer(2));
-    nodes.script(&[(0, "say tea welcome")]);
+    nodes.script(&[(1, &format!("follow {invitation}"))]);
+    nodes.run(10);
+    // A readmission of the newcomer must not end the wait for a key that the newcomer may still get.
+    nodes.script(&[(0, "readmit tea n1"), (0, "say tea welcome")]);
     // At the first restart, "welcome" is still waiting for its predecessor's key, so it must be shown
     // afterwards. After the second restart it must not be shown again, although the slow clock makes it seem
     // recent.

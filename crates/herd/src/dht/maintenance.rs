@@ -20,6 +20,10 @@ pub(super) struct Maintenance {
     pub(super) next_at: Time,
     /// The time of the next ping to the bootstrap nodes.
     bootstrap_at: Time,
+    /// The bootstrap node that answered last, until it misses a request.
+    anchor: Option<SocketAddr>,
+    /// The pause between bootstrap pings. It grows while a joined node gets no answer.
+    bootstrap_pause: Duration,
     /// The time of the next refresh of a bucket that is not full.
     fill_at: Time,
     expire_at: Time,
@@ -46,7 +50,7 @@ const CONTACTS_MAX: usize = 64;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often the bootstrap nodes are pinged until the node has joined.
 const BOOTSTRAP_RETRY: Duration = Duration::from_secs(3);
-/// How often a joined node pings its bootstrap nodes, so that a partitioned DHT merges again.
+/// The longest pause between a joined node's bootstrap pings, which let a partitioned DHT merge again.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(300);
 const BOOTSTRAP_FANOUT: usize = 3;
 const FILL_INTERVAL: Duration = Duration::from_secs(15);
@@ -63,6 +67,8 @@ impl Maintenance {
         Self {
             next_at: now,
             bootstrap_at: now,
+            anchor: None,
+            bootstrap_pause: BOOTSTRAP_RETRY,
             fill_at: now + FILL_INTERVAL,
             expire_at: now + EXPIRE_INTERVAL,
             refresh_at: now,
@@ -70,6 +76,18 @@ impl Maintenance {
             bootstrap_pending: 0,
             signatures_left: SIGNATURES_PER_SECOND,
             own_address: OwnAddress::default(),
+        }
+    }
+
+    pub(super) fn bootstrap_node_answered(&mut self, address: SocketAddr) {
+        (self.anchor, self.bootstrap_pause) = (Some(address), BOOTSTRAP_INTERVAL);
+    }
+
+    /// A node that loses its bootstrap node may be in a partition, whose sides soon forget each other.
+    pub(super) fn silent(&mut self, now: Time, address: SocketAddr) {
+        if self.anchor.take_if(|anchor| *anchor == address).is_some() {
+            self.bootstrap_pause = BOOTSTRAP_RETRY;
+            self.bootstrap_at = self.bootstrap_at.min(now + BOOTSTRAP_RETRY);
         }
     }
 }
@@ -136,8 +154,9 @@ impl Dht {
     }
 
     fn ping_bootstrap_nodes(&mut self, now: Time) {
-        let pause =
-            if self.maintenance.state == State::Joined { BOOTSTRAP_INTERVAL } else { BOOTSTRAP_RETRY };
+        let longest = if self.has_joined() { BOOTSTRAP_INTERVAL } else { BOOTSTRAP_RETRY };
+        let pause = longest.min(self.maintenance.bootstrap_pause * 2);
+        self.maintenance.bootstrap_pause = pause;
         self.maintenance.bootstrap_at = now + self.rng.duration(pause / 2, pause * 3 / 2);
         let mut contacts = self.settings.contacts.clone();
         self.rng.shuffle(&mut contacts);
@@ -183,7 +202,7 @@ impl Dht {
         }
         self.maintenance.state = State::Joined;
         self.maintenance.refresh_at = now + REFRESH_FIRST;
-        self.maintenance.bootstrap_at = now + BOOTSTRAP_INTERVAL;
+        self.maintenance.bootstrap_at = now + self.maintenance.bootstrap_pause;
         self.events.push_back(DhtEvent::Joined);
         // Kademlia, section 2.3: refresh all buckets farther away than the closest neighbour. One request per
         // bucket is enough, because a response lists as many nodes as a bucket holds.

@@ -129,7 +129,10 @@ impl Dht {
             self.table.named(*other);
         }
         match (pending.purpose, reply) {
-            (Purpose::Bootstrap, _) => self.bootstrap_ping_ended(now),
+            (Purpose::Bootstrap, _) => {
+                self.maintenance.bootstrap_node_answered(node.address);
+                self.bootstrap_ping_ended(now);
+            }
             (Purpose::Lookup { lookup, path }, Reply::Found { held, records, .. }) => {
                 self.lookup_answered(now, (lookup, path), node, (held, records), &named);
             }
@@ -185,6 +188,7 @@ impl Dht {
                 Overdue::Silent(pending) => {
                     let was_known = self.table.has_proved(pending.node);
                     self.table.silent(now, pending.node);
+                    self.maintenance.silent(now, pending.node.address);
                     if was_known {
                         self.replication.neighbours_changed(now);
                     }

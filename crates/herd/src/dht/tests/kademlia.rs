@@ -152,3 +152,22 @@ fn sorted(mut numbers: Vec<usize>) -> Vec<usize> {
     numbers.sort_unstable();
     numbers
 }
+
+#[test]
+fn nodes_that_have_forgotten_their_bootstrap_node_soon_find_it_again() {
+    let (mut network, key) = (Network::new(4), Id::of("test", b"merge"));
+    let home = std::mem::replace(&mut network.addresses[0], address(99));
+    network.start(0);
+    for number in (1..4).cycle().take(30) {
+        let now = network.sim.now;
+        network.node(number).find(now, key).expect("there is room");
+    }
+    network.run(Duration::from_secs(30));
+    for number in 1..4 {
+        assert_eq!(network.node(number).table.candidates(key, usize::MAX).len(), 2, "node 0 is forgotten");
+    }
+    network.addresses[0] = home;
+    network.run(Duration::from_secs(90));
+    network.publish(1, key, "found");
+    assert_eq!(network.find(0, key), ["found".to_owned()].into());
+}

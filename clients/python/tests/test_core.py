@@ -259,6 +259,19 @@ class Sending(Play):
         (route,) = self.sent()
         self.assertEqual((route.message.payload, route.message.number), ("three", 1))
 
+    def test_a_new_account_does_not_repeat_the_first_message_of_the_deleted_one(self) -> None:
+        self.log_in()
+        self.post("one")
+        self.core.closed(self.now, "died")
+        self.core.take_actions()
+        self.core.connected(self.now)
+        self.refuse(self.sent()[0], pb.WRONG_PASSWORD)
+        answer = pb.Route(id=self.sent()[0].id, path=pb.Route.RESPONSE)
+        answer.response.success, answer.welcome.expected = True, 1
+        self.answer(answer)
+        self.connect()
+        self.assertEqual((self.settled()["one"], self.sent()), (Unknown, []))
+
     def test_a_number_that_never_comes_makes_a_new_instance_without_doubt(self) -> None:
         self.log_in()
         one, two, _ = self.post("one", "two", "three")

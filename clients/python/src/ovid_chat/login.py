@@ -52,6 +52,8 @@ class LogIn:
         self._client = b""
         self._token = b""
         self._by_token = False
+        self.may_be_new_account = False
+        """Whether the user may have been deleted and registered again since the last log-in."""
         self._registration: _Registration | None = None
         # Whether a registration may have been carried out although its answer was not heard.
         self._doubtful = False
@@ -163,6 +165,7 @@ class LogIn:
     def accepted(self, welcome: pb.Welcome) -> list[Settled]:
         """A server has logged the user in."""
         self._id = self._wrong = 0
+        self.may_be_new_account |= self._registering
         if welcome.HasField("token"):
             self._token = welcome.token
         settled = []
@@ -179,8 +182,8 @@ class LogIn:
         """A server has not."""
         self._id = 0
         if code == pb.WRONG_PASSWORD and self._by_token:
-            # It has expired, or the key has changed.
-            self._token = b""
+            # It has expired, the key has changed, or the account was deleted.
+            self._token, self.may_be_new_account = b"", True
             return Refusal.AGAIN
         if code == pb.WRONG_PASSWORD and self._wrong + 1 < len(self._passwords):
             self._wrong += 1

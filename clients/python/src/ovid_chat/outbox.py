@@ -246,6 +246,10 @@ class Outbox:
         """The number of the first message that was sent and is not settled, or that of the next one."""
         return next(iter(self._posts), self._next)
 
+    def has_doubtful(self) -> bool:
+        """Whether an unanswered message may have been accepted."""
+        return any(post.doubtful for post in self._posts.values())
+
     def renew(self, forgotten: bool) -> None:
         """The client begins a new instance: messages are numbered from 1 again. Call it between two connections.
 

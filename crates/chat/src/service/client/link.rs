@@ -131,12 +131,7 @@ impl Client {
         if dial != dialled {
             return false;
         }
-        let method = match (&self.token, self.must_register) {
-            (_, true) => LogInMethod::Registering,
-            (Some(_), false) => LogInMethod::Token,
-            (None, false) => LogInMethod::Password,
-        };
-        self.log_in(dial, server, method);
+        self.log_in(dial, server);
         self.flush();
         true
     }
@@ -174,14 +169,17 @@ impl Client {
     pub(super) fn log_in_answered(&mut self, error: Option<(ErrorCode, String)>, welcome: Option<Welcome>) {
         let Link::LoggingIn { dial, server, method, .. } = self.link else { return };
         match error {
-            None => self.logged_in(dial, server, welcome.unwrap_or_default()),
+            None => {
+                self.may_be_new_account |= method == LogInMethod::Registering;
+                self.logged_in(dial, server, welcome.unwrap_or_default());
+            }
             Some((ErrorCode::NameTaken, _)) if method == LogInMethod::Registering => {
                 self.must_register = false;
-                self.log_in(dial, server, LogInMethod::Password);
+                self.log_in(dial, server);
             }
             Some((ErrorCode::WrongPassword, _)) if method == LogInMethod::Token => {
-                self.token = None;
-                self.log_in(dial, server, LogInMethod::Password);
+                (self.token, self.may_be_new_account) = (None, true);
+                self.log_in(dial, server);
             }
             Some((ErrorCode::WrongPassword | ErrorCode::Invalid | ErrorCode::Forbidden, why)) => {
                 self.hang_up();
@@ -196,8 +194,7 @@ impl Client {
     pub(super) fn restart_instance(&mut self) {
         self.renew_instance();
         if let Link::LoggedIn { dial, server, .. } = self.link {
-            let method = if self.token.is_some() { LogInMethod::Token } else { LogInMethod::Password };
-            self.log_in(dial, server, method);
+            self.log_in(dial, server);
         }
     }
 
@@ -209,7 +206,12 @@ impl Client {
         }
     }
 
-    fn log_in(&mut self, dial: u64, server: SocketAddr, method: LogInMethod) {
+    fn log_in(&mut self, dial: u64, server: SocketAddr) {
+        let method = match (&self.token, self.must_register) {
+            (_, true) => LogInMethod::Registering,
+            (Some(_), false) => LogInMethod::Token,
+            (None, false) => LogInMethod::Password,
+        };
         // Checking a token is cheap, so a healthy server responds quickly and a shorter timeout is enough.
         let timeout =
             if method == LogInMethod::Token { self.options.log_in / 3 } else { self.options.log_in };
@@ -256,7 +258,9 @@ impl Client {
             // reported, and does not know this client instance.
             return self.restart_instance();
         }
-        if welcome.expected.is_some_and(|expected| expected < self.send_queue.first()) {
+        // A new account expects number 1 even if the deleted one has accepted that message.
+        let may_repeat = std::mem::take(&mut self.may_be_new_account) && self.send_queue.has_sent();
+        if welcome.expected.is_some_and(|next| next < self.send_queue.first() || (next == 1 && may_repeat)) {
             return self.restart_instance();
         }
         self.emit(ClientEvent::LoggedIn { server });

@@ -78,6 +78,11 @@ impl SendQueue {
         self.first
     }
 
+    /// Whether a server may have received an unanswered message.
+    pub(super) fn has_sent(&self) -> bool {
+        self.waiting.front().is_some_and(|first| first.was_sent)
+    }
+
     /// Allocates the next ticket.
     pub(super) fn ticket(&mut self) -> u64 {
         self.tickets += 1;

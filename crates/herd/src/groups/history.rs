@@ -236,11 +236,14 @@ impl History {
         }
     }
 
-    /// Shows the waiting messages that appear in `inventory`.
+    /// Shows the waiting messages that appear in `inventory`, unless they follow one that still waits.
     pub fn release_all_in(&mut self, inventory: &Inventory) {
         let waiting = self.all.difference(&self.shown).map(|place| place.id);
         for id in waiting.filter(|id| covers(&inventory.runs, *id)).collect::<Vec<_>>() {
-            self.show_waiting(id);
+            let waits = |before: &Place| self.held.get(&before.id).is_some_and(|held| !held.is_shown);
+            if !self.held[&id].message.after.iter().any(waits) {
+                self.show_waiting(id);
+            }
         }
     }
 

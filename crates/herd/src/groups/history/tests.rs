@@ -174,3 +174,17 @@ fn restored_messages_are_not_shown_again() {
     let name = messages[1].id.to_string().parse().expect("a name");
     assert_eq!(again.history.find(&name).map(|message| message.id), Some(messages[1].id));
 }
+
+#[test]
+fn a_neighbours_inventory_releases_no_message_before_a_waiting_predecessor() {
+    let all = conversation(&[(0, 7), (1, 7), (2, 7)], Limits::default());
+    let [mut reader, mut neighbour] = [8, 9].map(|number| Writer::new(number, Limits::default()));
+    for message in &all[1..] {
+        reader.take(NOON, message);
+    }
+    for (held, released) in [(2, &[][..]), (1, &all[1..])] {
+        neighbour.take(NOON, &all[held]);
+        reader.history.release_all_in(&neighbour.history.inventory());
+        assert_eq!(reader.shown(), released);
+    }
+}

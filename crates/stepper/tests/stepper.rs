@@ -201,7 +201,8 @@ fn a_loop_without_progress_is_preempted_at_a_point_that_repeats() {
 fn a_loop_that_counts_is_preempted_by_the_real_clock_with_a_notice() {
     let folder = tempfile::tempdir().unwrap();
     let mut program = program(&require!(python("counts")), folder.path(), 1);
-    program.stall_limit = Duration::from_millis(200);
+    // Under emulation, a shorter limit would also preempt the interpreter's start.
+    program.stall_limit = Duration::from_secs(2);
     let Finished { seconds, code, notices, .. } = finish(&program).unwrap();
     assert_eq!((seconds, code), (20, Some(0)));
     assert!(

@@ -46,6 +46,8 @@ pub(super) enum Flow {
     Probe {
         /// The last index of the probe in flight, or its `prev` if it has no entries.
         sent: Option<Index>,
+        /// A repeated probe has no entries, because one copy per heartbeat would congest a slow link.
+        is_repeated: bool,
     },
     /// The logs match, so messages are pipelined.
     Replicate,
@@ -69,7 +71,7 @@ impl Progress {
         Self {
             matched: Index(0),
             next,
-            flow: Flow::Probe { sent: None },
+            flow: Flow::Probe { sent: None, is_repeated: false },
             inflight: VecDeque::new(),
             counted: Index(0),
             last_contact: now,
@@ -107,12 +109,12 @@ impl Progress {
     pub(super) fn probe_from(&mut self, next: Index) {
         self.next = next.max(Index(self.matched.0 + 1));
         self.inflight.clear();
-        self.flow = Flow::Probe { sent: None };
+        self.flow = Flow::Probe { sent: None, is_repeated: false };
     }
 
     /// Switches from probing to pipelining, once the logs are known to match.
     pub(super) fn replicate(&mut self) {
-        if let Flow::Probe { sent } = self.flow {
+        if let Flow::Probe { sent, .. } = self.flow {
             self.flow = Flow::Replicate;
             self.inflight.clear();
             // The last probe's entries have arrived, even if they are not durable yet, so do not resend them.

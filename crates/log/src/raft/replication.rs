@@ -104,8 +104,8 @@ impl Raft {
         leadership.rounds.push_back((leadership.round, self.now));
         for (id, progress) in &mut leadership.progress {
             progress.mark.get_or_insert((leadership.round, progress.next));
-            if let Flow::Probe { sent } = &mut progress.flow {
-                *sent = None;
+            if let Flow::Probe { sent, is_repeated } = &mut progress.flow {
+                *is_repeated |= sent.take().is_some();
                 self.batch.is_due = true;
             }
             let committed = self.committed.min(progress.matched);
@@ -168,14 +168,14 @@ impl Raft {
     fn send_entries(&mut self, id: MemberId, progress: &mut Progress) -> bool {
         match &mut progress.flow {
             Flow::Snapshot(_) => return true,
-            Flow::Probe { sent } => {
+            Flow::Probe { sent, is_repeated } => {
                 if sent.is_some() {
                     return true;
                 }
                 let prev = Index(progress.next.0 - 1);
                 let Some(prev_term) = self.log.term(prev) else { return false };
-                let entries = self.log.cached(progress.next, self.log.last(), self.options.batch_bytes_max);
-                let entries = entries.unwrap_or_default();
+                let cached = || self.log.cached(progress.next, self.log.last(), self.options.batch_bytes_max);
+                let entries = if *is_repeated { Vec::new() } else { cached().unwrap_or_default() };
                 *sent = Some(Index(prev.0 + entries.len() as u64));
                 self.send_append(id, prev, prev_term, entries);
             }

@@ -309,3 +309,26 @@ fn a_write_counts_only_when_its_own_lsn_is_durable() {
     cluster.input(id("a"), LogInput::Stored(Lsn(1)));
     assert_eq!(cluster.status("a").stored, Index(1), "an old LSN does not advance the stored index");
 }
+
+#[test]
+fn only_the_first_of_several_unanswered_probes_has_entries() {
+    let mut cluster = Cluster::new(&["a", "b", "c"]);
+    cluster.elect("a");
+    cluster.crash("c");
+    cluster.propose("a", "x");
+    cluster.settle();
+    cluster.restart("c");
+    for _ in 0..3 {
+        cluster.act("a", |raft| {
+            raft.begin_round();
+            raft.send_all();
+        });
+    }
+    let probes = cluster.in_flight.iter().filter_map(|(_, to, message)| match message {
+        Message::Append(append) if *to == id("c") => Some(!append.entries.is_empty()),
+        _ => None,
+    });
+    assert_eq!(probes.collect::<Vec<_>>(), [true, false, false]);
+    cluster.settle();
+    assert_eq!(cluster.records("c"), ["x"]);
+}

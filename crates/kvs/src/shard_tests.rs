@@ -98,9 +98,12 @@ impl Member {
 /// messages that this shard sends in response.
 fn carry(members: &mut [Member], message: Message) -> Vec<Message> {
     match message {
-        Message::Control(
-            control @ (Control::Parcel(Parcel { target: to, .. }) | Control::Receipt { source: to, .. }),
-        ) => members[to as usize].control(control),
+        Message::Control(control) => match control {
+            Control::Parcel(Parcel { target: to, .. }) | Control::Receipt { source: to, .. } => {
+                members[to as usize].control(control)
+            }
+            _ => Vec::new(),
+        },
         _ => Vec::new(),
     }
 }

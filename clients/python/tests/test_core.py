@@ -265,9 +265,8 @@ class Sending(Play):
         self.core.closed(self.now, "died")
         self.core.take_actions()
         self.core.connected(self.now)
-        self.refuse(self.sent()[0], pb.WRONG_PASSWORD)
         answer = pb.Route(id=self.sent()[0].id, path=pb.Route.RESPONSE)
-        answer.response.success, answer.welcome.expected = True, 1
+        answer.response.success, answer.welcome.expected, answer.welcome.token = True, 1, b"account2"
         self.answer(answer)
         self.connect()
         self.assertEqual((self.settled()["one"], self.sent()), (Unknown, []))

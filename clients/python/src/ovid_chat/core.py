@@ -395,10 +395,11 @@ class Core:
             self._login.forget_token()
             self._renew(now, forgotten=True)
             return
-        # A new account expects number 1 even if the deleted one has accepted that message.
-        may_repeat = self._login.may_be_new_account and welcome.expected == 1 and self._outbox.has_doubtful()
-        self._login.may_be_new_account = False
-        if may_repeat or (welcome.HasField("expected") and welcome.expected < self._outbox.first()):
+        if self._login.enter_account(welcome) and self._outbox.has_doubtful():
+            # A new account expects number 1 even if the deleted one has accepted that message.
+            self._renew(now, forgotten=True)
+            return
+        if welcome.HasField("expected") and welcome.expected < self._outbox.first():
             self._renew(now, forgotten=welcome.expected == 1)
             return
         self.phase, self._was_ready = Phase.READY, True

@@ -52,8 +52,7 @@ class LogIn:
         self._client = b""
         self._token = b""
         self._by_token = False
-        self.may_be_new_account = False
-        """Whether the user may have been deleted and registered again since the last log-in."""
+        self._account = b""
         self._registration: _Registration | None = None
         # Whether a registration may have been carried out although its answer was not heard.
         self._doubtful = False
@@ -165,7 +164,6 @@ class LogIn:
     def accepted(self, welcome: pb.Welcome) -> list[Settled]:
         """A server has logged the user in."""
         self._id = self._wrong = 0
-        self.may_be_new_account |= self._registering
         if welcome.HasField("token"):
             self._token = welcome.token
         settled = []
@@ -178,12 +176,17 @@ class LogIn:
                 self._registration = None
         return settled + self._settle(None)
 
+    def enter_account(self, welcome: pb.Welcome) -> bool:
+        """Notes the account that a token names, and returns whether it differs from the previous one."""
+        previous, self._account = self._account, welcome.token[:8] or self._account
+        return previous not in (b"", self._account)
+
     def refused(self, code: int) -> Refusal:
         """A server has not."""
         self._id = 0
         if code == pb.WRONG_PASSWORD and self._by_token:
-            # It has expired, the key has changed, or the account was deleted.
-            self._token, self.may_be_new_account = b"", True
+            # It has expired, or the key has changed.
+            self._token = b""
             return Refusal.AGAIN
         if code == pb.WRONG_PASSWORD and self._wrong + 1 < len(self._passwords):
             self._wrong += 1

@@ -207,8 +207,8 @@ pub struct Client {
     token: Option<Bytes>,
     /// Whether the next log-in registers the user.
     must_register: bool,
-    /// Whether the user may have been deleted and registered again since the last log-in.
-    may_be_new_account: bool,
+    /// The start of the last token, which identifies the account.
+    account: Option<[u8; 8]>,
     instance: ClientInstance,
     send_queue: SendQueue,
     /// The messages received and read so far.
@@ -243,7 +243,7 @@ impl Client {
             rounds: 0,
             token: None,
             must_register,
-            may_be_new_account: false,
+            account: None,
             instance,
             send_queue,
             places: Places::default(),

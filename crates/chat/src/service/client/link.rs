@@ -131,7 +131,12 @@ impl Client {
         if dial != dialled {
             return false;
         }
-        self.log_in(dial, server);
+        let method = match (&self.token, self.must_register) {
+            (_, true) => LogInMethod::Registering,
+            (Some(_), false) => LogInMethod::Token,
+            (None, false) => LogInMethod::Password,
+        };
+        self.log_in(dial, server, method);
         self.flush();
         true
     }
@@ -169,17 +174,14 @@ impl Client {
     pub(super) fn log_in_answered(&mut self, error: Option<(ErrorCode, String)>, welcome: Option<Welcome>) {
         let Link::LoggingIn { dial, server, method, .. } = self.link else { return };
         match error {
-            None => {
-                self.may_be_new_account |= method == LogInMethod::Registering;
-                self.logged_in(dial, server, welcome.unwrap_or_default());
-            }
+            None => self.logged_in(dial, server, welcome.unwrap_or_default()),
             Some((ErrorCode::NameTaken, _)) if method == LogInMethod::Registering => {
                 self.must_register = false;
-                self.log_in(dial, server);
+                self.log_in(dial, server, LogInMethod::Password);
             }
             Some((ErrorCode::WrongPassword, _)) if method == LogInMethod::Token => {
-                (self.token, self.may_be_new_account) = (None, true);
-                self.log_in(dial, server);
+                self.token = None;
+                self.log_in(dial, server, LogInMethod::Password);
             }
             Some((ErrorCode::WrongPassword | ErrorCode::Invalid | ErrorCode::Forbidden, why)) => {
                 self.hang_up();
@@ -194,7 +196,8 @@ impl Client {
     pub(super) fn restart_instance(&mut self) {
         self.renew_instance();
         if let Link::LoggedIn { dial, server, .. } = self.link {
-            self.log_in(dial, server);
+            let method = if self.token.is_some() { LogInMethod::Token } else { LogInMethod::Password };
+            self.log_in(dial, server, method);
         }
     }
 
@@ -206,12 +209,7 @@ impl Client {
         }
     }
 
-    fn log_in(&mut self, dial: u64, server: SocketAddr) {
-        let method = match (&self.token, self.must_register) {
-            (_, true) => LogInMethod::Registering,
-            (Some(_), false) => LogInMethod::Token,
-            (None, false) => LogInMethod::Password,
-        };
+    fn log_in(&mut self, dial: u64, server: SocketAddr, method: LogInMethod) {
         // Checking a token is cheap, so a healthy server responds quickly and a shorter timeout is enough.
         let timeout =
             if method == LogInMethod::Token { self.options.log_in / 3 } else { self.options.log_in };
@@ -259,8 +257,11 @@ impl Client {
             return self.restart_instance();
         }
         // A new account expects number 1 even if the deleted one has accepted that message.
-        let may_repeat = std::mem::take(&mut self.may_be_new_account) && self.send_queue.has_sent();
-        if welcome.expected.is_some_and(|next| next < self.send_queue.first() || (next == 1 && may_repeat)) {
+        let account = self.token.as_ref().and_then(|token| token.first_chunk().copied());
+        let is_new = account.is_some_and(|new| self.account.replace(new).is_some_and(|old| old != new));
+        if (is_new && self.send_queue.has_sent())
+            || welcome.expected.is_some_and(|expected| expected < self.send_queue.first())
+        {
             return self.restart_instance();
         }
         self.emit(ClientEvent::LoggedIn { server });

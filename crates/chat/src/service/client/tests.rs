@@ -216,31 +216,21 @@ fn log_in_falls_back_to_the_password_and_stops_if_it_is_wrong() {
 
 #[test]
 fn an_unanswered_first_message_is_repeated_only_for_the_same_account() {
-    use ErrorCode::{ClientForgotten, NameTaken, WrongPassword};
-    for (register, refusals, is_same) in [
-        (false, &[][..], true),
-        (true, &[NameTaken], true),
-        (true, &[], false),
-        (false, &[WrongPassword], false),
-        (true, &[NameTaken, WrongPassword], false),
-    ] {
-        let mut harness = Harness::logged_in(1);
-        harness.send("one");
-        assert_eq!(harness.numbers(), [1]);
-        harness.client.register(register);
+    let mut harness = Harness::with_servers(1);
+    harness.send("one");
+    for (token, sent) in [("account1 old", &[1][..]), ("account1 new", &[1]), ("account2 new", &[])] {
         harness.client.connect(harness.now, &[]);
         harness.collect_outputs();
         assert!(harness.open());
         let id = harness.sent.pop().expect("a log-in request").id;
-        for code in refusals {
-            harness.receive(&answer(id, Some(*code)));
-        }
-        let welcome = Some(Welcome { expected: Some(1), ..Welcome::default() });
+        let welcome = Some(Welcome { token: Some(token.into()), expected: Some(1), ..Welcome::default() });
         harness.receive(&Route { welcome, ..answer(id, None) });
-        let is_unknown =
-            matches!(harness.events.pop(), Some(ClientEvent::Refused { code: ClientForgotten, .. }));
-        assert_eq!((harness.numbers() == [1], is_unknown), (is_same, !is_same), "{register} {refusals:?}");
+        assert_eq!(harness.numbers(), sent, "{token}");
     }
+    assert!(matches!(
+        harness.events.pop(),
+        Some(ClientEvent::Refused { code: ErrorCode::ClientForgotten, .. })
+    ));
 }
 
 #[test]

@@ -22,7 +22,7 @@ pub(super) fn is_current(turn: &Turn<'_>, token: &[u8], user: UserId) -> bool {
     known.is_some_and(|(key, hash)| is_valid(key, token, user, &hash, turn.unix_ms))
 }
 
-/// Issues a token for `user`, signed with the cluster's key.
+/// Issues a token for `user`, signed with the cluster's key. Clients rely on the ID at its start.
 pub(super) fn issue(key: &ClusterKey, user: UserId, password_hash: &str, until_ms: u64) -> Bytes {
     let mut token = Vec::with_capacity(TOKEN_BYTES);
     token.extend_from_slice(&user.0.to_be_bytes());

@@ -14,7 +14,9 @@ impl Site {
     fn new(hosts: u32, candidates: u32, voters: usize) -> Self {
         let plan = plan(hosts, 0, &[]);
         let cluster = Cluster { size: voters, candidates, ..Cluster::new(&plan, |request| request) };
-        let mut site = Self { world: World::new(Settings::of(&plan)), cluster };
+        // The tests compare whole reports, which a delay of seconds would change for a moment.
+        let settings = Settings { delay: Settings::new(0, plan.carrier).delay, ..Settings::of(&plan) };
+        let mut site = Self { world: World::new(settings), cluster };
         site.cluster.build(&mut site.world, &plan);
         site.wait(6000);
         site
@@ -259,7 +261,8 @@ fn forked() -> (Site, [String; 2]) {
 #[test]
 fn a_fork_leaves_one_holder_of_a_lock_and_names_the_voter_with_the_lost_entries() {
     let (mut site, [first, second]) = forked();
-    for host in 0..3 {
+    for host in (0..3).cycle().take(90) {
+        site.wait(500);
         assert!(site.holds(host, &second) && !site.get(host, "/v1/kv/lock?stale").contains(&first));
         let voters: Value = serde_json::from_str(&site.get(host, "/api/voters")).unwrap();
         let problem = voters["problems"][0].as_str().unwrap();

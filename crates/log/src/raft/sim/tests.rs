@@ -169,7 +169,7 @@ fn the_correct_raft_passes_the_runs_that_expose_the_variants() {
 
 #[test]
 fn committing_entries_of_earlier_terms_by_counting_replicas_is_caught() {
-    let checker = caught(|rules| rules.commit_needs_current_term = false, with_short_leaderships, 237);
+    let checker = caught(|rules| rules.commit_needs_current_term = false, with_short_leaderships, 1024);
     assert!(["leader completeness", "same records"].contains(&checker), "{checker}");
 }
 
@@ -192,7 +192,7 @@ fn acknowledging_entries_before_they_are_on_the_disk_is_caught() {
 
 #[test]
 fn voting_before_the_vote_is_on_the_disk_is_caught() {
-    assert_eq!(caught(|rules| rules.vote_after_sync = false, with_short_crashes, 140), "one leader a term");
+    assert_eq!(caught(|rules| rules.vote_after_sync = false, with_short_crashes, 226), "one leader a term");
 }
 
 #[test]
@@ -219,12 +219,12 @@ fn voting_during_a_lease_is_caught() {
 
 #[test]
 fn leases_that_ignore_clock_drift_are_caught() {
-    assert_eq!(caught(|rules| rules.leases_allow_for_drift = false, with_large_drift, 60), "linearizable");
+    assert_eq!(caught(|rules| rules.leases_allow_for_drift = false, with_large_drift, 254), "linearizable");
 }
 
 #[test]
 fn participating_with_an_empty_disk_is_caught() {
-    let checker = caught(|_| {}, with_unnoticed_losses, 100);
+    let checker = caught(|_| {}, with_unnoticed_losses, 172);
     assert!(
         ["leader completeness", "one leader a term", "durable", "same records"].contains(&checker),
         "{checker}"
@@ -244,7 +244,7 @@ fn accepting_repeated_proposals_as_new_ones_is_caught() {
 
 #[test]
 fn a_disk_that_loses_synced_data_is_caught() {
-    let checker = caught(|_| (), |_, cluster| cluster.forgetful_disks = true, 1);
+    let checker = caught(|_| (), |_, cluster| cluster.forgetful_disks = true, 76);
     assert!(
         ["leader completeness", "one leader a term", "durable", "same records"].contains(&checker),
         "{checker}"

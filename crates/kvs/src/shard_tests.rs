@@ -104,7 +104,7 @@ fn carry(members: &mut [Member], message: Message) -> Vec<Message> {
             }
             _ => Vec::new(),
         },
-        _ => Vec::new(),
+        Message::Service(_) => Vec::new(),
     }
 }
 

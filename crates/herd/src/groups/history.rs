@@ -352,9 +352,23 @@ impl History {
             self.waits.front().copied().filter(|(since, _)| *since + PREDECESSOR_TIMEOUT <= now)
         {
             self.waits.pop_front();
-            self.show_waiting(id);
+            for place in self.waiting_upto(id) {
+                self.show_waiting(place.id);
+            }
         }
         self.trim(unix_ms);
+    }
+
+    /// A waiting message and all the waiting messages that it follows.
+    fn waiting_upto(&self, last: MessageId) -> SortedSet<Place> {
+        let (mut found, mut to_visit) = (SortedSet::new(), vec![last]);
+        while let Some(id) = to_visit.pop() {
+            let Some(held) = self.held.get(&id).filter(|held| !held.is_shown) else { continue };
+            if found.insert(held.message.place()) {
+                to_visit.extend(held.message.after.iter().map(|before| before.id));
+            }
+        }
+        found
     }
 
     /// The time at which [`History::timeout`] must be called next. Expired messages set no deadline, since

@@ -188,3 +188,16 @@ fn a_neighbours_inventory_releases_no_message_before_a_waiting_predecessor() {
         assert_eq!(reader.shown(), released);
     }
 }
+
+#[test]
+fn a_timeout_shows_no_message_before_a_waiting_predecessor() {
+    let all = conversation(&[(0, 7), (1, 7), (2, 7), (0, 7)], Limits::default());
+    let mut reader = Writer::new(8, Limits::default());
+    for (second, message) in (0..).zip(all[1..].iter().rev()) {
+        let now = Time::ZERO + Duration::from_secs(second);
+        assert_eq!(reader.history.accept(now, NOON, message.clone()), Ok(()));
+    }
+    reader.history.timeout(Time::ZERO + PREDECESSOR_TIMEOUT, NOON);
+    assert_eq!(reader.shown(), all[1..]);
+    assert_eq!(reader.history.deadline(), None);
+}

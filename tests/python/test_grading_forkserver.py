@@ -8,10 +8,12 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 import packages  # noqa: F401
+from grading_support import InSandbox
 
-from ovid_grader.sandbox import census
+from ovid_grader.sandbox import census, detection, forkserver, isolation
 from ovid_grader.sandbox.order import Limits, Order
 from ovid_grader.sandbox.sandbox import Sandboxes
 
@@ -75,6 +77,30 @@ class ForkServerTest(unittest.TestCase):
         (self.folder / "grid.py").write_text("print('the copy')")
         finished = self.sandboxes.run(self.order(master=str(self.folder / "master.py")))
         self.assertEqual(finished.stdout, b"the copy\n")
+
+
+SLOW_JAIL = f"""
+import runpy, sys, time
+sys.path.insert(0, {str(Path(forkserver.JAIL).parents[2])!r})
+from ovid_grader.sandbox.view import View
+build = View.build
+View.build = lambda view: (time.sleep(0.5), build(view))
+runpy.run_path({forkserver.JAIL!r}, run_name="__main__")
+"""
+
+
+class SlowStartTest(InSandbox):
+    def test_a_sandbox_is_not_charged_with_the_processes_of_the_machine(self):
+        found = isolation.base("namespaces")
+        self.addCleanup(found.release)
+        with tempfile.TemporaryDirectory() as folder:
+            jail = Path(folder, "jail.py")
+            jail.write_text(SLOW_JAIL)
+            order = detection._order(found, folder)
+            order.command, order.limits = ["/bin/sh", "-c", "exit 7"], Limits(processes=1)
+            with mock.patch.object(forkserver, "JAIL", str(jail)):
+                outcome = Sandboxes().run(order).outcome
+        self.assertEqual((outcome.status, outcome.limit), (7, None))
 
 
 if __name__ == "__main__":

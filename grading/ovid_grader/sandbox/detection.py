@@ -122,4 +122,8 @@ def _order(found: Isolation, folder: str) -> Order:
 
 def _failure(finished: Finished) -> str:
     said = finished.stderr.decode("utf-8", "replace").strip().splitlines()
-    return finished.outcome.error or (said[-1] if said else f"a trial ended with {finished.outcome}")
+    outcome = finished.outcome
+    ending = (
+        f"reached the limit on {outcome.limit}" if outcome.limit else f"ended with status {outcome.status}"
+    )
+    return outcome.error or (said[-1] if said else f"a trial {ending}")

@@ -40,6 +40,7 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
     outputs = -1
     try:
         _enter(order)
+        _tell(report, entered=True)
         outputs = os.open(OUTPUT_FOLDER, os.O_RDONLY | os.O_DIRECTORY)
         # The kernel's choice when memory runs out must not be the one process that can tell of it.
         _prefer_when_memory_runs_out("-1000")
@@ -56,7 +57,6 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
     os.close(2)
     for descriptor in {order.requests_descriptor, order.record_descriptor} - {-1}:
         os.close(descriptor)
-    _tell(report, started=True)
     status = _wait(payload, wake, command)
     # Who has to be ended may be a fork bomb, which grows as long as anybody looks at it.
     left = _others() if status is not None else []

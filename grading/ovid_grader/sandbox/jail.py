@@ -159,6 +159,9 @@ def cgroup_limit(groups: list[str]) -> str | None:
 class InNamespaces(Supervisor):
     """Everything in namespaces of its own: what is started there ends with their first process."""
 
+    has_own_root = False
+    """Until the first process has changed its root, its `/proc` and `/run` are those of the whole machine."""
+
     def run(self) -> None:
         try:
             self._start()
@@ -224,6 +227,7 @@ class InNamespaces(Supervisor):
                 said += data
                 for line in said.split(b"\n")[:-1]:
                     report = json.loads(line)
+                    self.has_own_root |= "entered" in report
                     if "error" in report:
                         self.outcome.error = report["error"]
                     if "left" in report:
@@ -249,15 +253,14 @@ class InNamespaces(Supervisor):
 
     def members(self) -> list[census.Process]:
         with contextlib.suppress(OSError):
-            return census.processes(f"/proc/{self.init}/root/proc")
+            return census.processes(f"/proc/{self.init}/root/proc") if self.has_own_root else []
         return []
 
     def storage_limit(self) -> str | None:
+        if not self.has_own_root:
+            return None
         inside = f"/proc/{self.init}/root"
         with contextlib.suppress(OSError):
-            # Before the view is built this is the machine's /run, which is no concern of this test.
-            if not os.path.isdir(inside + RUN_FOLDER):
-                return None
             disk = os.statvfs(inside + RUN_FOLDER)
             if disk.f_bavail * disk.f_frsize < DISK_FULL_BYTES or disk.f_ffree == 0:
                 return "disk"

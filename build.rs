@@ -81,6 +81,10 @@ fn has_hidden_tests(lab: &Path) -> bool {
 
 /// The files of the reduced build, without its tests.
 fn source(root: &Path) -> Vec<String> {
+    // `cargo package` leaves out the other members of the workspace.
+    if !root.join("crates").exists() {
+        return Vec::new();
+    }
     let mut found = ["Cargo.toml", "LICENSE", "crates/stepper/build.rs"].map(str::to_owned).to_vec();
     found.extend(CRATES.map(|name| format!("crates/{name}/Cargo.toml")));
     for folder in CRATES.map(|name| format!("crates/{name}/src")).into_iter().chain(["src".to_owned()]) {

@@ -80,7 +80,7 @@ fn upgrade(folder: &Path) -> anyhow::Result<ExitCode> {
     for left_over in [&new, &old] {
         let _ = fs::remove_dir_all(left_over);
     }
-    write(&new, source::copy())?;
+    write(&new, source::copy()?)?;
     let moved = if is_copy { fs::rename(&copy, &old) } else { Ok(()) };
     moved
         .and_then(|()| fs::rename(&new, &copy))

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::manifests;
 
@@ -24,7 +24,7 @@ pub(super) fn source(given: Option<&str>) -> anyhow::Result<Source> {
     let field = |name: &str, text: &str| format!("{name} = {}", serde_json::Value::from(text));
     let lock_file = include_str!("../../../Cargo.lock").to_owned();
     let Some(given) = given else {
-        return Ok(Source { dependency: field("path", VENDORED), lock_file, files: vendored() });
+        return Ok(Source { dependency: field("path", VENDORED), lock_file, files: vendored()? });
     };
     if given.contains("://") {
         // Cargo then refuses a repository that has moved on to an incompatible release.
@@ -40,12 +40,17 @@ pub(super) fn source(given: Option<&str>) -> anyhow::Result<Source> {
     Ok(Source { dependency: field("path", path), lock_file, files: Vec::new() })
 }
 
-fn vendored() -> Vec<(String, String)> {
-    copy().into_iter().map(|(name, text)| (format!("{VENDORED}/{name}"), text)).collect()
+fn vendored() -> anyhow::Result<Vec<(String, String)>> {
+    Ok(copy()?.into_iter().map(|(name, text)| (format!("{VENDORED}/{name}"), text)).collect())
 }
 
 /// The files of the folder [`VENDORED`], with their contents.
-pub(super) fn copy() -> Vec<(String, String)> {
+pub(super) fn copy() -> anyhow::Result<Vec<(String, String)>> {
+    ensure!(
+        !FILES.is_empty(),
+        "this ovid was built from a packaged crate and has no source to copy: install it from a checkout, \
+         or give a new crate --ovid DIR"
+    );
     let file = |(name, bytes): &(&str, &[u8])| {
         let mut text = String::from_utf8_lossy(bytes).into_owned();
         if name.ends_with("Cargo.toml") {
@@ -56,7 +61,7 @@ pub(super) fn copy() -> Vec<(String, String)> {
     };
     // `cargo fmt --all` visits dependencies too, and would look for the test modules, which are not copied.
     let rustfmt = ("rustfmt.toml".to_owned(), "disable_all_formatting = true\n".to_owned());
-    FILES.iter().map(file).chain([rustfmt]).collect()
+    Ok(FILES.iter().map(file).chain([rustfmt]).collect())
 }
 
 pub(super) const VENDORED: &str = "vendor/ovid";

@@ -115,6 +115,17 @@ class Killall(CheckoutTest):
             )
             self.assertEqual(master.wait(PATIENCE_SECONDS), 128 + signal.SIGTERM)
 
+    def test_a_master_gets_longer_to_end_than_it_gives_its_servers(self) -> None:
+        script = "trap 'sleep 2; exit 7' TERM; echo; while :; do sleep 0.1; done"
+        master = subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE)
+        self.addCleanup(master.communicate)
+        self.addCleanup(master.kill)
+        master.stdout.readline()
+        groups_py = str(self.checkout / "master" / "groups.py")
+        self.call(Path(sys.executable), groups_py, "record", "master", str(master.pid), "slow")
+        self.call(self.checkout / "killall.sh")
+        self.assertEqual(master.wait(PATIENCE_SECONDS), 7)
+
     def test_stopall_ends_servers_but_no_master(self) -> None:
         server = self.start(self.checkout)
         keeper = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)

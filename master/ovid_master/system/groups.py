@@ -32,6 +32,9 @@ UNKNOWN = "-"
 # A record from another process namespace cannot be judged from here. It is left alone for so long and then dropped.
 FOREIGN_RECORD_SECONDS = 24 * 3600
 POLL_SECONDS = 0.005
+SERVER_STOP_SECONDS = 2.0
+# A master or a grader first stops its own servers and writes its files.
+OWNER_STOP_SECONDS = 20.0
 
 # The directories about which the one warning was given.
 _warned: set[Path] = set()
@@ -108,8 +111,10 @@ def live_records(kinds: list[str] | None = None) -> list[Record]:
     return live
 
 
-def stop(found: Record, limit_seconds: float = 2.0) -> bool:
+def stop(found: Record, limit_seconds: float | None = None) -> bool:
     """Ends the group: TERM, then KILL after half of the limit. True when nothing of it is left."""
+    if limit_seconds is None:
+        limit_seconds = SERVER_STOP_SECONDS if found.kind == SERVER else OWNER_STOP_SECONDS
     deadline = time.monotonic() + limit_seconds
     for number, until in ((signal.SIGTERM, deadline - limit_seconds / 2), (signal.SIGKILL, deadline)):
         # Checked before each signal: the group may have ended meanwhile, and its number may be another's by now.

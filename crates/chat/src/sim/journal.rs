@@ -55,6 +55,8 @@ pub(super) enum Observation {
     /// A native client sent a log-in request. From now on the server may consider the user online, even
     /// before the client gets the reply.
     LogInSent { user: String, cluster: usize },
+    /// A server has accepted a log-in, which need not be the first on its connection.
+    Welcomed { client: ClientId, connection: u64 },
     /// A user's client has logged in.
     LoggedIn { client: ClientId, user: String, cluster: usize },
     /// A client is no longer logged in.

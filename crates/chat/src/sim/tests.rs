@@ -13,7 +13,7 @@ use ovid_sim::tiers;
 use ovid_sim::{FailureModel, Fault, Plan, Scenario, Severity, Violation, run_service};
 
 use self::bugs::{Broken, FailsTo};
-use super::checkers::{Presence, Rule, Shown};
+use super::checkers::{Order, Presence, Rule, Shown};
 use super::journal::{Observation, Received, Room};
 use super::{CalendarSetting, Chat, MessengerScenario, Setting};
 
@@ -325,5 +325,27 @@ fn a_chat_with_shards_keeps_the_guarantees_while_it_grows() {
         chat.begins_with = shards;
         let violation = run_service(&mut chat, &plan, None).violation;
         assert!(violation.is_none(), "from {shards} shards: {violation:?}");
+    }
+}
+
+#[test]
+fn a_connection_may_repeat_a_message_only_after_another_log_in() {
+    let client = (Peer(1), 1);
+    let received = Observation::Received(Received {
+        user: "ann".to_owned(),
+        client,
+        connection: 7,
+        sender: "ben".to_owned(),
+        from: None,
+        text: "m1".to_owned(),
+        place: (Room { cluster: 0, conversation: 1 }, 1),
+        time_ms: 0,
+    });
+    for (connection, is_allowed) in [(7, true), (8, false)] {
+        let mut order = Order::default();
+        assert_eq!(order.observe(&received), Ok(()));
+        assert_eq!(order.observe(&Observation::Welcomed { client, connection }), Ok(()));
+        assert_eq!(order.observe(&received).is_ok(), is_allowed);
+        assert!(order.observe(&received).is_err());
     }
 }

@@ -214,8 +214,11 @@ impl Observer {
         self.record(Observation::Acknowledged { text, cluster: self.cluster, place });
     }
 
-    /// Records the read marks and messages in a frame that has arrived on a connection.
+    /// Records the welcome, read marks and messages in a frame that has arrived on a connection.
     fn on_route(&self, connection: u64, route: &Route) {
+        if route.welcome.is_some() {
+            self.record(Observation::Welcomed { client: self.client, connection });
+        }
         for read in &route.read_by {
             let (client, user, upto) = (self.client, read.user.clone(), self.place(&read.position));
             self.record(Observation::ReadMark { client, connection, user, upto });

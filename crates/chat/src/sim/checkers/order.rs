@@ -91,8 +91,8 @@ impl Rule for Once {
     }
 }
 
-/// Each connection delivers a conversation's messages in order and without duplicates. A client's messages
-/// get their positions in the order in which it sent them.
+/// After each log-in, a connection delivers a conversation's messages in order and without duplicates. A
+/// client's messages get their positions in the order in which it sent them.
 #[derive(Default)]
 pub(in crate::sim) struct Order {
     /// The position of the last message received, by connection and conversation.
@@ -136,6 +136,9 @@ impl Rule for Order {
         match seen {
             Observation::Wrote { text, by, .. } => drop(self.writers.insert(text.clone(), by.clone())),
             Observation::Abandoned { text } => self.gave_up(text),
+            Observation::Welcomed { client, connection } => {
+                self.last_received.retain(|(of, on, _), _| (of, on) != (client, connection));
+            }
             Observation::Acknowledged { text, place: Some(place), .. } => self.check_place(text, *place)?,
             Observation::Received(Received { client, connection, text, place, .. }) => {
                 let last = self.last_received.entry((*client, *connection, place.0)).or_default();

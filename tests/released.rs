@@ -98,6 +98,7 @@ include!("released/d053322.in");
 include!("released/e5f38d5.in");
 include!("released/5c4e4beb.in");
 include!("released/0.3.0.in");
+include!("released/0.4.0.in");
 
 // These functions accept the root package's `Registry` through a wrapper or a type parameter, so check their
 // signatures as well as their names.

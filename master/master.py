@@ -172,6 +172,7 @@ def by_script(run: BaseRun, lines: Iterator[bytes]) -> None:
         if not run.execute(number, raw):
             break
     run.end()
+    inspection.report_threads(run.grid)
 
 
 def guarded(run: BaseRun, body: Callable[[], None]) -> int:

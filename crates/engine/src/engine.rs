@@ -1,5 +1,7 @@
 //! The clock and the scheduler. When all programs wait, the clock jumps to the next deadline or packet.
 
+mod deadlocks;
+mod holds;
 mod snapshot;
 
 use std::cell::{RefCell, RefMut};
@@ -14,6 +16,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_stepper::{Error, Files, Notice, Program, Resource, Step, Stepper, Stream};
 
+use self::holds::Holds;
 pub use self::snapshot::Snapshot;
 use crate::call_log::CallLog;
 use crate::network::{Interface, Network};
@@ -46,6 +49,7 @@ pub struct Engine {
     /// The stepper's digest of each program that has been started.
     digests: Vec<u64>,
     stalls: Rng,
+    holds: Holds,
     steps: u64,
     is_watching: bool,
     /// By time, and then by sequence number.
@@ -125,6 +129,7 @@ impl Engine {
             starts: SortedMap::new(),
             digests: Vec::new(),
             stalls: Rng::new(hash(&(settings.seed, "stalls"))),
+            holds: Holds::default(),
             steps: 0,
             is_watching: false,
             events: SortedMap::new(),
@@ -177,7 +182,8 @@ impl Engine {
             io::ErrorKind::Unsupported => Error::Unavailable(error.to_string()),
             _ => Error::Files(error.to_string()),
         })?;
-        let stepper = Stepper::start(&program, files, interface)?;
+        let mut stepper = Stepper::start(&program, files, interface)?;
+        stepper.set_preemption(self.holds.preemption_of(host));
         self.places
             .insert(host, Place { folder: program.folder.clone(), temporary: temporary.map(Into::into) });
         let process = Process {
@@ -386,6 +392,7 @@ impl Engine {
         }
         let process = self.running.get_mut(&host).expect("only running programs are due");
         process.steps += 1;
+        process.stepper.set_hold_count(self.holds.count);
         let result = process.stepper.step(self.now.as_nanos());
         let notices = process.stepper.notices().iter();
         let new: Vec<_> = notices.filter(|&it| !process.notices.contains(it)).cloned().collect();
@@ -412,6 +419,8 @@ impl Engine {
         let end = whole_microseconds(step.now_ns).max(self.now);
         (process.due, process.free_at) = (step.deadline_ns.map(whole_microseconds), end);
         self.digests[process.number] = step.digest;
+        self.holds.count = step.hold_count;
+        self.holds.add(host, step.holds);
         if self.settings.shares_cpu {
             self.now = end;
             if self.stalls.below(STALL_STEPS) == 0 {
@@ -461,6 +470,7 @@ impl Engine {
     fn remove(&mut self, host: u32) {
         let Some(process) = self.running.remove(&host) else { return };
         self.failed_calls.insert(host, process.stepper.failed_calls());
+        self.holds.add(host, process.stepper.unreported_holds());
         process.stepper.kill();
     }
 

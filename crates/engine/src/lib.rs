@@ -23,8 +23,8 @@ pub mod remote;
 mod shape;
 
 pub use ovid_stepper::{
-    EPOCH_NS, Error, Files, FixedHasher, Host, Image, Mount, Notice, PowerLoss, Program, Resource, Stream,
-    pin_thread, without_session,
+    EPOCH_NS, Error, Files, FixedHasher, Hold, Host, Image, Mount, Notice, PowerLoss, Preemption, Program,
+    Resource, Stream, pin_thread, without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};

@@ -45,6 +45,31 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn set_preemption(&mut self, _: Option<crate::Preemption>) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn set_hold_count(&mut self, _: u64) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn unreported_holds(&self) -> Vec<crate::Hold> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn endless_waits(&self) -> usize {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn stacks_at_mutexes(&self) -> Vec<Vec<String>> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn reseed(&mut self, _: u64) {
         match self.0 {}
     }

@@ -128,6 +128,37 @@ impl Program {
     }
 }
 
+/// The settings for holding threads between their system calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Preemption {
+    /// Determines the holds, together with [`Program::seed`].
+    pub seed: u64,
+    /// The longest hold.
+    pub longest: Duration,
+    /// The highest [`Hold::number`].
+    pub count_max: u64,
+}
+
+impl Preemption {
+    /// Settings with these fields.
+    pub fn new(seed: u64, longest: Duration, count_max: u64) -> Self {
+        Self { seed, longest, count_max }
+    }
+}
+
+/// A thread has been held between two system calls.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Hold {
+    /// From 1; see [`Stepper::set_hold_count`].
+    pub number: u64,
+    /// By the program's clock.
+    pub during_ns: std::ops::Range<u64>,
+    /// Which thread was held where, and what ran meanwhile.
+    pub text: String,
+}
+
 /// What a power loss can take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -254,6 +285,10 @@ pub struct Step {
     /// Whether the step has caused an event of inotify, for which another program with the same files may
     /// wait.
     pub has_file_events: bool,
+    /// The holds that have ended; see [`Stepper::set_preemption`].
+    pub holds: Vec<Hold>,
+    /// The number of the latest hold that has begun.
+    pub hold_count: u64,
     /// Whether a sync has given an error.
     pub has_failed_sync: bool,
     /// A hash of everything that a server has written to its sockets so far, including the times of the
@@ -298,6 +333,8 @@ pub enum Notice {
     Ignored(String),
     /// The calls work, but take longer than on Linux.
     Slowed(String),
+    /// Its threads cannot be held between their system calls.
+    Unpreempted(String),
 }
 
 impl fmt::Display for Notice {
@@ -305,6 +342,9 @@ impl fmt::Display for Notice {
         match self {
             Self::Refused(what) => write!(f, "{what}, which virtual time does not support"),
             Self::Leak(what) => write!(f, "{what}, which can make runs with the same seed differ"),
+            Self::Unpreempted(what) => {
+                write!(f, "{what}, where threads switch only at system calls, so races can go unnoticed")
+            }
             Self::Slowed(what) => write!(f, "{what}, which virtual time slows down"),
             Self::Ignored(what) => write!(f, "{what}, which has no effect in virtual time"),
         }

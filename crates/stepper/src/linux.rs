@@ -6,7 +6,7 @@
 //! it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it, or
 //! holds the thread until the call can finish without blocking. A process therefore never sleeps in the
 //! kernel; if one does, the [`watchdog`] ends the run. A thread that makes no calls is preempted by
-//! [`spinning`].
+//! [`spinning`], and [`preemption`] holds threads between their calls, at [`places`] in their code.
 //!
 //! A stop costs two context switches, so on x86-64 the most frequent calls are patched, and go to a guest
 //! inside the process instead. It works on the same [`area`] of memory as the scheduler.
@@ -52,6 +52,9 @@ mod logging;
 mod mailboxes;
 mod memory;
 mod open_files;
+#[cfg_attr(target_arch = "aarch64", path = "linux/places/absent.rs")]
+mod places;
+mod preemption;
 mod priorities;
 mod processes;
 mod redials;
@@ -93,6 +96,7 @@ use self::descriptors::Descriptors;
 use self::ids::Ids;
 use self::interfaces::Interface;
 use self::memory::MemoryLimit;
+use self::preemption::Holds;
 use self::processes::Processes;
 use self::redials::Redials;
 use self::scheduler::Progress;
@@ -132,6 +136,7 @@ pub struct Stepper {
     tasks: BTreeMap<usize, Task>,
     current: usize,
     progress: Progress,
+    holds: Holds,
 
     // The emulated kernel.
     processes: Processes,
@@ -216,6 +221,7 @@ impl Stepper {
             stack: network.map(|network| Rc::new(Stack::new(network, shared))),
             interfaces: interfaces::of_host(program.host.as_ref().and_then(|host| host.address)),
             progress: Progress::default(),
+            holds: Holds::new(!program.seed),
             redials: Redials::default(),
             signals: Signals::default(),
             shared_words: SharedWords::default(),
@@ -253,6 +259,7 @@ impl Stepper {
             stack.deliver_wakes();
             stack.note_news();
         }
+        self.tend_all_places();
         let mut is_idle = false;
         while !is_idle && !self.is_step_over() {
             let chosen = self.shared.chosen.replace(usize::MAX);
@@ -293,6 +300,8 @@ impl Stepper {
             has_failed_sync: activity.has_failed_sync,
             is_replacing_file: activity.is_replacing_file,
             has_file_events,
+            holds: self.holds.take_ended(),
+            hold_count: self.holds.count,
             calls: self
                 .call_log
                 .as_mut()
@@ -311,6 +320,7 @@ impl Stepper {
     /// Makes the further schedule and random numbers follow another seed.
     pub fn reseed(&mut self, seed: u64) {
         self.shared.schedule.0.set(seed);
+        self.holds.random = Random::new(!seed);
         self.storage.reseed(&self.shared.schedule);
         self.entropy = Random::new(self.shared.schedule.number());
     }

@@ -64,6 +64,10 @@ pub struct SystemArgs {
     /// Inject only the faults with these numbers, such as 3,7-9 or none. Shrinking prints this flag
     #[arg(long, value_name = "NUMBERS")]
     pub(crate) only_faults: Option<Numbers>,
+    /// Hold threads between their system calls only this many times, or never with 0. Shrinking prints this
+    /// flag
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) holds: Option<u64>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "seed", conflicts_with = "seeds")]
     pub(crate) hash: Option<RunHash>,
@@ -96,6 +100,7 @@ impl SystemArgs {
             shrink_limit: self.shrink_limit.or(Some(if self.seed_count() == 1 { 0 } else { 60 })),
             only_requests: self.only_requests.clone(),
             only_faults: self.only_faults.clone(),
+            holds: self.holds,
             syscall_log: self.syscall_log,
             ..args.stepping
         };

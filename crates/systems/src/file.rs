@@ -20,6 +20,7 @@ use clap::{Args as _, FromArgMatches as _};
 use ovid_agent::text::printable;
 use ovid_engine::{FixedHasher, Image};
 use ovid_maelstrom::cli::args::TestArgs;
+use ovid_maelstrom::cli::virtual_time::threads::LONGEST_HOLD;
 
 pub(crate) use self::command::Command;
 use self::command::{Scope, expand};
@@ -49,6 +50,7 @@ pub(crate) struct System {
     /// The usual duration of a fault, and the mean time until the next one of its kind.
     pub(crate) fault_interval: Duration,
     pub(crate) longest_fault: Duration,
+    longest_hold: Option<Duration>,
     /// The most servers that one fault hits.
     pub(crate) victims_max: usize,
     pub(crate) limits: Limits,
@@ -106,6 +108,14 @@ impl System {
     /// Whether one of Maelstrom's workloads runs through clients.
     pub(crate) fn has_workload(&self) -> bool {
         self.servers.iter().any(|server| server.client.is_some())
+    }
+
+    /// How long a thread may be held between two system calls.
+    pub(crate) fn longest_hold(&self) -> Duration {
+        let may_pause =
+            !self.servers.is_empty() && self.servers.iter().all(|it| it.faults.contains(&Kind::Pause));
+        let with_pauses = self.longest_fault.min(5 * LONGEST_HOLD);
+        self.longest_hold.unwrap_or(if may_pause { with_pauses } else { LONGEST_HOLD })
     }
 
     pub(crate) fn has_test(&self) -> bool {
@@ -193,6 +203,7 @@ impl System {
             flags: flags(&top, &clients)?,
             fault_interval,
             longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
+            longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
             victims_max: usize::try_from(number("victims", 1..=SERVERS_MAX, SERVERS_MAX)?)
                 .expect("a small number"),
             project: OnceLock::new(),
@@ -368,7 +379,7 @@ pub(crate) fn workload_args(flags: impl Iterator<Item = OsString>) -> anyhow::Re
     Ok(TestArgs::from_arg_matches(&command.try_get_matches_from(words)?)?)
 }
 
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 17] = [
     "faults",
     "client",
     "setup",
@@ -378,6 +389,7 @@ const KEYS: [&str; 16] = [
     "request-timeout",
     "fault-interval",
     "longest-fault",
+    "longest-hold",
     "victims",
     "servers",
     "test",

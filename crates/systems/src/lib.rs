@@ -90,6 +90,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     let (case, kinds) = (&recording.case, system.faults().into_iter());
     let mut hasher = FixedHasher::default();
     (system.digest, case.time_limit_s, format!("{:?}", case.selection)).hash(&mut hasher);
+    case.holds.inspect(|count| count.hash(&mut hasher));
     let plan = Plan {
         hash: format!("{:016x}", hasher.finish()),
         first_seed: args.seed.unwrap_or(1),

@@ -18,6 +18,7 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> anyhow
     let in_file = crate::file::workload_args(system.flags.iter().map(Into::into))?.time_limit;
     words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
     words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
+    words.extend(case.holds.map(|count| format!("--holds {count}")));
     words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
     Ok(words.join(" "))
 }

@@ -9,9 +9,10 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_engine::Notice;
-use ovid_maelstrom::cli::virtual_time::recording::{self, Entry, Symptom, Tape};
+use ovid_maelstrom::cli::virtual_time::recording::{self, Case, Entry, Symptom, Tape};
 use ovid_maelstrom::cli::virtual_time::session;
 use ovid_maelstrom::cli::virtual_time::subject::{Subject, Trial};
+use ovid_maelstrom::cli::virtual_time::threads::{LONGEST_HOLD, Threads};
 use ovid_maelstrom::history::Validity;
 use ovid_maelstrom::run::{Output, Phase, Run, Selection};
 
@@ -30,6 +31,7 @@ pub(crate) type Recording = recording::Recording<Evidence>;
 struct Host<'a> {
     system: &'a System,
     executor: Executor<'a>,
+    case: Case,
     run: Run,
     stage: Stage,
     /// Until the load begins.
@@ -96,6 +98,7 @@ impl Subject for &System {
         let mut host = Host {
             system: self,
             executor,
+            case: case.clone(),
             run,
             stage: Stage::StartingServers,
             plan: Some((Schedule { faults, first_us, time_limit }, case.selection.clone())),
@@ -122,6 +125,7 @@ impl Subject for &System {
             }
         }
         host.count_traffic();
+        let threads = host.inspect_threads()?;
         host.executor.context.cluster().finish().context("cannot save the run's files")?;
         host.take_news()?;
         let mut seen = std::mem::take(&mut host.executor.context.cluster().seen);
@@ -138,6 +142,7 @@ impl Subject for &System {
         // Without requests and faults there is nothing to shrink.
         recording.symptom =
             recording.symptom.take().filter(|_| began.is_some()).map(|it| symptom.unwrap_or(it));
+        recording.threads = threads;
         recording.is_restored = is_restored;
         recording.began = began.unwrap_or(now);
         seen.faults.iter_mut().for_each(|(_, at)| *at = recording.began.max(*at));
@@ -165,6 +170,7 @@ impl Host<'_> {
             (_, Phase::Over) => return Ok(()),
             (Stage::StartingClients, Phase::Loading { .. }) => {
                 self.count_traffic();
+                self.hold_threads(self.system.longest_hold());
                 let (schedule, selection) = self.plan.take().expect("the load begins only once");
                 context.spawn(context.clone().inject(schedule));
                 self.drivers = context.start_drivers(selection);
@@ -232,6 +238,7 @@ impl Host<'_> {
             News::FaultEnded => self.apply(Entry::Fault { has_ended: true })?,
             News::Healed => {
                 self.apply(Entry::Healed)?;
+                self.hold_threads(self.system.longest_hold().min(LONGEST_HOLD));
                 self.stage =
                     Stage::Recovering { since: self.now, until: self.now + self.system.progress_timeout };
             }
@@ -271,6 +278,24 @@ impl Host<'_> {
         Ok(())
     }
 
+    /// Without servers, the test's own programs are what is tested.
+    fn hold_threads(&self, longest: Duration) {
+        let end = if self.system.servers.is_empty() { u32::MAX } else { CLIENTS };
+        let preemption = self.case.preemption(longest);
+        self.executor
+            .context
+            .cluster()
+            .engine
+            .call(preemption, move |engine| engine.set_preemption(0..end, preemption));
+    }
+
+    fn inspect_threads(&self) -> anyhow::Result<Threads> {
+        let has_failed = self.run.trouble().is_some();
+        let engine = self.executor.context.cluster().engine.clone();
+        engine.leave()?;
+        Ok(engine.call((), move |engine| Threads::of(engine, has_failed, crate::hosts::name)))
+    }
+
     fn count_traffic(&mut self) {
         self.marks.push(self.executor.context.cluster().engine.call((), |engine| engine.network().traffic()));
     }
@@ -286,8 +311,9 @@ impl Host<'_> {
         let refusals: SortedSet<_> = refusals.map(|(_, text)| text.clone()).collect();
         evidence.refusals = refusals.into_iter().collect();
         evidence.notes.clone_from(&evidence.refusals);
-        let ignored =
-            self.notes.iter().filter(|(notice, _)| matches!(notice, Notice::Ignored(_) | Notice::Slowed(_)));
+        let ignored = self.notes.iter().filter(|(notice, _)| {
+            matches!(notice, Notice::Ignored(_) | Notice::Slowed(_) | Notice::Unpreempted(_))
+        });
         evidence.notes.extend(ignored.map(|(_, text)| text.clone()).collect::<SortedSet<_>>());
         let unsupported = |kind| format!("The system does not support {kind}, so that was not tested.");
         evidence.notes.extend(self.run.load().unsupported().map(unsupported));

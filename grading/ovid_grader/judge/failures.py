@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-from ovid_grader.judge import smaller
+from ovid_grader.judge import holds, smaller
 from ovid_grader.judge.findings import SAVED, SHRUNK, Finding, for_operator
 from ovid_grader.judge.shrink import Shrinker
 from ovid_grader.lab import lab_model
@@ -122,6 +122,10 @@ class Failures:
             found = _same_failure(rerun(case_of(lines, seed), False, False), violation)
             return last_line(found, lines) if found else None
 
+        def failing_run(lines: list[str]) -> holds.Events | None:
+            attempt = rerun(case_of(lines, seed), False, False)
+            return attempt.virtual.events if attempt.virtual and _same_failure(attempt, violation) else None
+
         all_lines, seed = whole.script.splitlines(), whole.seed
         lines = all_lines[: last_line(violation, all_lines)]
         shrinker = Shrinker(labs.find(lab), lambda each: fails_at(each, seed), self.jobs, self.shrink_seconds)
@@ -132,9 +136,12 @@ class Failures:
                 clock=lambda: len(lines_run) * RUN_SECONDS + sum(lines_run) / LINES_PER_SECOND,
                 batch=smaller.BATCH,
             )
+            if (plain := holds.limited(lines, 0)) != lines and failing_run(plain):
+                lines = plain
             first = smaller.Failure(lines, seed)
             best = smaller.shortest(shrinker, first, lambda each: fails_at(each.lines, each.seed))
-            lines, seed = best.lines, best.seed
+            seed = best.seed
+            lines = holds.fewest(best.lines, failing_run)
         else:
             lines = shrinker.shrink(lines, len(lines))
         if lines == all_lines:

@@ -34,6 +34,8 @@ from ovid_master.system.text import printable
 
 SAID_LINES = 8
 VIRTUAL_TIME = "--virtual-time"
+# Holding threads would distort these figures.
+LATENCIES = {"median", "maximum"}
 # The end of the headline. Students may read a headline, but must not learn the teacher's seed.
 SEED = re.compile(r" \(--seed \d+\)$")
 
@@ -41,8 +43,11 @@ SEED = re.compile(r" \(--seed \d+\)$")
 class MaelstromTester(Tester):
     """The tester of Gossip Glomers. Tests with the same arguments share a run."""
 
-    def __init__(self, _lab: MaelstromLab, submission: Submission, settings: Settings) -> None:
+    def __init__(self, lab: MaelstromLab, submission: Submission, settings: Settings) -> None:
         super().__init__(submission, settings)
+        self._timed = {
+            case.script for case in lab.cases() if isinstance(case, MaelstromCase) and LATENCIES & set(case.below)
+        }
         self._lock = threading.Lock()
         self._runs: dict[object, Future[Finished]] = {}
         self._counts: Counter[tuple[str, int | None]] = Counter()
@@ -68,6 +73,8 @@ class MaelstromTester(Tester):
         arguments = with_seed(case.script, number if case.seed is None else case.seed)
         if case.seed is not None and VIRTUAL_TIME not in shlex.split(arguments):
             arguments += f" {VIRTUAL_TIME}"
+        if case.seed is not None and case.script in self._timed and "--holds" not in arguments:
+            arguments += " --holds 0"
         if logs_calls:
             arguments = f"--syscall-log {arguments}"
         # The n-th run of a test is that of all others with its arguments, unless each has a trace of its own.

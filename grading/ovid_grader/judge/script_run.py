@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from ovid_grader.judge import duration, failures, published, replay, search, silence, verdict
+from ovid_grader.judge import duration, failures, holds, published, replay, search, silence, verdict
 from ovid_grader.judge.findings import BROKEN_PROMISE, FAULT_MODEL, STOPPED, Blame, Finding, notes
 from ovid_grader.judge.sessions import Sessions
 from ovid_grader.judge.submission import Submission
@@ -241,6 +241,7 @@ class ScriptTester(Tester):
         if not correct:
             # A submission that reaches a limit can make the relay fail.
             findings += verdict.problems(record, is_provoked=cause is not None)
+            findings += holds.explain(record.events)
             findings += [*verdict.logs(outcome), *notes(*self.submission.remarks)]
         if not correct and not record.commands:
             # The master failed before it wrote its record.

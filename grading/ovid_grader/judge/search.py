@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from ovid_grader.judge import failures
+from ovid_grader.judge import failures, holds
 from ovid_grader.judge.findings import ENDED_EARLY, Finding, notes
 from ovid_grader.judge.tester import Attempt, Search, Settings
 from ovid_grader.lab import history, lab_model, search_scripts
@@ -54,7 +54,8 @@ def search(
     # A broken invariant shows a bug more often than a broken promise does, but needs a trace.
     lead: tuple[int, Case, Attempt] | None = None
     seeks_lead = passed.published is not None and not recorded and not case.is_hidden
-    for number, trial in enumerate(_trials(settings, lab, case, found.planned), 1):
+    for number, plain in enumerate(_trials(settings, lab, case, found.planned), 1):
+        trial = holds.unlimited(plain) if recorded else holds.preempted(plain, lab)
         first = run(trial, seeks_lead and lead is None)
         first.drop_traces()
         first.traces = None
@@ -76,6 +77,7 @@ def search(
         why = why or _early_end(first)
         found.scripts += not why
         found.findings += [] if why or recorded else _skipped_lines(number, trial, first)
+        found.findings += [each for each in holds.gaps(first.virtual.events) if each not in found.findings]
         found.obstacle = found.obstacle or (f"in its script {number}, {why}" if why else "")
         if first.virtual.abandoned:
             break  # The other scripts would end in the same way, and each costs seconds.

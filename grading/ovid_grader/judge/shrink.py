@@ -129,7 +129,7 @@ def _role(command: Command | Mistake) -> tuple[str, str]:
     if isinstance(command, Mistake):
         return OPENS, ""
     fault, verb = command.fault, command.verb
-    if command.word == PACE:
+    if command.word == PACE or (command.word == faults.PREEMPT and verb is None):
         return CLOSES, ""
     if fault is not None and fault.kind == faults.KILL:
         return OPENS, f"crash {fault.ids()[0]}"

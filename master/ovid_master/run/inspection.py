@@ -38,6 +38,29 @@ def report_failed_calls(grid: Grid, server: Server) -> None:
         grid.out.note("\n    | ".join(["its last failed system calls:", *calls]), server.id)
 
 
+def report_threads(grid: Grid) -> None:
+    """At the end of a run, tells of the last hold of a thread, and of threads that are blocked on locks."""
+    virtual, out = grid.network.virtual, grid.out
+    if virtual is None:
+        return
+    last = virtual.engine.ask("last_hold", 0) if virtual.is_preempted else None
+    if last:
+        server, number, at_us, what = last
+        text, is_at_limit = f"at {at_us / 1e6:.6f} s, {what}", number == virtual.holds_max
+        out.event(report.LAST_HOLD, server=server, number=number, text=text, is_at_limit=is_at_limit)
+        if is_at_limit:
+            out.note(f"the last hold: {text}", server)
+    # The search traces a script again when it has failed.
+    if out.problem_count or (last and out.capture):
+        found = virtual.engine.ask("deadlocks", 0) or []
+        if isinstance(found, str):
+            out.note(f"the run cannot be copied to look for deadlocks: {found}")
+            return
+        for server, text in found:
+            out.event(report.DEADLOCK, server=server, text=text)
+            out.note(text, server)
+
+
 def dump(grid: Grid, folder: Path) -> None:
     """Writes the servers' core files, and then has them print their stacks, which they may not survive."""
     text, cores = waits(grid.servers.values()), []

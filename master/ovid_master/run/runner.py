@@ -10,7 +10,7 @@ from ovid_master.run.connection import Question
 from ovid_master.run.grid import Grid, Server
 from ovid_master.run.network import Network
 from ovid_master.run.readiness import Readiness, connects
-from ovid_master.script.faults import KILL
+from ovid_master.script.faults import KILL, PREEMPT
 from ovid_master.script.lab_file import CRASH, START, LabFile
 from ovid_master.script.labs import Lab
 from ovid_master.script.script import EXIT, HURRIED, PACE, Command, Mistake, check, clean, doubt, parse
@@ -98,6 +98,11 @@ class BaseRun:
     def _dispatch(self, command: Command) -> bool:
         if command.word == PACE:
             self._set_hurried(command.words[0] == HURRIED)
+            return True
+        if command.word == PREEMPT and command.verb is None:
+            # In real time, the kernel does it.
+            if self.grid.network.virtual:
+                self.grid.network.virtual.preempt(*map(int, command.words))
             return True
         if command.fault is not None and (command.fault.disruption or command.fault.after):
             return self._adversary.run(command, command.fault)

@@ -9,6 +9,10 @@ from dataclasses import dataclass
 PARTITION, RESET, PAUSE, DELAY, SPLIT, MERGE = "partition", "reset", "pause", "delay", "split", "merge"
 HEAL, RESUME, KILL, DISRUPT, AWAIT = "heal", "resume", "kill", "disrupt", "await"
 DROP, DUPLICATE = "drop", "duplicate"
+# Every machine preempts threads, so this command is in no fault model, and the history does not show it.
+PREEMPT = "preempt"
+PREEMPT_USAGE = "preempt <milliseconds> <seed> [<count>]"
+PREEMPT_LINE = re.compile(r"preempt( [0-9]{1,9}){2,3}")
 # The faults that a lab allows by default. `heal` and `resume` only end faults.
 KINDS = (PARTITION, RESET, PAUSE, DELAY, SPLIT, MERGE)
 # A lab has to list `kill`, because its model must expect deaths that no command announces. It has to list the

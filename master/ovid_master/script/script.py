@@ -26,7 +26,7 @@ DOUBTFUL = re.compile("[\0\r\udc80-\udcff]")
 
 @dataclass(frozen=True)
 class Command:
-    """One line of a script that could be carried out. `verb` is None for `sleep`, `pace`, `exit` and faults."""
+    """One line of a script that could be carried out. `verb` is None for the master's own commands."""
 
     line: int
     text: str
@@ -92,6 +92,10 @@ def _parse(number: int, line: bytes, lab: Lab | LabFile) -> Command:
         if words[1:] not in ([HURRIED], [NORMAL]):
             raise Mistake(invalid, f"expected `{PACE} {HURRIED}` or `{PACE} {NORMAL}`")
         return Command(number, text, PACE, words=(words[1],))
+    if words[0] == faults.PREEMPT and not is_own_verb:
+        if not faults.PREEMPT_LINE.fullmatch(" ".join(words)):
+            raise Mistake(invalid, f"expected `{faults.PREEMPT_USAGE}`, with whole numbers")
+        return Command(number, text, faults.PREEMPT, words=tuple(words[1:]))
     # The server gets the line from the verb on, unchanged, because the spaces inside a message belong to it.
     server, to_send = None, line
     if lab.has_ids:

@@ -82,6 +82,8 @@ class VirtualTime(Clock):
         self.stop_at = math.inf
         # Whether the servers' system calls go to a file in the folder of the trace. Set it before `attach`.
         self.logs_calls = False
+        self.is_preempted = False
+        self.holds_max: int | None = None
         self._is_interrupted = False
         self._failure: Exception | None = None
         self._processes: dict[int, SteppedProcess] = {}
@@ -110,6 +112,11 @@ class VirtualTime(Clock):
     def set_paused(self, server: int, is_paused: bool) -> None:
         """A paused server gets no steps."""
         self.engine.tell("pause", server, is_paused)
+
+    def preempt(self, longest_ms: int, seed: int, holds_max: int | None = None) -> None:
+        """From now on, holds the servers' threads between their system calls."""
+        self.is_preempted, self.holds_max = True, holds_max
+        self.engine.tell("preempt", 0, longest_ms * 1000, seed, holds_max)
 
     def now(self) -> float:
         return self.engine.now_us / SECOND_US
@@ -168,8 +175,8 @@ class VirtualTime(Clock):
             process.has_ended = True
         elif name == "refused":
             self._out.problem(report.REFUSED_CALL, value, server)
-        elif name == "leak":
-            self._out.event("leak", server=server, text=value)
+        elif name in ("leak", report.UNPREEMPTED):
+            self._out.event(name, server=server, text=value)
             self._out.note(value, server)
         elif name == "ignored":
             self._out.note(value, server)

@@ -64,6 +64,7 @@ impl Engine {
             digests: self.digests.clone(),
             stalls: self.stalls.clone(),
             events: self.events.clone(),
+            holds: self.holds.clone(),
             call_log: None,
             failed_calls: self.failed_calls.clone(),
             ..*self

@@ -12,7 +12,7 @@ use ovid_stepper::net::{self, Errno, Network as _, Protocol, SocketId};
 use serde_json::{Value, json};
 
 use crate::links::{Cut, Faults};
-use crate::{Engine, Error, Event, Host, Mount, Notice, PowerLoss, Program, Record, Stream};
+use crate::{Engine, Error, Event, Host, Mount, Notice, PowerLoss, Preemption, Program, Record, Stream};
 
 /// The master's connections, by their numbers, each with its host and whether the master waits to write to
 /// it.
@@ -98,10 +98,12 @@ impl<'a> Master<'a> {
             }
             ("scan", []) => return Some(engine.network().has_open_ports(host).into()),
             ("traffic", []) => return Some(json!(engine.network().traffic())),
-            ("waits", []) => {
-                return Some(engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into());
+            ("preempt", [longest_us, seed, count_max]) => {
+                let longest = Duration::from_micros(longest_us.as_u64()?);
+                let preemption =
+                    Preemption::new(seed.as_u64()?, longest, count_max.as_u64().unwrap_or(u64::MAX));
+                engine.set_preemption(0..u32::MAX, (!longest.is_zero()).then_some(preemption));
             }
-            ("failed_calls", []) => return Some(engine.failed_calls(host).into()),
             ("cores", [prefix]) => {
                 let written = engine
                     .stepper(host)
@@ -121,9 +123,28 @@ impl<'a> Master<'a> {
             }
             ("connect", [port]) => return Some(self.connect(host, port.as_u64()?.try_into().ok()?)),
             (name, [number, arguments @ ..]) => return self.transfer(name, number.as_u64()?, arguments),
-            _ => return None,
+            (name, []) => return self.inspect(name, host),
         }
         Some(Value::Null)
+    }
+
+    /// Answers a question about the programs.
+    fn inspect(&mut self, name: &str, host: u32) -> Option<Value> {
+        let engine = &mut *self.engine;
+        Some(match name {
+            "waits" => engine.stepper(host).map(|it| it.waits()).unwrap_or_default().into(),
+            "failed_calls" => engine.failed_calls(host).into(),
+            "last_hold" => {
+                json!(engine.holds().pop().map(|(host, it)| (
+                    host,
+                    it.number,
+                    it.during_ns.start / 1000,
+                    it.text
+                )))
+            }
+            "deadlocks" => engine.deadlocks().map_or_else(|error| error.to_string().into(), |it| json!(it)),
+            _ => return None,
+        })
     }
 
     /// Runs until the time `until`, or until the master has something to do. The result is `"stopped"` if
@@ -192,6 +213,7 @@ impl<'a> Master<'a> {
                 Event::Notice(notice @ (Notice::Ignored(_) | Notice::Slowed(_))) => {
                     ("ignored", notice.to_string().into())
                 }
+                Event::Notice(notice @ Notice::Unpreempted(_)) => ("unpreempted", notice.to_string().into()),
                 Event::Notice(notice) => ("leak", notice.to_string().into()),
                 Event::Activity { receivers, shape, is_using_disk } => {
                     ("activity", json!([receivers, shape, is_using_disk]))

@@ -154,6 +154,10 @@ pub struct VirtualTimeArgs {
     /// Inject only the faults with these numbers. Shrinking prints this flag
     #[arg(long, value_name = "NUMBERS", requires = "virtual_time")]
     pub only_faults: Option<Numbers>,
+    /// Hold threads between their system calls only this many times, or never with 0. Shrinking prints this
+    /// flag
+    #[arg(long, value_name = "COUNT", requires = "virtual_time")]
+    pub holds: Option<u64>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "virtual_time", requires = "seed", conflicts_with = "test_count")]
     pub hash: Option<super::virtual_time::replay::RunHash>,

@@ -17,6 +17,7 @@ pub mod replay;
 pub mod session;
 mod shrinking;
 pub mod subject;
+pub mod threads;
 
 use std::fs::File;
 use std::io::BufWriter;

@@ -10,12 +10,12 @@ pub(super) fn variables(program: &Program) -> BTreeMap<OsString, OsString> {
     let mut variables = crate::without_session(given);
     if program.host.is_some() {
         variables.remove(OsStr::new("PWD"));
-        // For `request_stacks`.
-        variables.insert("PYTHONFAULTHANDLER".into(), "1".into());
     } else {
         variables.insert("PWD".into(), WORKING_DIRECTORY.into());
         variables.insert("TMPDIR".into(), "/dev/shm".into());
     }
+    // For `request_stacks`.
+    variables.insert("PYTHONFAULTHANDLER".into(), "1".into());
     // Otherwise the first run would write bytecode caches, and later runs would read them.
     variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());
     // The JVM shares its performance counters with other JVMs through files in /tmp. And a hot loop must wait
@@ -23,5 +23,8 @@ pub(super) fn variables(program: &Program) -> BTreeMap<OsString, OsString> {
     let java = variables.entry("JAVA_TOOL_OPTIONS".into()).or_default();
     java.push(if java.is_empty() { "" } else { " " });
     java.push("-XX:-UsePerfData -XX:-BackgroundCompilation");
+    // Only interpreted code has places for preemption. The defaults are 200, 100 and 2000.
+    java.push(" -XX:Tier3InvocationThreshold=4000 -XX:Tier3MinInvocationThreshold=2000");
+    java.push(" -XX:Tier3CompileThreshold=12000");
     variables
 }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use super::open_files::File;
 use super::signals::Info;
 use super::threads::{Interest, State, Task, Until, Wait};
-use super::{Stepper, core_file};
+use super::{Stepper, core_file, places};
+use crate::host::call;
 use crate::net::Protocol;
 use crate::shared::{NEVER, Phase};
 
@@ -28,6 +29,28 @@ impl Stepper {
             }
         });
         texts.collect()
+    }
+
+    /// How many threads wait for a lock or for each other without a timeout.
+    pub fn endless_waits(&self) -> usize {
+        self.tasks.keys().filter(|&&slot| self.waits_endlessly(slot)).count()
+    }
+
+    /// For each thread of a C, C++ or Rust program that waits for a mutex, its name and its callers.
+    pub fn stacks_at_mutexes(&self) -> Vec<Vec<String>> {
+        let threads = self.by_age(|_| true).into_iter().filter(|&(slot, _)| {
+            self.waits_endlessly(slot) && self.shared.slot(slot).futex.get().value == CONTENDED_MUTEX
+        });
+        let stacks = threads.take(STACKS_MAX).map(|(slot, task)| {
+            let callers = places::callers(task.tracee, *call::sp(&mut self.saved_registers(slot)));
+            [vec![format!("thread {}", task.id)], callers].concat()
+        });
+        stacks.filter(|stack| stack.len() > 1).collect()
+    }
+
+    fn waits_endlessly(&self, slot: usize) -> bool {
+        let thread = self.shared.slot(slot);
+        thread.phase.get() == Phase::ON_FUTEX && thread.due_ns.get() == NEVER
     }
 
     /// Names the running thread as the program's author would. Some runtimes, such as Java's, give each
@@ -117,5 +140,8 @@ fn describe_wait(wait: &Wait) -> String {
     what + if wait.deadline_ns.is_some() { WITH_TIMEOUT } else { "" }
 }
 
+/// The state of a mutex with waiters, in glibc and in Rust.
+const CONTENDED_MUTEX: u32 = 2;
+const STACKS_MAX: usize = 64;
 const WITH_TIMEOUT: &str = ", with a timeout";
 const OTHER_FILE: &str = "a pipe or a similar file";

@@ -67,6 +67,7 @@ impl Stepper {
     }
 
     pub(super) fn remove_task(&mut self, slot: usize) {
+        self.end_hold(slot);
         let Some(task) = self.tasks.remove(&slot) else { return };
         self.log_no_result(slot);
         self.shared.slot(slot).phase.set(Phase::READY);
@@ -111,6 +112,7 @@ impl Stepper {
             return;
         }
         debug!("stepper: process died id={id} status={status:#x}");
+        self.end_holds_of(id);
         for slot in self.slots_of(id).collect::<Vec<_>>() {
             self.remove_task(slot);
         }
@@ -136,6 +138,7 @@ impl Stepper {
     pub(super) fn executed(&mut self, tracee: Tracee) {
         let id = self.task().process;
         let caller = self.current;
+        self.end_holds_of(id);
         let others: Vec<_> = self.slots_of(id).filter(|&slot| slot != caller).collect();
         for slot in others {
             self.remove_task(slot);

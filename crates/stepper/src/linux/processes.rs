@@ -14,6 +14,7 @@ use std::process::ExitStatus;
 use libc::{EPERM, ESRCH, SIGCHLD, c_int};
 
 use super::limits::Limits;
+use super::places::Places;
 use super::signals::Info;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::{CODE, entry};
@@ -59,6 +60,8 @@ pub(super) struct Process {
     pub(super) at_call_of: Option<usize>,
     /// How often each site has made a call that the guest could take.
     pub(super) sites: BTreeMap<u64, u8>,
+    /// `None` until its threads are first preempted.
+    pub(super) places: Option<Box<Places>>,
     /// The address below which `layout` puts its mappings.
     pub(super) mapping_ceiling: u64,
 }
@@ -96,6 +99,7 @@ impl Processes {
         let child = Process {
             exit_signal: flags & 0xff,
             mapping_ceiling,
+            places: self.alive[&creator].places.clone(),
             stops_at_ioctl: self.alive[&creator].stops_at_ioctl,
             is_dumpable,
             limits,
@@ -311,6 +315,7 @@ impl Process {
             trap: CODE + entry::TRAP,
             at_call_of: None,
             sites: BTreeMap::new(),
+            places: None,
             mapping_ceiling: 0,
         }
     }
@@ -322,6 +327,7 @@ impl Process {
     /// Forgets what `execve` has replaced.
     pub(super) fn executed(&mut self) {
         self.sites.clear();
+        self.places = None;
         self.is_dumpable = true;
     }
 }

@@ -37,13 +37,15 @@ impl Stepper {
         }
         self.progress.is_kernel_due = false;
         self.update_waits();
+        self.hand_over_gil();
         if !self.signals.may_be_pending() {
             return self.shared.pick().map(|slot| (slot, false));
         }
         let now_ns = self.shared.clock.now();
         let signalled = self.tasks.iter().filter(|&(&slot, task)| {
             let thread = self.shared.slot(slot);
-            let is_stalled = matches!(thread.phase.get(), Phase::ENTERING | Phase::RETURNING)
+            let is_stalled = (matches!(thread.phase.get(), Phase::ENTERING | Phase::RETURNING)
+                || self.holds.is_held(slot))
                 && thread.due_ns.get() > now_ns;
             !is_stalled && self.is_signalled(slot, task.mask())
         });
@@ -58,6 +60,7 @@ impl Stepper {
         let needs_stepper = self.progress.are_files_stale
             || self.signals.uses_sigio()
             || self.progress.is_kernel_due && self.timers.has_unread_file()
+            || self.holds.is_handing_over()
             || self.streams.has_queued_input()
             || self.storage.has_closes_to_report()
             || self.descriptors.has_sockets_in_flight()
@@ -128,7 +131,7 @@ impl Stepper {
         }
     }
 
-    fn update_waits(&mut self) {
+    pub(super) fn update_waits(&mut self) {
         if self.signals.may_be_pending() {
             self.update_signal_files();
             self.signals.refresh();

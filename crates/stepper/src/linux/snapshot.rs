@@ -205,6 +205,7 @@ impl Stepper {
             shared_words: SharedWords::default(),
             memory_files: Rc::default(),
             latest_space: LatestSpace::default(),
+            holds: self.holds.clone(),
             redials: self.redials.clone(),
             tasks,
             processes: self.processes.duplicate(&copier.tracees),

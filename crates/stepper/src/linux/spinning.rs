@@ -78,6 +78,12 @@ impl Pursuit {
         self.probe.is_some() || self.is_sampling
     }
 
+    /// A thread that traps at a place has not been going round in the same state.
+    pub(super) fn abandon_probe(&mut self) {
+        self.probe = None;
+        self.is_stepping_over = false;
+    }
+
     fn record(&mut self, window: usize) {
         if self.is_sampling {
             self.is_sampling = false;
@@ -155,7 +161,7 @@ impl Stepper {
         if spin.is_some_and(|spin| spin.slices > 0) { SLICE } else { self.settings.stall_limit }
     }
 
-    /// Handles a stop for SIGTRAP, unless it is the program's own.
+    /// Handles a stop for SIGTRAP, if the pursuit has caused it.
     pub(super) fn trapped(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Option<Turn> {
         if std::mem::take(&mut pursuit.is_stepping_over) {
             return Some(Turn::Continues);

@@ -28,6 +28,10 @@ impl Stepper {
     }
 
     fn take_turn(&mut self, slot: usize, is_signalled: bool) -> Result<(), TraceError> {
+        let is_free = self.tasks.get(&slot).is_some_and(|task| matches!(task.state, State::Free));
+        if is_free && self.shared.slot(slot).phase.get() == Phase::READY {
+            self.release(slot, is_signalled);
+        }
         let (due_ns, result) = (self.shared.slot(slot).due_ns.get(), self.shared.slot(slot).result.get());
         let Some(task) = self.tasks.get_mut(&slot) else { return Err(self.tampered()) };
         let tracee = task.tracee;
@@ -112,7 +116,7 @@ impl Stepper {
                 continue;
             }
             let handled = match status >> 8 {
-                libc::SIGTRAP => self.trapped(tracee, &mut pursuit),
+                libc::SIGTRAP => self.handle_trap(tracee, &mut pursuit)?,
                 libc::SIGSTOP => Some(self.interrupted(tracee, &mut pursuit)),
                 _ => None,
             };
@@ -143,6 +147,13 @@ impl Stepper {
             }
         }
         Err(TraceError::Failed)
+    }
+
+    /// Handles a stop for SIGTRAP, unless it is the program's own.
+    fn handle_trap(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Result<Option<Turn>, TraceError> {
+        let Some(turn) = self.reach_place(tracee)? else { return Ok(self.trapped(tracee, pursuit)) };
+        pursuit.abandon_probe();
+        Ok(Some(turn))
     }
 
     /// Finds out which thread the guest has switched to, and checks that it could have done so.

@@ -22,6 +22,7 @@ pub(super) fn repeating(
     flags.push(format!("--seed {}", case.seed));
     flags.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
     flags.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
+    flags.extend(case.holds.map(|count| format!("--holds {count}")));
     flags.extend(hash.map(|hash| format!("--hash {hash}")));
     Ok(with_flags(words.map(|word| word.to_string_lossy().into_owned()), flags))
 }
@@ -49,7 +50,8 @@ pub fn quoted(word: &str) -> String {
 }
 
 /// The flags that choose cases. Each takes a value.
-const REPLACED: [&str; 9] = [
+const REPLACED: [&str; 10] = [
+    "--holds",
     "--hash",
     "--time-limit",
     "--nemesis-interval",

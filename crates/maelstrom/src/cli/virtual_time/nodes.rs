@@ -16,6 +16,8 @@ use ovid_engine::{CallLog, Engine, Error, Event, Notice, Program, Settings, Stre
 
 use super::recording::{Entry, Recording, Tape};
 use super::subject::{Subject, Trial};
+use super::threads::{LONGEST_HOLD, Threads};
+use crate::history::Validity;
 use crate::run::{Output, Phase};
 
 /// The program of a node.
@@ -61,6 +63,7 @@ impl Subject for Nodes {
                 .context("cannot create the log of system calls")?;
             engine.log_calls(log);
         }
+        engine.set_preemption(0..u32::MAX, trial.case.preemption(LONGEST_HOLD));
         let (nodes, folders, tape, notices) = Default::default();
         let mut host = Host { program: self, trial, engine, now: Time::ZERO, nodes, folders, tape, notices };
         host.apply(Entry::Timeout)?;
@@ -74,14 +77,19 @@ impl Subject for Nodes {
             }
         }
         host.export_files().context("cannot save the nodes' files")?;
-        drop(host.engine);
         let remarks = host.notices.iter().map(|(notice, nodes)| {
             let others =
                 if nodes.len() > 1 { format!(" (and {} more)", nodes.len() - 1) } else { String::new() };
             (notice.clone(), format!("n{}{others} {notice}.", nodes.first().copied().unwrap_or_default()))
         });
         let Trial { args, case, run, folder, .. } = host.trial;
-        Ok(Recording::new(case, host.tape, remarks.collect(), (), folder.to_owned(), &run, args))
+        let mut recording =
+            Recording::new(case, host.tape, remarks.collect(), (), folder.to_owned(), &run, args);
+        if recording.validity != Validity::Valid {
+            recording.threads =
+                Threads::of(&mut host.engine, recording.is_complete, |node| format!("n{node}"));
+        }
+        Ok(recording)
     }
 }
 

@@ -13,6 +13,7 @@ use ovid_sim::Digest;
 use ovid_trace::{Event, Trace, What};
 use serde_json::{Value, json};
 
+use super::threads::Threads;
 use crate::cli::args::TestArgs;
 use crate::cli::host::Observer as _;
 use crate::cli::process::{last_lines, show};
@@ -27,6 +28,8 @@ pub struct Case {
     pub seed: u64,
     pub time_limit_s: u64,
     pub selection: Selection,
+    /// The most holds of threads.
+    pub holds: Option<u64>,
 }
 
 /// What a subject knows about a run beyond its history.
@@ -58,6 +61,7 @@ pub struct Recording<E> {
     /// The start times of the operations that the first finding names.
     pub witnesses: Vec<Time>,
     pub evidence: E,
+    pub threads: Threads,
 }
 
 /// The kind of failure that shrinking must preserve. Other failures, such as too few successful requests, are
@@ -204,6 +208,7 @@ impl<E: Evidence> Recording<E> {
             symptom: symptom.filter(|_| validity == Validity::Invalid && !run.is_interrupted()),
             happened: run.happened(),
             evidence,
+            threads: Threads::default(),
             witnesses: operations.filter_map(|&operation| Some(times.get(operation)?.begun)).collect(),
         }
     }

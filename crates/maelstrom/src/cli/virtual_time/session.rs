@@ -118,7 +118,7 @@ impl<'a, S: Subject> Session<'a, S> {
     pub fn case(&self, seed: u64) -> Case {
         let VirtualTimeArgs { only_requests, only_faults, .. } = &self.args.stepping;
         let selection = Selection { requests: only_requests.clone(), faults: only_faults.clone() };
-        Case { seed, time_limit_s: self.args.time_limit, selection }
+        Case { seed, time_limit_s: self.args.time_limit, selection, holds: self.args.stepping.holds }
     }
 
     pub fn new_run(&self, case: &Case, traces_messages: bool) -> anyhow::Result<Run> {
@@ -145,6 +145,9 @@ impl<'a, S: Subject> Session<'a, S> {
             // Drop findings such as too few successful requests. Shrinking causes them, and they would
             // distract from the violation.
             report.findings.retain(|finding| !finding.operations.is_empty());
+        }
+        if recording.validity != Validity::Valid && recording.is_complete {
+            report.remarks.extend(recording.notes_on_threads());
         }
         report
     }

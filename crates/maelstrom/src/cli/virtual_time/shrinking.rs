@@ -1,4 +1,5 @@
-//! Shrinks a failing case with the simulator's shrinker: first its length, then its faults and requests.
+//! Shrinks a failing case with the simulator's shrinker: first its length, then its faults and requests, and
+//! last the holds of its threads.
 //!
 //! Runs are expensive, so the first attempts keep only the operations that the checker's finding refers to.
 
@@ -40,7 +41,11 @@ impl<S: Subject> Session<'_, S> {
             let Some(shrunk) = shrink(self, recording, limit)? else {
                 return Ok(Some(format!("No smaller failure was found in at most {} s.", limit.as_secs())));
             };
-            let summary = format!("Shrunk from {} to {}.", recording.size(), shrunk.size());
+            let mut summary = format!("Shrunk from {} to {}.", recording.size(), shrunk.size());
+            if shrunk.case.holds > Some(0) && shrunk.case.holds != recording.case.holds {
+                summary +=
+                    " Without its last hold of a thread, the failure disappears, so look for a race there.";
+            }
             let rerun = self.repeat(&shrunk.case)?;
             if self.blame_snapshot(&shrunk, rerun.as_ref())? {
                 return self.shrink(recording, repeated);
@@ -63,6 +68,7 @@ fn shrink<S: Subject>(
     let bar = progress_bar("shrinking", 0, 0);
     let mut search = Search { session, original, shrunk: None, deadline, bar, error: None };
     search.end_after_evidence();
+    search.omit_holds();
     search.keep_evidence();
     loop {
         let before = search.best().size();
@@ -70,6 +76,9 @@ fn shrink<S: Subject>(
         search.reduce(|run| &run.happened.requests, |case| &mut case.selection.requests);
         search.end_after_evidence();
         if search.best().size() == before {
+            // This explains a race better than any smaller run, so it has time of its own.
+            search.deadline = real_now().checked_add(limit);
+            search.bisect_holds();
             return search.error.map_or(Ok(search.shrunk), Err);
         }
     }
@@ -146,6 +155,35 @@ impl<S: Subject> Search<'_, S> {
             case
         });
         let _ = self.try_cases(&cases);
+    }
+
+    fn omit_holds(&mut self) {
+        if self.best().threads.hold_count() > 0 {
+            let _ = self.try_cases(&[Case { holds: Some(0), ..self.best().case.clone() }]);
+        }
+    }
+
+    /// Finds a number of holds with which the run fails, while it passes with one less.
+    fn bisect_holds(&mut self) {
+        self.omit_holds();
+        let (mut passes, mut fails) = (0, self.best().threads.hold_count());
+        if fails == 0 {
+            return;
+        }
+        let (case, before) = (self.best().case.clone(), self.shrunk.take());
+        let with = |count| [Case { holds: Some(count), ..case.clone() }];
+        while fails - passes > 1 {
+            let middle = passes.midpoint(fails);
+            match self.try_cases(&with(middle)) {
+                ControlFlow::Continue(Some(_)) => fails = middle,
+                ControlFlow::Continue(None) => passes = middle,
+                ControlFlow::Break(()) => break,
+            }
+        }
+        // This fails too if the time has ended a run, which would have looked like a pass.
+        if self.try_cases(&with(fails)) != ControlFlow::Continue(Some(0)) {
+            self.shrunk = before;
+        }
     }
 
     /// Removes as many items as possible from one list: either the requests or the faults.

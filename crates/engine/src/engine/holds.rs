@@ -1,0 +1,54 @@
+//! Numbers the holds of all hosts in one sequence. A run that is limited to its first holds is the same up to
+//! the next one, so bisection finds the hold on which a failure depends.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::rc::Rc;
+
+use ovid_stepper::{Hold, Preemption};
+
+use super::Engine;
+
+#[derive(Clone, Default)]
+pub(super) struct Holds {
+    hosts: Range<u32>,
+    preemption: Option<Preemption>,
+    /// How many have begun.
+    pub(super) count: u64,
+    /// The latest that have ended, with their hosts.
+    ended: VecDeque<Rc<(u32, Hold)>>,
+}
+
+impl Holds {
+    pub(super) fn preemption_of(&self, host: u32) -> Option<Preemption> {
+        self.preemption.filter(|_| self.hosts.contains(&host))
+    }
+
+    pub(super) fn add(&mut self, host: u32, holds: Vec<Hold>) {
+        self.ended.extend(holds.into_iter().map(|hold| Rc::new((host, hold))));
+        self.ended.drain(..self.ended.len().saturating_sub(HOLDS_MAX));
+    }
+}
+
+impl Engine {
+    /// From now on, holds the threads of these hosts and no others between their system calls.
+    pub fn set_preemption(&mut self, hosts: Range<u32>, preemption: Option<Preemption>) {
+        self.holds.hosts = hosts;
+        self.holds.preemption = preemption;
+        for (&host, process) in &mut self.running {
+            process.stepper.set_preemption(self.holds.preemption_of(host));
+        }
+    }
+
+    /// The latest holds with their hosts, in the order of their numbers.
+    pub fn holds(&self) -> Vec<(u32, Hold)> {
+        let mut holds: Vec<_> = self.holds.ended.iter().map(|it| (**it).clone()).collect();
+        for (&host, process) in &self.running {
+            holds.extend(process.stepper.unreported_holds().into_iter().map(|hold| (host, hold)));
+        }
+        holds.sort_by_key(|(_, hold)| hold.number);
+        holds
+    }
+}
+
+const HOLDS_MAX: usize = 20_000;

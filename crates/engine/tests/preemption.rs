@@ -1,0 +1,136 @@
+//! Holding threads between their system calls finds races and deadlocks in each language, and nothing else.
+
+#![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
+#![allow(clippy::unwrap_used, reason = "this is a test")]
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+use ovid_engine::{Engine, Event, Hold, Preemption, Program, Settings, Stream};
+use tempfile::TempDir;
+
+struct Subject {
+    source: PathBuf,
+    command: Vec<String>,
+    folder: TempDir,
+}
+
+impl Subject {
+    /// In the commands, `SOURCE` is the file, and `OUT` a folder.
+    fn build(file: &str, build: &str, run: &str) -> Option<Self> {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/races").join(file);
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("node")).unwrap();
+        let words = |command: &str| -> Vec<String> {
+            let out = folder.path().to_str().unwrap();
+            command
+                .split(' ')
+                .map(|it| it.replace("OUT", out).replace("SOURCE", source.to_str().unwrap()))
+                .collect()
+        };
+        let (build, command) = (words(build), words(run));
+        let Ok(status) = Command::new(&build[0]).args(&build[1..]).status() else {
+            assert!(std::env::var_os("CI").is_none(), "{} is missing", build[0]);
+            return None;
+        };
+        assert!(status.success());
+        Some(Self { source, command, folder })
+    }
+
+    fn start(&self, way: &str, seed: u64, holds: u64, patches_calls: bool) -> Engine {
+        let mut engine = Engine::new(Settings { seed, shares_cpu: false, steps_max: u64::MAX });
+        engine.set_preemption(0..1, Some(Preemption::new(seed, Duration::from_millis(20), holds)));
+        let mut program = Program::new(&self.command[0], self.folder.path().join("node"), 0);
+        program.arguments = self.command[1..].iter().map(Into::into).chain([way.into()]).collect();
+        program.patches_calls = patches_calls;
+        engine.start(0, program).unwrap();
+        engine
+    }
+
+    fn run(&self, way: &str, seed: u64, holds: u64) -> (String, Vec<(u32, Hold)>) {
+        finish(&mut self.start(way, seed, holds, true))
+    }
+
+    fn line_with(&self, mark: &str) -> String {
+        let line = std::fs::read_to_string(&self.source).unwrap().lines().position(|it| it.ends_with(mark));
+        format!("{}:{}", self.source.file_name().unwrap().display(), line.unwrap() + 1)
+    }
+
+    fn check(&self) {
+        for seed in 1..=3 {
+            let (count, holds) = self.run("correct", seed, u64::MAX);
+            assert_eq!(count, CORRECT);
+            assert!(holds.len() > 3, "{holds:?}");
+            assert_eq!(self.run("racy", seed, 0), (CORRECT.to_owned(), Vec::new()));
+        }
+        let line = self.line_with("RACE");
+        let runs = SEEDS.map(|seed| (seed, self.run("racy", seed, u64::MAX)));
+        let names_line =
+            |holds: &[(u32, Hold)]| holds.iter().any(|it| it.1.text.contains(&format!("at {line}")));
+        let mut failures = runs.filter(|(_, (count, holds))| count != CORRECT && names_line(holds));
+        let (seed, failure) = failures.next().expect("the race is found");
+        assert!(failure.0.trim().parse::<u32>().unwrap() < 200);
+
+        // Neither the guest, nor a snapshot, nor a limit on later holds changes a run.
+        assert_eq!(finish(&mut self.start("racy", seed, u64::MAX, false)), failure);
+        let mut engine = self.start("racy", seed, u64::MAX, true);
+        let longest = failure.1.iter().map(|it| &it.1.during_ns).max_by_key(|it| it.end - it.start).unwrap();
+        while engine.advance(Time::from_nanos(longest.start + 1)) {}
+        let mut snapshot = engine.save().unwrap();
+        assert_eq!(finish(&mut snapshot.restore().unwrap()), failure);
+        let starts = |holds: &[(u32, Hold)]| holds.iter().map(|it| it.1.during_ns.start).collect::<Vec<_>>();
+        assert_eq!(starts(&self.run("racy", seed, 3).1), starts(&failure.1[..3]));
+
+        assert_eq!(engine.deadlocks().unwrap(), []);
+        assert_eq!(finish(&mut engine), failure);
+        let mut engines = SEEDS.map(|seed| self.start("deadlock", seed, u64::MAX, true));
+        let stuck = engines.find_map(|mut engine| finish(&mut engine).0.is_empty().then_some(engine));
+        let stacks = stuck.expect("the deadlock is found").deadlocks().unwrap();
+        assert!(stacks[0].1.contains(&self.line_with("DEADLOCK")), "{stacks:?}");
+    }
+}
+
+fn finish(engine: &mut Engine) -> (String, Vec<(u32, Hold)>) {
+    while engine.advance(Time::ZERO + Duration::from_secs(3)) {}
+    let mut output = String::new();
+    while let Some((_, _, event)) = engine.take_event() {
+        match event {
+            Event::Output(Stream::Out, bytes) => output += &String::from_utf8_lossy(&bytes),
+            Event::Failed(_) | Event::Notice(ovid_engine::Notice::Unpreempted(_)) => panic!("{event:?}"),
+            _ => {}
+        }
+    }
+    (output, engine.holds())
+}
+
+#[test]
+fn in_c_even_within_one_instruction() {
+    Subject::build("counter.c", "cc -g -O1 -pthread -o OUT/counter SOURCE", "OUT/counter")
+        .inspect(|it| it.check());
+}
+
+#[test]
+fn in_go_without_symbols() {
+    Subject::build("counter.go", "go build -ldflags=-s -o OUT/counter SOURCE", "OUT/counter")
+        .inspect(|it| it.check());
+}
+
+#[test]
+fn in_java_inside_a_standard_collection() {
+    let run = "java -Xmx64m -XX:+UseSerialGC -cp OUT Counter";
+    Subject::build("Counter.java", "javac -d OUT SOURCE", run).inspect(|it| it.check());
+}
+
+#[test]
+fn in_python_only_where_it_can_switch_and_beside_a_busy_loop() {
+    let Some(subject) = Subject::build("counter.py", "python3 -c pass", "python3 SOURCE") else { return };
+    subject.check();
+    let spinning = subject.run("spinning", 1, u64::MAX);
+    assert_eq!(spinning.0, CORRECT);
+    assert_eq!(subject.run("spinning", 1, u64::MAX), spinning);
+}
+
+const CORRECT: &str = "200\n";
+const SEEDS: std::ops::Range<u64> = 1..30;

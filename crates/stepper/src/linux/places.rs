@@ -1,0 +1,159 @@
+//! The places at which the threads of a process trap, so that they can be [held](super::preemption).
+//!
+//! Compiled code gets [`breakpoints`] in the functions that its [`executable`] lists as the program's own. An
+//! interpreter's own code says nothing about the program's, so its [`dispatch`] counts bytecodes instead, and
+//! [`python`] or [`hotspot`] says where they are from. Either way a place traps once, and is armed again
+//! later. The more often it is visited, the longer that takes, so rare paths get most of the holds.
+//!
+//! **Invariant.** Whatever is read from the program is untrusted. If it makes no sense, there are no places.
+
+mod breakpoints;
+mod dispatch;
+mod elf;
+mod executable;
+mod go;
+mod hotspot;
+mod instructions;
+mod python;
+
+use std::rc::Rc;
+
+use libc::user_regs_struct;
+
+use self::breakpoints::Breakpoints;
+use self::dispatch::{Counters, Interpreter};
+use self::elf::Loaded;
+use self::hotspot::HotSpot;
+use self::python::Python;
+use super::Stepper;
+use super::preemption::Trap;
+use crate::Notice;
+use crate::host::tracee::Tracee;
+use crate::shared::random::Random;
+
+#[derive(Clone)]
+pub(super) struct Places {
+    kind: Kind,
+    /// How often they have been tended.
+    ticks: u64,
+    /// How many places may be armed, in thousandths.
+    credit: u64,
+}
+
+#[derive(Clone)]
+enum Kind {
+    None,
+    Compiled(Breakpoints),
+    /// The interpreter may not have its tables yet.
+    Starting(Interpreter),
+    Interpreted(Counters),
+    /// The user has yet to be told that this runtime is not understood.
+    Unknown(&'static str),
+}
+
+impl Places {
+    pub(super) fn of(tracee: Tracee) -> Self {
+        Self { kind: Kind::of(tracee).unwrap_or(Kind::None), ticks: 0, credit: CREDIT_MAX }
+    }
+
+    /// Arms the places that are due. No thread of the process may be running.
+    pub(super) fn tend(&mut self, stepper: &mut Stepper, tracee: Tracee) {
+        self.ticks += 1;
+        // The cost grows with the square root of a run's length.
+        self.credit = CREDIT_MAX.min(self.credit + 40_000 / self.ticks.isqrt().max(20));
+        let count_max = self.credit / 1000;
+        let random = &stepper.holds.random;
+        match &mut self.kind {
+            Kind::None => {}
+            Kind::Compiled(code) => self.credit -= 1000 * code.arm(tracee, self.ticks, count_max, random),
+            Kind::Interpreted(counters) => self.credit -= 1000 * counters.arm(tracee, count_max),
+            Kind::Starting(interpreter) => {
+                let tables = interpreter.tables(tracee);
+                let unknown = Kind::Unknown(interpreter.name());
+                if !tables.is_empty() {
+                    let counters = Counters::install(stepper, tracee, interpreter.clone(), &tables);
+                    self.kind = counters.map_or(unknown, Kind::Interpreted);
+                } else if self.ticks > START_TICKS_MAX {
+                    self.kind = unknown;
+                }
+            }
+            Kind::Unknown(name) => {
+                stepper.notice(Notice::Unpreempted(format!("runs on an unknown build of {name}")));
+                self.kind = Kind::None;
+            }
+        }
+    }
+
+    /// Recognises a trap, and changes the registers to those with which the thread continues.
+    pub(super) fn visit(
+        &mut self,
+        tracee: Tracee,
+        registers: &mut user_regs_struct,
+        random: &Random,
+    ) -> Trap {
+        match &mut self.kind {
+            Kind::Compiled(code) => code.visit(tracee, registers, self.ticks, random),
+            Kind::Interpreted(counters) => counters.visit(tracee, registers, random),
+            _ => Trap::Other,
+        }
+    }
+}
+
+impl Kind {
+    fn of(tracee: Tracee) -> Option<Self> {
+        let mappings = tracee.mappings();
+        let library = |prefix: &str| {
+            let name = |path: &std::path::Path| Some(path.file_name()?.to_str()?.starts_with(prefix));
+            let mapping = mappings.iter().find(|it| name(&it.path) == Some(true))?;
+            Loaded::open(&mapping.path, mapping)
+        };
+        if let Some(jvm) = library("libjvm.so") {
+            let interpreter = HotSpot::of(tracee, &jvm).map(Rc::new).map(Interpreter::HotSpot);
+            return Some(interpreter.map_or(Self::Unknown(hotspot::NAME), Self::Starting));
+        }
+        let link = tracee.proc_path("exe");
+        let path = link.read_link().ok()?;
+        let program = library("libpython3")
+            .or_else(|| Loaded::open(&link, mappings.iter().find(|it| it.path == path)?))?;
+        if program.export(python::INTERPRETER).is_some() {
+            let interpreter = Python::of(tracee, &program).map(Rc::new).map(Interpreter::Python);
+            return Some(interpreter.map_or(Self::Unknown(python::NAME), Self::Starting));
+        }
+        // V8 and .NET copy parts of their own code, and would copy a breakpoint too.
+        if ["_ZN2v82V87DisposeEv", "DotNetRuntimeInfo"].iter().any(|name| program.export(name).is_some()) {
+            return None;
+        }
+        Breakpoints::new(program.executable()?, program.bias).map(Self::Compiled)
+    }
+}
+
+/// The calls in a compiled program's own code whose return addresses are near the top of a stack. The first is
+/// nearly always in progress, while a later one may be left over from an earlier call.
+pub(super) fn callers(tracee: Tracee, stack: u64) -> Vec<String> {
+    let Some(Kind::Compiled(code)) = Kind::of(tracee) else { return Vec::new() };
+    let words = (0..STACK_WORDS).map_while(|index| read_word(tracee, stack, 8 * index));
+    words.filter_map(|word| code.call_before(word)).collect()
+}
+
+/// How a place is shown. The names come from the program.
+fn describe(file: &str, line: u64, function: &str) -> String {
+    let plain = |name: &str| name.chars().filter(|it| !it.is_control()).take(80).collect::<String>();
+    let file = plain(file.rsplit('/').next().unwrap_or_default());
+    match (line, function) {
+        (0, _) => plain(function),
+        (_, "") => format!("{file}:{line}"),
+        _ => format!("{file}:{line} in {}", plain(function)),
+    }
+}
+
+fn read_word(tracee: Tracee, base: u64, offset: u64) -> Option<u64> {
+    tracee.read_words(base.wrapping_add(offset)).ok().map(|[word]| word)
+}
+
+fn read_text(tracee: Tracee, address: u64) -> Option<String> {
+    Some(String::from_utf8_lossy(&tracee.read_string(address).ok()?).into_owned())
+}
+
+const CREDIT_MAX: u64 = 128_000;
+const START_TICKS_MAX: u64 = 200;
+const STACK_WORDS: u64 = 512;

@@ -1,0 +1,35 @@
+//! Replaces `places.rs` on aarch64, where threads switch only at system calls. The user is told.
+
+use libc::user_regs_struct;
+
+use super::Stepper;
+use super::preemption::Trap;
+use crate::Notice;
+use crate::host::tracee::Tracee;
+use crate::shared::random::Random;
+
+#[derive(Clone)]
+pub(super) struct Places {
+    has_told: bool,
+}
+
+impl Places {
+    pub(super) fn of(_: Tracee) -> Self {
+        Self { has_told: false }
+    }
+
+    pub(super) fn tend(&mut self, stepper: &mut Stepper, _: Tracee) {
+        if !std::mem::replace(&mut self.has_told, true) {
+            stepper.notice(Notice::Unpreempted("runs on aarch64".to_owned()));
+        }
+    }
+
+    #[expect(clippy::unused_self, reason = "x86-64 needs it")]
+    pub(super) fn visit(&mut self, _: Tracee, _: &mut user_regs_struct, _: &Random) -> Trap {
+        Trap::Other
+    }
+}
+
+pub(super) fn callers(_: Tracee, _: u64) -> Vec<String> {
+    Vec::new()
+}

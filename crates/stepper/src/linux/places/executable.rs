@@ -1,0 +1,172 @@
+//! The functions that a compiled program's author has written, with their places and source lines.
+
+use std::cell::OnceCell;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::rc::Rc;
+
+use addr2line::Context;
+use gimli::EndianRcSlice;
+use object::{LittleEndian, Object as _, ObjectSection as _, ObjectSymbol as _, ReadCache, SymbolKind};
+
+use super::instructions::{self, Place};
+use super::{describe, elf, go};
+
+type Lines = Context<EndianRcSlice<gimli::LittleEndian>>;
+
+/// All addresses are the file's.
+pub(super) struct Executable {
+    file: Rc<File>,
+    /// An address minus its position in the file.
+    text_shift: u64,
+    /// In the order of their addresses, without overlaps.
+    functions: Vec<Function>,
+    go: Option<go::Table>,
+    lines: OnceCell<Option<Lines>>,
+}
+
+struct Function {
+    range: Range<u64>,
+    /// The total size of the functions before it.
+    offset: u64,
+    /// Empty if `Executable::go` has it.
+    name: String,
+    places: OnceCell<Vec<Place>>,
+}
+
+impl Executable {
+    pub(super) fn parse(file: &Rc<File>) -> Option<Self> {
+        let cache = ReadCache::new(&**file);
+        let parsed = elf::parse(&cache)?;
+        let section = parsed.section_by_name(".text")?;
+        let text = section.address()..section.address().checked_add(section.size())?;
+        let strings = elf::strings(&parsed, ".strtab");
+        let symbols = || {
+            parsed.symbols().filter(|it| it.kind() == SymbolKind::Text).filter_map(|it| {
+                let name = elf::text_at(strings, it.elf_symbol().st_name.get(LittleEndian) as usize)?;
+                Some((it.address()..it.address().checked_add(it.size())?, name))
+            })
+        };
+        let mut own: Vec<_> = Vec::new();
+        let go = go::Table::parse(&parsed, || Some(symbols().find(|it| it.1 == "runtime.text")?.0.start));
+        match &go {
+            Some(table) => own.extend(table.own_functions().map(|range| (range, ""))),
+            None => own.extend(symbols().filter(|(_, name)| is_own(name))),
+        }
+        own.sort_by_key(|(range, _)| range.start);
+        let mut functions = Vec::new();
+        let (mut end, mut offset) = (text.start, 0);
+        for (range, name) in own {
+            let bytes = range.end.saturating_sub(range.start);
+            if range.start >= end && range.end <= text.end && (1..FUNCTION_BYTES_MAX).contains(&bytes) {
+                end = range.end;
+                let name = name.chars().take(80).collect();
+                functions.push(Function { range, offset, name, places: OnceCell::new() });
+                offset += bytes;
+            }
+        }
+        let text_shift = text.start.wrapping_sub(section.file_range()?.0);
+        Some(Self { file: Rc::clone(file), text_shift, functions, go, lines: OnceCell::new() })
+    }
+
+    /// The total size of the functions. An *offset* is a position in their concatenation.
+    pub(super) fn bytes(&self) -> u64 {
+        self.functions.last().map_or(0, |it| it.offset + (it.range.end - it.range.start))
+    }
+
+    /// The places within `offsets` of the function that has the offset `at`.
+    pub(super) fn places_near(&self, at: u64, offsets: &Range<u64>) -> impl Iterator<Item = &Place> + Clone {
+        let function = &self.functions[self.functions.partition_point(|it| it.offset <= at) - 1];
+        let places = function.places.get_or_init(|| self.decode(&function.range));
+        places.iter().filter(|place| offsets.contains(&function.offset_of(place.address)))
+    }
+
+    /// The place at an address, and its offset.
+    pub(super) fn place_at(&self, address: u64) -> Option<(Place, u64)> {
+        let function = self.function_at(address)?;
+        let places = function.places.get_or_init(|| self.decode(&function.range));
+        let index = places.binary_search_by_key(&address, |place| place.address).ok()?;
+        Some((places[index], function.offset_of(address)))
+    }
+
+    /// Whether the code is a library's container, which matters only if the program's own code has called it.
+    pub(super) fn is_container(&self, address: u64) -> bool {
+        self.go.as_ref().and_then(|table| table.name_at(address)).is_some_and(go::is_container)
+    }
+
+    pub(super) fn contains(&self, address: u64) -> bool {
+        self.function_at(address).is_some()
+    }
+
+    pub(super) fn describe(&self, address: u64) -> String {
+        let name = self.function_at(address).map_or("", |it| &it.name);
+        let line = match &self.go {
+            Some(table) => table.describe(address),
+            // A mangled name adds little to a line.
+            None => self.line_at(address, if name.starts_with('_') { "" } else { name }),
+        };
+        line.unwrap_or_else(|| format!("{address:#x} in {}", describe("", 0, name)))
+    }
+
+    /// Prefers the program's own line to that of a library function which was inlined there.
+    fn line_at(&self, address: u64, function: &str) -> Option<String> {
+        let lines = self.lines.get_or_init(|| self.load_lines()).as_ref()?;
+        let mut frames = lines.find_frames(address).skip_all_loads().ok()?;
+        let mut best = None;
+        while let Ok(Some(frame)) = frames.next() {
+            let Some((file, line)) = frame.location.and_then(|it| it.file.zip(it.line)) else { continue };
+            best = Some(describe(file, line.into(), function)).filter(|_| line > 0);
+            if !["/include/", "/rustc/", "/rustlib/"].iter().any(|part| file.contains(part)) {
+                break;
+            }
+        }
+        best
+    }
+
+    fn load_lines(&self) -> Option<Lines> {
+        let cache = ReadCache::new(&*self.file);
+        let parsed = elf::parse(&cache)?;
+        let dwarf = gimli::Dwarf::load(|id| {
+            let bytes = match parsed.section_by_name(id.name()) {
+                Some(section) if section.size() > DEBUG_BYTES_MAX => return Err(()),
+                Some(section) => section.uncompressed_data().map_err(drop)?,
+                None => (&[]).into(),
+            };
+            Ok(EndianRcSlice::new(Rc::from(&*bytes), gimli::LittleEndian))
+        });
+        Context::from_dwarf(dwarf.ok()?).ok()
+    }
+
+    fn function_at(&self, address: u64) -> Option<&Function> {
+        let index = self.functions.partition_point(|it| it.range.end <= address);
+        self.functions.get(index).filter(|it| it.range.contains(&address))
+    }
+
+    fn decode(&self, range: &Range<u64>) -> Vec<Place> {
+        let mut code = vec![0; (range.end - range.start) as usize];
+        if self.file.read_exact_at(&mut code, range.start.wrapping_sub(self.text_shift)).is_err() {
+            return Vec::new();
+        }
+        let is_cold = |callee| self.go.as_ref().and_then(|it| it.name_at(callee)).is_some_and(go::is_cold);
+        instructions::places(&code, range.start, is_cold)
+    }
+}
+
+impl Function {
+    fn offset_of(&self, address: u64) -> u64 {
+        self.offset + (address - self.range.start)
+    }
+}
+
+/// Leaves out what the toolchains of C, C++ and Rust link into a program. Templates and generics stay, because
+/// they work on the program's data.
+fn is_own(symbol: &str) -> bool {
+    let parts = ["__sanitizer", "__tsan", "__asan", "__lsan", "__ubsan", "gimli", "addr2line", "miniz_oxide"];
+    let of_rust = ["rustc_demangle", "backtrace_rs", "4core3fmt", "core..fmt", "panicking", "drop_in_place"];
+    let is_mangled = symbol.starts_with("_Z") || symbol.starts_with("_R");
+    (is_mangled || !symbol.starts_with('_')) && !parts.iter().chain(&of_rust).any(|it| symbol.contains(it))
+}
+
+const FUNCTION_BYTES_MAX: u64 = 1 << 20;
+const DEBUG_BYTES_MAX: u64 = 64 << 20;

@@ -1,0 +1,210 @@
+//! Finds the dispatch tables of the JVM's interpreter, and the line that a thread executes.
+//!
+//! The JVM describes its own structures for debuggers, in `gHotSpotVMStructs`. Code that it has compiled has
+//! no places, but a method is compiled only after thousands of calls.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use libc::user_regs_struct;
+
+use super::dispatch::Table;
+use super::elf::Loaded;
+use super::{describe, read_text, read_word};
+use crate::host::tracee::Tracee;
+
+pub(super) struct HotSpot {
+    /// The offsets of fields and the addresses of static ones, as `Type::field`, and the sizes of types.
+    layout: BTreeMap<String, u64>,
+}
+
+pub(super) struct Method {
+    /// The addresses of its `ConstMethod`, its `ConstantPool` and its bytecodes.
+    constants: u64,
+    pool: u64,
+    pub(super) code: Range<u64>,
+    class: String,
+}
+
+impl Method {
+    pub(super) fn has_places(&self) -> bool {
+        self.is_own() || self.is_container()
+    }
+
+    /// The JVM names its generated classes after an address.
+    fn is_own(&self) -> bool {
+        !["java/", "javax/", "jdk/", "sun/", "com/sun/"].iter().any(|it| self.class.starts_with(it))
+            && !self.class.contains("$$Lambda")
+    }
+
+    /// Whether it belongs to a standard class whose callers must protect its data.
+    fn is_container(&self) -> bool {
+        let outer = self.class.split('$').next().unwrap_or_default();
+        outer.strip_prefix("java/util/").is_some_and(|name| CONTAINERS.contains(&name))
+    }
+}
+
+impl HotSpot {
+    pub(super) fn of(tracee: Tracee, library: &Loaded) -> Option<Self> {
+        let value = |name: &str| read_word(tracee, library.export(&format!("gHotSpotVM{name}"))?.start, 0);
+        let mut layout = BTreeMap::new();
+        let mut type_names = BTreeMap::new();
+        for list in ["Struct", "Type"] {
+            let offset = |field: &str| value(&format!("{list}Entry{field}Offset"));
+            let (first, stride) = (value(&format!("{list}s"))?, value(&format!("{list}EntryArrayStride"))?);
+            let name_offset = offset("TypeName")?;
+            for entry in (0..ENTRIES_MAX).map(|index| first.wrapping_add(stride.wrapping_mul(index))) {
+                let Some(name) = read_word(tracee, entry, name_offset).filter(|&it| it != 0) else { break };
+                let name = type_names.entry(name).or_insert_with(|| read_text(tracee, name)).as_deref()?;
+                if !TYPES.contains(&name) {
+                    continue;
+                }
+                let field = |field: &str| read_word(tracee, entry, offset(field)?);
+                if list == "Type" {
+                    layout.insert(name.to_owned(), field("Size")?);
+                } else {
+                    let key = format!("{name}::{}", read_text(tracee, field("FieldName")?)?);
+                    layout.insert(key, field("Offset")? | field("Address")?);
+                }
+            }
+        }
+        Some(Self { layout })
+    }
+
+    /// The interpreter is generated at the start. It has a table for each type of the topmost operand.
+    pub(super) fn tables(&self, tracee: Tracee) -> Option<Vec<Table>> {
+        let queue = self.field(tracee, 0, "AbstractInterpreter::_code")?;
+        let start = self.field(tracee, queue, "StubQueue::_stub_buffer")?;
+        let length = (self.field(tracee, queue, "StubQueue::_buffer_limit")? as u32).min(1 << 20);
+        let code = tracee.read(start, length as usize).ok()?;
+        // `mov r10, table` and `jmp [r10 + 8 * rbx]`.
+        let addresses = code.windows(14).filter_map(|bytes| match bytes {
+            [0x49, 0xba, table @ .., 0x41, 0xff, 0x24, 0xda] => table.try_into().ok().map(u64::from_le_bytes),
+            _ => None,
+        });
+        let tables = addresses.collect::<BTreeSet<_>>().into_iter().take(TABLES_MAX).map(|address| {
+            let entries: [u64; 256] = tracee.read_words(address).ok()?;
+            entries.iter().all(|it| it.wrapping_sub(start) < length.into()).then_some((address, entries))
+        });
+        tables.collect()
+    }
+
+    pub(super) fn running_method(&self, tracee: Tracee, registers: &user_regs_struct) -> Option<Method> {
+        self.method_of(tracee, registers.rbp, registers.r13)
+    }
+
+    /// Describes the bytecode that is about to run, and says whether the program's own code has led there.
+    pub(super) fn locate(&self, tracee: Tracee, r: &user_regs_struct, method: &Method) -> (String, bool) {
+        let here = self.describe(tracee, method, r.r13);
+        if method.is_own() {
+            return (here, true);
+        }
+        match self.own_caller(tracee, r.rbp) {
+            Some(caller) => (format!("{caller}, inside {here}"), true),
+            None => (here, false),
+        }
+    }
+
+    fn own_caller(&self, tracee: Tracee, mut frame: u64) -> Option<String> {
+        for _ in 0..CALLERS_MAX {
+            frame = read_word(tracee, frame, 0)?;
+            let bytecode = read_word(tracee, frame, BYTECODE_IN_FRAME)?;
+            let method = self.method_of(tracee, frame, bytecode)?;
+            if method.is_own() {
+                return Some(self.describe(tracee, &method, bytecode));
+            }
+        }
+        None
+    }
+
+    /// `None` unless the frame is the interpreter's, at this bytecode.
+    fn method_of(&self, tracee: Tracee, frame: u64, bytecode: u64) -> Option<Method> {
+        let method = read_word(tracee, frame, METHOD_IN_FRAME)?;
+        let constants = self.field(tracee, method, "Method::_constMethod")?;
+        let start = constants.checked_add(*self.layout.get("ConstMethod")?)?;
+        let bytes = self.field(tracee, constants, "ConstMethod::_code_size")? & 0xffff;
+        let code = Some(start..start.checked_add(bytes)?).filter(|it| it.contains(&bytecode))?;
+        let pool = self.field(tracee, constants, "ConstMethod::_constants")?;
+        let class = self.field(tracee, pool, "ConstantPool::_pool_holder")?;
+        let class = self.symbol(tracee, self.field(tracee, class, "Klass::_name")?)?;
+        Some(Method { constants, pool, code, class })
+    }
+
+    fn describe(&self, tracee: Tracee, method: &Method, bytecode: u64) -> String {
+        let constant = |index: u64| {
+            let offset = self.layout.get("ConstantPool")?.wrapping_add(8 * (index & 0xffff));
+            self.symbol(tracee, read_word(tracee, method.pool, offset)?)
+        };
+        let name = self.field(tracee, method.constants, "ConstMethod::_name_index").and_then(constant);
+        let class = method.class.rsplit('/').next().unwrap_or_default();
+        let file =
+            self.field(tracee, method.pool, "ConstantPool::_source_file_name_index").and_then(constant);
+        let line = self.line(tracee, method, bytecode - method.code.start).and_then(|it| it.try_into().ok());
+        let function = format!("{class}.{}", name.unwrap_or_default());
+        describe(file.as_deref().unwrap_or(class), line.unwrap_or(0), &function)
+    }
+
+    /// The table of lines follows the bytecodes. See `CompressedLineNumberReadStream` in the JVM.
+    fn line(&self, tracee: Tracee, method: &Method, offset: u64) -> Option<i64> {
+        let field = |name| self.field(tracee, method.constants, name);
+        field("ConstMethod::_flags")
+            .or_else(|| field("ConstMethod::_flags._flags"))
+            .filter(|it| it & 1 == 1)?;
+        let end = method.constants.wrapping_add(8 * (field("ConstMethod::_constMethod_size")? & 0xffff));
+        let table = tracee.read(method.code.end, end.checked_sub(method.code.end)? as usize).ok()?;
+        // Since version 20, numbers have no zero bytes.
+        let lowest = i64::from(self.field(tracee, 0, "Abstract_VM_Version::_vm_major_version")? as u32 >= 20);
+        let mut rest = table.into_iter().map(i64::from);
+        let (mut start, mut line, mut best) = (0, 0, None);
+        while let Some(byte) = rest.next().filter(|&it| it != 0) {
+            start += if byte == 0xff { signed_number(&mut rest, lowest)? } else { byte >> 3 };
+            line += if byte == 0xff { signed_number(&mut rest, lowest)? } else { byte & 7 };
+            best = best.max((start <= offset as i64).then_some((start, line)));
+        }
+        best.map(|(_, line)| line)
+    }
+
+    fn symbol(&self, tracee: Tracee, address: u64) -> Option<String> {
+        let length = self.field(tracee, address, "Symbol::_length")? & 0xffff;
+        let body = self.layout.get("Symbol::_body").or(self.layout.get("Symbol::_body[0]"))?;
+        let bytes = tracee.read(address.wrapping_add(*body), length as usize).ok()?;
+        Some(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// The word that begins with a field.
+    fn field(&self, tracee: Tracee, object: u64, name: &str) -> Option<u64> {
+        read_word(tracee, object, *self.layout.get(name)?)
+    }
+}
+
+/// Stores to arrays, fields, calls and `monitorenter`, and the JVM's faster variants of them.
+pub(super) fn may_share_data(opcode: u8) -> bool {
+    matches!(opcode, 79..=86 | 178..=185 | 194 | 203..=219 | 221..=223 | 227 | 234 | 235)
+}
+
+fn signed_number(bytes: &mut impl Iterator<Item = i64>, lowest: i64) -> Option<i64> {
+    let mut value = 0;
+    for shift in [0, 6, 12, 18, 24] {
+        let byte = bytes.next()?;
+        value += (byte - lowest) << shift;
+        if byte < 192 {
+            break;
+        }
+    }
+    Some(value >> 1 ^ -(value & 1))
+}
+
+pub(super) const NAME: &str = "Java";
+const METHOD_IN_FRAME: u64 = -24_i64 as u64;
+const BYTECODE_IN_FRAME: u64 = -64_i64 as u64;
+const CALLERS_MAX: usize = 4;
+const ENTRIES_MAX: u64 = 10_000;
+const TABLES_MAX: usize = 32;
+#[rustfmt::skip]
+const TYPES: [&str; 8] = [
+    "AbstractInterpreter", "Abstract_VM_Version", "ConstantPool", "ConstMethod", "Klass", "Method", "StubQueue",
+    "Symbol",
+];
+#[rustfmt::skip]
+const CONTAINERS: [&str; 8] =
+    ["ArrayDeque", "ArrayList", "BitSet", "HashMap", "LinkedHashMap", "LinkedList", "PriorityQueue", "TreeMap"];

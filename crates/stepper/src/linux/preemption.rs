@@ -1,0 +1,361 @@
+//! Holds threads between two system calls, as a kernel does when it gives their CPU to something else.
+//!
+//! Each process with several threads has [`Places`] at which its threads trap now and then. At a trap, the
+//! thread is held briefly if another one can run, and sometimes for longer, so that a message or a timer can
+//! give another one work. The others run meanwhile, and see whatever it has left half done.
+//!
+//! **Invariants.**
+//! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
+//!   with the interpreter's lock (the GIL), and gives that up only where the interpreter chooses to.
+//! - Places change only at moments that do not depend on the guest or on the real clock.
+//! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus the longest hold.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::ops::Range;
+
+use libc::user_regs_struct;
+
+use super::places::Places;
+use super::threads::Turn;
+use super::trace_error::TraceError;
+use super::{Stepper, arch};
+use crate::host::call;
+use crate::host::tracee::Tracee;
+use crate::shared::random::Random;
+use crate::shared::{NEVER, Phase};
+use crate::{Hold, Preemption};
+
+#[derive(Clone)]
+pub(super) struct Holds {
+    settings: Option<Preemption>,
+    /// The number of the latest hold.
+    pub(super) count: u64,
+    pub(super) random: Random,
+    /// When the host will have earned back the time of its holds.
+    repaid_ns: u64,
+    /// By slot.
+    held: BTreeMap<usize, Held>,
+    ended: Vec<Hold>,
+}
+
+/// What a stop for SIGTRAP means.
+#[cfg_attr(target_arch = "aarch64", expect(dead_code, reason = "there are no places"))]
+pub(super) enum Trap {
+    /// It has nothing to do with the places.
+    Other,
+    /// The thread simply continues.
+    Passed,
+    Place(Visit),
+}
+
+/// A thread at a place where it can be held.
+#[derive(Clone)]
+pub(super) struct Visit {
+    /// The source line, if it is known.
+    pub(super) place: String,
+    /// Whether it is in the program's own code, and not in a standard library.
+    pub(super) is_own: bool,
+    /// Grows from 0 with the square root of the earlier visits.
+    pub(super) familiarity: u64,
+    /// The address and the value of the memory that the next instruction updates without a lock.
+    pub(super) update: Option<(u64, Vec<u8>)>,
+    /// The memory that contains the GIL, if the thread has one.
+    pub(super) gil: Range<u64>,
+}
+
+#[derive(Clone)]
+struct Held {
+    number: u64,
+    during_ns: Range<u64>,
+    visit: Visit,
+    gil: Option<Handover>,
+    /// The CPU times of the process's other threads at the start, by their ids.
+    others_ns: BTreeMap<i32, u64>,
+    /// Where those threads were last seen meanwhile.
+    sightings: BTreeMap<i32, String>,
+}
+
+/// How far a held thread has come in giving up the GIL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Handover {
+    /// A rival asks for the GIL when its wait times out, and so many waits have yet to. They end at once, as
+    /// they would with a short switch interval.
+    Awaited(u8),
+    /// The thread runs on until the interpreter switches, and the hold continues there.
+    Requested,
+}
+
+impl Holds {
+    pub(super) fn new(seed: u64) -> Self {
+        let random = Random::new(seed);
+        Self { settings: None, count: 0, random, repaid_ns: 0, held: BTreeMap::new(), ended: Vec::new() }
+    }
+
+    pub(super) fn is_held(&self, slot: usize) -> bool {
+        self.held.contains_key(&slot)
+    }
+
+    /// Whether the stepper must choose every turn.
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.held.values().any(|held| held.gil.is_some())
+    }
+
+    pub(super) fn take_ended(&mut self) -> Vec<Hold> {
+        std::mem::take(&mut self.ended)
+    }
+
+    /// `None` while no new hold may begin.
+    fn longest_ns(&self) -> Option<u64> {
+        let settings = self.settings.filter(|it| self.count < it.count_max)?;
+        Some(settings.longest.as_nanos().min(LONGEST_NS_MAX) as u64)
+    }
+
+    /// How long to hold a thread, if at all. `timer_ns` is when the next of its rivals can run.
+    fn choose_duration(&mut self, now_ns: u64, timer_ns: u64, visit: &Visit) -> Option<u64> {
+        let longest_ns = self.longest_ns()?;
+        // The first place on a path must not always be the one, and a rival should mostly finish its work.
+        if !self.random.one_in(if self.held.is_empty() && visit.is_own { 2 } else { 6 }) {
+            return None;
+        }
+        let left_ns = longest_ns.saturating_sub(self.repaid_ns.saturating_sub(now_ns) / TIME_SHARE);
+        let until_timer_ns = timer_ns.saturating_sub(now_ns);
+        // Half of the time is reserved for the holds that are sure of a rival.
+        let is_long = left_ns > longest_ns / 2 && self.random.one_in(2 + visit.familiarity);
+        let duration_ns = if !is_long {
+            (until_timer_ns == 0).then(|| self.random.spread(BRIEF_NS))?
+        } else if (LONG_NS.start..left_ns.min(TIMER_NS_MAX)).contains(&until_timer_ns) {
+            until_timer_ns + BRIEF_NS.end
+        } else if longest_ns > LONG_NS.end && self.random.one_in(16) {
+            self.random.spread(LONG_NS.end..longest_ns)
+        } else {
+            self.random.spread(LONG_NS)
+        };
+        let duration_ns = Some(duration_ns.min(left_ns)).filter(|&it| it >= BRIEF_NS.start)?;
+        self.repaid_ns = self.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
+        Some(duration_ns)
+    }
+}
+
+impl Stepper {
+    /// Begins or stops holding threads between their system calls.
+    pub fn set_preemption(&mut self, preemption: Option<Preemption>) {
+        self.holds.settings = preemption;
+        if let Some(preemption) = preemption {
+            self.holds.random = Random::new(self.holds.random.number() ^ preemption.seed);
+        }
+    }
+
+    /// Sets the number of the latest hold, so that several programs can share one sequence.
+    pub fn set_hold_count(&mut self, count: u64) {
+        self.holds.count = count;
+    }
+
+    /// The holds that no step has reported yet.
+    pub fn unreported_holds(&self) -> Vec<Hold> {
+        let unfinished = self.holds.held.iter().map(|(&slot, held)| self.describe_hold(slot, held));
+        self.holds.ended.iter().cloned().chain(unfinished).collect()
+    }
+
+    /// Moves the places of all processes on, at the start of a step.
+    pub(super) fn tend_all_places(&mut self) {
+        if self.holds.longest_ns().is_none() {
+            return;
+        }
+        let threads = self.tasks.values().filter(|task| task.id != task.process);
+        let mut threaded: Vec<_> = threads.map(|task| task.process).collect();
+        threaded.sort_unstable();
+        threaded.dedup();
+        for process in threaded {
+            self.tend_places(process);
+        }
+    }
+
+    /// Call this before the turn of a thread that is new or has been held.
+    pub(super) fn release(&mut self, slot: usize, is_signalled: bool) {
+        let process = self.tasks[&slot].process;
+        let update = self.holds.held.get(&slot).and_then(|held| held.visit.update.clone());
+        if self.holds.held.get(&slot).is_some_and(|held| held.gil == Some(Handover::Requested)) {
+            return;
+        }
+        self.end_hold(slot);
+        if let Some((address, loaded)) = update.filter(|_| !is_signalled) {
+            // The instruction runs next, unless it has a new breakpoint. It stores what it would have, had it
+            // loaded before the hold.
+            let tracee = self.tasks[&slot].tracee;
+            let next = *call::pc(&mut self.saved_registers(slot));
+            if tracee.read(next, arch::BREAKPOINT.0.len()).is_ok_and(|code| code != arch::BREAKPOINT.0) {
+                let _ = tracee.write(address, &loaded);
+            }
+        } else if self.holds.longest_ns().is_some() && self.slots_of(process).count() > 1 {
+            self.tend_places(process);
+        }
+    }
+
+    /// Handles a stop for SIGTRAP, if it is at one of the places.
+    pub(super) fn reach_place(&mut self, tracee: Tracee) -> Result<Option<Turn>, TraceError> {
+        let id = self.task().process;
+        let Some(places) = self.processes.get_mut(id).and_then(|process| process.places.as_mut()) else {
+            return Ok(None);
+        };
+        let Some(mut registers) = tracee.registers() else { return Ok(None) };
+        let is_held = match places.visit(tracee, &mut registers, &self.holds.random) {
+            Trap::Other => return Ok(None),
+            Trap::Passed => false,
+            Trap::Place(visit) => self.hold(&registers, visit),
+        };
+        if is_held {
+            return Ok(Some(Turn::Ends));
+        }
+        self.insist(tracee.set_registers(&registers))?;
+        Ok(Some(Turn::Continues))
+    }
+
+    /// Advances the handover of a GIL before a thread is chosen.
+    pub(super) fn hand_over_gil(&mut self) {
+        let Some((&slot, held)) = self.holds.held.iter().find(|(_, held)| held.gil.is_some()) else { return };
+        let now_ns = self.shared.clock.now();
+        let thread = self.shared.slot(slot);
+        let next = match (held.gil, self.gil_waiter(slot, &held.visit)) {
+            _ if now_ns >= held.during_ns.end => return self.end_hold(slot),
+            (Some(Handover::Requested), _) => {
+                let has_switched = held.visit.gil.contains(&thread.futex.get().address);
+                if thread.phase.get() == Phase::RETURNING && has_switched {
+                    thread.due_ns.set(held.during_ns.end);
+                }
+                return;
+            }
+            (Some(Handover::Awaited(left)), Some(waiter)) if self.shared.next_due() > now_ns => {
+                self.shared.slot(if left == 0 { slot } else { waiter }).due_ns.set(0);
+                left.checked_sub(1).map_or(Handover::Requested, Handover::Awaited)
+            }
+            _ => return,
+        };
+        self.holds.held.get_mut(&slot).expect("it was just found").gil = Some(next);
+    }
+
+    /// Reports the holds in a process that is about to lose its threads.
+    pub(super) fn end_holds_of(&mut self, process: i32) {
+        for slot in self.slots_of(process).collect::<Vec<_>>() {
+            self.end_hold(slot);
+        }
+    }
+
+    /// Reports a thread's hold, if it has one.
+    pub(super) fn end_hold(&mut self, slot: usize) {
+        let Some(held) = self.holds.held.remove(&slot) else { return };
+        let hold = self.describe_hold(slot, &held);
+        log::debug!("stepper: {} at_ns={}", hold.text, hold.during_ns.start);
+        self.holds.ended.push(hold);
+    }
+
+    fn describe_hold(&self, slot: usize, held: &Held) -> Hold {
+        let mut others = Vec::new();
+        let mut times_ns = self.cpu_times_of_rivals(slot);
+        times_ns.retain(|id, ns| held.others_ns.get(id).unwrap_or(&0) != ns);
+        for (&id, place) in &held.sightings {
+            times_ns.remove(&id);
+            others.push(format!("{} ran {place}", self.name_thread(id)));
+        }
+        let exited = held.others_ns.keys().filter(|&&id| self.tasks.values().all(|task| task.id != id));
+        let unseen = times_ns.keys().chain(exited.filter(|id| !held.sightings.contains_key(id)));
+        others.extend(unseen.map(|&id| format!("{} ran", self.name_thread(id))));
+        let duration_ns =
+            self.shared.clock.now().min(held.during_ns.end).saturating_sub(held.during_ns.start);
+        let mut text = format!(
+            "{} was held for {}.{:02} ms at {}",
+            self.name_thread(self.tasks[&slot].id),
+            duration_ns / 1_000_000,
+            duration_ns / 10_000 % 100,
+            held.visit.place
+        );
+        if !others.is_empty() {
+            let _ = write!(text, ". Meanwhile {}", others[..others.len().min(OTHERS_MAX)].join(", and "));
+        }
+        let during_ns = held.during_ns.start..held.during_ns.start + duration_ns;
+        Hold { number: held.number, during_ns, text }
+    }
+
+    fn tend_places(&mut self, id: i32) {
+        // A trap would make an idle loop look as if it made progress.
+        if self.tasks.values().any(|task| task.process == id && task.spin.is_some()) {
+            return;
+        }
+        let Some(process) = self.processes.get_mut(id) else { return };
+        let tracee = process.tracee;
+        let mut places = process.places.take().unwrap_or_else(|| Box::new(Places::of(tracee)));
+        places.tend(self, tracee);
+        if let Some(process) = self.processes.get_mut(id) {
+            process.places = Some(places);
+        }
+    }
+
+    /// Decides whether the running thread is held at a place.
+    fn hold(&mut self, registers: &user_regs_struct, visit: Visit) -> bool {
+        // Whether a rival is known to be ready must not depend on how many stops the guest has saved.
+        self.progress.is_kernel_due = false;
+        self.update_waits();
+        let slot = self.current;
+        let task = &self.tasks[&slot];
+        for (&other, held) in &mut self.holds.held {
+            if other != slot && visit.is_own && self.tasks[&other].process == task.process {
+                held.sightings.insert(task.id, visit.place.clone());
+            }
+        }
+        if self.holds.is_handing_over() {
+            return false;
+        }
+        let is_awaited = self.gil_waiter(slot, &visit).is_some();
+        let rivals = self.slots_of(task.process).filter(|&other| other != slot);
+        let Some(timer_ns) = rivals.map(|other| self.shared.slot(other).due_ns.get()).min() else {
+            return false;
+        };
+        let now_ns = self.shared.clock.now();
+        let timer_ns = if is_awaited { 0 } else { timer_ns };
+        let Some(duration_ns) = self.holds.choose_duration(now_ns, timer_ns, &visit) else { return false };
+        self.save_registers(slot, registers);
+        self.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
+        self.holds.count += 1;
+        let held = Held {
+            number: self.holds.count,
+            during_ns: now_ns..now_ns + duration_ns,
+            // A wait that began before the latest switch leads to no request.
+            gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(1 + u8::from(is_awaited))),
+            visit,
+            others_ns: self.cpu_times_of_rivals(slot),
+            sightings: BTreeMap::new(),
+        };
+        self.holds.held.insert(slot, held);
+        true
+    }
+
+    /// A thread that waits for the GIL of the one in `slot`.
+    fn gil_waiter(&self, slot: usize, visit: &Visit) -> Option<usize> {
+        self.slots_of(self.tasks[&slot].process).find(|&other| {
+            let thread = self.shared.slot(other);
+            thread.phase.get() == Phase::ON_FUTEX
+                && thread.due_ns.get() != NEVER
+                && visit.gil.contains(&thread.futex.get().address)
+        })
+    }
+
+    fn cpu_times_of_rivals(&self, slot: usize) -> BTreeMap<i32, u64> {
+        self.shared.settle_cpu_time();
+        let rivals = self.slots_of(self.tasks[&slot].process).filter(|&other| other != slot);
+        rivals.map(|other| (self.tasks[&other].id, self.shared.slot(other).cpu_ns.get())).collect()
+    }
+
+    fn name_thread(&self, id: i32) -> String {
+        let name = self.tasks.values().find(|task| task.id == id).and_then(|task| task.name.as_ref());
+        name.map_or_else(|| format!("thread {id}"), |name| format!("thread {id} ({name})"))
+    }
+}
+
+/// Enough for the threads that can already run to finish their work.
+const BRIEF_NS: Range<u64> = 100_000..400_000;
+const LONG_NS: Range<u64> = 500_000..4_000_000;
+/// A hold lasts until a rival's timer if that is so near.
+const TIMER_NS_MAX: u64 = 20_000_000;
+const LONGEST_NS_MAX: u128 = 3_600_000_000_000;
+const TIME_SHARE: u64 = 5;
+const OTHERS_MAX: usize = 4;

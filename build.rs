@@ -19,7 +19,7 @@ const FOLDERS: [(&str, &[&str]); 13] = [
     ("labs", &[""]),
     // The grader recognises copies of these solutions too.
     ("examples/submissions/correct", &[".py"]),
-    ("tests/python/solutions", &[".go", ".java"]),
+    ("tests/python/solutions", &[""]),
     ("examples/systems", &[".toml", ".py"]),
     ("examples/starters/go", &[""]),
     ("examples/starters/helpers", &[""]),

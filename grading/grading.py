@@ -104,6 +104,9 @@ class Grading:
         if options.check:
             return self._check(every_case)
         self.cases = select([case for case in every_case if case.name.startswith(lab.part)], options.pattern)
+        if options.fail_fast and options.pattern:
+            ordered = {case.name: case for each in options.pattern for case in select(self.cases, [each])}
+            self.cases = list(ordered.values())
         if self.replay:
             self.replay.apply(options)
             self.cases = [self.replay.case([self.choice.name(), lab.name()], every_case)]
@@ -400,6 +403,7 @@ class Grading:
             has_real_time_tests=not (options.virtual_time or options.power_loss or options.stop_at),
             runs=self.runs,
             stop_at=options.stop_at,
+            fails_fast=options.fail_fast,
             logs_calls=options.syscall_log,
             unavailable=self._unavailable_checks(submission.isolation),
             unsearched=DECISIONS[options.unsearched[-1]] if options.unsearched else None,
@@ -493,6 +497,8 @@ class Grading:
         return sorted(self.cases, key=lambda case: case.is_hidden)[self.printed :]
 
     def _print_result(self, result: Result) -> None:
+        if self.options.fail_fast and result.verdict == NOT_RUN and not result.findings:
+            return
         result = hidden_tests.redact(result, self.aliases)
         if self.files.shows_output():
             result = hidden_tests.without_operator(result)

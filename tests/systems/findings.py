@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Finds the bugs of docs/results/systems.md again, and measures the CPU time to the first failure of each.
+"""The bugs of docs/results/systems.md, which tests/bugs.py finds again. As a program, runs their reproducers.
 
 Each test must pass without faults, and fail with its bug's message under faults. The pinned versions are installed
 in target/findings, which needs micromamba, npm, a C compiler, and an apt-get that offers beanstalkd 1.12.
@@ -25,6 +25,8 @@ FOLDER = ROOT / "target" / "findings"
 REQUIREMENTS = Path(__file__).resolve().with_name("findings-requirements.txt")
 PROGRAMS = ["python/bin", "conda/bin", "conda/sbin", "debian/usr/bin", "node/node_modules/.bin"]
 TIMEOUT_S = 900
+# The most seeds of one search.
+SEEDS = 200
 
 # Each test, and a pattern for the message of its bug.
 FINDINGS = {
@@ -103,39 +105,38 @@ def cpu_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def search(ovid: str, test: str, first_seed: int, seeds: int) -> tuple[int, float]:
-    """Returns the first failing seed, and the CPU seconds of the search."""
+def pinned(*command: object) -> list[object]:
+    """A run depends on the PATH, so only the folder of Node.js is taken from the caller's."""
+    node = os.path.dirname(shutil.which("node") or "/usr/bin/node")
+    path = ":".join(str(FOLDER / path) for path in [*PROGRAMS, node, "/usr/bin", "/bin"])
+    return ["env", f"PATH={path}", *command]
+
+
+def check_without_faults(ovid: str, test: str) -> None:
+    with tempfile.TemporaryDirectory(dir=FOLDER) as store:
+        flags = ["--seed=1", "--only-faults=none", "--jobs=1", f"--store={store}"]
+        status, output = run(*pinned(ovid, "test", EXAMPLES / test, *flags))
+    if status != 0:
+        raise Failure(f"the test does not pass without faults\n{output}")
+
+
+def search(ovid: str, test: str, first_seed: int) -> int | None:
+    """Returns the first failing seed, if there is one."""
     store = FOLDER / "store" / test.removesuffix(".toml")
     shutil.rmtree(store, ignore_errors=True)
     report = store / "report.json"
-    command = [ovid, "test", EXAMPLES / test, f"--seed={first_seed}", f"--store={store}", "--jobs=1"]
-    status, output = run(*command, "--only-faults=none")
-    if status != 0:
-        raise Failure(f"the test does not pass without faults\n{output}")
-    began = cpu_seconds()
-    status, output = run(*command, f"--seeds={seeds}", "--shrink-limit=0", f"--json={report}")
-    seconds = cpu_seconds() - began
+    flags = [f"--seed={first_seed}", f"--seeds={SEEDS}", "--shrink-limit=0", "--jobs=1"]
+    status, output = run(
+        *pinned(ovid, "test", EXAMPLES / test, *flags, f"--store={store}", f"--json={report}")
+    )
+    if status == 0:
+        return None
     if status != 1:
-        raise Failure(f"the bug was not found (status {status})\n{output}")
+        raise Failure(f"the search gave status {status}\n{output}")
     shown: dict[str, Any] = json.loads(report.read_text())["shown"]
     if not re.search(FINDINGS[test], shown["findings"][0], re.DOTALL):
         raise Failure(f"the message does not match `{FINDINGS[test]}`\n{output}")
-    return shown["seed"], seconds
-
-
-def search_all(ovid: str, tests: list[str], first_seed: int, seeds: int) -> bool:
-    print(f"{'':6}{'test':32}{'seed':>6}{'CPU s':>8}")
-    costs = []
-    for number, test in enumerate(tests, 1):
-        print(f"{number:2}/{len(tests):<3}{test:32}", end="", flush=True)
-        try:
-            seed, seconds = search(ovid, test, first_seed, seeds)
-            costs.append(seconds)
-            print(f"{seed:6}{seconds:8.1f}")
-        except Failure as failure:
-            print(f"FAILED: {failure}")
-    print(f"found {len(costs)} of {len(tests)} bugs in {sum(costs):.1f} CPU seconds")
-    return len(costs) == len(tests)
+    return int(shown["seed"])
 
 
 def reproduce_all(tests: list[str]) -> bool:
@@ -147,7 +148,7 @@ def reproduce_all(tests: list[str]) -> bool:
     for script in scripts:
         print(f"{script.parent.name}: ", end="", flush=True)
         with tempfile.TemporaryDirectory() as folder:
-            status, output = run(script, folder=Path(folder))
+            status, output = run(*pinned(script), folder=Path(folder))
         print("reproduced" if status == 0 else f"FAILED\n{output}")
         statuses.append(status)
     return not any(statuses)
@@ -155,26 +156,14 @@ def reproduce_all(tests: list[str]) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    mode = parser.add_mutually_exclusive_group(required=True)
-    mode.add_argument("ovid", nargs="?", help="the program to search with")
-    mode.add_argument("--without-ovid", action="store_true", help="run the reproducers, which need strace")
     parser.add_argument("--only", default="", metavar="TEXT", help="run the tests with TEXT in their name")
-    parser.add_argument("--seed", type=int, default=1, help="the first seed (1)")
-    parser.add_argument("--seeds", type=int, default=200, help="the most seeds per test (200)")
     options = parser.parse_args()
     tests = [test for test in FINDINGS if options.only in test]
     if not tests:
         parser.error(f"no test matches {options.only!r}; the tests are {', '.join(FINDINGS)}")
-    ovid = options.ovid and shutil.which(options.ovid)
-    if not ovid and not options.without_ovid:
-        parser.error(f"{options.ovid} is not a program")
-    ovid = ovid and os.path.abspath(ovid)
     try:
         install()
-        # A run depends on the PATH, so only the folder of Node.js is taken from the caller's.
-        node = os.path.dirname(shutil.which("node") or "/usr/bin/node")
-        os.environ["PATH"] = ":".join(str(FOLDER / path) for path in [*PROGRAMS, node, "/usr/bin", "/bin"])
-        passed = search_all(ovid, tests, options.seed, options.seeds) if ovid else reproduce_all(tests)
+        passed = reproduce_all(tests)
     except Failure as failure:
         sys.exit(str(failure))
     sys.exit(0 if passed else 1)

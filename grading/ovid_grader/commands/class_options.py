@@ -48,6 +48,7 @@ SINGLE = {
     "trace": "the feedback pages include the traces",
     "runs": "the feedback pages include the traces",
     "stop_at": "it stops one test of one submission",
+    "fail_fast": "a grade needs all tests",
     "syscall_log": "it is for debugging one submission",
     "replay": "it repeats one test of one submission",
     "list": "it grades nothing",

@@ -48,6 +48,7 @@ NOT_REPEATED = {
     "autolab_problem",
     "check",
     "stop_at",
+    "fail_fast",
 }
 
 
@@ -166,6 +167,11 @@ def make_parser() -> argparse.ArgumentParser:
         default=1,
         metavar="N",
         help="run each test N times and print failure rates",
+    )
+    how.add_argument(
+        "--fail-fast",
+        action="store_true",
+        help="run the tests in the order of -k, and start none after a wrong one",
     )
     how.add_argument(
         "--pace",
@@ -366,6 +372,10 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     _check_virtual_time(options)
     if options.mutants and not options.check:
         raise UsageError("--mutants needs --check")
+    if options.fail_fast and (options.check or options.autograder_zip):
+        raise UsageError(
+            "--fail-fast gives no complete grade, so it works with neither --check nor --autograder-zip"
+        )
     if options.languages is not None and not options.autograder_zip:
         raise UsageError("--languages needs --autograder-zip")
     options.is_handout = False  # whether lab_choice.py took the tests from the current folder

@@ -7,16 +7,13 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from ovid_grader import GRADER
 from ovid_grader.judge.findings import ENDED_EARLY
-from ovid_grader.judge.run import CORRECT, NOT_RUN, WRONG
+from ovid_grader.judge.run import NOT_RUN, WRONG
 from ovid_master.system.text import printable
-
-BATCH_MAX = 16
 
 
 @dataclass(frozen=True)
@@ -47,13 +44,10 @@ def grade(options: list[str], submission: str | None, tests: list[str]) -> dict[
 
 
 def until_wrong(options: list[str], submission: str, tests: list[str]) -> dict[str, Verdict]:
-    """Grades ever larger batches of the tests, and stops after the first that is not all correct."""
-    verdicts: dict[str, Verdict] = {}
-    for batch in _batches(tests):
-        verdicts |= grade(options, submission, batch)
-        if any(verdict.word != CORRECT for verdict in verdicts.values()):
-            break
-    return verdicts
+    """Grades the tests in this order, up to the first that is wrong."""
+    verdicts = grade([*options, "--fail-fast"], submission, tests)
+    has_stopped = bool(wrong_tests(verdicts))
+    return {test: each for test, each in verdicts.items() if not (has_stopped and each.word == NOT_RUN)}
 
 
 def wrong_tests(verdicts: dict[str, Verdict]) -> list[str]:
@@ -64,13 +58,6 @@ def wrong_tests(verdicts: dict[str, Verdict]) -> list[str]:
 def trouble(verdicts: dict[str, Verdict]) -> str:
     """Why a test has no verdict; empty if all have one."""
     return next((verdict.trouble for verdict in verdicts.values() if verdict.trouble), "")
-
-
-def _batches(tests: list[str]) -> Iterator[list[str]]:
-    start, size = 0, 1
-    while start < len(tests):
-        yield tests[start : start + size]
-        start, size = start + size, min(2 * size, BATCH_MAX)
 
 
 def _verdict(test: str, result: dict[str, Any] | None, printed: str) -> Verdict:

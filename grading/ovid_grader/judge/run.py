@@ -82,6 +82,7 @@ class Runner:
     tester: Tester
     running: set[str] = field(default_factory=set)
     silence: silence.Silence = field(default_factory=silence.Silence)
+    has_failed: bool = False
     left: int = 0  # tests that have not ended
     over: Finding | None = None  # why no further test runs
     trial: tuple[str, str] | None = None  # for servers that seem never to answer
@@ -165,6 +166,14 @@ class Runner:
 
     def _interruption(self) -> Finding:
         return self.over if self.is_out_of_time else INTERRUPTION
+
+    def _grade_unless_failed(self, case: Case) -> Result:
+        if self.settings.fails_fast and self.has_failed:
+            return Result(case, NOT_RUN)
+        result = self.grade(case)
+        if result.verdict == WRONG:
+            self.has_failed = True
+        return result
 
     def grade(self, case: Case) -> Result:
         """One test with everything that belongs to it: repeats, and a second chance at the lab's pace."""
@@ -397,7 +406,7 @@ class Runner:
                 for number, case in enumerate(cases)
             ]
             for number, repetition, case in sorted(runs, key=lambda run: run[2].is_hidden):
-                futures[pool.submit(self.grade, case)] = number, repetition
+                futures[pool.submit(self._grade_unless_failed, case)] = number, repetition
             waiting = set(futures)
             while waiting:
                 self.left = len(waiting)

@@ -49,6 +49,7 @@ class Settings:
     stop_at: float | None = None  # the virtual second at which the servers are dumped
     unavailable: dict[Check, str] = field(default_factory=dict)  # why this machine lacks each of these checks
     unsearched: str | None = None  # the teacher's verdict for a test whose search cannot finish
+    fails_fast: bool = False  # whether no test starts after a wrong one
     logs_calls: bool = False  # whether the files of a test include its system calls
 
     def seed_of(self, case: Case, repetition: int) -> int | None:

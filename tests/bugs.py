@@ -1,0 +1,274 @@
+#!/usr/bin/env python3
+"""Runs every known wrong solution of a lab, and every finding of `ovid test`, and fails if one is missed.
+
+A wrong solution must lose points with 9 of 10 seeds, and a finding must be found from every first seed.
+docs/results/grading.md lists where the bugs come from.
+"""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import json
+import math
+import os
+import shutil
+import sys
+import tempfile
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "grading"))
+sys.path.insert(0, str(Path(__file__).resolve().with_name("systems")))
+
+import findings
+from findings import ROOT, Failure, cpu_seconds
+
+from ovid_grader import GRADER
+from ovid_grader.commands import lab_check, trial_grading
+from ovid_grader.commands.options import at_least_one
+from ovid_grader.lab import patches
+from ovid_grader.lab.lab_model import GENERATED
+from ovid_grader.report.progress import Progress
+
+SOLUTIONS = ROOT / "tests" / "python" / "solutions"
+# The tests that have caught each bug before. They decide only the order of the tests.
+CAUGHT = ROOT / "target" / "bugs.json"
+MISTAKE = "const mistake = false"
+# The other examples test the sandbox.
+EXAMPLES = [
+    "hangs-at-start",
+    "hangs-on-get",
+    "keeps-its-log",
+    "loses-fifo",
+    "misses-a-crash",
+    "prints-rubbish",
+]
+
+
+@dataclass
+class Bug(ABC):
+    """A known mistake in a program."""
+
+    name: str
+
+    @abstractmethod
+    def prepare(self, folder: Path) -> None:
+        """Installs or builds the program. `folder` is empty, and lasts until the last search."""
+
+    @abstractmethod
+    def search(self, seed: int, hints: list[str]) -> str | None:
+        """Returns what has exposed the bug, if anything has. `hints` are earlier results."""
+
+    def required(self, seeds: int) -> int:
+        """How many searches must find it."""
+        return seeds
+
+
+@dataclass
+class Finding(Bug):
+    """A test in examples/systems."""
+
+    test: str
+
+    def prepare(self, folder: Path) -> None:
+        findings.install()
+        findings.check_without_faults(os.environ["OVID_BIN"], self.test)
+
+    def search(self, seed: int, hints: list[str]) -> str | None:
+        first = (seed - 1) * findings.SEEDS + 1
+        failing = findings.search(os.environ["OVID_BIN"], self.test, first)
+        return None if failing is None else f"seed {failing}"
+
+
+@dataclass
+class WrongSolution(Bug):
+    """A submission that the grader takes as it is."""
+
+    lab: str
+    submission: Path
+    description: str = ""
+
+    def prepare(self, folder: Path) -> None:
+        tests_of(self.lab)
+
+    def search(self, seed: int, hints: list[str]) -> str | None:
+        line = lab_check.CAUGHT_BY.search(self.description)
+        named = lab_check.NAME.findall(line[1]) if line else []
+        tests = sorted(tests_of(self.lab), key=lambda test: test.startswith(GENERATED))
+        if named and self.lab == "glomers":
+            # Such a node may solve only these challenges, and fail the others without its bug.
+            challenges = tuple(test.partition("/")[0] + "/" for test in named)
+            tests = [test for test in tests if test.startswith(challenges)]
+        order = [test for test in dict.fromkeys([*hints, *named, *tests]) if test in tests]
+        options = ["--lab", self.lab, f"--seed={seed}", "--jobs=1"]
+        verdicts = trial_grading.until_wrong(options, str(self.submission), order)
+        wrong = trial_grading.wrong_tests(verdicts)
+        if not wrong and (trouble := trial_grading.trouble(verdicts)):
+            raise Failure(trouble)
+        return next(iter(wrong), None)
+
+    def required(self, seeds: int) -> int:
+        return math.ceil(9 * seeds / 10)
+
+
+@dataclass
+class BuiltSolution(WrongSolution):
+    """A folder that is built once, outside the sandbox, where the compilers have their caches."""
+
+    patch: Path | None = None
+    starter: str | None = None  # the language of the starter code that completes it
+    enables_mistake: bool = False
+
+    def prepare(self, folder: Path) -> None:
+        super().prepare(folder)
+        copy = folder / "submission"
+        if self.starter:
+            run(
+                sys.executable,
+                ROOT / "grading/handout.py",
+                "--lab",
+                self.lab,
+                "--language",
+                self.starter,
+                copy,
+            )
+        shutil.copytree(
+            self.submission, copy, dirs_exist_ok=True, ignore=shutil.ignore_patterns(patches.WRONG)
+        )
+        run("chmod", "-R", "u+w,a+rX", folder)
+        if self.patch:
+            run("patch", "-p1", "--force", "--fuzz=0", "--input", self.patch, folder=copy)
+        if self.enables_mistake:
+            main = copy / "main.go"
+            main.write_text(main.read_text().replace(MISTAKE, "const mistake = true"))
+        if os.access(copy / "build", os.X_OK):
+            run("sh", "-c", "./build", folder=copy)
+            (copy / "build").unlink()
+        self.submission = copy
+
+
+def run(*command: object, folder: Path = ROOT) -> str:
+    status, output = findings.run(*command, folder=folder)
+    if status != 0:
+        raise Failure(f"`{' '.join(map(str, command))}` failed:\n{output}")
+    return output
+
+
+@functools.cache
+def tests_of(lab: str) -> list[str]:
+    lines = run(sys.executable, GRADER, "--lab", lab, "--list", folder=Path.cwd()).splitlines()
+    return [line.rpartition("  ")[0] for line in lines]
+
+
+def known_bugs() -> Iterator[Bug]:
+    for patch in sorted(ROOT.glob("labs/*/wrong/*.patch")):
+        lab = patch.parents[1].name
+        yield WrongSolution(f"labs/{lab}/{patch.stem}", lab, patch, patch.read_text())
+    for name in EXAMPLES:
+        yield WrongSolution(f"examples/{name}", "chatroom", ROOT / "examples/submissions" / name)
+    for folder in sorted(filter(Path.is_dir, SOLUTIONS.glob("*/*"))):
+        language, words = folder.parent.name, folder.name.split("-")
+        name, lab = f"solutions/{language}/{folder.name}", "-".join(words[: 1 + (words[0] == "glomers")])
+        is_complete = any((folder / script).exists() for script in ("build", "process", "node"))
+        starter = None if is_complete else language
+        yield from patched(name, lab, folder, starter)
+        if any(MISTAKE in main.read_text() for main in folder.glob("main.go")):
+            yield BuiltSolution(f"{name}/mistake", lab, folder, starter=starter, enables_mistake=True)
+    for test in findings.FINDINGS:
+        yield Finding(f"findings/{test.removesuffix('.toml')}", test)
+
+
+def patched(name: str, lab: str, folder: Path, starter: str | None = None) -> list[Bug]:
+    return [
+        BuiltSolution(f"{name}/{patch.stem}", lab, folder, patch.read_text(), patch=patch, starter=starter)
+        for patch in sorted(folder.resolve().glob("wrong/*.patch"))
+    ]
+
+
+def measure(bug: Bug, seeds: range, hints: list[str], progress: Progress) -> tuple[bool, str, list[str]]:
+    """Returns whether the bug is found often enough, the rest of its row, and what has exposed it."""
+    caught: Counter[str] = Counter()
+    missed = []
+    with tempfile.TemporaryDirectory(prefix="ovid-bug-") as folder:
+        progress.show(f"{bug.name}: preparing")
+        bug.prepare(Path(folder))
+        began = cpu_seconds()
+        for seed in seeds:
+            progress.show(f"{bug.name}: seed {seed}")
+            if test := bug.search(seed, hints):
+                caught[test] += 1
+                hints = [each for each, _ in caught.most_common()] + [it for it in hints if it not in caught]
+            else:
+                missed.append(str(seed))
+    count, seconds = sum(caught.values()), cpu_seconds() - began
+    is_found = count >= bug.required(len(seeds))
+    row = f"{'found ' if is_found else 'MISSED'} {count:2}/{len(seeds):<2} {seconds:6.1f} CPU s"
+    row += f"  by {', '.join(caught)}" * bool(caught) + f"  not with --seed {', '.join(missed)}" * bool(
+        missed
+    )
+    return is_found, row, hints
+
+
+def measure_all(bugs: list[Bug], seeds: range) -> bool:
+    progress, width, lost = Progress(), max(len(bug.name) for bug in bugs), []
+    try:
+        hints: dict[str, list[str]] = json.loads(CAUGHT.read_text())
+    except (OSError, ValueError):
+        hints = {}
+    CAUGHT.parent.mkdir(exist_ok=True)
+    for number, bug in enumerate(bugs, 1):
+        try:
+            is_found, row, hints[bug.name] = measure(bug, seeds, hints.get(bug.name, []), progress)
+        except (Failure, OSError) as failure:
+            is_found, row = False, f"ERROR: {failure}"
+        progress.say(f"{number:3}/{len(bugs)}  {bug.name:{width}}  {row}")
+        lost += [] if is_found else [bug.name]
+        CAUGHT.write_text(json.dumps(hints, indent=1))
+    progress.end()
+    print(
+        f"found {len(bugs) - len(lost)} of {len(bugs)} bugs", *(f"not found: {it}" for it in lost), sep="\n"
+    )
+    return not lost
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("ovid", help="the program to search with")
+    parser.add_argument(
+        "-k", action="append", metavar="TEXT", help="only bugs with TEXT in their name; repeatable"
+    )
+    parser.add_argument("--seed", type=at_least_one, default=1, help="the first seed (1)")
+    parser.add_argument("--seeds", type=at_least_one, default=1, help="the number of seeds for each bug (1)")
+    parser.add_argument("--list", action="store_true", help="only print the names")
+    parser.add_argument(
+        "--submission",
+        nargs=2,
+        action="append",
+        default=[],
+        metavar=("LAB", "DIR"),
+        help="instead of the known bugs, each DIR/wrong/*.patch, or without any, DIR itself; repeatable. "
+        "Its build runs outside the sandbox",
+    )
+    options = parser.parse_args()
+    ovid = shutil.which(options.ovid) or parser.error(f"{options.ovid} is not a program")
+    os.environ["OVID_BIN"] = os.path.abspath(ovid)
+    bugs: list[Bug] = []
+    for lab, folder in options.submission:
+        bugs += patched(folder, lab, Path(folder)) or [BuiltSolution(folder, lab, Path(folder))]
+    bugs = bugs or list(known_bugs())
+    for text in options.k or []:
+        if not any(text in bug.name for bug in bugs):
+            parser.error(f"no bug has {text!r} in its name; --list shows the names")
+    bugs = [bug for bug in bugs if any(text in bug.name for text in options.k or [""])]
+    if options.list:
+        print(*(bug.name for bug in bugs), sep="\n")
+    elif not measure_all(bugs, range(options.seed, options.seed + options.seeds)):
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()

@@ -182,6 +182,7 @@ class Grading:
         words = command_line.words_for_check(self.parser, options)
         if options.mutants:
             return lab_mutation.check(self.lab, cases, words, options.mutants, options.jobs, self.progress)
+        lab_check.report_coverage(self.lab, cases, options.search, self.progress)
         return lab_check.check(self.lab, cases, words, options.matrix, options.jobs, self.progress)
 
     def _public_names(self, names: list[str]) -> str:

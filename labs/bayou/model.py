@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
-from itertools import combinations
+from itertools import combinations, takewhile
 
 from history import DIED, END, FAULT, SENT, START, Event, History, Violation
 from model_answers import (
@@ -32,10 +32,12 @@ from model_answers import (
     parse_value,
 )
 from model_bounds import Bounds, Server, Snapshot, UnspecifiedError, Write
+from model_episodes import BayouEpisodes
 from model_scripts import RANGES, explore, generate
 
-__all__ = ["RANGES", "check", "explore", "generate"]
+__all__ = ["EPISODES", "RANGES", "check", "explore", "generate"]
 
+EPISODES = BayouEpisodes
 # The assignment's four seconds, and one more for the master to notice the exit.
 EXIT_SECONDS = 5.0
 
@@ -66,13 +68,14 @@ class Checker:
         self.events = history.events
         # Without the relay, a server that is slow to obey `breakConn` can exceed the upper bounds.
         self.is_trusted = history.traffic is None
-        self.bounds = Bounds()
+        self.bounds = Bounds(history.hurried)
+        self.hurried = history.hurried
         self.clients: dict[int, Client] = {}
-        self.logs: list[tuple[Log, Event]] = []
+        self.logs: dict[int, tuple[Log, Event]] = {}
 
     def step(self, index: int, event: Event) -> Violation | None:
         if event.kind in (START, SENT, FAULT, END):
-            self.bounds.advance(event.at, is_command=event.kind == SENT)
+            self.bounds.advance(event.at, is_command=event.kind == SENT and event.line not in self.hurried)
         if event.kind == START:
             self.start(event)
         elif event.kind == FAULT:
@@ -117,7 +120,7 @@ class Checker:
                 raise UnspecifiedError
             server = self.server(arguments[-1])
             write = self.bounds.write(entry, server, event, client.session)
-            if write in server.must.writes:
+            if write in server.must.writes or entry.kind == PUT:
                 client.seen.append(write)
         elif verb == "printLog" or (client is not None and (verb, len(arguments)) == ("get", 2)):
             return self.question(index, event)
@@ -131,7 +134,7 @@ class Checker:
         answer = answer_to(self.events, index)
         if answer is None:
             return Violation(TIME, f"`{event.text}` got no answer.", [event], is_timing=True)
-        if any(each.kind == FAULT and each.at < answer.at for each in self.events[index:]):
+        if any(each.kind == FAULT for each in takewhile(lambda it: it.at < answer.at, self.events[index:])):
             raise UnspecifiedError
         if is_get:
             return self.check_get(self.clients[event.server], server, event, answer)
@@ -169,7 +172,9 @@ class Checker:
         if log is None:
             text = f"The log of server {server.id} is not a list of entries such as PUT:(song,url):TRUE."
             return Violation(PROPAGATION, text, [answer])
-        earlier, self.logs = self.logs, [*self.logs, (log, answer)]
+        # A server's last log includes its earlier ones.
+        earlier, self.logs[server.id] = list(self.logs.values()), (log, answer)
+        self.bounds.confirm(server, log)
         return (
             check_against_earlier(log, answer, earlier)
             or self.check_upper_bound(server, log, answer)

@@ -4,6 +4,9 @@ The upper bound (`may`) lets everything cross every connection instantly. The lo
 *round*: a period in which connected servers have to synchronize. A round is four seconds without a change. On an
 undisturbed network the pause after a command is a round as well. That is exact at the lab's pace and optimistic at
 the fast one, so every violation of a lower bound is a timing violation.
+
+After `pace none` there is no pause. A write is then *in flight* to its server, and a broken connection may still carry
+data, until the next round.
 """
 
 from __future__ import annotations
@@ -78,7 +81,7 @@ class Server:
 class Bounds:
     """The servers, the network between them, and the changes so far."""
 
-    def __init__(self) -> None:
+    def __init__(self, hurried: set[int]) -> None:
         self.servers: dict[int, Server] = {}
         self.writes: list[Write] = []
         self._links: set[frozenset[int]] = set()
@@ -87,6 +90,10 @@ class Bounds:
         self._disturbed_until = 0.0
         self._round_from = 0.0
         self._follows_command = False
+        self._hurried = hurried
+        # Each with the state that its client finds at the server.
+        self._in_flight: dict[Write, Snapshot] = {}
+        self._switched: set[frozenset[int]] = set()  # the links that are opening or closing
         # A primary may postpone a change whose client had used a server that was ahead, and all later changes.
         self._postponed: set[Write] = set()
         self._awaited: set[Snapshot] = set()
@@ -120,6 +127,10 @@ class Bounds:
             if other is ends[0] or self._is_partitioned(ends[0], other):
                 raise UnspecifiedError
             link = frozenset((event.server, other.id))
+            if link in self._switched:
+                raise UnspecifiedError
+            if event.line in self._hurried:
+                self._switched.add(link)
             self._links = self._links | {link} if is_up else self._links - {link}
         for end in ends if is_up else []:
             if end.id != 0 and not any(w.entry.kind == CREATE and w.server == end.id for w in self.writes):
@@ -132,14 +143,30 @@ class Bounds:
         is_optional = entry.kind == DELETE and not self._has_song(server, entry.song)
         is_ahead = not session <= server.must.snapshots
         write = self._accept(entry, server, event)
-        if is_optional:
+        is_hurried = event.line in self._hurried
+        if is_optional or is_hurried:
             server.must.writes.remove(write)
-        session.add(self.visit(server))
+        if is_hurried:
+            # A client that reads its own writes needs a server to apply them in their order.
+            own = (
+                each
+                for each in self.writes[:-1]
+                if (each.event.server, each.server) == (event.server, server.id)
+            )
+            write.after.update(each for each in own if each.entry.kind == PUT)
+            self._in_flight[write] = Snapshot()
+        session.add(self._in_flight.get(write) or self.visit(server))
         if is_ahead or self._postponed:
             self._postponed.add(write)
             self._awaited |= session
         self._change(event)
         return write
+
+    def confirm(self, server: Server, log: Log) -> None:
+        """Lands the writes in flight that their server has listed."""
+        for write in [each for each in self._in_flight if each.server == server.id]:
+            if write.entry in log.entries and sum(each.entry == write.entry for each in self.writes) == 1:
+                server.must.writes.add(write)
 
     def visit(self, server: Server) -> Snapshot:
         """The state that a client finds at a server."""
@@ -206,6 +233,9 @@ class Bounds:
     def _is_linked(self, first: Server, second: Server) -> bool:
         return frozenset((first.id, second.id)) in self._links and not self._is_partitioned(first, second)
 
+    def _may_be_linked(self, first: Server, second: Server) -> bool:
+        return self._is_linked(first, second) or frozenset((first.id, second.id)) in self._switched
+
     def _staying(self) -> list[Server]:
         return [server for server in self.servers.values() if server.retirement is None]
 
@@ -219,7 +249,7 @@ class Bounds:
     def _change(self, event: Event) -> None:
         """Starts a new round, and raises the upper bounds."""
         self._round_from = event.at
-        for group in components(self._running(), self._is_linked):
+        for group in components(self._running(), self._may_be_linked):
             share(server.may for server in group)
             for server in group:
                 if any(primary in group for primary in self._possible_primaries()):
@@ -232,6 +262,13 @@ class Bounds:
 
     def _round(self) -> None:
         """Raises the lower bounds."""
+        for write, snapshot in self._in_flight.items():
+            server = self.servers[write.server]
+            if server.retirement is None or write in server.must.writes:
+                server.must.snapshots.add(snapshot)
+                # Nothing says whether a deletion has found its song.
+                server.must.writes.update([write] * (write.entry.kind == PUT))
+        self._in_flight, self._switched = {}, set()
         groups = components(self._staying(), self._is_linked)
         for server in self.servers.values():
             if server.retirement is not None:

@@ -2,7 +2,7 @@
 
 The master pauses after each command, or after a burst of updates, so the commands determine which servers live and
 which updates they have. `check` replays the commands on that specification and compares the answers. It stops without
-a verdict where the assignment leaves the outcome open.
+a verdict where the assignment leaves the outcome open. `model_stream.py` checks commands that overlap.
 
 At the fast pace the pauses are shorter than the deadline. Nearly every violation is therefore marked as timing, and
 the rerun at the lab's pace decides. The loss of an acknowledged update is final at any pace.
@@ -10,28 +10,46 @@ the rerun at the lab's pace decides. The loss of an acknowledged update is final
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass, field, replace
 
+import model_stream
 from history import DIED, FAULT, HEARD, READY, Event, History, Violation
+from model_answers import (
+    ACKNOWLEDGEMENTS,
+    CRASHES,
+    HEAD,
+    MIDDLE,
+    NEW_SERVER,
+    ORDER,
+    SNAPSHOT,
+    TAIL,
+    TIME,
+    UPDATES,
+    entries_of,
+    shown,
+    timing_violation,
+    value_of,
+)
+from model_episodes import ChainEpisodes
 from model_scripts import RANGES, explore, generate
 from model_steps import PAUSE_SECONDS, SERVERS_MAX, Step, steps_of
 
-__all__ = ["RANGES", "check", "explore", "generate"]
+__all__ = ["EPISODES", "RANGES", "check", "explore", "generate"]
 
-ORDER, HEAD, MIDDLE, TAIL = "Order", "A dead head", "A dead server in the middle", "A dead tail"
-NEW_SERVER, TIME, ACKNOWLEDGEMENTS, CRASHES = "A new server", "Time", "Acknowledgements", "Crashes"
-UPDATES = ("add", "delete")
+EPISODES = ChainEpisodes
 AFTER_RECEIVING, AFTER_SENDING = "crashAfterReceiving", "crashAfterSending"
 CLOCK_TOLERANCE_SECONDS = 0.02
-SNAPSHOT = re.compile(r"<((?:<[^<>]*>)*)><((?:<[^<>]*>)*)>")
-SHOWN_CHARACTERS_MAX = 200
 
 
 def check(history: History) -> Violation | None:
     """The first broken promise, if any."""
     # The course's scripts never needed `ack commit`, and they have no fault commands.
-    chain = Chain(needs_acks=any(event.kind == FAULT for event in history.events))
+    needs_acks = any(event.kind == FAULT for event in history.events)
+    violation = _check_steps(history, Chain(needs_acks))
+    return violation or (model_stream.check(history, needs_acks) if history.hurried else None)
+
+
+def _check_steps(history: History, chain: Chain) -> Violation | None:
     steps = steps_of(history)
     for step, following in zip(steps, [*steps[1:], None]):
         if chain.leaves_outcome_open(step):
@@ -48,7 +66,7 @@ def check(history: History) -> Violation | None:
             return chain.as_late(violation, step, following)
     if chain.replicated is not None and history.traffic is not None and not any(history.traffic.values()):
         text = (
-            f"No server sent a byte to another one, so `{_shown(chain.replicated.text)}` was not replicated."
+            f"No server sent a byte to another one, so `{shown(chain.replicated.text)}` was not replicated."
         )
         return Violation(ORDER, text, [chain.replicated], is_timing=True)
     return chain.missing_ack
@@ -144,19 +162,21 @@ class Chain:
         if violation.promise == CRASHES or self._get(following) is not None:
             return violation
         text = f"{violation.text} The right answer came only when the `get` was repeated."
-        return _violation(TIME, text, *violation.evidence, *_answers(following, "resp"))
+        return timing_violation(TIME, text, *violation.evidence, *_answers(following, "resp"))
 
     def check_overtaken_update(self, step: Step, following: Step | None) -> Violation | None:
         """Checks a step whose deadline lies after the next command. Only claims that come too early are wrong."""
         if step.verb not in UPDATES or self.armed or self.is_in_burst:
             return None
         if following is not None and following.verb == "snapshot" and not step.of_kind(FAULT):
-            claim = _entries([*self.updates, step.command])
+            claim = entries_of([*self.updates, step.command])
             for answer in _answers(following, "snapshot"):
-                halves = SNAPSHOT.fullmatch(_value(answer))
+                halves = SNAPSHOT.fullmatch(value_of(answer))
                 early = self._too_early(step, answer, following) if halves and halves[2] == claim else None
                 if early is not None:
-                    text = f"Server {answer.server} listed `{_shown(step.command.text)}` as acknowledged {early}."
+                    text = (
+                        f"Server {answer.server} listed `{shown(step.command.text)}` as acknowledged {early}."
+                    )
                     return Violation(ACKNOWLEDGEMENTS, text, [step.command, answer], not self.is_unhurried)
         return self._check_early_acks(step)
 
@@ -168,7 +188,7 @@ class Chain:
             self._put_to_test(NEW_SERVER, [step.command])
         if not step.of_kind(READY):
             text = f"Server {server} did not accept the master's connection."
-            return _violation(NEW_SERVER if self.updates else TIME, text, step.command)
+            return timing_violation(NEW_SERVER if self.updates else TIME, text, step.command)
         return None
 
     def _remove(self, dying: dict[int, Event]) -> None:
@@ -183,8 +203,8 @@ class Chain:
         command, acks = step.command, _acks(step)
         if self._is_armed(self.living[0], AFTER_RECEIVING):
             if acks:
-                text = f"Server {acks[0].server} acknowledged `{_shown(command.text)}`, which was lost with the head."
-                return _violation(ACKNOWLEDGEMENTS, text, self.armed[self.living[0]], command, acks[0])
+                text = f"Server {acks[0].server} acknowledged `{shown(command.text)}`, which was lost with the head."
+                return timing_violation(ACKNOWLEDGEMENTS, text, self.armed[self.living[0]], command, acks[0])
             return None
         self.updates.append(command)
         if len(self.living) > 1:
@@ -195,17 +215,17 @@ class Chain:
             self.acks[command] = acks[0]
         if self.needs_acks and not acks:
             text = (
-                f"No server answered `{_shown(command.text)}` with `ack commit` within {step.seconds:.1f} s."
+                f"No server answered `{shown(command.text)}` with `ack commit` within {step.seconds:.1f} s."
             )
-            self.missing_ack = self.missing_ack or _violation(ACKNOWLEDGEMENTS, text, command)
+            self.missing_ack = self.missing_ack or timing_violation(ACKNOWLEDGEMENTS, text, command)
         return self._check_early_acks(step)
 
     def _check_early_acks(self, step: Step) -> Violation | None:
         for ack in _acks(step):
             early = self._too_early(step, ack, step)
             if early is not None:
-                text = f"Server {ack.server} acknowledged `{_shown(step.command.text)}` {early}."
-                return _violation(ACKNOWLEDGEMENTS, text, step.command, ack)
+                text = f"Server {ack.server} acknowledged `{shown(step.command.text)}` {early}."
+                return timing_violation(ACKNOWLEDGEMENTS, text, step.command, ack)
         return None
 
     def _too_early(self, update: Step, answer: Event, during: Step) -> str | None:
@@ -229,34 +249,34 @@ class Chain:
         if not answers:
             return self._unanswered(step, command.server)
         for answer in answers:
-            if _value(answer) != expected:
+            if value_of(answer) != expected:
                 text = (
-                    f"The tail, server {answer.server}, answered `{_shown(command.text)}` with "
-                    f"`{_shown(answer.text)}` instead of `resp {_shown(expected)}`."
+                    f"The tail, server {answer.server}, answered `{shown(command.text)}` with "
+                    f"`{shown(answer.text)}` instead of `resp {shown(expected)}`."
                 )
                 start = self.starts[answer.server]
                 if last and last[0].at < start.at:
-                    return _violation(NEW_SERVER, text, *last, start, command, answer)
-                found = _violation(self.suspect, text, *last, *self.causes, command, answer)
+                    return timing_violation(NEW_SERVER, text, *last, start, command, answer)
+                found = timing_violation(self.suspect, text, *last, *self.causes, command, answer)
                 return replace(found, is_timing=not (last and last[0] in self.acks))
         return None
 
     def _snapshot(self, step: Step) -> Violation | None:
-        answers, expected = _answers(step, "snapshot"), _entries(self.updates)
+        answers, expected = _answers(step, "snapshot"), entries_of(self.updates)
         for answer in answers:
-            halves = SNAPSHOT.fullmatch(_value(answer))
-            if _value(answer) == f"<{expected}><{expected}>":
+            halves = SNAPSHOT.fullmatch(value_of(answer))
+            if value_of(answer) == f"<{expected}><{expected}>":
                 continue
             if halves is not None and (lost := self._lost_update(answer, halves[1])):
                 return lost
             if halves is None:
-                text = f"Server {answer.server} sent `{_shown(answer.text)}`, not `snapshot <RECEIVED><ACKNOWLEDGED>`."
+                text = f"Server {answer.server} sent `{shown(answer.text)}`, not `snapshot <RECEIVED><ACKNOWLEDGED>`."
             else:
                 half, listed = (
                     ("received", halves[1]) if halves[1] != expected else ("acknowledged", halves[2])
                 )
-                text = f"Server {answer.server} listed <{_shown(listed)}> as {half} instead of <{_shown(expected)}>."
-            return _violation(self.suspect, text, *self.causes, step.command, answer)
+                text = f"Server {answer.server} listed <{shown(listed)}> as {half} instead of <{shown(expected)}>."
+            return timing_violation(self.suspect, text, *self.causes, step.command, answer)
         if self.armed:
             # The assignment does not say who answers a snapshot at which a server crashes.
             return None
@@ -266,22 +286,22 @@ class Chain:
                 return self._unanswered(step, server)
             if len(own) > 1:
                 text = f"Server {server} answered one `snapshot` {len(own)} times."
-                return _violation(self.suspect, text, *self.causes, step.command, *own[:2])
+                return timing_violation(self.suspect, text, *self.causes, step.command, *own[:2])
         return None
 
     def _lost_update(self, answer: Event, received: str) -> Violation | None:
         """An acknowledged update that has passed through this server, but is missing from its snapshot."""
         for update, ack in self.acks.items():
-            if self.starts[answer.server].at < update.at and _entries([update]) not in received:
-                text = f"Server {answer.server} did not list the acknowledged `{_shown(update.text)}` as received."
+            if self.starts[answer.server].at < update.at and entries_of([update]) not in received:
+                text = f"Server {answer.server} did not list the acknowledged `{shown(update.text)}` as received."
                 return replace(
-                    _violation(self.suspect, text, update, ack, *self.causes, answer), is_timing=False
+                    timing_violation(self.suspect, text, update, ack, *self.causes, answer), is_timing=False
                 )
         return None
 
     def _unanswered(self, step: Step, server: int) -> Violation:
-        text = f"Server {server} did not answer `{_shown(step.command.text)}` within {step.seconds:.1f} s."
-        return _violation(TIME, text, *self.causes, step.command)
+        text = f"Server {server} did not answer `{shown(step.command.text)}` within {step.seconds:.1f} s."
+        return timing_violation(TIME, text, *self.causes, step.command)
 
     def _is_armed(self, server: int, verb: str) -> bool:
         return server in self.armed and self.armed[server].words[0] == verb
@@ -291,26 +311,20 @@ def _check_deaths(step: Step, dying: dict[int, Event], living: list[int]) -> Vio
     deaths = {event.server: event for event in step.of_kind(DIED)}
     for server, death in deaths.items():
         if server in living and server not in dying:
-            text = (
-                f"Server {server} exited after `{_shown(step.command.text)}`, when it was not due to crash."
-            )
-            return _violation(CRASHES, text, step.command, death)
+            text = f"Server {server} exited after `{shown(step.command.text)}`, when it was not due to crash."
+            return timing_violation(CRASHES, text, step.command, death)
     for server, order in dying.items():
         # The master itself enforces the plain `crash`.
         if server not in deaths and step.verb != "crash":
             text = (
                 f"Server {server} was told to `{order.text}`, but was still running "
-                f"{step.seconds:.1f} s after `{_shown(step.command.text)}`."
+                f"{step.seconds:.1f} s after `{shown(step.command.text)}`."
             )
             if any(other > server for other in deaths):
                 text += " Either the update was not resent to it, or it ignored the command."
-                return _violation(HEAD if living[0] in deaths else MIDDLE, text, order, step.command)
-            return _violation(CRASHES, text, order, step.command)
+                return timing_violation(HEAD if living[0] in deaths else MIDDLE, text, order, step.command)
+            return timing_violation(CRASHES, text, order, step.command)
     return None
-
-
-def _violation(promise: str, text: str, *evidence: Event) -> Violation:
-    return Violation(promise, text, sorted(evidence, key=lambda event: event.at), is_timing=True)
 
 
 def _answers(step: Step, word: str) -> list[Event]:
@@ -318,20 +332,4 @@ def _answers(step: Step, word: str) -> list[Event]:
 
 
 def _acks(step: Step) -> list[Event]:
-    return [event for event in _answers(step, "ack") if _value(event) == "commit"]
-
-
-def _value(answer: Event) -> str:
-    """The word of an answer that the master prints."""
-    return "".join(answer.words[1:2])
-
-
-def _entries(updates: list[Event]) -> str:
-    """The updates as a snapshot lists them. The URL of a `delete` is ignored."""
-    kept = (update.words[:2] if update.words[0] == "delete" else update.words for update in updates)
-    return "".join(f"<{':'.join(words)}>" for words in kept)
-
-
-def _shown(text: str) -> str:
-    half = SHOWN_CHARACTERS_MAX // 2
-    return text if len(text) <= SHOWN_CHARACTERS_MAX else f"{text[:half]}...{text[-half:]}"
+    return [event for event in _answers(step, "ack") if value_of(event) == "commit"]

@@ -74,6 +74,7 @@ class Step:
     slowest_seconds: float  # the slowest link at any time during the step
     events: list[Event] = field(default_factory=list)
     seconds: float = 0.0
+    has_pause: bool = True  # unless `pace none` is in force
 
     @property
     def verb(self) -> str:
@@ -92,9 +93,9 @@ class Step:
     def is_due(self, servers: int) -> bool:
         """Whether the step's deadline passes before the next command, at least at the lab's pace."""
         # Fault commands come after the pause, so they only slow down a step that outlasts it.
-        if _deadline_seconds(servers, self.network.slowest_seconds) <= PAUSE_SECONDS:
+        if self.has_pause and deadline_seconds(servers, self.network.slowest_seconds) <= PAUSE_SECONDS:
             return True
-        return _deadline_seconds(servers, self.slowest_seconds) <= self.seconds
+        return deadline_seconds(servers, self.slowest_seconds) <= self.seconds
 
 
 def steps_of(history: History) -> list[Step]:
@@ -107,7 +108,9 @@ def steps_of(history: History) -> list[Step]:
         if event.kind == END:
             return steps
         if event.kind in (START, SENT):
-            steps.append(Step(event, network, network.slowest_seconds))
+            steps.append(
+                Step(event, network, network.slowest_seconds, has_pause=event.line not in history.hurried)
+            )
             continue
         if event.kind == FAULT:
             if event.words[0] not in ("delay", "split", "merge", "heal"):
@@ -120,7 +123,7 @@ def steps_of(history: History) -> list[Step]:
     return steps[:-1]
 
 
-def _deadline_seconds(servers: int, slowest_seconds: float) -> float:
+def deadline_seconds(servers: int, slowest_seconds: float) -> float:
     return DEADLINE_SECONDS + DELAYS_PER_SERVER * servers * slowest_seconds
 
 

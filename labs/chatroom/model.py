@@ -11,12 +11,14 @@ from __future__ import annotations
 from collections import Counter
 
 from history import History, Violation
+from model_episodes import ChatEpisodes
 from model_room import Broadcast, Query, Room, pieces
 from model_scripts import RANGES, explore, generate
 from text import clipped, common_length
 
-__all__ = ["RANGES", "check", "explore", "generate"]
+__all__ = ["EPISODES", "RANGES", "check", "explore", "generate"]
 
+EPISODES = ChatEpisodes
 START, CRASH, ORDER, OWN, RESTART, DELIVERY = "Start", "Crash", "Order", "Own messages", "Restart", "Delivery"
 SHOWN_CHARACTERS_MAX, SIMILAR_CHARACTERS_MIN = 40, 8
 
@@ -43,6 +45,9 @@ def check(history: History) -> Violation | None:
         if not server.was_ready and room.ended_at > server.start.at:
             text = f"Server {server.id} never accepted the master's connection."
             return Violation(RESTART if server.is_restart else START, text, [server.start], is_timing=True)
+        if server.death is not None and not server.death.text:
+            text = f"Server {server.id} exited or closed the master's connection, although nobody crashed it."
+            return Violation(START, text, [server.start, server.death], is_timing=True)
     return None
 
 
@@ -151,10 +156,11 @@ def _check_kept(room: Room, query: Query, counts: Counter[str], previous: Query 
 
 
 def _check_missing(query: Query, counts: Counter[str], allowed: list[Broadcast]) -> Violation | None:
+    required = [each for each in allowed if _is_required(each, query)]
+    if not Counter([piece for each in required for piece in each.pieces]) - counts:
+        return None
     needed: Counter[str] = Counter()
-    for each in allowed:
-        if not _is_required(each, query):
-            continue
+    for each in required:
         needed.update(each.pieces)
         if any(needed[piece] > counts[piece] for piece in each.pieces):
             is_own = each.sender is query.server

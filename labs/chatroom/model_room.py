@@ -80,6 +80,7 @@ class Room:
         self.has_exact_messages = True
         self.ended_at = -math.inf  # stays so if the script was not followed to its end
         self._is_fast_pace = False
+        self._hurried = history.hurried
         self._latest: dict[int, Incarnation] = {}
         self._open: dict[int, Query] = {}
         self._faulty: list[tuple[float, float]] = []
@@ -140,6 +141,8 @@ class Room:
             return verb in ("heal", "split", "merge") or (
                 verb == "delay" and float(arguments[-1]) <= DELAY_MS_MAX
             )
+        if event.kind == SENT and (server := self._latest.get(event.server)):
+            return server.start.line not in self._hurried or server.member_from <= event.at
         if event.kind != START:
             return True
         earlier = self._latest.get(event.server)
@@ -153,15 +156,19 @@ class Room:
         """Fixes the deadline of a start or a crash once the master has moved on to a later line.
 
         At the fast pace the master moves on as soon as all servers report the right ids. That moment counts as the
-        deadline, since a short script would otherwise promise nothing; a rerun at the lab's pace decides.
+        deadline, since a short script would otherwise promise nothing; a rerun at the lab's pace decides. After
+        `pace none` the master does not wait at all, and the assignment's deadline applies.
         """
         for server, cause in [each for each in self._unsettled if each[1].line < event.line]:
-            self._unsettled.remove((server, cause))
             seconds = START_SECONDS if cause.kind == START else CRASH_SECONDS
+            if cause.line in self._hurried and event.at < cause.at + seconds - ROUNDING_SECONDS:
+                continue
+            self._unsettled.remove((server, cause))
             if cause.kind == START and event.at < cause.at + seconds - EARLY_SECONDS:
                 self._is_fast_pace = True
             deadline = event.at
-            if not self._is_fast_pace and self._has_faults(cause.at, cause.at + seconds):
+            is_timed = cause.line in self._hurried or not self._is_fast_pace
+            if is_timed and self._has_faults(cause.at, cause.at + seconds):
                 deadline = cause.at + seconds + FAULT_SECONDS - ROUNDING_SECONDS
             if cause.kind == START:
                 server.member_from = deadline

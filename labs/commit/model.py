@@ -14,19 +14,30 @@ from itertools import chain
 
 from history import DIED, Event, History, Violation
 from model_3pc_election import TOTAL_FAILURE, missing_claims, wrong_claims
+from model_3pc_episodes import CommitEpisodes
 from model_3pc_outcomes import ALL_OR_NONE, IN_FLIGHT_SECONDS, NO_WAITING, Transaction, transactions
-from model_3pc_run import COMMIT, NO_URL, PROMISED_SECONDS, Life, Request, Run, numbers, read_run
+from model_3pc_run import (
+    COMMIT,
+    NO_URL,
+    NOTICE_SECONDS,
+    PROMISED_SECONDS,
+    START_SECONDS,
+    Life,
+    Request,
+    Run,
+    numbers,
+    read_run,
+)
 from model_3pc_scripts import RANGES, explore, generate
 
-__all__ = ["RANGES", "check", "explore", "generate"]
+__all__ = ["EPISODES", "RANGES", "check", "explore", "generate"]
 
+EPISODES = CommitEpisodes
 RESTART, CRASH_POINTS = "Restart", "Crash points"
 # After this time without an answer, a server counts as stuck.
 ANSWER_SECONDS = 5.0
 # The time that a server has to exit once a transaction has begun that reaches its crash point.
 EXIT_SECONDS = 3.0
-# The time that a server has to join.
-START_SECONDS = 3.0
 # In one transaction, a heartbeat can happen to even out the traffic.
 PARTIAL_COMMITS_MIN = 3
 
@@ -170,12 +181,13 @@ def _value(change: Transaction) -> str:
 
 
 def _may_be_stale(run: Run, read: Request) -> bool:
-    """Whether the servers may still be recovering from a total failure."""
+    """Whether the servers may still be recovering from a total failure, or this one from its restart."""
     at = read.sent.at
-    acks = [each.answer.at for each in run.changes if each.answer is not None]
-    return any(
+    return run.is_joining(read.server, at) or any(
         outage.death.at <= at < outage.ends_at + PROMISED_SECONDS
-        and not any(outage.ends_at <= acked_at <= at - IN_FLIGHT_SECONDS for acked_at in acks)
+        and not any(
+            it.answer and outage.ends_at <= it.answer.at <= at - IN_FLIGHT_SECONDS for it in run.changes
+        )
         for outage in run.outages
     )
 
@@ -234,8 +246,18 @@ def _missing_answers(run: Run) -> Iterator[Violation]:
     for request in chain(run.changes, run.reads):
         outage = run.outage(request.sent.at)
         since = request.sent.at if outage is None else outage.ends_at
-        waited = min(request.server.end_at, run.end_at) - since
-        if request.answer is None and waited > ANSWER_SECONDS:
+        until = request.answer.at if request.answer else min(request.server.end_at, run.end_at)
+        if request.answer is not None:
+            # Each start and each death may hold a request up.
+            moments = (at for life in run.lives for at in (life.start.at, life.end_at) if at < until)
+            since = max([since, *moments])
+        waited = until - since
+        is_late = (
+            request.result == "commit"
+            and since == request.sent.at
+            and waited > PROMISED_SECONDS + NOTICE_SECONDS
+        )
+        if is_late or waited > ANSWER_SECONDS:
             text = f"Server {request.server.id} did not answer {request.name} within {waited:.0f} s"
             acked_at = max((each.answer.at for each in run.changes if each.answer is not None), default=0.0)
             promise = NO_WAITING

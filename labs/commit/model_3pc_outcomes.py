@@ -71,6 +71,9 @@ def transactions(run: Run) -> list[Transaction]:
             is_prompt = each.begins_at <= died_at < each.begins_at + PROMISED_SECONDS
             each.settled_at = (each.begins_at if is_prompt else died_at) + PROMISED_SECONDS
         each.settled_at = min(each.settled_at, acked_at + IN_FLIGHT_SECONDS)
+        if request.sent.line in run.hurried and run.has_link_faults(each.begins_at, each.settled_at):
+            # Without pauses, a decision can queue behind earlier messages.
+            each.settled_at = max(each.settled_at, each.begins_at + PROMISED_SECONDS)
     return found
 
 
@@ -82,7 +85,9 @@ def _predict(run: Run, request: Request) -> Transaction:
     # Under `pace none`, a kill can come at the same instant as the command.
     if begins_at > ends_at or begins_at >= coordinator.end_at:
         return Transaction(request, begins_at, [])
-    certain = run.alive(begins_at)
+    certain = [
+        life for life in run.alive(begins_at) if life is coordinator or not run.is_joining(life, begins_at)
+    ]
     possible = [life for life in run.lives if life.start.at <= ends_at and life.end_at > begins_at]
     transaction = Transaction(request, begins_at, [life for life in certain if life is not coordinator])
     previous = max((each.sent.at for each in run.changes if each.sent.at < sent_at), default=-math.inf)
@@ -99,6 +104,11 @@ def _predict(run: Run, request: Request) -> Transaction:
     elif points is not None and all(votes.values()):
         # A death without a crash point may have come at any step.
         has_surprise = any(life.end_at <= ends_at and life not in points for life in possible)
+        if request.sent.line in run.hurried and outage is None:
+            # The coordinator may not have noticed a death yet, or may ask a server that cannot vote yet.
+            has_surprise |= possible != certain or any(
+                sent_at - PROMISED_SECONDS < life.end_at <= sent_at for life in run.lives
+            )
         if not has_surprise and not (points and (outage is not None or possible != certain)):
             _follow_protocol(run, transaction, points)
     return transaction

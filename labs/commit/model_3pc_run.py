@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from history import DIED, END, FAULT, HEARD, READY, SENT, START, Event, History
 
@@ -15,6 +16,8 @@ NO_URL = "NONE"
 
 # The assignment's deadline for a change to reach all servers, and for a new coordinator to be known.
 PROMISED_SECONDS = 2.0
+# The time that a server has to join.
+START_SECONDS = 3.0
 # The master may notice a death this much later than the other servers do.
 NOTICE_SECONDS = 1.0
 
@@ -55,12 +58,12 @@ class Request:
     server: Life
     answer: Event | None = None
 
-    @property
+    @cached_property
     def song(self) -> str:
         """The song that it changes or reads."""
         return self.sent.words[1]
 
-    @property
+    @cached_property
     def url(self) -> str | None:
         """The URL of an `add`."""
         return self.sent.words[2] if self.sent.words[0] == "add" else None
@@ -100,6 +103,11 @@ class Run:
     faults: list[Event] = field(default_factory=list)
     outages: list[Outage] = field(default_factory=list)
     end_at: float = 0.0
+    hurried: set[int] = field(default_factory=set)  # as in the history
+
+    def is_joining(self, life: Life, at: float) -> bool:
+        """Whether the master has gone on at once after a start, whose deadline has not passed yet."""
+        return life.start.line in self.hurried and life.start.at <= at < life.start.at + START_SECONDS
 
     def alive(self, at: float) -> list[Life]:
         """The servers that ran at that time."""
@@ -140,6 +148,7 @@ def numbers(words: list[str]) -> list[int]:
 def read_run(history: History) -> Run:
     """Reads the history up to its end, or up to the first step about which the assignment promises nothing."""
     reader = _Reader()
+    reader.run.hurried = history.hurried
     for event in history.events:
         if not reader.is_covered(event):
             break
@@ -161,6 +170,11 @@ class _Reader:
         words = event.words
         if event.kind == FAULT:
             return words[0] in ("split", "merge", "heal") or (words[0] == "delay" and float(words[3]) <= 100)
+        is_crash = (event.kind, words[:1]) in ((DIED, ["kill"]), (SENT, ["crash"]))
+        if (is_crash or event.kind == START) and any(
+            self.run.is_joining(it, event.at) for it in self.run.lives
+        ):
+            return False
         if event.kind == START:
             sizes = {tuple(start.words[2:3]) for start in (event, *(life.start for life in self.run.lives))}
             is_in_range = all(event.server < n for n in numbers(words[2:3]))

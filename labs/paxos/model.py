@@ -9,10 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
+from chatlog_episodes import ChatLogEpisodes
 from chatlog_promises import (
     FINAL,
     LAG_SECONDS,
+    MAJORITY,
     missing_entries,
+    recovery_seconds,
     unanswered_requests,
     unprovoked_deaths,
     unsafe_answers,
@@ -22,11 +25,13 @@ from chatlog_timeline import Life, Read, Timeline
 from history import Event, History, Violation
 from model_scripts import explore, generate
 
-__all__ = ["RANGES", "check", "explore", "generate"]
+__all__ = ["EPISODES", "RANGES", "check", "explore", "generate"]
 
+EPISODES = ChatLogEpisodes
 CRASH = "Crash on command"
 # How long a server may take to read a crash verb, and to exit at its crash point.
 ARMING_SECONDS, EXIT_SECONDS = 0.2, 1.5
+CHOICE_SECONDS = 2.0
 
 
 def check(history: History) -> Violation | None:
@@ -41,6 +46,7 @@ def check(history: History) -> Violation | None:
         missing_entries(run, _is_due),
         _ignored_crash_verbs(run),
         unanswered_requests(run),
+        _slow_choices(run),
     )
     return next(violations, None)
 
@@ -84,6 +90,29 @@ def _is_due(run: Timeline, proof: Event, read: Read) -> bool:
 
     later = (each.acks[0] for each in run.acknowledged() if each.sends[0].at > proof.at)
     return any(is_available(event) for event in chain([proof], later))
+
+
+def _slow_choices(run: Timeline) -> Iterator[Violation]:
+    """A message that follows an acknowledged one without a fault is chosen soon, and its server learns of that."""
+    messages, idle_from = list(run.messages.values()), 0.0
+    for previous, message, following in zip(messages, messages[1:], [*messages[2:], None]):
+        idle_from = max(idle_from, previous.acks[0].at if previous.acks else run.ended_at)
+        send = message.sends[0]
+        deadline = send.at + CHOICE_SECONDS + LAG_SECONDS
+        is_alone = idle_from <= send.at and (following is None or following.sends[0].at > deadline)
+        if not is_alone or not message.acks or message.acks[0].at <= deadline:
+            continue
+        conditions = run.conditions_at(deadline)
+        is_calm = conditions.is_orderly() and not conditions.delay_seconds
+        # A server that is catching up has its own deadline.
+        settled_at = conditions.since + recovery_seconds(run, conditions)
+        is_settled = conditions.since <= previous.sends[0].at and settled_at <= send.at
+        if is_calm and is_settled and len(conditions.neighbors(send.server)) >= run.majority:
+            text = (
+                f"message {message.mid} took {message.acks[0].at - send.at:.1f} s, although the previous one was "
+                "acknowledged and no fault has happened since"
+            )
+            yield Violation(MAJORITY, text, [previous.acks[0], send, message.acks[0]], is_timing=True)
 
 
 def _ignored_crash_verbs(run: Timeline) -> Iterator[Violation]:

@@ -23,10 +23,11 @@ from chatlog_promises import (
 from chatlog_scripts import RANGES
 from chatlog_timeline import Read, Timeline
 from history import START, Event, History, State, Violation
-from model_scripts import explore, generate
+from model_scripts import RaftEpisodes, explore, generate
 
-__all__ = ["RANGES", "check", "explore", "generate", "invariants"]
+__all__ = ["EPISODES", "RANGES", "check", "explore", "generate", "invariants"]
 
+EPISODES = RaftEpisodes
 TRAFFIC = "Send only what is new"
 # What one link may carry: for heartbeats, and for each byte of the master's messages.
 BYTES_PER_SECOND, BYTES_PER_BYTE = 40_000, 10

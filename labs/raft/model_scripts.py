@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+from chatlog_episodes import ChatLogEpisodes
 from chatlog_scripts import Script
 from ranges import choose_kind
 
@@ -28,6 +29,12 @@ def explore(rng: random.Random) -> list[str]:
     usual, race = [script.race, stream, script.load, script.takeovers, walk], script.race
     kinds = [*usual, race, script.crash_points, script.echoes, *usual, race, walk, stream, script.load, race]
     return choose_kind(rng, kinds)()
+
+
+class RaftEpisodes(ChatLogEpisodes):
+    """A new leader learns what is committed only by committing a new entry (5.4.2)."""
+
+    NEEDS_MESSAGE = True
 
 
 class RaftScript(Script):

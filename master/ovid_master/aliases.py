@@ -18,8 +18,8 @@ _PACKAGES = {
     "ovid_master.relay": "links relay relay_loop relay_tcp relay_udp",
     "ovid_master.virtual_time": "stepped_process virtual_time",
     "ovid_master.run": "connection grid interactive lab_run network readiness relay_control runner",
-    "ovid_grader.lab": "cases chatlog_promises chatlog_scripts chatlog_timeline comparison history "
-    "lab_folder lab_model linearizability maelstrom_lab ranges tables",
+    "ovid_grader.lab": "cases chatlog_episodes chatlog_promises chatlog_scripts chatlog_timeline comparison "
+    "episodes history lab_folder lab_model linearizability maelstrom_lab ranges tables",
     "ovid_grader.sandbox": "census cgroups concealment container forkserver inside isolation jail lines "
     "logs order ovid_program ports sandbox view work_folder",
     "ovid_grader.intake": "archives class_export class_roster export_formats given_submission "

@@ -24,7 +24,7 @@ from ovid_grader.commands import starters, trial_grading
 from ovid_grader.commands.options import program_words
 from ovid_grader.commands.trial_grading import Verdict
 from ovid_grader.judge.run import CORRECT
-from ovid_grader.lab import patches
+from ovid_grader.lab import episode_plan, lab_model, patches
 from ovid_grader.lab.cases import Case, UsageError
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.lab.lab_model import GENERATED
@@ -118,6 +118,14 @@ def check(
         )
     progress.say(f"{right} of {len(rows)} submissions behave as expected")
     return ALL_RIGHT if right == len(rows) else SOMETHING_WRONG
+
+
+def report_coverage(lab: GradedLab, cases: list[Case], search: int, progress: Progress) -> None:
+    """Prints what the short scripts of these tests leave out, if the lab has any."""
+    if lab.model is not None and lab.model.episodes is not None:
+        tests = [lab_model.number_of(case) for case in cases if lab_model.is_generated(case)]
+        for line in episode_plan.describe(lab.model.episodes, tests, search):
+            progress.say(printable(line))
 
 
 def _on_starter_transport(lab: GradedLab, rows: list[Row], cases: list[Case]) -> list[Row]:

@@ -10,18 +10,19 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from itertools import chain
 
 from ovid_grader.judge import failures
 from ovid_grader.judge.findings import ENDED_EARLY, Finding, notes
 from ovid_grader.judge.tester import Attempt, Search, Settings
-from ovid_grader.lab import history, lab_model, search_scripts
+from ovid_grader.lab import episode_plan, history, lab_model, search_scripts
 from ovid_grader.lab.cases import Case
 from ovid_grader.lab.ranges import Dice
 from ovid_master.script import lab_file, labs
 from ovid_master.system.text import printable
 from ovid_master.trace import report
 
-SCRIPTS = 4
+SCRIPTS = episode_plan.SEARCH
 # A saved failure is short, so it gets this many runs in place of each script.
 SEEDS_PER_SCRIPT = 5
 # The master's problems after which the rest of a script has not run, whatever the servers did.
@@ -46,6 +47,9 @@ def search(
     found = Search(0, [], planned=settings.search_scripts)
     if recorded := failures.recorded_hash(case):
         found.planned *= SEEDS_PER_SCRIPT
+    short = [] if recorded else _short_trials(settings, case)
+    trials = chain(_trials(settings, lab, case, found.planned), short)
+    found.planned += len(short)
     if recorded and passed.virtual and passed.virtual.fingerprint != recorded:
         found.findings = notes(
             f"the saved failure had the hash {recorded}. This run differs from it, so its pass proves nothing: "
@@ -54,7 +58,7 @@ def search(
     # A broken invariant shows a bug more often than a broken promise does, but needs a trace.
     lead: tuple[int, Case, Attempt] | None = None
     seeks_lead = passed.published is not None and not recorded and not case.is_hidden
-    for number, trial in enumerate(_trials(settings, lab, case, found.planned), 1):
+    for number, trial in enumerate(trials, 1):
         first = run(trial, seeks_lead and lead is None)
         first.drop_traces()
         first.traces = None
@@ -98,7 +102,6 @@ def _explain_lead(keep: Keep, number: int, trial: Case, attempt: Attempt) -> lis
 
 def _trials(settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, count: int) -> Iterator[Case]:
     assert settings.model is not None
-    test = case.name.rpartition("-")[2]
     for number in range(count):
         seed = f"{case.name} {case.seed} {number + 1}"
         if failures.recorded_hash(case):
@@ -106,11 +109,24 @@ def _trials(settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case, co
             continue
         # The default tests and scripts together take the first turns.
         rounds, place = divmod(number, SCRIPTS)
-        turn = (rounds * lab_model.SEEDS + (int(test) - 1 if test.isdecimal() else 0)) * SCRIPTS + place
+        turn = (rounds * lab_model.SEEDS + lab_model.number_of(case)) * SCRIPTS + place
         rng = Dice.of(seed, turn)
         script = "".join(f"{line}\n" for line in search_scripts.script(settings.model, lab, rng))
         # With the test's own seed, the scripts share the servers' starts.
         yield replace(case, path="", script=script, expected=lab_model.PROMISES_ONLY)
+
+
+def _short_trials(settings: Settings, case: Case) -> list[Case]:
+    """The test's share of the short scripts. The seed decides their details, but not their situations."""
+    if settings.model is None or (episodes := settings.model.episodes) is None:
+        return []
+    plan, trials = episode_plan.of_test(episodes, lab_model.number_of(case), settings.search_scripts), []
+    for number, situations in enumerate(plan):
+        rng = random.Random(f"{case.name} {case.seed} short {number}")
+        lines = episodes(rng, rng.sample(situations, len(situations))).script()
+        script = "".join(f"{line}\n" for line in lines)
+        trials.append(replace(case, path="", script=script, expected=lab_model.PROMISES_ONLY))
+    return trials
 
 
 def _early_end(attempt: Attempt) -> str | None:

@@ -41,7 +41,7 @@ def unsafe_answers(run: Timeline, traffic: dict[tuple[int, int], int] | None) ->
 
 
 def unanswered_requests(run: Timeline) -> Iterator[Violation]:
-    """The reads and messages that were overdue when the run ended."""
+    """The reads and messages that were overdue at any moment, even if an answer came later."""
     yield from _unanswered_reads(run)
     yield from _unanswered_messages(run)
 
@@ -118,16 +118,19 @@ def _forks(run: Timeline) -> Iterator[Violation]:
 
 def missing_entries(run: Timeline, is_due: IsDue) -> Iterator[Violation]:
     """After the deadlines, a server in a majority shows what the servers around it know."""
+    acknowledged = Counter(word for each in run.acknowledged() for word in each.words)
     for read in run.reads:
         question, answer = read.question, read.answer
         conditions = run.conditions_at(answer.at + NOTICE_SECONDS)
-        entries = sum(each.sends[0].at <= conditions.since for each in run.messages.values())
-        recovery_seconds = RECOVERY_SECONDS * max(1.0, entries / CATCH_UP_ENTRIES)
-        is_settled = question.at >= conditions.since + recovery_seconds and not conditions.delay_seconds
+        settled_at = conditions.since + recovery_seconds(run, conditions)
+        is_settled = question.at >= settled_at and not conditions.delay_seconds
         if not is_settled or not _has_majority(run, conditions, answer.server):
             continue
+        lacking = acknowledged - Counter(read.entries)
         due = [
-            each for each in run.acknowledged() if is_due(run, each.acks[0], read) and len(each.words) == 1
+            each
+            for each in run.acknowledged()
+            if len(each.words) == 1 and each.words <= lacking.keys() and is_due(run, each.acks[0], read)
         ]
         for word, count in Counter(word for each in due for word in each.words).items():
             if read.entries.count(word) < count:
@@ -138,13 +141,20 @@ def missing_entries(run: Timeline, is_due: IsDue) -> Iterator[Violation]:
                 promise = ONCE if word in read.entries else _promise_of_missing(run, ack, read)
                 yield Violation(promise, text, [ack, answer], is_timing=True)
         for other in run.reads:
-            if len(other.entries) > len(read.entries) and is_due(run, other.answer, read):
+            is_ahead = other.answer.at <= question.at and len(other.entries) > len(read.entries)
+            if is_ahead and is_due(run, other.answer, read):
                 text = (
                     f"server {answer.server} does not show `{other.entries[len(read.entries)]}`, which server "
                     f"{other.answer.server} showed {question.at - other.answer.at:.1f} s earlier"
                 )
                 promise = _promise_of_missing(run, other.answer, read)
                 yield Violation(promise, text, [other.answer, answer], is_timing=True)
+
+
+def recovery_seconds(run: Timeline, conditions: Conditions) -> float:
+    """The time for catching up after a disturbance."""
+    entries = sum(each.sends[0].at <= conditions.since for each in run.messages.values())
+    return RECOVERY_SECONDS * max(1.0, entries / CATCH_UP_ENTRIES)
 
 
 def _promise_of_missing(run: Timeline, proof: Event, read: Read) -> str:
@@ -166,33 +176,39 @@ def unprovoked_deaths(run: Timeline) -> Iterator[Violation]:
 
 
 def _unanswered_reads(run: Timeline) -> Iterator[Violation]:
-    conditions = run.conditions[-1]
-    if conditions.paused or conditions.delay_seconds > PROGRESS_DELAY_SECONDS_MAX:
-        return
-    for life in run.lives:
-        for question in life.open_reads:
-            if life.death is None and _is_overdue(run, question):
-                text = f"server {question.server} did not answer `get chatLog` within {ANSWER_SECONDS:g} s"
-                yield Violation(MAJORITY, text, [*_cause(run, question), question], is_timing=True)
+    waits = [(read.question, read.answer.at) for read in run.reads]
+    waits += [(question, run.ended_at) for life in run.lives for question in life.open_reads]
+    for question, until in waits:
+        if any(not conditions.paused for conditions in _overdue_under(run, question, until)):
+            text = f"server {question.server} did not answer `get chatLog` within {ANSWER_SECONDS:g} s"
+            yield Violation(MAJORITY, text, [*_cause(run, question), question], is_timing=True)
 
 
 def _unanswered_messages(run: Timeline) -> Iterator[Violation]:
-    conditions = run.conditions[-1]
-    if conditions.delay_seconds > PROGRESS_DELAY_SECONDS_MAX:
-        return
     for message in run.messages.values():
-        for send in [] if message.acks else message.sends:
-            is_able = run.life_of(send).death is None and _has_majority(run, conditions, send.server)
-            if is_able and _is_overdue(run, send):
+        for send in message.sends:
+            # A server cannot know that the master has heard another one, so only its own earlier answer counts.
+            acks = (ack.at for ack in message.acks if ack.at >= send.at or ack.server == send.server)
+            periods = _overdue_under(run, send, next(acks, run.ended_at))
+            if any(_has_majority(run, conditions, send.server) for conditions in periods):
+                again = " again" * any(ack.at < send.at for ack in message.acks)
                 text = (
-                    f"message {message.mid} was not acknowledged, although server {send.server} could reach "
+                    f"message {message.mid} was not acknowledged{again}, although server {send.server} could reach "
                     f"a majority for {ANSWER_SECONDS:g} s"
                 )
                 yield Violation(MAJORITY, text, [send], is_timing=True)
 
 
-def _is_overdue(run: Timeline, request: Event) -> bool:
-    return run.ended_at >= max(request.at, run.conditions[-1].since) + ANSWER_SECONDS
+def _overdue_under(run: Timeline, request: Event, until: float) -> Iterator[Conditions]:
+    """The conditions that lasted for the whole deadline while a running server owed its answer."""
+    if until < request.at + ANSWER_SECONDS:
+        return
+    death = run.life_of(request).death
+    ends = [*(each.cause.at for each in run.conditions if each.cause), until]
+    for conditions, end in zip(run.conditions, ends):
+        seconds = min(end, until, death.at if death else end) - max(request.at, conditions.since)
+        if seconds >= ANSWER_SECONDS and conditions.delay_seconds <= PROGRESS_DELAY_SECONDS_MAX:
+            yield conditions
 
 
 # Shared

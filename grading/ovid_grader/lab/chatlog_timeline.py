@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 from ovid_grader.lab.history import DIED, END, FAULT, HEARD, READY, SENT, START, Event, History
 
@@ -67,7 +68,7 @@ class Message:
     sends: list[Event] = field(default_factory=list)
     acks: list[Event] = field(default_factory=list)
 
-    @property
+    @cached_property
     def words(self) -> set[str]:
         """Its word. A careless script may use one mid with several."""
         return {send.words[2] for send in self.sends}

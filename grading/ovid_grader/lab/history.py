@@ -51,15 +51,22 @@ class History:
     traffic: dict[tuple[int, int], int] | None = None
     # The same up to certain script lines: each restart, and each line for a server that was told to crash later.
     traffic_at: dict[int, dict[tuple[int, int], int]] = field(default_factory=dict)
+    # The script lines after which the master did not pause, because of `pace none`.
+    hurried: set[int] = field(default_factory=set)
 
     @staticmethod
     def from_record(record: Iterable[dict[str, Any]]) -> History:
         """Builds the history from the events of the master's `--record --history`."""
-        history = History([])
+        history, is_hurried = History([]), False
         for event in record:
             if event["event"] in KINDS:
                 server, text = event.get("server", -1), event.get("text", "")
                 history.events.append(Event(event["event"], event["at"], event["line"], server, text))
+            elif event["event"] == "command":
+                if (words := event["text"].split(None, 2)) in (["pace", "none"], ["pace", "normal"]):
+                    is_hurried = words[1] == "none"
+                if is_hurried:
+                    history.hurried.add(event["line"])
             elif event["event"] == "traffic":
                 history.traffic = _sizes(event["links"])
             elif event["event"] == "traffic_so_far":

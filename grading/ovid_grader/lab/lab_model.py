@@ -7,10 +7,11 @@ import os
 import random
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ovid_grader.lab import history
 from ovid_grader.lab.cases import Case, UsageError
+from ovid_grader.lab.episodes import Episodes
 from ovid_grader.lab.history import Event, History, State, Violation
 from ovid_master import aliases
 from ovid_master.system.text import clipped, common_length, printable
@@ -42,6 +43,7 @@ class Model:
     generate: Callable[[random.Random], list[str]] | None
     explore: Callable[[random.Random], list[str]] | None = None
     invariants: Callable[[list[State]], str | None] | None = None
+    episodes: type[Episodes] | None = None
 
     def cases(self, seeds: int) -> list[Case]:
         """The generated tests for the seeds from 1 to `seeds`."""
@@ -67,7 +69,11 @@ def load(folder: str) -> Model | None:
     sys.dont_write_bytecode = True
     try:
         spec.loader.exec_module(module)
-        return Model(module.check, *(getattr(module, name, None) for name in OPTIONAL))
+        model = Model(module.check, *(getattr(module, name, None) for name in OPTIONAL))
+        # An older model may use this name for something else.
+        episodes = getattr(module, "EPISODES", None)
+        is_declared = isinstance(episodes, type) and issubclass(episodes, Episodes)
+        return replace(model, episodes=episodes) if is_declared else model
     except (Exception, SystemExit) as error:
         raise UsageError(printable(f"{path}: {type(error).__name__}: {error}")) from error
     finally:
@@ -81,6 +87,12 @@ def load(folder: str) -> Model | None:
 def is_generated(case: Case) -> bool:
     """Whether a model wrote the test's script, which therefore has no file."""
     return not case.path and is_promises_only(case)
+
+
+def number_of(case: Case) -> int:
+    """The place of a generated test among the others, from 0."""
+    seed = case.name.rpartition("-")[2]
+    return int(seed) - 1 if seed.isdecimal() else 0
 
 
 def is_promises_only(case: Case) -> bool:

@@ -23,6 +23,8 @@ from ovid_grader.sandbox.order import HOSTS_FOLDER, Finished, Order, Outcome
 from ovid_master.system import trace_files
 
 STREAMS = ("stdout", "stderr", "record")
+# The record has each command and each answer twice, so it may exceed the limit on output.
+RECORD_FACTOR = 2
 FILE_ENDINGS = (*trace_files.TRACES, trace_files.LOG, *trace_files.OUTPUTS)
 
 
@@ -79,7 +81,8 @@ def serve(order: Order, become_master: Callable[[Order], NoReturn]) -> None:
         for arguments, script in map(json.loads, requests):
             status, outputs = _run(replace(order, arguments=[*arguments, lent], script=script), become_master)
             # The supervisor only samples these, and the next run deletes what this one has written.
-            is_loud = sum(map(len, outputs.values())) + size_of(order.output) > limits.output_bytes
+            printed = len(outputs["stdout"]) + len(outputs["stderr"]) + size_of(order.output)
+            is_loud = max(printed, len(outputs["record"]) / RECORD_FACTOR) > limits.output_bytes
             if is_loud or size_of(str(hosts)) > limits.disk_bytes // 2 or popen.poll() is not None:
                 return
             for path in [*(temporary / trace_files.FOLDER).glob("*"), *Path(order.output).glob("*")]:
@@ -102,7 +105,8 @@ def _run(order: Order, become_master: Callable[[Order], NoReturn]) -> tuple[int,
                 os.dup2(file.fileno(), number)
             become_master(replace(order, record_descriptor=streams[2].fileno()))
         status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        sizes = (min(os.fstat(file.fileno()).st_size, order.limits.output_bytes + 1) for file in streams)
+        bytes_max = RECORD_FACTOR * order.limits.output_bytes + 1
+        sizes = (min(os.fstat(file.fileno()).st_size, bytes_max) for file in streams)
         return status, {
             name: os.pread(file.fileno(), size, 0) for name, file, size in zip(STREAMS, streams, sizes)
         }

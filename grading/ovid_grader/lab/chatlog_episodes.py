@@ -1,0 +1,166 @@
+"""The situations of a replicated chat log, for the short scripts of the Paxos and Raft labs."""
+
+from __future__ import annotations
+
+from ovid_grader.lab.chatlog_promises import CATCH_UP_ENTRIES
+from ovid_grader.lab.chatlog_search import WINDOW, WORD_BYTES
+from ovid_grader.lab.chatlog_steps import FIRST_PORT, LAG_MS, RECOVERY_MS
+from ovid_grader.lab.episodes import ALONE, LARGE, NONE, SMALL, Episodes, ids
+
+NEW, RESENT, SAME_WORD = "new message", "resent message", "repeated word"
+LEADER, FOLLOWER = "leader", "follower"
+# Legal words that a server may use for its own purposes.
+ODD_WORDS = ("noop", "NOOP", "null", "None", "nil", "0", "007", "msg", "ack", "crash", "chatLog")
+MID_MAX = 10**6
+
+
+class ChatLogEpisodes(Episodes):
+    """`stall` is a partition whose data arrives when it ends, and `cut` is one whose data is lost."""
+
+    CLUSTERS = ("3", "5")
+    FAULTS = (
+        *("stall leader", "cut leader", "cut follower", "cut all", "reset all", "pause leader"),
+        *("kill leader", "kill follower", "kill others", "kill all"),
+    )
+    COMMANDS = (NEW, RESENT, SAME_WORD)
+    SERVERS = (LEADER, FOLLOWER)
+    SIZES = (SMALL, LARGE)
+    # The deadline for catching up grows with the log, so long scripts would mostly wait.
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 4, 2, 25
+    # Whether servers have to catch up only after a new message.
+    NEEDS_MESSAGE = False
+
+    def begin(self) -> None:
+        self._servers = list(range(int(self.situation.cluster)))  # the leader first
+        self._victims: list[int] = []
+        self._words: dict[int, str] = {}
+        # The messages that the script has not waited for, each with the running servers that have got it.
+        self._open: dict[int, set[int]] = {}
+        self._starts = 0
+        self.add("pace none")
+        self._start(self._servers)
+
+    def prepare(self) -> None:
+        """After two majorities with only one server in common, that server leads in most designs."""
+        self.rng.shuffle(self._servers)
+        leader, *others = self._servers
+        self.add("heal")
+        for near, far in ((others[::2], others[1::2]), (others[1::2], others[::2])):
+            self.add(f"partition {ids([leader, *near])} {ids(far)}", "reset * *")
+            self._commit(leader)
+        self.add("heal", "sleep 500")
+
+    def linked(self) -> list[int]:
+        return self._servers
+
+    def target(self) -> int:
+        running = [server for server in self._servers if server in self.available]
+        return running[0 if self.situation.server == LEADER else -1]
+
+    def command(self, server: int) -> None:
+        rng, kind = self.rng, self.situation.command
+        if self.situation.fault == NONE:
+            kind = rng.choice((NEW, NEW, NEW, RESENT))
+            if len(self._open) >= WINDOW // 2:
+                self._await()
+        if kind == RESENT and rng.random() < 0.6:
+            self._send(server, rng.choice(list(self._words)[-rng.choice((1, 1, 3, MID_MAX)) :]))
+        elif kind == SAME_WORD:
+            self._send(server, self._new(rng.choice([*ODD_WORDS, *list(self._words.values())[-1:] * 8])))
+        else:
+            self._send(server, self._new())
+
+    def read(self, server: int) -> None:
+        self.add(f"{server} get chatLog")
+
+    def fail(self) -> None:
+        kind, who = self.situation.fault.split()
+        servers, minority = self._servers, len(self._servers) // 2
+        groups = {LEADER: servers[:minority], FOLLOWER: servers[-minority:], "others": servers[1:]}
+        victims = self._victims = groups.get(who, servers[:])
+        rest = [server for server in servers if server not in victims]
+        if kind in ("kill", "pause"):
+            self.add(*(f"{kind} {server}" for server in victims))
+            self.available = rest
+        elif kind != "reset":
+            sides = [victims, rest] if rest else [[server] for server in servers]
+            self.add(f"partition {' '.join(map(ids, sides))}")
+        if kind in ("cut", "reset"):
+            self.add(f"reset {ids(victims)} *")
+        for holders in self._open.values() if kind == "kill" else ():
+            holders.difference_update(victims)
+
+    def endure(self, milliseconds: int) -> None:
+        self.sleep(milliseconds)
+        self._read_all()
+
+    def recover(self) -> None:
+        kind = self.situation.fault.split()[0]
+        if kind == "kill":
+            self._start(self.rng.sample(self._victims, len(self._victims)))
+        elif kind == "pause":
+            self.add(*(f"resume {server}" for server in self._victims))
+            self.available += self._victims
+        elif kind == "reset":
+            self.add("reset * *")
+        else:
+            self.set_links()
+        self.watched = self._victims[0]
+
+    def settle(self) -> None:
+        is_disturbed = self.situation.fault != NONE
+        if is_disturbed and self.situation.senders != ALONE:
+            # The deadline for an acknowledgement does not grow with the number of rivals on slow links.
+            self.add("sleep 500", "heal")
+        orphans = [mid for mid, holders in self._open.items() if not holders]
+        self._await()
+        self.add(*["heal", f"sleep {self.DELAY_MS}"] * is_disturbed)
+        if self.NEEDS_MESSAGE and is_disturbed:
+            self._commit(self.target())
+        self.read(self.target())  # Unlike `sleep`, a read waits for the acknowledgements.
+        self.sleep(RECOVERY_MS * max(1, len(self._words) / CATCH_UP_ENTRIES) if is_disturbed else LAG_MS)
+        self._read_all()
+        self.sleep(300)  # The model ignores a read just before a fault.
+        for mid in orphans:
+            self._send(self.rng.choice(self.available), mid)
+        self._await()
+
+    def finish(self) -> None:
+        """After the rush, a bare majority restarts with what its threads have written to disk."""
+        super().finish()
+        self.add(*(f"kill {server}" for server in self._servers))
+        self.available = []
+        self._start(self.rng.sample(self._servers, len(self._servers) // 2 + 1))
+        self._commit(self.target())
+        self._read_all()
+
+    def _start(self, servers: list[int]) -> None:
+        for server in servers:
+            self.add(f"{server} start {len(self._servers)} {FIRST_PORT + self._starts}")
+            self._starts += 1
+            self.available.append(server)
+
+    def _new(self, word: str = "") -> int:
+        """Mids have no order."""
+        while (mid := self.rng.randrange(MID_MAX)) in self._words:
+            pass
+        size = WORD_BYTES.high * (self.situation.size == LARGE)
+        self._words[mid] = word or f"w{len(self._words)}".ljust(size, "X")
+        return mid
+
+    def _send(self, server: int, mid: int) -> None:
+        self._open.setdefault(mid, set()).add(server)
+        self.add(f"{server} msg {mid} {self._words[mid]}")
+
+    def _commit(self, server: int) -> None:
+        self._send(server, self._new())
+        self._await()
+
+    def _await(self) -> None:
+        """With the id -1, the master resends nothing."""
+        self.add(*(f"-1 waitForAck {mid}" for mid, holders in self._open.items() if holders))
+        self._open.clear()
+
+    def _read_all(self) -> None:
+        for server in self.available:
+            self.read(server)

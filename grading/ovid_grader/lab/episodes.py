@@ -1,0 +1,204 @@
+"""The one generator of short scripts, for all labs. docs/lab/search.md describes its interface.
+
+An *episode* plays one `Situation`: a load, a fault, the recovery, and then silence, so that no later command wakes a
+server that is stuck. Starting servers costs more than an episode does, so a script has several. It ends with a *rush*
+of simultaneous commands, which gives a server's threads conflicting work.
+"""
+
+from __future__ import annotations
+
+import random
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Sequence
+from typing import ClassVar, NamedTuple
+
+NONE = "none"
+BEFORE, DURING, THROUGHOUT = "before a short fault", "during a long fault", "throughout a short fault"
+SEVERAL, BURST, ALONE = "several at once", "one in a burst", "one alone"
+PLAIN, SLOW, SPLIT = "plain", "slow", "split"
+SMALL, LARGE = "small", "large"
+
+
+class Situation(NamedTuple):
+    """One value of each factor. The episodes of a script have the same `cluster`."""
+
+    cluster: str
+    fault: str
+    timing: str
+    links: str
+    command: str
+    server: str
+    senders: str
+    size: str
+
+
+class Episodes(ABC):
+    """A script under construction. A lab's subclass declares the factors, and writes the lines for their values.
+
+    Where coverage leaves a choice, a factor gets its first value.
+    """
+
+    CLUSTERS: ClassVar[Sequence[str]] = ("3",)
+    FAULTS: ClassVar[Sequence[str]] = (NONE,)
+    TIMINGS: ClassVar[Sequence[str]] = (THROUGHOUT, BEFORE, DURING)
+    LINKS: ClassVar[Sequence[str]] = (PLAIN, SLOW, SPLIT)
+    COMMANDS: ClassVar[Sequence[str]] = ("any",)
+    SERVERS: ClassVar[Sequence[str]] = ("any",)
+    SENDERS: ClassVar[Sequence[str]] = (SEVERAL, BURST, ALONE)
+    SIZES: ClassVar[Sequence[str]] = (SMALL,)
+    # The ranges of a fault's duration, and the delay of a slow link.
+    SHORT_MS, LONG_MS, DELAY_MS = (20, 1200), (11_000, 16_000), 100
+    # The episodes of a script, the commands of a burst, and the moments of a load and of the rush.
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 7, 5, 4, 40
+
+    def __init__(self, rng: random.Random, situations: Sequence[Situation]) -> None:
+        self.rng, self._situations = rng, situations
+        self.situation = situations[0]
+        self.lines: list[str] = []
+        # The servers that may get commands now.
+        self.available: list[int] = []
+        # Some moments follow a step of this server, or else of any available one.
+        self.watched: int | None = None
+
+    # What a lab defines
+
+    @staticmethod
+    def is_possible(situation: Situation) -> bool:
+        """Whether the assignment allows these values together."""
+        return True
+
+    @abstractmethod
+    def begin(self) -> None:
+        """Starts the servers, and sets `available`. Scripts share their start if it uses no random numbers."""
+
+    def prepare(self) -> None:  # noqa: B027 - optional
+        """Gives the servers their roles for an episode."""
+
+    def target(self) -> int:
+        """An available server of the situation's kind."""
+        return self.rng.choice(self.available)
+
+    @abstractmethod
+    def command(self, server: int) -> None:
+        """Sends a command of the situation's kind and size."""
+
+    @abstractmethod
+    def read(self, server: int) -> None:
+        """Asks a server something during a load."""
+
+    def fail(self) -> None:  # noqa: B027 - optional
+        """Begins the situation's fault."""
+
+    def endure(self, milliseconds: int) -> None:
+        """Lets the fault last so long."""
+        self.sleep(milliseconds)
+
+    def recover(self) -> None:  # noqa: B027 - optional
+        """Ends the fault."""
+
+    @abstractmethod
+    def settle(self) -> None:
+        """Waits for the assignment's deadlines without a new command, and reads from all servers."""
+
+    def finish(self) -> None:
+        """Ends the script with the rush. The situation has no fault."""
+        self.moments(self.RUSH_MOMENTS)
+        self.settle()
+
+    # What a lab can use
+
+    def add(self, *lines: str) -> None:
+        """Appends lines."""
+        self.lines += lines
+
+    def sleep(self, milliseconds: float) -> None:
+        """Appends a `sleep`, unless it would take no time."""
+        self.add(*[f"sleep {round(milliseconds, 1):g}"] * (milliseconds >= 0.1))
+
+    def linked(self) -> list[int]:
+        """The servers whose links get the faults."""
+        return self.available
+
+    def set_links(self) -> None:
+        """Replaces all faults on links by the situation's. Unequal delays let messages overtake each other."""
+        self.add("heal")
+        every, one = ids(self.linked()), self.rng.choice(self.linked())
+        if self.situation.links == SLOW:
+            self.add(f"delay {every} {every} {self.DELAY_MS}", f"merge {one} {every}")
+        elif self.situation.links == SPLIT:
+            ends = " ".join(self.rng.sample([str(one), every], 2))
+            self.add("split * *", f"delay {ends} {self.rng.randint(1, self.DELAY_MS)}")
+
+    def volley(self) -> None:
+        """Commands at one instant, from the situation's senders."""
+        senders, servers = self.situation.senders, [self.target()]
+        if senders == SEVERAL:
+            servers += self.rng.sample(self.available, min(len(self.available), self.rng.randint(2, 3)))
+        for server in servers * (self.BURST_COMMANDS if senders == BURST else 1):
+            self.command(server)
+
+    def moments(self, count: int) -> None:
+        """Volleys and reads, timed to meet the messages that earlier ones have caused."""
+        rng = self.rng
+        for _ in range(count):
+            self.volley()
+            self._gap()
+            if rng.random() < 0.5:
+                self.read(rng.choice([self.target(), *self.available]))
+
+    # The generator
+
+    def script(self) -> list[str]:
+        """All lines."""
+        self.begin()
+        self.add("pace none")
+        for situation in self._situations:
+            self.situation = situation
+            self._episode()
+        calm = (NONE, THROUGHOUT, PLAIN, self.COMMANDS[0], self.SERVERS[0], self.SENDERS[0], self.SIZES[0])
+        self.situation = Situation(self.situation.cluster, *calm)
+        if next(line for line in reversed(self.lines) if line.startswith(("heal", "delay"))) != "heal":
+            self.add("heal")
+        self.finish()
+        return self.lines
+
+    def _episode(self) -> None:
+        timing = self.situation.timing
+        self.prepare()
+        self.set_links()
+        if timing == BEFORE:
+            self._load()
+        self.volley()
+        if self.situation.links != PLAIN and self.rng.random() < 0.5:
+            self.sleep(self.rng.uniform(0, 4 * self.DELAY_MS))
+        self._gap()
+        self.fail()
+        if timing != BEFORE:
+            self._load()
+        self.endure(self.rng.randint(*(self.LONG_MS if timing == DURING else self.SHORT_MS)))
+        if timing == THROUGHOUT and self.available:
+            self.volley()
+        self.recover()
+        if timing == THROUGHOUT:
+            self._load()
+        self.settle()
+        self.watched = None
+
+    def _load(self) -> None:
+        if self.available:
+            self.moments(self.MOMENTS if self.situation.senders == SEVERAL else 1)
+
+    def _gap(self) -> None:
+        """A message takes about a millisecond, and a thread is held for up to ten."""
+        rng = self.rng
+        if rng.random() < (0.3 if self.watched is None else 0.6):
+            server = rng.choice(self.linked()) if self.watched is None else self.watched
+            self.add(f"await step {rng.choice((1, 1, 2, 3))} of {server} within 200")
+            self.sleep(rng.uniform(-1, 1.5))
+        else:
+            self.sleep(rng.uniform(0, rng.choice((1.5, 4, 15))))
+
+
+def ids(servers: Iterable[int]) -> str:
+    """Servers as a fault command lists them."""
+    return ",".join(map(str, sorted(servers)))

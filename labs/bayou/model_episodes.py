@@ -1,0 +1,125 @@
+"""The situations of Bayou's short scripts."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+from episodes import LARGE, NONE, SMALL, Episodes, ids
+
+NEW_SONG, OVERWRITE, DELETE = "add a song", "overwrite", "add and delete"
+OLDEST, NEWEST = "oldest", "newest"
+LINE, RING = "line", "ring"
+CLIENTS = (13, 14, 15)
+SONGS = ("river", "hill")
+URL_BYTES_MAX = 100
+ROUND_MS = 4000
+
+
+class BayouEpisodes(Episodes):
+    """Three servers and three clients. The oldest server is the primary, at least until server 0 retires.
+
+    `stall` is a partition whose data arrives when it ends, and `cut` is one whose data is lost.
+    """
+
+    CLUSTERS = (LINE, RING)
+    FAULTS = (
+        *("reset oldest", "stall oldest", "cut newest", "breakConn oldest", "breakConn newest"),
+        *("retire oldest", "retire newest"),
+    )
+    COMMANDS = (NEW_SONG, OVERWRITE, DELETE)
+    SERVERS = (OLDEST, NEWEST)
+    SIZES = (SMALL, LARGE)
+    # Many designs send their whole log to each peer, so a long one is expensive.
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 3, 2, 15
+
+    def begin(self) -> None:
+        self.available = [0, 1, 2]
+        self._started, self._victim, self._turn = 3, 0, 0
+        self._written = dict.fromkeys(CLIENTS, (SONGS[0], 0))  # each one's last song and server
+        self.add(*(f"{server} startServer {10000 + server}" for server in self.available))
+        self.add(*(f"{client} startClient {10000 + client}" for client in CLIENTS))
+        self.add("1 createConn 0 2", *["0 createConn 2"] * (self.situation.cluster == RING))
+
+    def target(self) -> int:
+        return self.available[0 if self.situation.server == OLDEST else -1]
+
+    def command(self, server: int) -> None:
+        rng, kind = self.rng, self.situation.command
+        if self.situation.fault == NONE:
+            kind = rng.choice((NEW_SONG, OVERWRITE))
+        self._turn += self.situation.senders == self.SENDERS[0]
+        client = CLIENTS[self._turn % len(CLIENTS)]
+        song = f"s{len(self.lines)}" if kind == NEW_SONG else rng.choice(SONGS)
+        self._written[client] = song, server
+        url = f"u{len(self.lines)}".ljust(URL_BYTES_MAX * (self.situation.size == LARGE), "x")
+        is_delete = kind == DELETE and rng.random() < 0.4
+        self.add(f"{client} delete {song} {server}" if is_delete else f"{client} add {song} {url} {server}")
+
+    def read(self, server: int) -> None:
+        client = self.rng.choice(CLIENTS)
+        song, own = self._written[client]
+        if self.rng.random() < 0.4:
+            self.add(f"{server} printLog")
+        self.add(f"{client} get {song} {own if own in self.available else server}")
+        self.add(f"{client} get {self.rng.choice([song, *SONGS])} {server}")
+
+    def fail(self) -> None:
+        kind, who = self.situation.fault.split()
+        victim = self._victim = self.available[0 if who == OLDEST else -1]
+        others = [server for server in self.available if server != victim]
+        if kind == "retire":
+            # No request may be on its way to a server that retires.
+            self.add(*(f"{client} get {self._written[client][0]} {victim}" for client in CLIENTS))
+            self.add("sleep 200", f"{victim} printLog", f"{victim} retire")
+            self.available = others
+        elif kind == "breakConn":
+            self._switch(kind, victim)
+        if kind in ("stall", "cut"):
+            self.add(f"partition {victim} {ids(others)}")
+        if kind in ("cut", "reset"):
+            self.add(f"reset {victim} {ids(others)}")
+
+    def endure(self, milliseconds: int) -> None:
+        # Only these two take time to have their effect.
+        rounds = {"breakConn": 1, "retire": 2}.get(self.situation.fault.split()[0], 0)
+        self.sleep(max(milliseconds, rounds * ROUND_MS))
+        self._read_all()
+
+    def recover(self) -> None:
+        kind = self.situation.fault.split()[0]
+        if kind == "retire":
+            self._victim, self._started = self._started, self._started + 1
+            self.add(f"{self._victim} startServer {10000 + self._victim}", "sleep 1000")
+        if kind in ("retire", "breakConn"):
+            self._switch("createConn", self._victim)
+        elif kind == "reset":
+            self.add(f"reset {self._victim} {ids(self.available[1:])}")
+        else:
+            self.set_links()
+        self.watched = self._victim
+
+    def settle(self) -> None:
+        """The model allows a second round for the news of a commit."""
+        self.available = sorted({*self.available, self._victim})
+        self.sleep(ROUND_MS)
+        self.add(f"{self.rng.choice(self.available)} printLog")
+        self.sleep(ROUND_MS)
+        self._read_all()
+
+    def _switch(self, verb: str, server: int) -> None:
+        """Connects or disconnects all neighbours of a server, from either end."""
+        servers = sorted({*self.available, server})
+        links = combinations(servers, 2) if self.situation.cluster == RING else zip(servers, servers[1:])
+        for link in [link for link in links if server in link]:
+            one, other = self.rng.sample(link, 2)
+            self.add(f"{one} {verb} {other}")
+
+    def _read_all(self) -> None:
+        for client, server in zip(self.rng.sample(CLIENTS, len(CLIENTS)), self.available):
+            self.add(
+                *(
+                    f"{client} get {song} {server}"
+                    for song in dict.fromkeys([self._written[client][0], *SONGS])
+                )
+            )
+        self.add(*(f"{server} printLog" for server in self.available), "sleep 200")

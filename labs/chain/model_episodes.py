@@ -1,0 +1,122 @@
+"""The situations of the chain's short scripts."""
+
+from __future__ import annotations
+
+from episodes import ALONE, LARGE, NONE, PLAIN, SMALL, THROUGHOUT, Episodes
+from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
+from model_steps import MERGE_SECONDS, deadline_seconds
+
+OVERWRITE, NEW_SONG, REPEAT = "overwrite", "add a song", "repeat and delete"
+HEAD = "crash head"
+# The commands of each fault, with places in the chain. Each recovery starts as many servers.
+CRASHES = {
+    NONE: (),
+    HEAD: (("crash", 0),),
+    "crash middle": (("crash", 1),),
+    "crash tail": (("crash", -1),),
+    "crash two, downwards": (("crash", 1), ("crash", 1)),
+    "crash two, upwards": (("crash", -1), ("crash", -1)),
+    "crash point": (("crashAfter", 1),),
+}
+# For a server to read a command, before the master sends the next one to another server.
+READING_MS = 100
+
+
+class ChainEpisodes(Episodes):
+    """All updates go to the head. Reads, snapshots and acknowledgements are what they meet there and below."""
+
+    CLUSTERS = ("3", "4")
+    FAULTS = tuple(CRASHES)
+    COMMANDS = (OVERWRITE, NEW_SONG, REPEAT)
+    SIZES = (SMALL, LARGE)
+    # Six episodes with two starts each use up the ids.
+    EPISODES_MAX, RUSH_MOMENTS = 6, 50
+
+    def begin(self) -> None:
+        self._started, self._song = 0, SONGS[0]
+        self._has_new_tail = self._may_snapshot = False
+        self._living: list[int] = []  # the head first
+        for _ in range(int(self.situation.cluster)):
+            self._start()
+
+    def prepare(self) -> None:
+        self._song = self.rng.choice(SONGS)
+        # The assignment does not say who answers a snapshot that is under way at a crash.
+        self._may_snapshot = self.situation.fault == NONE
+
+    def linked(self) -> list[int]:
+        """Includes the next server to join."""
+        return [*self._living, self._started]
+
+    def command(self, server: int) -> None:
+        kind, number = self.situation.command, len(self.lines)
+        if kind == NEW_SONG:
+            self._song = f"s{number}"
+        if kind == REPEAT and self.rng.random() < 0.4:
+            self.add(f"delete {self._song}")
+        else:
+            is_large = self.situation.size == LARGE and (self.situation.senders == ALONE or number % 2)
+            url = "a:b,c" if kind == REPEAT else f"url{number}"
+            self.add(f"add {self._song} {url.ljust(URL_BYTES.high * is_large, 'x')}")
+
+    def read(self, server: int) -> None:
+        if self._may_snapshot and self.rng.random() < 0.3:
+            self.add("snapshot")
+        if not self._has_new_tail:
+            self.add(f"get {self._song}")
+
+    def fail(self) -> None:
+        for number, (verb, end) in enumerate(CRASHES[self.situation.fault]):
+            place = end % len(self._living)
+            self._has_new_tail |= place == len(self._living) - 1
+            if verb == "crash":
+                self.sleep(number * self.rng.uniform(0, 3 if self.situation.links == PLAIN else 300))
+                self.add(f"crash {place}")
+            else:
+                self._wait()
+                self.add(f"{verb}{self.rng.choice(('Receiving', 'Sending'))} {place}", f"sleep {READING_MS}")
+                self.volley()
+            del self._living[place]
+        if self.situation.fault == HEAD:
+            # The next server cannot act as the head before it has noticed the crash.
+            self.settle()
+        self.available = self._living[:]
+
+    def endure(self, milliseconds: int) -> None:
+        self.settle()
+        self.sleep(milliseconds)
+
+    def recover(self) -> None:
+        for number, _ in enumerate(CRASHES[self.situation.fault]):
+            if number:
+                self._wait()
+            elif self.situation.timing == THROUGHOUT:
+                self.sleep(READING_MS)
+            self._start()
+
+    def settle(self) -> None:
+        self._wait()
+        self._has_new_tail = False
+        self.add(f"get {self._song}", "snapshot")
+        self._wait()
+
+    def finish(self) -> None:
+        """A snapshot shows only the history, so in the end each server answers from its playlist."""
+        self.prepare()
+        super().finish()
+        while len(self._living) > 1:
+            self._living.pop()
+            self.add(f"crash {len(self._living)}")
+            self._wait()
+            for song in SONGS:
+                self.add(f"get {song}", f"sleep {READING_MS}")
+
+    def _start(self) -> None:
+        self.add(f"addReplica {MASTER_BASE_PORT + self._started}")
+        self._living.insert(0, self._started)
+        self._started += 1
+        self.available = self._living[:]
+
+    def _wait(self) -> None:
+        slowest = 0 if self.situation.links == PLAIN else self.DELAY_MS / 1000 + MERGE_SECONDS
+        self.sleep(1000 * deadline_seconds(int(self.situation.cluster), slowest) + 10)

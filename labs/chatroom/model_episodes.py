@@ -1,0 +1,130 @@
+"""The situations of the chat room's short scripts."""
+
+from __future__ import annotations
+
+from episodes import BEFORE, BURST, LARGE, NONE, SLOW, SMALL, Episodes, Situation
+from model_scripts import MASTER_BASE_PORT, ODD_TEXTS, WORDS
+
+NEW, REPEATED = "new text", "repeated text"
+LOWEST, HIGHEST = "lowest id", "highest id"
+HUGE = "more than a socket buffers"
+# The places of the victims among the ids, in the order of their restarts.
+VICTIMS = {
+    NONE: (),
+    "kill lowest": (0,),
+    "kill middle": (1,),
+    "kill highest": (-1,),
+    "kill two, restart upwards": (0, 1),
+    "kill two, restart downwards": (-1, 0),
+}
+# The deadlines under faults.
+QUIET_MS, START_MS = 1500, 3500
+# Every `get` repeats the whole log, so an episode has few large messages. Five huge ones exceed 4 MiB.
+LARGE_BYTES, HUGE_BYTES, LARGE_COUNT = (4100, 10_000), 900_000, 5
+# How late the others hear of a server that restarts during the rush.
+JOIN_DELAY_MS = 30
+
+
+class ChatEpisodes(Episodes):
+    """Servers dial the lower ids, so the lowest and the highest one play different parts."""
+
+    CLUSTERS = ("3", "4", "2")
+    FAULTS = tuple(VICTIMS)
+    COMMANDS = (NEW, REPEATED)
+    SERVERS = (LOWEST, HIGHEST)
+    SIZES = (SMALL, LARGE, HUGE)
+    SHORT_MS = (QUIET_MS, QUIET_MS + 200)
+    EPISODES_MAX, MOMENTS, RUSH_MOMENTS = 5, 8, 60
+
+    @staticmethod
+    def is_possible(situation: Situation) -> bool:
+        """Huge messages have a script to themselves, because a test may print only 16 MiB."""
+        if situation.cluster == "2" or situation.size == HUGE:
+            return situation == ("2", NONE, BEFORE, SLOW, NEW, LOWEST, BURST, HUGE)
+        return True
+
+    def begin(self) -> None:
+        self._count = int(self.situation.cluster)
+        self._victims: list[int] = []
+        self._text, self._large_left = "first", 0
+        self.available = list(range(self._count))
+        self._start(self.available)
+
+    def prepare(self) -> None:
+        self._large_left = LARGE_COUNT * (self.situation.size != SMALL)
+
+    def target(self) -> int:
+        return min(self.available) if self.situation.server == LOWEST else max(self.available)
+
+    def command(self, server: int) -> None:
+        rng, name = self.rng, f"m{len(self.lines)}"
+        if self._large_left:
+            self._large_left -= 1
+            is_huge = self.situation.size == HUGE
+            filling = "x" * HUGE_BYTES if is_huge else "abcdefgü" * (rng.randint(*LARGE_BYTES) // 9)
+            self.add(f"{server} broadcast {name} {filling}")
+            return
+        if self.situation.command == NEW:
+            self._text = f"{name} {rng.choice(WORDS[:-1])}" if rng.random() < 0.3 else name
+        elif rng.random() < 0.3:
+            self._text = rng.choice(ODD_TEXTS)
+        self.add(f"{server} broadcast {self._text}")
+
+    def read(self, server: int) -> None:
+        is_get = self._count > 2 and self.rng.random() < 0.5
+        self.add(f"{server} {'get' if is_get else 'alive'}")
+
+    def fail(self) -> None:
+        self._kill([place % self._count for place in VICTIMS[self.situation.fault]])
+
+    def endure(self, milliseconds: int) -> None:
+        self.sleep(QUIET_MS)
+        self._ask_all("alive")
+        self.sleep(milliseconds - QUIET_MS)
+
+    def recover(self) -> None:
+        self._start(self._victims)
+        self.watched = next(iter(self._victims), None)
+
+    def settle(self) -> None:
+        self.sleep(QUIET_MS)
+        if self._count == 2:
+            self.add("1 get")
+            return
+        self._ask_all("get")
+        if self._victims:
+            self.sleep(START_MS - QUIET_MS)
+            self.available, self._victims = list(range(self._count)), []
+            self._ask_all("alive")
+            # A connection may work in only one direction.
+            for server in self.available:
+                self.command(server)
+            self.settle()
+
+    def finish(self) -> None:
+        """In the rush, a server also leaves and joins."""
+        if self._count == 2:
+            return
+        self._large_left, victim = 0, self.rng.randrange(1, self._count)
+        super().finish()
+        self.volley()
+        self._kill([victim])
+        self.moments(2)
+        self.add(f"delay {victim} * {JOIN_DELAY_MS}")
+        self.endure(QUIET_MS)
+        self._start([victim])
+        for _ in range(JOIN_DELAY_MS // 2):
+            self.volley()
+            self.add(f"{self.rng.choice(self.available)} alive", "sleep 2")
+        self.settle()
+
+    def _kill(self, victims: list[int]) -> None:
+        self._victims = victims
+        self.available = [server for server in self.available if server not in victims]
+        self.add(*(f"kill {server}" for server in victims))
+
+    def _start(self, servers: list[int]) -> None:
+        self.add(*(f"{server} start {self._count} {MASTER_BASE_PORT + server}" for server in servers))
+
+    def _ask_all(self, verb: str) -> None:
+        self.add(*(f"{server} {verb}" for server in self.available))

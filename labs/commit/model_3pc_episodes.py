@@ -1,0 +1,133 @@
+"""The situations of the short scripts of three-phase commit."""
+
+from __future__ import annotations
+
+from episodes import LARGE, NONE, PLAIN, SMALL, THROUGHOUT, Episodes
+from model_3pc_run import COORDINATOR_POINTS, PARTICIPANT_POINTS
+from model_3pc_scripts import SONG_BYTES, SONGS
+
+NEW_SONG, OVERWRITE, REFUSED = "add a song", "overwrite and delete", "add a refused URL"
+COORDINATOR, PARTICIPANT = "coordinator", "participant"
+PARTICIPANT_POINT, COORDINATOR_POINT = "participant's crash point", "coordinator's crash point"
+# The victims in the order of their deaths, by their places in the succession. The coordinator has place 0.
+VICTIMS = {
+    NONE: (),
+    "kill participant": (-1,),
+    "kill coordinator": (0,),
+    "kill coordinator, then successor": (0, 1),
+    "kill successor, then coordinator": (1, 0),
+    PARTICIPANT_POINT: (1,),
+    COORDINATOR_POINT: (0,),
+}
+# A little more than the assignment's deadlines.
+CHANGE_MS, START_MS = 2100, 3100
+
+
+class CommitEpisodes(Episodes):
+    """The master waits for each answer, so a command meets the decision and the late votes of the previous one."""
+
+    CLUSTERS = ("3", "4")
+    FAULTS = tuple(VICTIMS)
+    COMMANDS = (NEW_SONG, OVERWRITE, REFUSED)
+    SERVERS = (PARTICIPANT, COORDINATOR)
+    SIZES = (SMALL, LARGE)
+    SHORT_MS = (START_MS, START_MS + 500)
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 8, 3, 2, 20
+
+    def begin(self) -> None:
+        self._count = int(self.situation.cluster)
+        self._victims: list[int] = []
+        self._songs = [SONGS[0]]
+        self._checked = self._urls = 0
+        # Server 0 refuses the most, so it begins as a participant. The coordinator comes first.
+        self.available = [*range(1, self._count), 0]
+        for server in self.available:
+            self._start(server)
+
+    def target(self) -> int:
+        return self.available[0 if self.situation.server == COORDINATOR else -1]
+
+    def command(self, server: int) -> None:
+        rng, kind = self.rng, self.situation.command
+        if self.situation.fault == NONE and rng.random() < 0.4:
+            kind = rng.choice(self.COMMANDS)
+        song = rng.choice(SONGS) if kind == OVERWRITE else f"s{len(self._songs)}"
+        song = song.ljust(SONG_BYTES.high * (self.situation.size == LARGE), "x")
+        if kind == OVERWRITE and rng.random() < 0.4:
+            self._songs.append(song)
+            self.add(f"-1 delete {song}")
+        elif kind == REFUSED and rng.random() < 0.6:
+            self._add(song, 6 + rng.choice([min(self.available), *sorted(self.available)[:2]]))
+        else:
+            self._add(song)
+
+    def read(self, server: int) -> None:
+        self.add(f"{server} get {self.rng.choice(self._songs[-2:])}")
+
+    def fail(self) -> None:
+        rng, fault = self.rng, self.situation.fault
+        self._victims = [self.available[place] for place in VICTIMS[fault]]
+        if fault in (PARTICIPANT_POINT, COORDINATOR_POINT):
+            self._wait(500)  # No earlier transaction may reach the crash point.
+            listed = [str(server) for server in self.available[1:] if rng.random() < 0.5]
+            is_own = fault == COORDINATOR_POINT
+            words = [rng.choice(COORDINATOR_POINTS), *listed] if is_own else [rng.choice(PARTICIPANT_POINTS)]
+            self.add(f"{self._victims[0]} {' '.join(words)}", "sleep 100")
+            self._add(rng.choice(SONGS))
+        else:
+            for number, victim in enumerate(self._victims):
+                # The second server dies while it reacts to the first death.
+                self.add(f"kill {victim}" + f" after {rng.randint(1, 6)}" * number)
+        has_takeover = self.available[0] in self._victims
+        self.available = [server for server in self.available if server not in self._victims]
+        if has_takeover and len(self._victims) == 1 and self.situation.timing == THROUGHOUT:
+            self._add(rng.choice(SONGS))  # The master sends it as soon as the new coordinator is known.
+        # A new coordinator may also answer for its predecessor, which the master cannot tell apart.
+        self.sleep(START_MS * has_takeover)
+
+    def endure(self, milliseconds: int) -> None:
+        self._wait(milliseconds)
+        self._read_all(self._songs[self._checked :])
+
+    def recover(self) -> None:
+        for number, server in enumerate(self.rng.sample(self._victims, len(self._victims))):
+            self.sleep(START_MS * number)
+            self._start(server)
+            self.watched = server
+
+    def settle(self) -> None:
+        self._wait(START_MS if self._victims else CHANGE_MS)
+        leader, self._victims = self.available[0], []
+        self.available = [(leader + place) % self._count for place in range(self._count)]
+        self._read_all([*self._songs[self._checked :], self.rng.choice(self._songs)])
+        self._checked = len(self._songs)
+
+    def finish(self) -> None:
+        """After the rush, all servers die in a transaction, and restart with what their threads have logged."""
+        super().finish()
+        assert self.situation.links == PLAIN
+        rng = self.rng
+        self._add(SONGS[0])
+        self.add(f"await step {rng.randint(1, 12)} of {self.available[0]} within 100")
+        self.add(*(f"kill {server}" for server in self.available), "pace normal")
+        for server in rng.sample(self.available, self._count):
+            self._start(server)
+        self.add("sleep 2000", "pace none")
+        self._add(SONGS[1])
+        self._wait(CHANGE_MS)
+        self._read_all([*self._songs[-5:], *rng.sample(self._songs, 10)])
+
+    def _add(self, song: str, url_bytes: int = 5) -> None:
+        self._songs.append(song)
+        self._urls += 1
+        self.add(f"-1 add {song} u{self._urls:0{url_bytes - 1}}")
+
+    def _wait(self, milliseconds: int) -> None:
+        self.read(self.available[0])  # Unlike `sleep`, a read waits for the answer to the change.
+        self.sleep(milliseconds)
+
+    def _read_all(self, songs: list[str]) -> None:
+        self.add(*(f"{server} get {song}" for song in dict.fromkeys(songs) for server in self.available))
+
+    def _start(self, server: int) -> None:
+        self.add(f"{server} start {self._count} {10000 + len(self.lines)}")

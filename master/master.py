@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import atexit
+import gc
 import math
 import os
 import select
@@ -529,6 +530,7 @@ def usage(text: str) -> None:
 
 def program() -> int:
     """The whole program, which the grader calls in its sandbox."""
+    gc.set_threshold(100_000)  # A run makes many objects, and hardly any cycles.
     return quiet_on_closed_pipe(lambda: main(sys.argv[1:]))
 
 

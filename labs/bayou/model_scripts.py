@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 
-from ranges import Range
+from ranges import Range, nearest
 
 SERVERS, CLIENTS = (0, 1, 2), (3, 4)
 # Mostly one song, so that changes conflict.
@@ -39,7 +39,7 @@ def generate(rng: random.Random) -> list[str]:
 
 def explore(rng: random.Random) -> list[str]:
     """A script for the search: a long line of servers is cut at a random link, and both sides get writes."""
-    size = LINE.cover(rng)
+    size = nearest(LINE.cover(rng), (3, 4, 8, LINE.high))
     line, clients = [0, *rng.sample(range(1, size), size - 1)], (size, size + 1)
     lines = [f"{server} startServer {10000 + server}" for server in range(size)]
     lines += [f"{client} startClient {10000 + client}" for client in clients]

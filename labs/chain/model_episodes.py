@@ -7,7 +7,7 @@ from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
 from model_steps import MERGE_SECONDS, deadline_seconds
 
 OVERWRITE, NEW_SONG, REPEAT = "overwrite", "add a song", "repeat and delete"
-HEAD = "crash head"
+HEAD, POINT = "crash head", "crash point"
 # The commands of each fault, with places in the chain. Each recovery starts as many servers.
 CRASHES = {
     NONE: (),
@@ -16,7 +16,7 @@ CRASHES = {
     "crash tail": (("crash", -1),),
     "crash two, downwards": (("crash", 1), ("crash", 1)),
     "crash two, upwards": (("crash", -1), ("crash", -1)),
-    "crash point": (("crashAfter", 1),),
+    POINT: (("crashAfter", 1),),
 }
 # For a server to read a command, before the master sends the next one to another server.
 READING_MS = 100
@@ -83,6 +83,8 @@ class ChainEpisodes(Episodes):
         self.available = self._living[:]
 
     def endure(self, milliseconds: int) -> None:
+        if self.situation.fault == POINT:
+            self._wait()  # The update has to reach the server first.
         self.settle()
         self.sleep(milliseconds)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from model_steps import SERVERS_MAX
-from ranges import Range
+from ranges import Range, nearest
 
 SERVERS = Range("servers in the chain", 3, SERVERS_MAX, is_reversed=True)
 UPDATES = Range("updates without a pause", 2, 200)
@@ -45,7 +45,7 @@ def generate(rng: random.Random) -> list[str]:
 def explore(rng: random.Random) -> list[str]:
     """A script for the search: servers crash while several updates are in flight, in a chain of up to 16."""
     script = _Script(rng)
-    count = SERVERS.cover(rng)
+    count = nearest(SERVERS.cover(rng), (3, 4, 8, SERVERS.high))
     script.url_bytes = URL_BYTES.cover(rng)
     for _ in range(count):
         script.start()

@@ -54,6 +54,11 @@ class Range:
         return self.low if bool(rng.turn) != self.is_reversed else self.high
 
 
+def nearest(value: int, sizes: Sequence[int]) -> int:
+    """Rounds a number of servers to one of a few, so that more scripts share their start."""
+    return min(sizes, key=lambda size: abs(size - value))
+
+
 def choose_kind(rng: random.Random, kinds: Sequence[T]) -> T:
     """Lets the kinds of scripts take turns. A kind that is listed twice gets twice as many."""
     if not isinstance(rng, Dice):

@@ -113,7 +113,7 @@ class Grid:
             left = ends_at - clock.now()
             if left <= clock.current.resolution_seconds:
                 return False
-            self.turn(min(left, TURN_SECONDS_MAX))
+            self.turn(left if self.network.virtual else min(left, TURN_SECONDS_MAX))
         return True
 
     def sleep(self, seconds: float) -> None:

@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
@@ -135,7 +136,7 @@ class SeparateHost(NetworkHost):
             (home / name).mkdir(parents=True)
         self._overlay()
         # These paths are about to be covered; afterwards only their descriptors lead to them.
-        carried = {path: os.open(path, os.O_PATH) for path in needed_in_tmp(self.directory, home)}
+        carried = {path: os.open(path, os.O_PATH) for path in needed_in_tmp(self.directory, home.parent)}
         own = {name: os.open(home / name, os.O_PATH) for name in ("folder", "tmp", "shm")}
         linux.make_everything_read_only()
         linux.mount("ovid", str(home.parent), "tmpfs", linux.MS_RDONLY, "size=4k")
@@ -213,15 +214,17 @@ def _bind_writable(descriptor: int, path: str) -> None:
     linux.mount("none", path, "", linux.MS_REMOUNT | linux.MS_BIND | kept)
 
 
-def needed_in_tmp(submission: Path, home: Path) -> set[Path]:
+@cache
+def needed_in_tmp(submission: Path, homes: Path) -> set[Path]:
     """The entries of temporary folders that hold the submission, a mount or a path from the environment."""
     private = ("HOME", "TMPDIR", "OVID_RUN_DIR", TRACE_VARIABLE)
     values = [value for name, value in os.environ.items() if name not in private]
     paths = [str(submission), sys.prefix, *(part for value in values for part in value.split(os.pathsep))]
     paths += linux.mount_points()
     paths += [os.path.realpath(path) for path in paths if path.startswith(tuple(TEMPORARY))]
-    tops = {top for path in map(Path, paths) for top in (path, *path.parents) if str(top.parent) in TEMPORARY}
-    excluded = {home.parent, Path(os.environ.get("HOME", "/"))}
+    inside = map(Path, {path for path in paths if path.startswith(tuple(TEMPORARY))})
+    tops = {top for path in inside for top in (path, *path.parents) if str(top.parent) in TEMPORARY}
+    excluded = {homes, Path(os.environ.get("HOME", "/"))}
     return {top for top in tops - excluded if top.exists()}
 
 

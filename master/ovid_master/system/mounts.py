@@ -77,7 +77,7 @@ class Files:
         if surroundings:
             self.environment["HOME"] = HOME
         else:
-            carried = map(str, hosts.needed_in_tmp(submission, home))
+            carried = map(str, hosts.needed_in_tmp(submission, home.parent))
             surroundings = Surroundings(self.shown_folder, [], {path: path for path in carried})
         self.mounts: dict[str, Mount] = {}
         self._plan(surroundings)

@@ -72,9 +72,10 @@ def _read(path: Path) -> list[Record]:
     """
     capture = []
     names: dict[str, str] = {}
+    decode = json.JSONDecoder().raw_decode
     for line in path.read_bytes().splitlines() if path.exists() else []:
         try:
-            record = json.loads(line)
+            record = decode(line.decode())[0]
         except ValueError:
             continue  # Its writer was killed in the middle of the line.
         record["at_ns"] = max(round(record.get("at", 0) * 1e6) * 1000, 0)

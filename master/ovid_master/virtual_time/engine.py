@@ -13,6 +13,10 @@ from typing import IO, Any, NamedTuple
 from ovid_master.system import groups, own_program, process
 from ovid_master.system.traced_host import KILL_SECONDS, Unavailable
 
+# A server notices these only when time passes.
+QUIET_REQUESTS = ("command", "send", "receive", "links", "reset", "pause")
+ENCODER, DECODER = json.JSONEncoder(ensure_ascii=False, check_circular=False), json.JSONDecoder()
+
 
 class Unsupported(Exception):
     """A server did something that virtual time cannot continue from."""
@@ -43,6 +47,8 @@ class Engine:
         self.program = -1  # a descriptor of ovid
         self.now_us, self.hash = 0, "0" * 12
         self.is_closed = False
+        # Whether a request may have made a connection ready since the clock last reported them.
+        self.has_news = True
         self._failure: Unsupported | None = None
         self.lent, self._on_event = lent, on_event
         self._pipes: tuple[IO[bytes], IO[bytes]] | None = None
@@ -52,14 +58,16 @@ class Engine:
 
     def tell(self, *request: object) -> None:
         """Sends a request together with the next one that needs a reply."""
+        self.has_news |= request[0] not in QUIET_REQUESTS
         self._requests.append(list(request))
 
     def ask(self, *request: object) -> Any:  # noqa: ANN401 - JSON
         """The result of a request, or None if the engine has been closed."""
-        requests, self._requests = [*self._requests, request], []
+        self.tell(*request)
+        requests, self._requests = self._requests, []
         if self.is_closed:
             return None
-        reply = self._exchange(json.dumps(requests, ensure_ascii=False).encode() + b"\n")
+        reply = self._exchange(ENCODER.encode(requests).encode() + b"\n")
         for self.now_us, server, name, value in reply["events"]:
             self._on_event(server, name, value)
         self.now_us, self.hash = reply["now_us"], reply["hash"]
@@ -101,7 +109,7 @@ class Engine:
         with contextlib.suppress(OSError, ValueError):
             requests.write(line)
             requests.flush()
-            return json.loads(replies.readline())
+            return DECODER.raw_decode(replies.readline().decode())[0]
         if self.lent:
             self.is_closed = True
             raise Unsupported(None, "the engine has ended")

@@ -128,10 +128,11 @@ class VirtualTime(Clock):
         return selectors.SelectSelector()
 
     def select(self, selector: selectors.BaseSelector, limit_seconds: float) -> Events:
+        if limit_seconds <= 0 and not self.engine.has_news and self._failure is None:
+            return []
         keys = selector.get_map()
-        ready = map(
-            keys.get, self._run(limit_seconds, [key.fd for key in keys.values() if key.fd < FIRST_NUMBER])
-        )
+        ready = map(keys.get, self._run(limit_seconds, [number for number in keys if number < FIRST_NUMBER]))
+        self.engine.has_news = False
         return [(key, key.events) for key in ready if key is not None]
 
     def _run(self, seconds: float, real: list[int] | None) -> list[int]:

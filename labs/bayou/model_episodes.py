@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from itertools import combinations
+from typing import ClassVar
 
 from episodes import LARGE, NONE, SMALL, Episodes, ids
+from model_scripts import CUT_MS
 
 NEW_SONG, OVERWRITE, DELETE = "add a song", "overwrite", "add and delete"
 OLDEST, NEWEST = "oldest", "newest"
@@ -18,19 +20,27 @@ ROUND_MS = 4000
 class BayouEpisodes(Episodes):
     """Three servers and three clients. The oldest server is the primary, at least until server 0 retires.
 
-    `stall` is a partition whose data arrives when it ends, and `cut` is one whose data is lost.
+    A partition can `stall` the data until it ends, `lose` that data then, or `cut` the connections at once.
     """
 
     CLUSTERS = (LINE, RING)
     FAULTS = (
-        *("reset oldest", "stall oldest", "cut newest", "breakConn oldest", "breakConn newest"),
+        *(
+            "reset oldest",
+            "stall oldest",
+            "lose oldest",
+            "cut newest",
+            "breakConn oldest",
+            "breakConn newest",
+        ),
         *("retire oldest", "retire newest"),
     )
     COMMANDS = (NEW_SONG, OVERWRITE, DELETE)
     SERVERS = (OLDEST, NEWEST)
     SIZES = (SMALL, LARGE)
+    LONGEST_MS: ClassVar = {"cut newest": CUT_MS.high}
     # Many designs send their whole log to each peer, so a long one is expensive.
-    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 3, 2, 15
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 3, 2, 25
 
     def begin(self) -> None:
         self.available = [0, 1, 2]
@@ -74,7 +84,7 @@ class BayouEpisodes(Episodes):
             self.available = others
         elif kind == "breakConn":
             self._switch(kind, victim)
-        if kind in ("stall", "cut"):
+        if kind in ("stall", "lose", "cut"):
             self.add(f"partition {victim} {ids(others)}")
         if kind in ("cut", "reset"):
             self.add(f"reset {victim} {ids(others)}")
@@ -92,9 +102,9 @@ class BayouEpisodes(Episodes):
             self.add(f"{self._victim} startServer {10000 + self._victim}", "sleep 1000")
         if kind in ("retire", "breakConn"):
             self._switch("createConn", self._victim)
-        elif kind == "reset":
+        if kind in ("reset", "lose"):
             self.add(f"reset {self._victim} {ids(self.available[1:])}")
-        else:
+        if kind in ("stall", "lose", "cut"):
             self.set_links()
         self.watched = self._victim
 

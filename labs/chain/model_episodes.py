@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 from episodes import ALONE, LARGE, NONE, PLAIN, SMALL, THROUGHOUT, Episodes
 from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
 from model_steps import MERGE_SECONDS, deadline_seconds
@@ -29,8 +31,9 @@ class ChainEpisodes(Episodes):
     FAULTS = tuple(CRASHES)
     COMMANDS = (OVERWRITE, NEW_SONG, REPEAT)
     SIZES = (SMALL, LARGE)
+    LONGEST_MS: ClassVar = {NONE: 65_000}
     # Six episodes with two starts each use up the ids.
-    EPISODES_MAX, RUSH_MOMENTS = 6, 50
+    EPISODES_MAX, RUSH_MOMENTS = 6, 70
 
     def begin(self) -> None:
         self._started, self._song = 0, SONGS[0]

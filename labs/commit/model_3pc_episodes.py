@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from episodes import LARGE, NONE, PLAIN, SMALL, THROUGHOUT, Episodes
+from typing import ClassVar
+
+from episodes import LARGE, NONE, SMALL, THROUGHOUT, Episodes
 from model_3pc_run import COORDINATOR_POINTS, PARTICIPANT_POINTS
-from model_3pc_scripts import SONG_BYTES, SONGS
+from model_3pc_scripts import DOWN_MS, SONG_BYTES, SONGS
 
 NEW_SONG, OVERWRITE, REFUSED = "add a song", "overwrite and delete", "add a refused URL"
 COORDINATOR, PARTICIPANT = "coordinator", "participant"
@@ -32,6 +34,7 @@ class CommitEpisodes(Episodes):
     SERVERS = (PARTICIPANT, COORDINATOR)
     SIZES = (SMALL, LARGE)
     SHORT_MS = (START_MS, START_MS + 500)
+    LONGEST_MS: ClassVar = {"kill participant": DOWN_MS.high}
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 8, 3, 2, 20
 
     def begin(self) -> None:
@@ -105,7 +108,6 @@ class CommitEpisodes(Episodes):
     def finish(self) -> None:
         """After the rush, all servers die in a transaction, and restart with what their threads have logged."""
         super().finish()
-        assert self.situation.links == PLAIN
         rng = self.rng
         self._add(SONGS[0])
         self.add(f"await step {rng.randint(1, 12)} of {self.available[0]} within 100")

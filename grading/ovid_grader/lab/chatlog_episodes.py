@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from ovid_grader.lab.chatlog_promises import CATCH_UP_ENTRIES
-from ovid_grader.lab.chatlog_search import WINDOW, WORD_BYTES
+from typing import ClassVar
+
+from ovid_grader.lab.chatlog_promises import ANSWER_SECONDS, CATCH_UP_ENTRIES
+from ovid_grader.lab.chatlog_search import FAULT_MS, WINDOW, WORD_BYTES
 from ovid_grader.lab.chatlog_steps import FIRST_PORT, LAG_MS, RECOVERY_MS
-from ovid_grader.lab.episodes import ALONE, LARGE, NONE, SMALL, Episodes, ids
+from ovid_grader.lab.episodes import ALONE, DURING, LARGE, NONE, SMALL, Episodes, ids
 
 NEW, RESENT, SAME_WORD = "new message", "resent message", "repeated word"
 LEADER, FOLLOWER = "leader", "follower"
@@ -15,16 +17,18 @@ MID_MAX = 10**6
 
 
 class ChatLogEpisodes(Episodes):
-    """`stall` is a partition whose data arrives when it ends, and `cut` is one whose data is lost."""
+    """A partition can `stall` the data until it ends, `lose` that data then, or `cut` the connections at once."""
 
     CLUSTERS = ("3", "5")
     FAULTS = (
-        *("stall leader", "cut leader", "cut follower", "cut all", "reset all", "pause leader"),
+        *("stall leader", "lose leader", "lose follower", "cut all", "reset all", "pause leader"),
         *("kill leader", "kill follower", "kill others", "kill all"),
     )
     COMMANDS = (NEW, RESENT, SAME_WORD)
     SERVERS = (LEADER, FOLLOWER)
     SIZES = (SMALL, LARGE)
+    LONGEST_MS: ClassVar = {"cut all": FAULT_MS.high}
+    DELAY_MS = 40  # With `merge`, the servers must still count as connected.
     # The deadline for catching up grows with the log, so long scripts would mostly wait.
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 4, 2, 25
     # Whether servers have to catch up only after a new message.
@@ -92,6 +96,10 @@ class ChatLogEpisodes(Episodes):
 
     def endure(self, milliseconds: int) -> None:
         self.sleep(milliseconds)
+        rest = set(self._servers).difference(self._victims)
+        has_majority = len(rest) > len(self._victims) and not self.situation.fault.startswith("pause")
+        if has_majority and self.situation.timing == DURING:
+            self.add(*(f"-1 waitForAck {mid}" for mid, holders in self._open.items() if holders & rest))
         self._read_all()
 
     def recover(self) -> None:
@@ -104,6 +112,7 @@ class ChatLogEpisodes(Episodes):
         elif kind == "reset":
             self.add("reset * *")
         else:
+            self.add(*[f"reset {ids(self._victims)} *"] * (kind == "lose"))
             self.set_links()
         self.watched = self._victims[0]
 
@@ -111,10 +120,12 @@ class ChatLogEpisodes(Episodes):
         is_disturbed = self.situation.fault != NONE
         if is_disturbed and self.situation.senders != ALONE:
             # The deadline for an acknowledgement does not grow with the number of rivals on slow links.
-            self.add("sleep 500", "heal")
+            self.sleep(500)
+            self.heal()
         orphans = [mid for mid, holders in self._open.items() if not holders]
         self._await()
-        self.add(*["heal", f"sleep {self.DELAY_MS}"] * is_disturbed)
+        self.heal()
+        self.sleep(100)  # Delayed data arrives.
         if self.NEEDS_MESSAGE and is_disturbed:
             self._commit(self.target())
         self.read(self.target())  # Unlike `sleep`, a read waits for the acknowledgements.
@@ -128,6 +139,11 @@ class ChatLogEpisodes(Episodes):
     def finish(self) -> None:
         """After the rush, a bare majority restarts with what its threads have written to disk."""
         super().finish()
+        if self.situation.cluster == self.CLUSTERS[0]:
+            # The master does not wait for a second acknowledgement, so the whole deadline has to pass.
+            for mid in self.rng.sample(list(self._words), 3):
+                self._send(self.rng.choice(self.available), mid)
+            self.sleep(1000 * ANSWER_SECONDS + 10)
         self.add(*(f"kill {server}" for server in self._servers))
         self.available = []
         self._start(self.rng.sample(self._servers, len(self._servers) // 2 + 1))

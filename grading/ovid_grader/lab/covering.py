@@ -35,8 +35,12 @@ def cover(possible: Sequence[Row], strength: int, given: Sequence[Row] = ()) -> 
     def gain(row: Row) -> int:
         return len(missing.intersection(combinations(enumerate(row), strength)))
 
-    # The columns with the most values need the most rows, and the others fit in beside them.
-    for wanted in sorted(missing, key=lambda each: (-sum(len(values[at]) for at, _ in each), each)):
+    def rank(combination: Combination) -> tuple[int, list[tuple[int, int]]]:
+        """The columns with the most values need the most rows, and the others fit in beside them."""
+        places = [(at, values[at].index(value)) for at, value in combination]
+        return -sum(len(values[at]) for at, _ in places), places
+
+    for wanted in sorted(missing, key=rank):
         if wanted not in missing:
             continue
         row = next(each for each in shuffled if all(each[at] == value for at, value in wanted))

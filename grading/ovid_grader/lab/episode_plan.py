@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import random
 from collections.abc import Sequence
 from functools import cache
 from itertools import product
@@ -78,6 +79,7 @@ def _scripts(lab: type[Episodes], strength: int) -> list[Script]:
     scripts = []
     for cluster in lab.CLUSTERS:
         own = [row for row in rows if row.cluster == cluster]
+        random.Random(0).shuffle(own)
         count = math.ceil(len(own) / lab.EPISODES_MAX)
         scripts += [own[first::count] for first in range(count)]
     return scripts

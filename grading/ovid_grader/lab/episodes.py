@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import ClassVar, NamedTuple
 
 NONE = "none"
@@ -48,6 +48,8 @@ class Episodes(ABC):
     SIZES: ClassVar[Sequence[str]] = (SMALL,)
     # The ranges of a fault's duration, and the delay of a slow link.
     SHORT_MS, LONG_MS, DELAY_MS = (20, 1200), (11_000, 16_000), 100
+    # Waiting costs CPU time too, so only these faults last as long as the assignment allows.
+    LONGEST_MS: ClassVar[Mapping[str, int]] = {}
     # The episodes of a script, the commands of a burst, and the moments of a load and of the rush.
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 7, 5, 4, 40
 
@@ -59,6 +61,7 @@ class Episodes(ABC):
         self.available: list[int] = []
         # Some moments follow a step of this server, or else of any available one.
         self.watched: int | None = None
+        self._has_link_faults = False
 
     # What a lab defines
 
@@ -122,12 +125,18 @@ class Episodes(ABC):
     def set_links(self) -> None:
         """Replaces all faults on links by the situation's. Unequal delays let messages overtake each other."""
         self.add("heal")
+        self._has_link_faults = self.situation.links != PLAIN
         every, one = ids(self.linked()), self.rng.choice(self.linked())
         if self.situation.links == SLOW:
             self.add(f"delay {every} {every} {self.DELAY_MS}", f"merge {one} {every}")
         elif self.situation.links == SPLIT:
             ends = " ".join(self.rng.sample([str(one), every], 2))
             self.add("split * *", f"delay {ends} {self.rng.randint(1, self.DELAY_MS)}")
+
+    def heal(self) -> None:
+        """Removes the situation's faults on links. A needless `heal` would restart a model's deadlines."""
+        self.add(*["heal"] * self._has_link_faults)
+        self._has_link_faults = False
 
     def volley(self) -> None:
         """Commands at one instant, from the situation's senders."""
@@ -157,8 +166,7 @@ class Episodes(ABC):
             self._episode()
         calm = (NONE, THROUGHOUT, PLAIN, self.COMMANDS[0], self.SERVERS[0], self.SENDERS[0], self.SIZES[0])
         self.situation = Situation(self.situation.cluster, *calm)
-        if next(line for line in reversed(self.lines) if line.startswith(("heal", "delay"))) != "heal":
-            self.add("heal")
+        self.heal()
         self.finish()
         return self.lines
 
@@ -175,7 +183,8 @@ class Episodes(ABC):
         self.fail()
         if timing != BEFORE:
             self._load()
-        self.endure(self.rng.randint(*(self.LONG_MS if timing == DURING else self.SHORT_MS)))
+        long_ms = self.LONGEST_MS.get(self.situation.fault, self.rng.randint(*self.LONG_MS))
+        self.endure(long_ms if timing == DURING else self.rng.randint(*self.SHORT_MS))
         if timing == THROUGHOUT and self.available:
             self.volley()
         self.recover()

@@ -259,7 +259,11 @@ impl Stepper {
         }
         let exited = held.others_ns.keys().filter(|&&id| self.tasks.values().all(|task| task.id != id));
         let unseen = times_ns.keys().chain(exited.filter(|id| !held.sightings.contains_key(id)));
-        others.extend(unseen.map(|&id| format!("{} ran", self.name_thread(id))));
+        match unseen.collect::<Vec<_>>()[..] {
+            [] => {}
+            [&id] => others.push(format!("{} ran", self.name_thread(id))),
+            ref ids => others.push(format!("{} other threads ran", ids.len())),
+        }
         let duration_ns =
             self.shared.clock.now().min(held.during_ns.end).saturating_sub(held.during_ns.start);
         let mut text = format!(

@@ -67,6 +67,7 @@ impl Places {
             Kind::None => {}
             Kind::Compiled(code) => self.credit -= 1000 * code.arm(tracee, self.ticks, count_max, random),
             Kind::Interpreted(counters) => self.credit -= 1000 * counters.arm(tracee, count_max),
+            Kind::Starting(Interpreter::HotSpot(_)) if !has_java_threads(stepper, tracee, self.ticks) => {}
             Kind::Starting(interpreter) => {
                 let tables = interpreter.tables(tracee);
                 let unknown = Kind::Unknown(interpreter.name());
@@ -81,6 +82,19 @@ impl Places {
                 stepper.notice(Notice::Unpreempted(format!("runs on an unknown build of {name}")));
                 self.kind = Kind::None;
             }
+        }
+    }
+
+    pub(super) fn exist(&self) -> bool {
+        matches!(self.kind, Kind::Compiled(_) | Kind::Interpreted(_))
+    }
+
+    /// Arms places on the paths that have run lately, so that the next thread there traps a few times.
+    pub(super) fn provoke(&mut self, tracee: Tracee, random: &Random) {
+        match &mut self.kind {
+            Kind::Compiled(code) => code.provoke(tracee, self.ticks, random),
+            Kind::Interpreted(counters) => counters.provoke(tracee, random),
+            _ => {}
         }
     }
 
@@ -133,6 +147,16 @@ pub(super) fn callers(tracee: Tracee, stack: u64) -> Vec<String> {
     let Some(Kind::Compiled(code)) = Kind::of(tracee) else { return Vec::new() };
     let words = (0..STACK_WORDS).map_while(|index| read_word(tracee, stack, 8 * index));
     words.filter_map(|word| code.call_before(word)).collect()
+}
+
+/// Whether a JVM has a thread that is younger than those of its own start, during which each method would
+/// trap in vain. Java 8 has no thread that marks the end of the start.
+fn has_java_threads(stepper: &Stepper, tracee: Tracee, ticks: u64) -> bool {
+    let threads = || stepper.tasks.values().filter(|task| task.tracee == tracee);
+    match threads().find(|task| task.name.as_deref() == Some("Common-Cleaner")) {
+        Some(last) => threads().any(|task| task.id > last.id),
+        None => ticks > START_TICKS_MAX / 2,
+    }
 }
 
 /// How a place is shown. The names come from the program.

@@ -4,6 +4,9 @@
 //! thread is held briefly if another one can run, and sometimes for longer, so that a message or a timer can
 //! give another one work. The others run meanwhile, and see whatever it has left half done.
 //!
+//! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may become
+//! an *ambush*: it waits until a rival traps, and then runs while that rival is held.
+//!
 //! **Invariants.**
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
 //!   with the interpreter's lock (the GIL), and gives that up only where the interpreter chooses to.
@@ -14,13 +17,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
 
-use libc::user_regs_struct;
-
 use super::places::Places;
 use super::threads::Turn;
 use super::trace_error::TraceError;
 use super::{Stepper, arch};
-use crate::host::call;
+use crate::host::call::{self, Call};
 use crate::host::tracee::Tracee;
 use crate::shared::random::Random;
 use crate::shared::{NEVER, Phase};
@@ -34,6 +35,8 @@ pub(super) struct Holds {
     pub(super) random: Random,
     /// When the host will have earned back the time of its holds.
     repaid_ns: u64,
+    /// How often a connection has opened or closed.
+    connection_events: u64,
     /// By slot.
     held: BTreeMap<usize, Held>,
     ended: Vec<Hold>,
@@ -56,7 +59,7 @@ pub(super) struct Visit {
     pub(super) place: String,
     /// Whether it is in the program's own code, and not in a standard library.
     pub(super) is_own: bool,
-    /// Grows from 0 with the square root of the earlier visits.
+    /// 0 for a rare place. It grows with the square root of the earlier visits.
     pub(super) familiarity: u64,
     /// The address and the value of the memory that the next instruction updates without a lock.
     pub(super) update: Option<(u64, Vec<u8>)>,
@@ -69,6 +72,7 @@ struct Held {
     number: u64,
     during_ns: Range<u64>,
     visit: Visit,
+    is_ambush: bool,
     gil: Option<Handover>,
     /// The CPU times of the process's other threads at the start, by their ids.
     others_ns: BTreeMap<i32, u64>,
@@ -89,7 +93,15 @@ enum Handover {
 impl Holds {
     pub(super) fn new(seed: u64) -> Self {
         let random = Random::new(seed);
-        Self { settings: None, count: 0, random, repaid_ns: 0, held: BTreeMap::new(), ended: Vec::new() }
+        Self {
+            settings: None,
+            count: 0,
+            random,
+            repaid_ns: 0,
+            connection_events: 0,
+            held: BTreeMap::new(),
+            ended: Vec::new(),
+        }
     }
 
     pub(super) fn is_held(&self, slot: usize) -> bool {
@@ -111,29 +123,38 @@ impl Holds {
         Some(settings.longest.as_nanos().min(LONGEST_NS_MAX) as u64)
     }
 
+    /// The time that holds may take now.
+    fn left_ns(&self, now_ns: u64) -> u64 {
+        self.longest_ns().unwrap_or(0).saturating_sub(self.repaid_ns.saturating_sub(now_ns) / TIME_SHARE)
+    }
+
+    /// How long an ambush may wait. It leaves some time for the hold of its rival.
+    fn ambush_ns(&self, now_ns: u64) -> Option<u64> {
+        let duration_ns = (self.left_ns(now_ns) * 3 / 4).min(WAIT_NS_MAX);
+        (duration_ns >= LONG_NS.start && self.held.is_empty()).then_some(duration_ns)
+    }
+
     /// How long to hold a thread, if at all. `timer_ns` is when the next of its rivals can run.
-    fn choose_duration(&mut self, now_ns: u64, timer_ns: u64, visit: &Visit) -> Option<u64> {
+    fn choose_duration(&self, now_ns: u64, timer_ns: u64, visit: &Visit) -> Option<u64> {
         let longest_ns = self.longest_ns()?;
         // The first place on a path must not always be the one, and a rival should mostly finish its work.
         if !self.random.one_in(if self.held.is_empty() && visit.is_own { 2 } else { 6 }) {
             return None;
         }
-        let left_ns = longest_ns.saturating_sub(self.repaid_ns.saturating_sub(now_ns) / TIME_SHARE);
+        let left_ns = self.left_ns(now_ns);
         let until_timer_ns = timer_ns.saturating_sub(now_ns);
-        // Half of the time is reserved for the holds that are sure of a rival.
+        // Half of the time is reserved for ambushes, and for the holds that are sure of a rival.
         let is_long = left_ns > longest_ns / 2 && self.random.one_in(2 + visit.familiarity);
         let duration_ns = if !is_long {
             (until_timer_ns == 0).then(|| self.random.spread(BRIEF_NS))?
-        } else if (LONG_NS.start..left_ns.min(TIMER_NS_MAX)).contains(&until_timer_ns) {
+        } else if (LONG_NS.start..left_ns.min(WAIT_NS_MAX)).contains(&until_timer_ns) {
             until_timer_ns + BRIEF_NS.end
         } else if longest_ns > LONG_NS.end && self.random.one_in(16) {
             self.random.spread(LONG_NS.end..longest_ns)
         } else {
             self.random.spread(LONG_NS)
         };
-        let duration_ns = Some(duration_ns.min(left_ns)).filter(|&it| it >= BRIEF_NS.start)?;
-        self.repaid_ns = self.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
-        Some(duration_ns)
+        Some(duration_ns.min(left_ns)).filter(|&it| it >= BRIEF_NS.start)
     }
 }
 
@@ -202,13 +223,48 @@ impl Stepper {
         let is_held = match places.visit(tracee, &mut registers, &self.holds.random) {
             Trap::Other => return Ok(None),
             Trap::Passed => false,
-            Trap::Place(visit) => self.hold(&registers, visit),
+            Trap::Place(visit) => self.consider_hold(visit),
         };
         if is_held {
+            self.save_registers(self.current, &registers);
             return Ok(Some(Turn::Ends));
         }
         self.insist(tracee.set_registers(&registers))?;
         Ok(Some(Turn::Continues))
+    }
+
+    /// Decides whether the running thread becomes an ambush before its call returns. The guest answers none of
+    /// the calls that qualify.
+    pub(super) fn ambushes_after(&mut self, call: &Call, result: i64) -> bool {
+        if self.holds.longest_ns().is_none() {
+            return false;
+        }
+        let is_end = result == 0 || result == -i64::from(libc::ECONNRESET);
+        let place = match call.number() {
+            libc::SYS_accept | libc::SYS_accept4 if result >= 0 => "a new connection",
+            libc::SYS_connect | libc::SYS_getpeername if result == 0 => "a new connection",
+            libc::SYS_read | libc::SYS_recvfrom | libc::SYS_recvmsg if is_end => "the end of a connection",
+            _ => return false,
+        };
+        if !self.process().places.as_ref().is_some_and(|places| places.exist())
+            || self.descriptors.socket(call.process, call.arguments()[0] as i32).is_none()
+        {
+            return false;
+        }
+        self.holds.connection_events += 1;
+        let familiarity = self.holds.connection_events / 32;
+        let duration_ns = self.holds.ambush_ns(self.shared.clock.now());
+        let Some(duration_ns) = duration_ns.filter(|_| self.holds.random.below(4 + 4 * familiarity) < 3)
+        else {
+            return false;
+        };
+        self.begin_ambush(
+            Visit { place: place.to_owned(), is_own: true, familiarity, update: None, gil: 0..0 },
+            duration_ns,
+        );
+        self.shared.end_turn(Phase::RETURNING, result, self.shared.thread().due_ns.get());
+        self.save_registers(self.current, &call.registers);
+        true
     }
 
     /// Advances the handover of a GIL before a thread is chosen.
@@ -281,8 +337,7 @@ impl Stepper {
     }
 
     fn tend_places(&mut self, id: i32) {
-        // A trap would make an idle loop look as if it made progress.
-        if self.tasks.values().any(|task| task.process == id && task.spin.is_some()) {
+        if self.is_spinning(id) {
             return;
         }
         let Some(process) = self.processes.get_mut(id) else { return };
@@ -295,42 +350,104 @@ impl Stepper {
     }
 
     /// Decides whether the running thread is held at a place.
-    fn hold(&mut self, registers: &user_regs_struct, visit: Visit) -> bool {
-        // Whether a rival is known to be ready must not depend on how many stops the guest has saved.
-        self.progress.is_kernel_due = false;
-        self.update_waits();
-        let slot = self.current;
-        let task = &self.tasks[&slot];
+    fn consider_hold(&mut self, visit: Visit) -> bool {
+        let (slot, id, process) = (self.current, self.task().id, self.task().process);
+        let now_ns = self.shared.clock.now();
+        let mut ambush = None;
         for (&other, held) in &mut self.holds.held {
-            if other != slot && visit.is_own && self.tasks[&other].process == task.process {
-                held.sightings.insert(task.id, visit.place.clone());
+            if other != slot && self.tasks[&other].process == process {
+                held.sightings.extend(visit.is_own.then(|| (id, visit.place.clone())));
+                ambush = ambush.or((held.is_ambush && now_ns < held.during_ns.end).then_some(other));
             }
+        }
+        if self.holds.longest_ns().is_none() || self.holds.is_held(slot) {
+            return false;
+        }
+        if let Some(ambush) = ambush {
+            let is_handing_over = self.holds.held.iter().any(|(&other, it)| other != ambush && it.gil.is_some());
+            let strikes = visit.is_own && !is_handing_over && self.holds.random.one_in(3);
+            if strikes {
+                // More rivals may be caught meanwhile, unless this one has the GIL.
+                self.shorten_ambush(ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
+                self.begin_hold(visit, self.holds.random.spread(LONG_NS).min(self.holds.left_ns(now_ns)));
+            }
+            return strikes;
         }
         if self.holds.is_handing_over() {
             return false;
         }
-        let is_awaited = self.gil_waiter(slot, &visit).is_some();
-        let rivals = self.slots_of(task.process).filter(|&other| other != slot);
+        // Whether a rival is known to be ready must not depend on how many stops the guest has saved.
+        self.progress.is_kernel_due = false;
+        self.update_waits();
+        let rivals = self.slots_of(process).filter(|&other| other != slot);
         let Some(timer_ns) = rivals.map(|other| self.shared.slot(other).due_ns.get()).min() else {
             return false;
         };
-        let now_ns = self.shared.clock.now();
-        let timer_ns = if is_awaited { 0 } else { timer_ns };
+        if let Some(duration_ns) = self.holds.ambush_ns(now_ns)
+            && visit.is_own
+            && visit.familiarity == 0
+            && self.holds.random.one_in(3)
+        {
+            self.begin_ambush(visit, duration_ns);
+            return true;
+        }
+        let timer_ns = if self.gil_waiter(slot, &visit).is_some() { 0 } else { timer_ns };
         let Some(duration_ns) = self.holds.choose_duration(now_ns, timer_ns, &visit) else { return false };
-        self.save_registers(slot, registers);
+        self.begin_hold(visit, duration_ns);
+        true
+    }
+
+    /// Ends the running thread's turn.
+    fn begin_hold(&mut self, visit: Visit, duration_ns: u64) -> &mut Held {
+        let (slot, now_ns) = (self.current, self.shared.clock.now());
+        assert!(!self.holds.is_held(slot), "a thread has one hold at a time");
         self.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
         self.holds.count += 1;
+        self.holds.repaid_ns = self.holds.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
+        // A wait that began before the latest switch leads to no request.
+        let timeouts = 1 + u8::from(self.gil_waiter(slot, &visit).is_some());
         let held = Held {
             number: self.holds.count,
             during_ns: now_ns..now_ns + duration_ns,
-            // A wait that began before the latest switch leads to no request.
-            gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(1 + u8::from(is_awaited))),
+            is_ambush: false,
+            gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(timeouts)),
             visit,
             others_ns: self.cpu_times_of_rivals(slot),
             sightings: BTreeMap::new(),
         };
-        self.holds.held.insert(slot, held);
-        true
+        self.holds.held.entry(slot).or_insert(held)
+    }
+
+    fn begin_ambush(&mut self, visit: Visit, duration_ns: u64) {
+        self.begin_hold(visit, duration_ns).is_ambush = true;
+        let (id, tracee) = (self.task().process, self.task().tracee);
+        if !self.is_spinning(id)
+            && let Some(places) = self.processes.get_mut(id).and_then(|process| process.places.as_mut())
+        {
+            places.provoke(tracee, &self.holds.random);
+        }
+    }
+
+    /// Lets the thread continue after a delay, and gives back the time that it has not used.
+    fn shorten_ambush(&mut self, slot: usize, delay_ns: u64) {
+        let during_ns = &mut self.holds.held.get_mut(&slot).expect("an ambush is held").during_ns;
+        let old_end_ns = during_ns.end;
+        during_ns.end = old_end_ns.min(self.shared.clock.now() + delay_ns);
+        self.holds.repaid_ns = self.holds.repaid_ns.saturating_sub((old_end_ns - during_ns.end) * TIME_SHARE);
+        let thread = self.shared.slot(slot);
+        // A thread that has given up the GIL may wait for something else by now.
+        if thread.due_ns.get() == old_end_ns && matches!(thread.phase.get(), Phase::READY | Phase::RETURNING) {
+            thread.due_ns.set(during_ns.end);
+        }
+        if delay_ns == 0 {
+            self.end_hold(slot);
+        }
+    }
+
+
+    /// A trap would make an idle loop look as if it made progress.
+    fn is_spinning(&self, process: i32) -> bool {
+        self.tasks.values().any(|task| task.process == process && task.spin.is_some())
     }
 
     /// A thread that waits for the GIL of the one in `slot`.
@@ -358,8 +475,8 @@ impl Stepper {
 /// Enough for the threads that can already run to finish their work.
 const BRIEF_NS: Range<u64> = 100_000..400_000;
 const LONG_NS: Range<u64> = 500_000..4_000_000;
-/// A hold lasts until a rival's timer if that is so near.
-const TIMER_NS_MAX: u64 = 20_000_000;
+/// How long a hold may wait for a rival.
+const WAIT_NS_MAX: u64 = 20_000_000;
 const LONGEST_NS_MAX: u128 = 3_600_000_000_000;
 const TIME_SHARE: u64 = 5;
 const OTHERS_MAX: usize = 4;

@@ -29,7 +29,7 @@ impl Stepper {
 
     fn take_turn(&mut self, slot: usize, is_signalled: bool) -> Result<(), TraceError> {
         let is_free = self.tasks.get(&slot).is_some_and(|task| matches!(task.state, State::Free));
-        if is_free && self.shared.slot(slot).phase.get() == Phase::READY {
+        if is_free && (self.shared.slot(slot).phase.get() == Phase::READY || self.holds.is_held(slot)) {
             self.release(slot, is_signalled);
         }
         let (due_ns, result) = (self.shared.slot(slot).due_ns.get(), self.shared.slot(slot).result.get());
@@ -218,6 +218,8 @@ impl Stepper {
         match action {
             Ok(Action::Pass) => self.pass(call),
             Ok(Action::Resume) => {}
+            Ok(Action::Return(value)) if self.ambushes_after(call, value) => return Ok(Turn::Ends),
+            Err(Errno(errno)) if self.ambushes_after(call, -i64::from(errno)) => return Ok(Turn::Ends),
             Ok(Action::Return(value)) => return self.return_from(call, value),
             Err(Errno(errno)) => return self.return_from(call, -i64::from(errno)),
             Ok(Action::Jump(registers)) => return self.continue_at(call.tracee, *registers),

@@ -13,6 +13,7 @@ pub(super) struct Places {
     has_told: bool,
 }
 
+#[expect(clippy::unused_self, reason = "x86-64 needs it")]
 impl Places {
     pub(super) fn of(_: Tracee) -> Self {
         Self { has_told: false }
@@ -24,7 +25,12 @@ impl Places {
         }
     }
 
-    #[expect(clippy::unused_self, reason = "x86-64 needs it")]
+    pub(super) fn exist(&self) -> bool {
+        false
+    }
+
+    pub(super) fn provoke(&mut self, _: Tracee, _: &Random) {}
+
     pub(super) fn visit(&mut self, _: Tracee, _: &mut user_regs_struct, _: &Random) -> Trap {
         Trap::Other
     }

@@ -50,17 +50,20 @@ impl Breakpoints {
     pub(super) fn arm(&mut self, tracee: Tracee, tick: u64, count_max: u64, random: &Random) -> u64 {
         for count in 0..count_max {
             let Some(&(_, index)) = self.agenda.first().filter(|(due, _)| *due <= tick) else { return count };
-            if let Some(old) = self.zones[index].armed.take() {
-                self.replace(tracee, old, INT3, old.first_byte);
-            }
-            let new = self.choose(index, random).filter(|&it| self.replace(tracee, it, it.first_byte, INT3));
-            let zone = &mut self.zones[index];
-            zone.armed = new;
-            zone.misses += 1;
-            let patience = zone.misses * if zone.hits > 0 { LIVE_PATIENCE } else { PATIENCE };
-            self.plan(index, tick + 1 + random.below(2 * patience));
+            self.move_on(tracee, index, tick, random);
         }
         count_max
+    }
+
+    /// Moves the breakpoints of some zones that have been hit, even if they rest.
+    pub(super) fn provoke(&mut self, tracee: Tracee, tick: u64, random: &Random) {
+        let live: Vec<_> = (0..self.zones.len()).filter(|&index| self.zones[index].hits > 0).collect();
+        for &index in &live {
+            if random.below(live.len() as u64) < PROVOKED_ZONES {
+                self.zones[index].misses /= 2;
+                self.move_on(tracee, index, tick + LIVE_PATIENCE, random);
+            }
+        }
     }
 
     pub(super) fn visit(
@@ -97,6 +100,18 @@ impl Breakpoints {
             .place_at(call)
             .filter(|(place, _)| place.first_byte == CALL)
             .map(|_| self.code.describe(call))
+    }
+
+    fn move_on(&mut self, tracee: Tracee, index: usize, tick: u64, random: &Random) {
+        if let Some(old) = self.zones[index].armed.take() {
+            self.replace(tracee, old, INT3, old.first_byte);
+        }
+        let new = self.choose(index, random).filter(|&it| self.replace(tracee, it, it.first_byte, INT3));
+        let zone = &mut self.zones[index];
+        zone.armed = new;
+        zone.misses += 1;
+        let patience = zone.misses * if zone.hits > 0 { LIVE_PATIENCE } else { PATIENCE };
+        self.plan(index, tick + 1 + random.below(2 * patience));
     }
 
     /// `None` in a container that a library has called.
@@ -159,3 +174,4 @@ const NEAR_BYTES: Range<u64> = 32..4096;
 const PATIENCE: u64 = 6;
 const LIVE_PATIENCE: u64 = 2;
 const CALLERS_MAX: usize = 2;
+const PROVOKED_ZONES: u64 = 24;

@@ -40,6 +40,9 @@ pub(super) struct Counters {
     visits: BTreeMap<u64, u64>,
     /// The inert counters, with their next values.
     resting: VecDeque<(u64, u16)>,
+    /// The latest counters that have run out in the program's own code, without those that were provoked.
+    recent: VecDeque<u64>,
+    provoked: BTreeSet<u64>,
     /// The JVM's methods that have run.
     methods: BTreeSet<u64>,
     methods_with_places: u64,
@@ -124,6 +127,8 @@ impl Counters {
             seed: stepper.holds.random.number(),
             visits: BTreeMap::new(),
             resting: VecDeque::new(),
+            recent: VecDeque::new(),
+            provoked: BTreeSet::new(),
             methods: BTreeSet::new(),
             methods_with_places: 0,
         };
@@ -147,6 +152,19 @@ impl Counters {
             let _ = tracee.write(COUNTERS + 2 * index, &value.to_le_bytes());
         }
         count as u64
+    }
+
+    /// Makes some counters trap at their next visit.
+    pub(super) fn provoke(&mut self, tracee: Tracee, random: &Random) {
+        for _ in 0..self.recent.len().div_ceil(4).min(PROVOKED_COUNTERS) {
+            let index = self.recent[random.below(self.recent.len() as u64) as usize];
+            let address = COUNTERS + 2 * index;
+            let left = tracee.read_u32(address).map_or(INERT, |both| both as u16);
+            if left != INERT && tracee.write(address, &[0, 0]).is_ok() {
+                self.visits.entry(index).and_modify(|visits| *visits = visits.saturating_sub(left.into()));
+                self.provoked.insert(index);
+            }
+        }
     }
 
     pub(super) fn visit(
@@ -180,6 +198,10 @@ impl Counters {
             self.visits.insert(index, visits + u64::from(value) + 1);
             self.resting.push_back((index, value));
         }
+        if !self.provoked.remove(&index) && is_own {
+            self.recent.push_front(index);
+            self.recent.truncate(RECENT_COUNTERS);
+        }
         Trap::Place(Visit { place, is_own, familiarity: visits.isqrt() / 2, update: None, gil })
     }
 
@@ -205,7 +227,13 @@ impl Counters {
     }
 
     fn first_value(&self, index: u64) -> u16 {
-        countdown(0, self.stride(), &Random::new(self.seed ^ index))
+        let random = Random::new(self.seed ^ index);
+        // Much of the code for rare events runs only a few times.
+        if random.one_in(self.stride() / 2 + 2) {
+            random.below(4) as u16
+        } else {
+            countdown(0, self.stride(), &random)
+        }
     }
 
     fn stride(&self) -> u64 {
@@ -238,3 +266,5 @@ const PYTHON_STRIDE: u64 = 16;
 const JAVA_STRIDE: u64 = 4;
 const LIBRARY_FACTOR: u64 = 8;
 const ENTRIES_MAX: usize = 1 << 18;
+const RECENT_COUNTERS: usize = 256;
+const PROVOKED_COUNTERS: usize = 16;

@@ -27,7 +27,9 @@ def preempted(case: Case, lab: labs.Lab | lab_file.LabFile) -> Case:
     if _place(lines) is not None or (not lab.has_ids and faults.PREEMPT in lab.verbs):
         return case
     commands = read_through(encode(case.script), lab)
-    later = (number for number, each in commands if not (isinstance(each, Command) and survey.is_opening(each)))
+    later = (
+        number for number, each in commands if not (isinstance(each, Command) and survey.is_opening(each))
+    )
     is_stated = not isinstance(lab, lab_file.LabFile) or lab.lists_faults
     longest = LONGEST_WITH_PAUSES_MS if is_stated and faults.PAUSE in lab.fault_model.allowed else LONGEST_MS
     seed = random.Random(encode(case.script)).randrange(10**6)
@@ -58,7 +60,7 @@ def unlimited(case: Case) -> Case:
 
 
 def fewest(lines: list[str], failing_run: Callable[[list[str]], Events | None]) -> list[str]:
-    """Limits a script's holds, so that it still fails but passes with one less."""
+    """Limits a script's holds, so that it still fails but not in that way with one less."""
     if _place(lines) is None or (events := failing_run(lines)) is None:
         return lines
     passes, fails = -1, count(events)
@@ -68,7 +70,7 @@ def fewest(lines: list[str], failing_run: Callable[[list[str]], Events | None]) 
             passes = middle
         else:
             fails = middle
-    return limited(lines, fails)
+    return limited(lines, fails) if fails < count(events) or failing_run(limited(lines, fails)) else lines
 
 
 def explain(events: Events) -> list[Finding]:
@@ -77,7 +79,9 @@ def explain(events: Events) -> list[Finding]:
     del texts[DEADLOCKS_MAX:]
     for event in events:
         if event["event"] == report.LAST_HOLD and event["is_at_limit"]:
-            texts.append(f"look for a race at the script's last hold: on server {event['server']}, {event['text']}")
+            texts.append(
+                f"look for a race at the script's last hold: on server {event['server']}, {event['text']}"
+            )
     return notes(*(printable(text, keep="\n") for text in texts))
 
 

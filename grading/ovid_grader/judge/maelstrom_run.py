@@ -46,7 +46,9 @@ class MaelstromTester(Tester):
     def __init__(self, lab: MaelstromLab, submission: Submission, settings: Settings) -> None:
         super().__init__(submission, settings)
         self._timed = {
-            case.script for case in lab.cases() if isinstance(case, MaelstromCase) and LATENCIES & set(case.below)
+            case.script
+            for case in lab.cases()
+            if isinstance(case, MaelstromCase) and LATENCIES & set(case.below)
         }
         self._lock = threading.Lock()
         self._runs: dict[object, Future[Finished]] = {}

@@ -62,7 +62,7 @@ fn of_go(thread: &str) -> Option<Vec<String>> {
     let frames = lines[1..].as_chunks().0.iter().filter_map(|[call, place]| {
         let function = call.rsplit_once('(')?.0;
         let is_own = !["runtime.", "sync.", "internal/", "created by"].iter().any(|it| call.starts_with(it));
-        let file = place.rsplit('/').next()?.split(' ').next()?;
+        let file = place.rsplit_once('/')?.1.split(' ').next()?;
         is_own.then(|| format!("{file} in {function}"))
     });
     let heading = format!("goroutine {number} [{}", state.split_once('[')?.1.trim_end_matches(':'));

@@ -154,9 +154,11 @@ impl Run {
     }
 
     /// Sends a request from a random client or, if that client is busy, from the next free one. The random
-    /// choice does not depend on the other requests. Returns whether any client was free.
-    pub(super) fn send_from_any_client(&mut self, now: Time) -> bool {
+    /// choice does not depend on the other requests. A twin starts at the next client of the same node.
+    /// Returns whether any client was free.
+    pub(super) fn send_from_any_client(&mut self, now: Time, is_twin: bool) -> bool {
         let (first, count) = (self.rng.index(self.clients.slots.len()), self.clients.slots.len());
+        let first = first + if is_twin { self.nodes.present().len() } else { 0 };
         let mut places = (0..count).map(|step| (first + step) % count);
         let place = places.find(|&place| self.clients.slots[place].can_send(&self.nodes));
         place.inspect(|&place| self.begin(now, place, Asking::Usual)).is_some()

@@ -36,6 +36,8 @@ pub struct Happened {
 pub(super) struct Numbering {
     selection: Selection,
     rng: Rng,
+    /// Set if the next request is a *twin*, which has the time and the random choices of the previous one.
+    twin: Option<Rng>,
     requests: u64,
     faults: u64,
     has_skipped_join: bool,
@@ -50,8 +52,16 @@ impl Run {
     pub fn select(&mut self, selection: Selection) {
         let (rng, happened) = (self.rng.fork(), Happened::default());
         let (has_skipped_join, is_lifted) = (false, false);
-        self.numbering =
-            Some(Numbering { selection, rng, requests: 0, faults: 0, has_skipped_join, is_lifted, happened });
+        self.numbering = Some(Numbering {
+            selection,
+            rng,
+            twin: None,
+            requests: 0,
+            faults: 0,
+            has_skipped_join,
+            is_lifted,
+            happened,
+        });
     }
 
     /// Sends all further requests, whatever the selection says, and leaves them out of [`Run::happened`].
@@ -76,16 +86,23 @@ impl Run {
     pub(super) fn send_numbered(&mut self, now: Time, due: Time, interval: Duration) -> Option<Time> {
         let mut numbering = self.numbering.take()?;
         numbering.requests += 1;
-        let (number, rng) = (numbering.requests, numbering.rng.fork());
+        let (number, is_twin) = (numbering.requests, numbering.twin.is_some());
+        let rng = numbering.twin.take().unwrap_or_else(|| numbering.rng.fork());
+        // A node answers within microseconds, so its threads would otherwise hardly ever compete for a key.
+        let has_twins =
+            self.thorough.is_none() && self.settings.concurrency as usize > self.nodes.present().len();
+        numbering.twin = (has_twins && !is_twin && numbering.rng.below(TWIN_EVERY) == 0).then(|| rng.clone());
         let is_kept = numbering.is_lifted || keeps(numbering.selection.requests.as_ref(), number);
         if now.since(due) < LATE_MAX && is_kept {
             let shared = std::mem::replace(&mut self.rng, rng);
-            if self.send_from_any_client(now) && !numbering.is_lifted {
+            if self.send_from_any_client(now, is_twin) && !numbering.is_lifted {
                 numbering.happened.requests.push((number, now));
             }
             self.rng = shared;
         }
-        let gap = numbering.rng.duration(Duration::ZERO, interval * 2);
+        // The mean rate is unchanged.
+        let intervals = if numbering.twin.is_some() { 0 } else { 1 + u32::from(is_twin) };
+        let gap = numbering.rng.duration(Duration::ZERO, interval * 2) * intervals;
         let next = due + self.pace(gap, &mut numbering.rng);
         self.numbering = Some(numbering);
         Some(next)
@@ -178,6 +195,7 @@ impl fmt::Display for Numbers {
 
 /// A request that is this late is dropped, because no client was free when it was due.
 const LATE_MAX: Duration = Duration::from_micros(100);
+const TWIN_EVERY: u64 = 4;
 
 #[cfg(test)]
 mod tests {

@@ -42,7 +42,7 @@ impl Stepper {
             self.waits_endlessly(slot) && self.shared.slot(slot).futex.get().value == CONTENDED_MUTEX
         });
         let stacks = threads.take(STACKS_MAX).map(|(slot, task)| {
-            let callers = places::callers(task.tracee, *call::sp(&mut self.saved_registers(slot)));
+            let callers = places::callers(self, task.tracee, *call::sp(&mut self.saved_registers(slot)));
             [vec![format!("thread {}", task.id)], callers].concat()
         });
         stacks.filter(|stack| stack.len() > 1).collect()

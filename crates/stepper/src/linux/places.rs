@@ -52,8 +52,8 @@ enum Kind {
 }
 
 impl Places {
-    pub(super) fn of(tracee: Tracee) -> Self {
-        Self { kind: Kind::of(tracee).unwrap_or(Kind::None), ticks: 0, credit: CREDIT_MAX }
+    pub(super) fn of(stepper: &Stepper, tracee: Tracee) -> Self {
+        Self { kind: Kind::of(stepper, tracee).unwrap_or(Kind::None), ticks: 0, credit: CREDIT_MAX }
     }
 
     /// Arms the places that are due. No thread of the process may be running.
@@ -114,11 +114,13 @@ impl Places {
 }
 
 impl Kind {
-    fn of(tracee: Tracee) -> Option<Self> {
+    fn of(stepper: &Stepper, tracee: Tracee) -> Option<Self> {
         let mappings = tracee.mappings();
         let library = |prefix: &str| {
             let name = |path: &std::path::Path| Some(path.file_name()?.to_str()?.starts_with(prefix));
-            let mapping = mappings.iter().find(|it| name(&it.path) == Some(true))?;
+            let mapping = mappings.iter().find(|it| {
+                it.inode != 0 && it.offset == 0 && name(&stepper.host.shown(&it.path)) == Some(true)
+            })?;
             Loaded::open(&mapping.path, mapping)
         };
         if let Some(jvm) = library("libjvm.so") {
@@ -143,8 +145,8 @@ impl Kind {
 
 /// The calls in a compiled program's own code whose return addresses are near the top of a stack. The first is
 /// nearly always in progress, while a later one may be left over from an earlier call.
-pub(super) fn callers(tracee: Tracee, stack: u64) -> Vec<String> {
-    let Some(Kind::Compiled(code)) = Kind::of(tracee) else { return Vec::new() };
+pub(super) fn callers(stepper: &Stepper, tracee: Tracee, stack: u64) -> Vec<String> {
+    let Some(Kind::Compiled(code)) = Kind::of(stepper, tracee) else { return Vec::new() };
     let words = (0..STACK_WORDS).map_while(|index| read_word(tracee, stack, 8 * index));
     words.filter_map(|word| code.call_before(word)).collect()
 }

@@ -18,13 +18,13 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use super::places::Places;
-use super::threads::Turn;
+use super::threads::{State, Turn};
 use super::trace_error::TraceError;
 use super::{Stepper, arch};
 use crate::host::call::{self, Call};
 use crate::host::tracee::Tracee;
+use crate::shared::Phase;
 use crate::shared::random::Random;
-use crate::shared::{NEVER, Phase};
 use crate::{Hold, Preemption};
 
 #[derive(Clone)]
@@ -119,7 +119,8 @@ impl Holds {
 
     /// `None` while no new hold may begin.
     fn longest_ns(&self) -> Option<u64> {
-        let settings = self.settings.filter(|it| self.count < it.count_max)?;
+        let settings =
+            self.settings.filter(|it| self.count < it.count_max && self.ended.len() < HOLDS_PER_STEP_MAX)?;
         Some(settings.longest.as_nanos().min(LONGEST_NS_MAX) as u64)
     }
 
@@ -337,12 +338,12 @@ impl Stepper {
     }
 
     fn tend_places(&mut self, id: i32) {
-        if self.is_spinning(id) {
+        if self.must_keep_places(id) {
             return;
         }
         let Some(process) = self.processes.get_mut(id) else { return };
         let tracee = process.tracee;
-        let mut places = process.places.take().unwrap_or_else(|| Box::new(Places::of(tracee)));
+        let mut places = process.places.take().unwrap_or_else(|| Box::new(Places::of(self, tracee)));
         places.tend(self, tracee);
         if let Some(process) = self.processes.get_mut(id) {
             process.places = Some(places);
@@ -360,11 +361,12 @@ impl Stepper {
                 ambush = ambush.or((held.is_ambush && now_ns < held.during_ns.end).then_some(other));
             }
         }
-        if self.holds.longest_ns().is_none() || self.holds.is_held(slot) {
+        if self.holds.left_ns(now_ns) < BRIEF_NS.start || self.holds.is_held(slot) {
             return false;
         }
         if let Some(ambush) = ambush {
-            let is_handing_over = self.holds.held.iter().any(|(&other, it)| other != ambush && it.gil.is_some());
+            let is_handing_over =
+                self.holds.held.iter().any(|(&other, it)| other != ambush && it.gil.is_some());
             let strikes = visit.is_own && !is_handing_over && self.holds.random.one_in(3);
             if strikes {
                 // More rivals may be caught meanwhile, unless this one has the GIL.
@@ -421,7 +423,7 @@ impl Stepper {
     fn begin_ambush(&mut self, visit: Visit, duration_ns: u64) {
         self.begin_hold(visit, duration_ns).is_ambush = true;
         let (id, tracee) = (self.task().process, self.task().tracee);
-        if !self.is_spinning(id)
+        if !self.must_keep_places(id)
             && let Some(places) = self.processes.get_mut(id).and_then(|process| process.places.as_mut())
         {
             places.provoke(tracee, &self.holds.random);
@@ -436,7 +438,8 @@ impl Stepper {
         self.holds.repaid_ns = self.holds.repaid_ns.saturating_sub((old_end_ns - during_ns.end) * TIME_SHARE);
         let thread = self.shared.slot(slot);
         // A thread that has given up the GIL may wait for something else by now.
-        if thread.due_ns.get() == old_end_ns && matches!(thread.phase.get(), Phase::READY | Phase::RETURNING) {
+        if thread.due_ns.get() == old_end_ns && matches!(thread.phase.get(), Phase::READY | Phase::RETURNING)
+        {
             thread.due_ns.set(during_ns.end);
         }
         if delay_ns == 0 {
@@ -444,10 +447,11 @@ impl Stepper {
         }
     }
 
-
-    /// A trap would make an idle loop look as if it made progress.
-    fn is_spinning(&self, process: i32) -> bool {
-        self.tasks.values().any(|task| task.process == process && task.spin.is_some())
+    /// A trap would make an idle loop look as if it made progress, and the child of a `vfork` may not know the
+    /// places.
+    fn must_keep_places(&self, process: i32) -> bool {
+        let mut own = self.tasks.values().filter(|task| task.process == process);
+        own.any(|task| matches!(task.state, State::Parked(_) | State::Vforked(_)))
     }
 
     /// A thread that waits for the GIL of the one in `slot`.
@@ -455,7 +459,7 @@ impl Stepper {
         self.slots_of(self.tasks[&slot].process).find(|&other| {
             let thread = self.shared.slot(other);
             thread.phase.get() == Phase::ON_FUTEX
-                && thread.due_ns.get() != NEVER
+                && thread.due_ns.get() <= self.shared.clock.now() + GIL_WAIT_NS_MAX
                 && visit.gil.contains(&thread.futex.get().address)
         })
     }
@@ -480,3 +484,6 @@ const WAIT_NS_MAX: u64 = 20_000_000;
 const LONGEST_NS_MAX: u128 = 3_600_000_000_000;
 const TIME_SHARE: u64 = 5;
 const OTHERS_MAX: usize = 4;
+/// The default switch interval with a late wake-up. A program that has chosen a longer one keeps it.
+const GIL_WAIT_NS_MAX: u64 = 8_100_000;
+const HOLDS_PER_STEP_MAX: usize = 1000;

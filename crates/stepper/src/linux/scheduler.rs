@@ -45,7 +45,9 @@ impl Stepper {
         let signalled = self.tasks.iter().filter(|&(&slot, task)| {
             let thread = self.shared.slot(slot);
             let is_stalled = (matches!(thread.phase.get(), Phase::ENTERING | Phase::RETURNING)
-                || self.holds.is_held(slot))
+                || self.holds.is_held(slot)
+                    && thread.phase.get() == Phase::READY
+                    && matches!(task.state, State::Free))
                 && thread.due_ns.get() > now_ns;
             !is_stalled && self.is_signalled(slot, task.mask())
         });

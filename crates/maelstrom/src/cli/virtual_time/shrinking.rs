@@ -43,8 +43,7 @@ impl<S: Subject> Session<'_, S> {
             };
             let mut summary = format!("Shrunk from {} to {}.", recording.size(), shrunk.size());
             if shrunk.case.holds > Some(0) && shrunk.case.holds != recording.case.holds {
-                summary +=
-                    " Without its last hold of a thread, the failure disappears, so look for a race there.";
+                summary += " Without its last hold of a thread, it does not fail in this way. Look for a race there.";
             }
             let rerun = self.repeat(&shrunk.case)?;
             if self.blame_snapshot(&shrunk, rerun.as_ref())? {
@@ -163,7 +162,7 @@ impl<S: Subject> Search<'_, S> {
         }
     }
 
-    /// Finds a number of holds with which the run fails, while it passes with one less.
+    /// Finds a number of holds with which the run fails, but not in that way with one less.
     fn bisect_holds(&mut self) {
         self.omit_holds();
         let (mut passes, mut fails) = (0, self.best().threads.hold_count());

@@ -52,13 +52,13 @@ impl<E: Evidence> Recording<E> {
             return notes;
         }
         let overlaps = |(_, hold): &&(String, Hold)| match self.symptom {
-            Some(Symptom::Trouble(_)) => seconds(hold.during_ns.end + MARGIN_NS) >= self.seconds(),
+            Some(Symptom::Trouble(_)) => seconds(hold.during_ns.end + CRASH_NS) >= self.seconds(),
             _ => self.witnesses.iter().any(|begun| {
                 (hold.during_ns.start.saturating_sub(MARGIN_NS)..hold.during_ns.end)
                     .contains(&begun.as_nanos())
             }),
         };
-        let near: String = holds.iter().filter(overlaps).take(NOTES_MAX).map(describe).collect();
+        let near: String = holds.iter().rev().filter(overlaps).take(NOTES_MAX).map(describe).collect();
         let heading = if near.is_empty() { "" } else { " These holds coincide with the failure:" };
         notes.push(format!(
             "Threads were held between system calls. With --shrink-limit 60, ovid finds out whether the \
@@ -71,4 +71,6 @@ impl<E: Evidence> Recording<E> {
 /// The longest hold, unless the faults include pauses.
 pub const LONGEST_HOLD: Duration = Duration::from_millis(20);
 const MARGIN_NS: u64 = 500_000;
+/// How long a runtime may take to exit.
+const CRASH_NS: u64 = 10_000_000;
 const NOTES_MAX: usize = 3;

@@ -15,7 +15,7 @@ pub(super) struct Places {
 
 #[expect(clippy::unused_self, reason = "x86-64 needs it")]
 impl Places {
-    pub(super) fn of(_: Tracee) -> Self {
+    pub(super) fn of(_: &Stepper, _: Tracee) -> Self {
         Self { has_told: false }
     }
 
@@ -36,6 +36,6 @@ impl Places {
     }
 }
 
-pub(super) fn callers(_: Tracee, _: u64) -> Vec<String> {
+pub(super) fn callers(_: &Stepper, _: Tracee, _: u64) -> Vec<String> {
     Vec::new()
 }

@@ -8,7 +8,8 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::rc::Rc;
 
-use object::read::elf::ElfFile64;
+use object::elf::{FileHeader64, SHT_NOBITS, SHT_PROGBITS};
+use object::read::elf::{ElfFile64, FileHeader as _, SectionHeader as _};
 use object::{
     LittleEndian, Object as _, ObjectSection as _, ObjectSegment as _, ObjectSymbol as _, ReadCache,
 };
@@ -79,10 +80,13 @@ impl Elf {
         let cache = ReadCache::new(&*file);
         let parsed = parse(&cache)?;
         let entry = |name: object::Result<&str>, start: u64, bytes| {
-            Some((name.ok()?.to_owned(), start..start.checked_add(bytes)?))
+            Some((
+                name.ok().filter(|it| it.len() <= KEY_BYTES_MAX)?.to_owned(),
+                start..start.checked_add(bytes)?,
+            ))
         };
-        let strings = strings(&parsed, ".dynstr");
-        let symbols = parsed.dynamic_symbols().filter(|it| !it.is_undefined());
+        let strings = table(&parsed, ".dynstr");
+        let symbols = parsed.dynamic_symbols().filter(|it| !it.is_undefined()).take(EXPORTS_MAX);
         Some(Rc::new(Self {
             file: Rc::clone(&file),
             identity,
@@ -102,12 +106,24 @@ impl Elf {
 /// Refuses a file whose tables would take too much memory.
 pub(super) fn parse<'a>(cache: &'a ReadCache<&'a File>) -> Option<Parsed<'a>> {
     object::ReadRef::len(cache).ok().filter(|&bytes| bytes <= FILE_BYTES_MAX)?;
+    let header = FileHeader64::<LittleEndian>::parse(cache).ok().filter(|it| it.e_shnum(LittleEndian) > 0)?;
+    let mut sections = header.section_headers(LittleEndian, cache).ok()?.iter();
+    if sections.any(|it| {
+        ![SHT_PROGBITS, SHT_NOBITS].contains(&it.sh_type(LittleEndian))
+            && it.sh_size(LittleEndian) > TABLE_BYTES_MAX
+    }) {
+        return None;
+    }
     Parsed::parse(cache).inspect_err(|error| log::debug!("stepper: no places in a file: {error}")).ok()
 }
 
-/// A whole table of strings. Reading each name by itself would take two system calls.
-pub(super) fn strings<'a>(parsed: &Parsed<'a>, section: &str) -> &'a [u8] {
-    parsed.section_by_name(section).and_then(|it| it.data().ok()).unwrap_or_default()
+/// A whole section, or nothing. Reading each name by itself would take two system calls.
+pub(super) fn table<'a>(parsed: &Parsed<'a>, section: &str) -> &'a [u8] {
+    parsed
+        .section_by_name(section)
+        .filter(|it| it.size() <= TABLE_BYTES_MAX)
+        .and_then(|it| it.data().ok())
+        .unwrap_or_default()
 }
 
 /// The start of a string that ends with a zero.
@@ -120,3 +136,7 @@ pub(super) fn text_at(strings: &[u8], offset: usize) -> Option<&str> {
 const FILES_MAX: usize = 8;
 const FILE_BYTES_MAX: u64 = 2 << 30;
 const NAME_BYTES_MAX: usize = 512;
+const TABLE_BYTES_MAX: u64 = 64 << 20;
+const EXPORTS_MAX: usize = 200_000;
+/// No longer name is ever looked up.
+const KEY_BYTES_MAX: usize = 48;

@@ -41,7 +41,7 @@ impl Executable {
         let parsed = elf::parse(&cache)?;
         let section = parsed.section_by_name(".text")?;
         let text = section.address()..section.address().checked_add(section.size())?;
-        let strings = elf::strings(&parsed, ".strtab");
+        let strings = elf::table(&parsed, ".strtab");
         let symbols = || {
             parsed.symbols().filter(|it| it.kind() == SymbolKind::Text).filter_map(|it| {
                 let name = elf::text_at(strings, it.elf_symbol().st_name.get(LittleEndian) as usize)?;
@@ -57,7 +57,7 @@ impl Executable {
         own.sort_by_key(|(range, _)| range.start);
         let mut functions = Vec::new();
         let (mut end, mut offset) = (text.start, 0);
-        for (range, name) in own {
+        for (range, name) in own.into_iter().take(FUNCTIONS_MAX) {
             let bytes = range.end.saturating_sub(range.start);
             if range.start >= end && range.end <= text.end && (1..FUNCTION_BYTES_MAX).contains(&bytes) {
                 end = range.end;
@@ -170,3 +170,4 @@ fn is_own(symbol: &str) -> bool {
 
 const FUNCTION_BYTES_MAX: u64 = 1 << 20;
 const DEBUG_BYTES_MAX: u64 = 64 << 20;
+const FUNCTIONS_MAX: usize = 200_000;

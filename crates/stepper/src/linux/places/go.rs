@@ -6,7 +6,7 @@ use std::ops::Range;
 use object::{Object as _, ObjectSection as _};
 
 use super::describe;
-use super::elf::{Parsed, text_at};
+use super::elf::{Parsed, table, text_at};
 
 pub(super) struct Table {
     bytes: Vec<u8>,
@@ -23,9 +23,10 @@ pub(super) struct Table {
 impl Table {
     /// `text_symbol` finds `runtime.text`, which the header lacks in some builds.
     pub(super) fn parse(parsed: &Parsed<'_>, text_symbol: impl Fn() -> Option<u64>) -> Option<Self> {
-        let section =
-            [".gopclntab", ".data.rel.ro.gopclntab"].iter().find_map(|it| parsed.section_by_name(it));
-        let bytes = section?.data().ok()?;
+        let bytes = [".gopclntab", ".data.rel.ro.gopclntab"]
+            .iter()
+            .map(|it| table(parsed, it))
+            .find(|it| !it.is_empty())?;
         let header = bytes.as_chunks().0.first_chunk()?.map(usize::from_le_bytes);
         let [magic, count, _, start, names, units, files, values, index] = header;
         if !matches!(magic as u32, 0xffff_fff0 | 0xffff_fff1)
@@ -56,7 +57,7 @@ impl Table {
         self.pairs().windows(2).filter_map(|pairs| {
             let (start, record) = self.decode(pairs[0]);
             let name = self.name(record)?;
-            let is_own = is_container(name) || !is_standard(name) && !name.contains(".init");
+            let is_own = is_container(name) || !is_standard(name) && !name.ends_with(".init");
             is_own.then(|| start..self.decode(pairs[1]).0)
         })
     }

@@ -17,13 +17,17 @@ pub(super) struct Place {
 /// The places in a function. `is_cold` says whether calls of an address are hardly ever reached.
 pub(super) fn places(code: &[u8], start: u64, is_cold: impl Fn(u64) -> bool) -> Vec<Place> {
     let mut places = Vec::new();
+    let (mut starts, mut targets) = (Vec::new(), Vec::new());
     let mut has_frame_pointer = false;
     for instruction in Decoder::with_ip(64, code, start, DecoderOptions::NONE) {
         let mnemonic = instruction.mnemonic();
+        let bytes = &code[(instruction.ip() - start) as usize..];
         // The function contains data, or code that the stepper patches for other reasons.
-        if instruction.is_invalid() || mnemonic == Mnemonic::Syscall {
+        if instruction.is_invalid() || bytes.starts_with(&[0, 0]) || mnemonic == Mnemonic::Syscall {
             return Vec::new();
         }
+        starts.push(instruction.ip());
+        targets.push(instruction.near_branch_target());
         has_frame_pointer |= mnemonic == Mnemonic::Mov
             && (instruction.op0_register(), instruction.op1_register()) == (Register::RBP, Register::RSP);
         let weight = match mnemonic {
@@ -37,13 +41,15 @@ pub(super) fn places(code: &[u8], start: u64, is_cold: impl Fn(u64) -> bool) -> 
             let updates = matches!(mnemonic, Mnemonic::Add | Mnemonic::Sub | Mnemonic::Inc | Mnemonic::Dec);
             places.push(Place {
                 address: instruction.ip(),
-                first_byte: code[(instruction.ip() - start) as usize],
+                first_byte: bytes[0],
                 weight,
                 is_divisible: updates && weight > 1 && !instruction.has_lock_prefix(),
             });
         }
     }
-    places
+    // Data can also put the decoder out of step with the instructions.
+    targets.retain(|target| *target != 0 && target.wrapping_sub(start) < code.len() as u64);
+    if targets.iter().all(|target| starts.binary_search(target).is_ok()) { places } else { Vec::new() }
 }
 
 /// Such an instruction has at least two bytes, so no other one begins where its breakpoint leaves a thread.
@@ -68,6 +74,8 @@ mod tests {
         let code = [0xff, 0, 0xf0, 0xff, 0, 0xff, 4, 0x24, 3, 8, 0xc3];
         let found = super::places(&code, 0, |_| false).into_iter().map(|it| (it.address, it.is_divisible));
         assert_eq!(found.collect::<Vec<_>>(), [(0, true), (2, false), (8, false)]);
-        assert!(super::places(&[&code[..], &[0x06]].concat(), 0, |_| false).is_empty());
+        for data in [&[0x06][..], &[0, 0], &[0xeb, 0xff]] {
+            assert!(super::places(&[&code[..], data].concat(), 0, |_| false).is_empty());
+        }
     }
 }

@@ -135,6 +135,8 @@ def virtual_time_of(
     options: argparse.Namespace, lab: Lab | LabFile, interactive: bool, script: bytes | None
 ) -> VirtualTime | None:
     """Installs the virtual clock if the options ask for it."""
+    if options.total_loss and not options.power_loss:
+        usage("--total-loss needs --power-loss")
     if not options.virtual_time:
         if options.seed is not None or options.power_loss:
             usage(f"{'--power-loss' if options.power_loss else '--seed'} needs --virtual-time")
@@ -154,10 +156,12 @@ def virtual_time_of(
     if sys.platform != "linux":
         usage("--virtual-time needs Linux")
     seed, limit = 1 if options.seed is None else options.seed, max(options.limit or 0, LIMIT_SECONDS)
-    key = repr([bool(options.trace), survey.opening(script or b"", lab)]) if options.engine else ""
+    modes = bool(options.trace), options.power_loss, options.total_loss
+    key = repr([modes, survey.opening(script or b"", lab)]) if options.engine else ""
     virtual = VirtualTime(seed, options.power_loss, lab.fault_model.messages_max, limit, options.engine, key)
     clock.current = virtual
     virtual.stop_at = options.stop_at or math.inf
+    virtual.is_loss_total = options.total_loss
     virtual.logs_calls = options.syscall_log
     return virtual
 
@@ -357,6 +361,9 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         "--power-loss",
         action="store_true",
         help="with --virtual-time: a server that exits or crashes may lose what it has not synced",
+    )
+    parser.add_argument(
+        "--total-loss", action="store_true", help="with --power-loss: it loses all that it has not synced"
     )
     parser.add_argument(
         "--stop-at",

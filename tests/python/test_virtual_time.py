@@ -280,6 +280,14 @@ class PowerLoss(InVirtualTime):
     def test_without_the_option_all_data_survives(self):
         self.assertEqual(self.outcome(), ["abcd", "aX123", "ab", "abcd", "new", 600])
 
+    def test_the_grader_tries_both_extremes(self):
+        write = "0 do names = [f'f{n}' for n in range(30)]; [open(name, 'w').write('a') for name in names]"
+        kept = "sum(os.path.getsize(f'f{n}') for n in range(30))"
+        for count, loss in ((0, "all"), (30, "none")):
+            steps = f"{write}\n0 crash\n0 start 10003\n0 show {kept} == {count} -> False"
+            said = self.grade_steps(steps, "--virtual-time", "--power-loss").stdout
+            self.assertRegex(said, f"(?s)^test wrong .*each crash took {loss} of the unsynced writes")
+
     def test_the_grader_applies_it_and_never_falls_back_to_real_time(self):
         options = ("--virtual-time", "--power-loss")
         steps = "0 do open('f', 'w').write('ab')\n0 crash\n0 start 10003\n0 show open('f').read() -> 'ab'"

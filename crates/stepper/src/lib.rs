@@ -139,6 +139,8 @@ pub enum PowerLoss {
     InOrder,
     /// Whatever ext4 has not made durable.
     Ext4,
+    /// Everything that [`Self::InOrder`] can take, whatever the seed.
+    Total,
 }
 
 /// Something of which a program may use only so much.

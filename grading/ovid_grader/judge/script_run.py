@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from ovid_grader.judge import duration, failures, published, replay, search, silence, verdict
+from ovid_grader.judge import duration, failures, power_loss, published, replay, search, silence, verdict
 from ovid_grader.judge.findings import BROKEN_PROMISE, FAULT_MODEL, STOPPED, Blame, Finding, notes
 from ovid_grader.judge.sessions import Sessions
 from ovid_grader.judge.submission import Submission
@@ -52,7 +52,7 @@ class ScriptTester(Tester):
 
     def attempt_with_call_log(self, case: Case) -> Attempt:
         """One run of the script, from its start."""
-        return self._in_new_sandbox(case, LAB_PACE, None, is_traced=True, logs_calls=True)
+        return self._worst(case, lambda it: self._in_new_sandbox(it, LAB_PACE, None, True, logs_calls=True))
 
     def has_search(self, case: Case) -> bool:
         """Generated tests and saved failures have one, unless the options turn it off."""
@@ -74,6 +74,12 @@ class ScriptTester(Tester):
         )
 
     def _attempt(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:
+        return self._worst(case, lambda each: self._run_once(each, pace, limit_seconds, is_traced))
+
+    def _worst(self, case: Case, run: Callable[[Case], Attempt]) -> Attempt:
+        return power_loss.worst(case, run) if self.settings.has_power_loss else run(case)
+
+    def _run_once(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:
         attempt = self._in_session(case, limit_seconds, is_traced) if self._is_passing else None
         if attempt is not None and not attempt.correct:
             attempt.drop_traces()
@@ -181,7 +187,7 @@ class ScriptTester(Tester):
         real_seconds = limits.seconds
         if case.seed is not None:
             arguments += ["--virtual-time", f"--seed={case.seed}"]
-            arguments += ["--power-loss"] * settings.has_power_loss
+            arguments += power_loss.OPTIONS[case.loss] * settings.has_power_loss
             arguments += [f"--stop-at={settings.stop_at}"] if settings.stop_at else []
             # A short limit for one run is in virtual seconds, and must not depend on the machine's speed.
             real_seconds = REAL_TIME_FACTOR * settings.limits.seconds
@@ -204,6 +210,9 @@ class ScriptTester(Tester):
         """Shrinks the script and saves it as an ordinary test."""
 
         def rerun(shorter: Case, is_slow: bool, is_traced: bool) -> Attempt:
+            return self._worst(shorter, lambda each: run_once(each, is_slow, is_traced))
+
+        def run_once(shorter: Case, is_slow: bool, is_traced: bool) -> Attempt:
             if self.submission.sandboxes.stopping.is_set():
                 return Attempt(False, 0.0, [], interrupted=True)
             # A part of a script that takes much longer than the whole is waiting for an answer in vain.

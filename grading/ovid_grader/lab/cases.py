@@ -37,6 +37,7 @@ class Case:
     points: float = 1.0
     visibility: str = "visible"
     seed: int | None = None  # for a run in virtual time
+    loss: str = "some"  # how much of the unsynced data a power loss takes; see judge/power_loss.py
 
     @property
     def is_hidden(self) -> bool:

@@ -21,7 +21,13 @@ class SteppedProcess(ServerProcess):
     """It has no process of its own that the master could signal or wait for."""
 
     def __init__(
-        self, launcher: Launcher, host: VirtualHost, number: int, arguments: list[str], has_power_loss: bool
+        self,
+        launcher: Launcher,
+        host: VirtualHost,
+        number: int,
+        arguments: list[str],
+        has_power_loss: bool,
+        is_loss_total: bool = False,
     ) -> None:
         self._prepare()
         self.server, self._engine, self._launcher = host.server, host.engine, launcher
@@ -40,6 +46,7 @@ class SteppedProcess(ServerProcess):
             "name": files.host_name if files else None,
             "temporary": text_of(files.temporary) if files else None,
             "power_loss": has_power_loss,
+            "total_loss": is_loss_total,
         }
         if failure := self._engine.ask("start", self.server, program):
             kind, text = failure

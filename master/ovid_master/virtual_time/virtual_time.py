@@ -82,6 +82,8 @@ class VirtualTime(Clock):
         self.stop_at = math.inf
         # Whether the servers' system calls go to a file in the folder of the trace. Set it before `attach`.
         self.logs_calls = False
+        # Whether a power loss takes all that it can.
+        self.is_loss_total = False
         self._is_interrupted = False
         self._failure: Exception | None = None
         self._processes: dict[int, SteppedProcess] = {}
@@ -100,7 +102,9 @@ class VirtualTime(Clock):
     ) -> SteppedProcess:
         """Starts a server for the `number`-th time."""
         assert isinstance(host, VirtualHost)
-        self._processes[server] = SteppedProcess(launcher, host, number, words, self._has_power_loss)
+        self._processes[server] = SteppedProcess(
+            launcher, host, number, words, self._has_power_loss, self.is_loss_total
+        )
         return self._processes[server]
 
     def save(self) -> None:
@@ -131,7 +135,8 @@ class VirtualTime(Clock):
         if limit_seconds <= 0 and not self.engine.has_news and self._failure is None:
             return []
         keys = selector.get_map()
-        ready = map(keys.get, self._run(limit_seconds, [number for number in keys if number < FIRST_NUMBER]))
+        real = [number for number in keys if isinstance(number, int) and number < FIRST_NUMBER]
+        ready = map(keys.get, self._run(limit_seconds, real))
         self.engine.has_news = False
         return [(key, key.events) for key in ready if key is not None]
 

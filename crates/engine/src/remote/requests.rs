@@ -257,7 +257,7 @@ fn program_of(fields: &Value) -> Option<Program> {
     let variable = |it: &Value| Some((path_of(&it[0])?.into(), path_of(&it[1])?.into()));
     program.environment = Some(list("environment")?.map(variable).collect::<Option<_>>()?);
     if fields["power_loss"].as_bool()? {
-        program.power_loss = PowerLoss::InOrder;
+        program.power_loss = if fields["total_loss"] == true { PowerLoss::Total } else { PowerLoss::InOrder };
     }
     (program.host, program.stall_limit) = (Some(host), STALL_LIMIT);
     Some(program)

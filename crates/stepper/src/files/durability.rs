@@ -86,6 +86,10 @@ impl Disk {
         self.take_cache(inode);
     }
 
+    fn is_in_order(&self) -> bool {
+        matches!(self.model, PowerLoss::InOrder | PowerLoss::Total)
+    }
+
     fn take_cache(&mut self, inode: Ino) -> Option<Cached> {
         let cached = self.caches.remove(&inode)?;
         self.cached_bytes -= cached.cache.bytes();
@@ -100,7 +104,7 @@ impl Disk {
         program: u64,
         work: impl FnOnce(&mut PageCache) -> T,
     ) -> T {
-        let is_in_order = self.model == PowerLoss::InOrder;
+        let is_in_order = self.is_in_order();
         let clean = || Cached { cache: PageCache::new(length, is_in_order), dirty_since_ns: 0, program };
         let cached = self.caches.entry(inode).or_insert_with(clean);
         if cached.cache.bytes() == 0 {
@@ -176,7 +180,7 @@ impl FileSystem {
         let file = self.inode(inode);
         let position = if file.is_in_memory {
             0
-        } else if allocates || file.kind == Kind::Folder || self.disk.model == PowerLoss::InOrder {
+        } else if allocates || file.kind == Kind::Folder || self.disk.is_in_order() {
             end
         } else if is_data_only {
             file.data_sync_position
@@ -222,9 +226,11 @@ impl FileSystem {
     /// Undoes some or all of the changes that are not durable, and describes them. If several hosts share the
     /// files, the changes of the programs that still run stay.
     pub(super) fn lose_power(&mut self, random: &Random) -> io::Result<Vec<String>> {
+        let is_total = self.disk.model == PowerLoss::Total;
         let journal = &mut self.disk.journal;
         journal.commit(journal.end_of(|program| self.orphans.is_running(program)));
         let position = match random.below(4) {
+            _ if is_total => journal.committed(),
             0 => journal.end(),
             1 => journal.committed() + random.below(journal.end() - journal.committed() + 1),
             _ => journal.committed(),
@@ -244,7 +250,7 @@ impl FileSystem {
             }
             let file = self.open_own(inode)?;
             let length = file.metadata()?.len();
-            let bytes = cached.cache.lose_power(&file, position, random)?;
+            let bytes = cached.cache.lose_power(&file, position, is_total, random)?;
             self.release_pages(inode, file.metadata()?.len().div_ceil(PAGE)..length.div_ceil(PAGE));
             if bytes > 0 {
                 let unit = if bytes == 1 { "byte" } else { "bytes" };
@@ -265,7 +271,7 @@ impl FileSystem {
         if !self.is_volatile(inodes[0]) {
             return;
         }
-        if self.disk.model == PowerLoss::InOrder {
+        if self.disk.is_in_order() {
             self.disk.commit();
             if !matches!(what, What::Rename(..)) || self.kind(inodes[0]) != Kind::Regular {
                 return;

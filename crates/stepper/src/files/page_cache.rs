@@ -201,10 +201,16 @@ impl PageCache {
 
     /// Gives the file one of the states that the disk may have if the journal ends at `position`. Returns the
     /// number of bytes that are lost.
-    pub(super) fn lose_power(mut self, file: &File, position: u64, random: &Random) -> io::Result<u64> {
+    pub(super) fn lose_power(
+        mut self,
+        file: &File,
+        position: u64,
+        is_total: bool,
+        random: &Random,
+    ) -> io::Result<u64> {
         let length = file.metadata()?.len();
         let mut pages = std::mem::take(&mut self.unwritten);
-        let disk_length = if random.one_in(2) {
+        let disk_length = if is_total || random.one_in(2) {
             pages.extend(self.dirty.iter().map(|(&page, versions)| (page, versions[0].before.clone())));
             self.disk_length
         } else if self.is_in_order {

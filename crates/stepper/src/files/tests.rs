@@ -221,6 +221,15 @@ fn the_model_of_the_labs_keeps_names_and_the_order_of_writes() {
 }
 
 #[test]
+fn a_total_loss_takes_every_unsynced_write() {
+    let host = Host::new(PowerLoss::Total);
+    host.write("a", PAGE, "1");
+    host.write("a", 0, "2");
+    host.files.remove(&host.folder.join("given")).unwrap();
+    host.assert_outcomes(60, &["a", "given"], &[",-"]);
+}
+
+#[test]
 fn memory_follows_the_dirty_pages() {
     let (host, text) = (Host::new(PowerLoss::Ext4), "x".repeat(1 << 16));
     for _ in 0..300 {

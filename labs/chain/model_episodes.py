@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from episodes import ALONE, LARGE, NONE, PLAIN, SMALL, THROUGHOUT, Episodes
+from episodes import ALONE, LARGE, NONE, PLAIN, SMALL, Episodes
 from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
 from model_steps import MERGE_SECONDS, deadline_seconds
 
@@ -92,12 +92,11 @@ class ChainEpisodes(Episodes):
         self.sleep(milliseconds)
 
     def recover(self) -> None:
-        for number, _ in enumerate(CRASHES[self.situation.fault]):
-            if number:
-                self._wait()
-            elif self.situation.timing == THROUGHOUT:
-                self.sleep(READING_MS)
+        """The old head may have updates in flight. The new one gets none before its deadline."""
+        for _ in CRASHES[self.situation.fault]:
+            self.sleep(READING_MS)
             self._start()
+            self._wait()
 
     def settle(self) -> None:
         self._wait()

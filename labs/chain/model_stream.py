@@ -79,6 +79,8 @@ class Stream:
         # The acknowledgements by server, for the updates from this number on. A start or a crash voids the count.
         self._acks: Counter[int] = Counter()
         self._counted_from: int | None = 0
+        # So many updates of a voided count may still get their acknowledgement together with a later one.
+        self._voided = self._idle_count = 0
         self._armed: dict[int, Event] = {}
         self._dying: dict[int, Event] = {}
         # By server and answer word: the questions since none was open, and how many of them have an answer.
@@ -98,7 +100,11 @@ class Stream:
             )
         if event.kind != SENT:
             return True
-        if event.server not in self._living or len(self._histories) > HISTORIES_MAX or HEAD in self._repairs:
+        if (
+            event.server not in self._living
+            or len(self._histories) > HISTORIES_MAX
+            or self._repairs & {HEAD, NEW_SERVER}
+        ):
             return False
         if verb in UPDATES:
             return is_read or not self._armed
@@ -106,7 +112,7 @@ class Stream:
             return TAIL not in self._repairs
         if verb == "snapshot":
             return not (self._repairs or self._armed)
-        if has_snapshot or self._armed or self._dying or NEW_SERVER in self._repairs:
+        if has_snapshot or self._armed or self._dying:
             return False
         if verb == "crash":
             return len(self._living) > 1
@@ -135,6 +141,9 @@ class Stream:
                 text = f"Only {got} of {owed} updates in a row got `ack commit` within {self._seconds:.1f} s."
                 return timing_violation(ACKNOWLEDGEMENTS, text, self._updates[self._due - 1])
         if self._commanded_at < limit:
+            if recent := len(self._updates) - self._idle_count:
+                self._voided = self._voided + recent if self._counted_from is None else 0
+            self._idle_count = len(self._updates)
             self._acks, self._counted_from, self._seconds = Counter(), len(self._updates), 0.0
         return None
 
@@ -159,7 +168,8 @@ class Stream:
         elif event.kind == DIED and event.server in self._living:
             text = f"Server {event.server} exited when it was not due to crash."
             return timing_violation(CRASHES, text, *self._updates[-1:], event)
-        elif event.kind == DIED and self._dying.pop(event.server, None):
+        elif event.kind == DIED and event.server in self._dying:
+            del self._dying[event.server]
             self._changed_at = event.at
         return None
 
@@ -193,10 +203,9 @@ class Stream:
         self._change(promise, cause)
 
     def _change(self, promise: str, cause: Event) -> None:
-        if promise != NEW_SERVER or self._due < len(self._updates):
-            self._counted_from = None
+        self._counted_from = None
         self._repairs.add(promise)
-        self._changed_at, self._suspect, self._causes = cause.at, promise, [cause]
+        self._changed_at, self._suspect, self._causes = cause.at, promise if self._updates else ORDER, [cause]
 
     def _hear(self, answer: Event) -> Violation | None:
         key = answer.server, answer.text.partition(" ")[0]
@@ -216,12 +225,9 @@ class Stream:
         if self._counted_from is None:
             return None
         self._acks[ack.server] += 1
-        # A lone server is both head and tail, and a new one may acknowledge the history that it copies.
-        if len(self._living) == 1 or self._repairs:
-            self._acks[ack.server] -= 1
-            self._acks[-1] += 1
-            return None
-        count = self._counted_from + self._acks[ack.server]
+        if len(self._living) == 1:
+            return None  # It may answer as the head and as the tail.
+        count = self._counted_from + self._acks[ack.server] - self._voided
         if count > len(self._updates):
             text = f"Server {ack.server} sent `ack commit` more often than there were updates."
             return timing_violation(ACKNOWLEDGEMENTS, text, *self._updates[-1:], ack)
@@ -283,6 +289,8 @@ class Stream:
                     f"Server {answer.server} listed <{clipped(listed, SHOWN_CHARACTERS_MAX, expected)}> as {half} "
                     f"instead of <{clipped(expected, SHOWN_CHARACTERS_MAX, listed)}>."
                 )
+                if sorted(listed) == sorted(expected):
+                    return timing_violation(ORDER, text, first.sent, answer)
                 return timing_violation(self._suspect, text, *self._causes, first.sent, answer)
             self._histories = fitting
         if len(halves[2]) > len(halves[1]):

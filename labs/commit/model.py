@@ -249,8 +249,8 @@ def _missing_answers(run: Run) -> Iterator[Violation]:
         until = request.answer.at if request.answer else min(request.server.end_at, run.end_at)
         if request.answer is not None:
             # Each start and each death may hold a request up.
-            moments = (at for life in run.lives for at in (life.start.at, life.end_at) if at < until)
-            since = max([since, *moments])
+            joins = (life.start.at + START_SECONDS for life in run.lives if life.start.at < until)
+            since = max([since, *joins, *(life.end_at for life in run.lives if life.end_at < until)])
         waited = until - since
         is_late = (
             request.result == "commit"

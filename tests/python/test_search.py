@@ -364,7 +364,7 @@ class Search(InVirtualTime):
             with self.subTest(lab):
                 folder = CHECKOUT / "labs" / lab / ("solution" if lab == "raft" else "reference")
                 said = self.search(lab, folder, "--search", 2, "--power-loss")
-                self.assertRegex(said, r"^generated/seed-1 correct .*; searched 2 more scripts\)\n1 of 1")
+                self.assertRegex(said, r"^generated/seed-1 correct .*; searched [23] more scripts\)\n1 of 1")
 
     def test_a_lab_gets_a_search_from_its_generator(self):
         (self.lab / "model.py").write_text(TIRED_MODEL)

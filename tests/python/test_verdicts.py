@@ -59,11 +59,12 @@ for line in master.makefile():
 TIRES = 'mood = "sad" if time.time() > began + 60 else mood'
 REFUSED = "import ctypes; ctypes.CDLL(None).tee(0, 0, 0, 0)"
 SPINS = "import threading; threading.active_count() > 1 or threading.Thread(target=exec, args=['while 1: 0']).start()"
-# Virtual time, where the year is 2024, cannot wait for room in the backlog of a Unix socket.
+# Virtual time, where the year is 2024, cannot wait for a lease on a file to end.
 BLOCKS_LATE = (
     "if time.gmtime().tm_year == 2024 and time.time() > began + 60: "
-    "(full := socket.create_server('', family=socket.AF_UNIX, backlog=0)), "
-    "[socket.socket(socket.AF_UNIX).connect(full.getsockname()) for _ in range(9)]"
+    "import fcntl, os; leased = open(path := '/dev/fd/%d' % os.memfd_create('leased')); "
+    "fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_RDLCK); fcntl.fcntl(leased, fcntl.F_SETOWN, 0); "
+    "open(path, 'w')"
 )
 GENERATED = Case("generated/seed-1", "", "0 start 1 10000\n", PROMISES_ONLY, seed=1)
 
@@ -206,7 +207,7 @@ class Class(WithMoodLab):
         )
         pages = [(self.out / name).read_text() for name in ("index.html", "feedback/stuck.html")]
         for text in (self.rows()["stuck"]["Remark"], *pages):
-            self.assertRegex(text, "not finish.* a thread is blocked in the system call connect")
+            self.assertRegex(text, "not finish.* a thread is blocked in the system call openat")
         self.assertIn("stuck: from undecided to 1 points", self.run_class("--unsearched", "stuck=pass"))
         self.run_class("--unsearched", "fail")
         self.assertEqual(self.scores(), {"refused": "0", "spin": "0", "stuck": "1"})

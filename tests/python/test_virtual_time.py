@@ -19,10 +19,10 @@ from probe_support import START, WithProbes
 from test_relay import CONNECT
 
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
-# Virtual time cannot wait for room in the backlog of a Unix socket.
-BLOCK = """0 do socket.setdefaulttimeout(None)
-0 do full = socket.create_server("", family=socket.AF_UNIX, backlog=0)
-0 do [socket.socket(socket.AF_UNIX).connect(full.getsockname()) for _ in range(9)]"""
+# Virtual time cannot wait for a lease on a file to end.
+BLOCK = """0 do import fcntl; leased = open(path := f"/dev/fd/{os.memfd_create('leased')}")
+0 do fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_RDLCK); fcntl.fcntl(leased, fcntl.F_SETOWN, 0)
+0 do open(path, 'w')"""
 
 
 @unittest.skipUnless(platform.machine() in ("x86_64", "aarch64"), "virtual time needs x86-64 or aarch64")

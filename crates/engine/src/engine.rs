@@ -435,11 +435,7 @@ impl Engine {
             self.emit(end, host, Event::Report(process, bytes));
         }
         if step.has_file_events {
-            for (other, process) in &mut self.running {
-                if *other != host && self.places.get(other) == self.places.get(&host) {
-                    process.due = Some(process.due.map_or(end, |due| due.min(end)));
-                }
-            }
+            self.wake_neighbours(host, end);
         }
         if step.is_replacing_file {
             self.emit(end, host, Event::ReplacingFile);
@@ -472,6 +468,18 @@ impl Engine {
         self.failed_calls.insert(host, process.stepper.failed_calls());
         self.holds.add(host, process.stepper.unreported_holds());
         process.stepper.kill();
+        if self.files_of(host).is_some_and(Files::take_hangups) {
+            self.wake_neighbours(host, self.now);
+        }
+    }
+
+    /// Schedules the other programs that have the same files.
+    fn wake_neighbours(&mut self, host: u32, at: Time) {
+        for (other, process) in &mut self.running {
+            if *other != host && self.places.get(other) == self.places.get(&host) {
+                process.due = Some(process.due.map_or(at, |due| due.min(at)));
+            }
+        }
     }
 
     fn emit(&mut self, at: Time, host: u32, event: Event) {

@@ -108,6 +108,19 @@ fn random_calls_on_sockets_give_the_results_of_linux() {
 }
 
 #[test]
+fn random_calls_on_channels_give_the_results_of_linux() {
+    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "1400" } else { "105" };
+    assert_agrees(&["channel_calls.py", "0", count], 1);
+}
+
+#[test]
+fn channels_block_as_on_linux() {
+    for seed in 1..=2 {
+        assert_agrees(&["channel_waits.py"], seed);
+    }
+}
+
+#[test]
 fn datagrams_have_the_control_messages_of_linux() {
     let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "1000" } else { "60" };
     assert_agrees(&["datagrams.py", count], 1);

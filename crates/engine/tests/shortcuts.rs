@@ -94,6 +94,10 @@ fn shortcuts_give_the_same_run() {
         "poll [(",
         "writev 72",
         "modify None",
+        "signal 8",
+        "drain (8, ",
+        "drain again",
+        "await (",
     ] {
         assert!(expected.contains(part), "{part}");
     }

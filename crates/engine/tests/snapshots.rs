@@ -13,17 +13,21 @@ use ovid_engine::{Engine, Error, Event, Host, Mount, Program, Settings};
 
 use self::skip::skip;
 
-/// `None` if this machine has no virtual time, which is an error in CI.
-fn start(words: &[&str], folder: &Path) -> Option<Engine> {
-    std::fs::create_dir(folder).unwrap();
+fn program(words: &[&str], folder: &Path) -> Program {
     let (mut program, mut host) = (Program::new(words[0], folder, 0), Host::default());
     host.mounts = vec![Mount::new("/", "/", false), Mount::new("/node", folder, true)];
     host.temporary = folder.parent().map(Into::into);
     (program.arguments, program.host) = (words[1..].iter().map(Into::into).collect(), Some(host));
     program.power_loss = ovid_engine::PowerLoss::Ext4;
+    program
+}
+
+/// `None` if this machine has no virtual time, which is an error in CI.
+fn start(words: &[&str], folder: &Path) -> Option<Engine> {
+    std::fs::create_dir(folder).unwrap();
     let mut engine = Engine::new(Settings { seed: 1, shares_cpu: true, steps_max: u64::MAX });
     engine.network().add_host(1, None);
-    match engine.start(1, program) {
+    match engine.start(1, program(words, folder)) {
         Err(error @ Error::Unavailable(_)) => {
             skip(&error.to_string());
             None
@@ -63,15 +67,41 @@ fn a_snapshot_continues_exactly_or_is_refused() {
             &format!("{}/tests/programs/{program}", env!("CARGO_MANIFEST_DIR")),
         ]);
     }
+    programs_stay_connected(&python);
     let temporary = tempfile::tempdir().unwrap();
-    let unaccepted = "from socket import *; import time; a, b = socket(AF_UNIX), socket(AF_UNIX); a.bind('s'); \
-                      a.listen(); b.connect('s'); time.sleep(2); a.accept(); print(end='awake')";
+    let leased = "from fcntl import *; import time; open('f', 'w').close(); file = open('f'); \
+                  fcntl(file, F_SETLEASE, F_RDLCK); time.sleep(2); print(end='awake')";
     let folder = temporary.path().canonicalize().unwrap().join("refused");
-    let Some(mut engine) = start(&[&python, "-Suc", unaccepted], &folder) else { return };
+    let Some(mut engine) = start(&[&python, "-Suc", leased], &folder) else { return };
     run(&mut engine, 1000);
     let refusal = engine.save().err().unwrap();
-    assert_eq!(refusal.to_string(), "a connection to a Unix socket waits to be accepted");
+    assert!(refusal.to_string().contains("it holds a lease"), "{refusal}");
     assert!(run(&mut engine, 3000)[0].ends_with("awake"));
+}
+
+/// Two programs have the same files. The server has no timer, so only the client can wake it.
+fn programs_stay_connected(python: &str) {
+    let server = "from socket import *; import os; os.mkfifo('f'); s = create_server('s', family=AF_UNIX); \
+                  link = s.accept()[0]; fifo = open('f'); file = recv_fds(link, 1, 1)[1][0]; \
+                  print(end=f'{fifo.read()} {os.read(file, 9)} {link.recv(1)}')";
+    let client = "from socket import *; import os, time; link = socket(AF_UNIX); link.connect('s'); \
+                  open('g', 'w').write('file'); send_fds(link, [b'x'], [os.open('g', 0)]); time.sleep(2); \
+                  open('f', 'w').write('fifo'); time.sleep(99)";
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path().canonicalize().unwrap().join("common");
+    let Some(mut engine) = start(&[python, "-Suc", server], &folder) else { return };
+    run(&mut engine, 1000);
+    engine.network().add_host(2, None);
+    engine.start(2, program(&[python, "-Suc", client], &folder)).unwrap();
+    run(&mut engine, 2000);
+    let restored = engine.save().unwrap().restore().unwrap();
+    let [original, copy] = [engine, restored].map(|mut engine| {
+        assert_eq!(run(&mut engine, 5000), [""; 0]);
+        engine.kill(2);
+        run(&mut engine, 6000)
+    });
+    assert!(original[0].ends_with("fifo b'file' b''"), "{original:?}");
+    assert_eq!(original, copy);
 }
 
 fn continues_exactly(words: &[&str]) {

@@ -67,8 +67,6 @@ pub(crate) struct FileSystem {
     lent: BTreeMap<PathBuf, Ino>,
     /// The files that were copied for writing after a program had opened the shared original.
     superseded: Vec<Ino>,
-    /// The name with which each Unix socket was bound.
-    socket_names: BTreeMap<Ino, Name>,
     /// The space that the host's changes take, and its limit.
     used_pages: u64,
     pages_max: u64,
@@ -115,7 +113,6 @@ impl FileSystem {
             store: Rc::new(Store::new(temporary)?),
             lent: BTreeMap::new(),
             superseded: Vec::new(),
-            socket_names: BTreeMap::new(),
             used_pages: 0,
             pages_max: u64::MAX,
             mapped: BTreeSet::new(),

@@ -58,7 +58,7 @@ pub(crate) struct Interceptor {
     name: Option<String>,
     pub(crate) network: Option<Network>,
     /// What precedes the names of the host's abstract Unix sockets, if they are private.
-    pub(crate) socket_prefix: Option<[u8; 8]>,
+    socket_prefix: Option<[u8; 8]>,
     /// The abstract names that leave no room for the prefix, by the hashes that stand for them.
     long_names: BTreeMap<Vec<u8>, Vec<u8>>,
     /// How many Unix sockets have been bound without a name.
@@ -127,13 +127,12 @@ impl Interceptor {
         })
     }
 
-    /// The same host for copies of the processes. Their abstract sockets need other names.
+    /// The same host for copies of the processes.
     pub(crate) fn duplicate(&self, files: Files) -> io::Result<Self> {
-        let mut new = Self::new(&Host::default(), self.socket_prefix.is_some(), None)?;
-        new.long_names.clone_from(&self.long_names);
+        let new = Self::new(&Host::default(), false, None)?;
         let (mut view, name) = (self.view.clone(), self.name.clone());
         view.files = Some(files);
-        Ok(Self { view, name, autobinds: self.autobinds, has_late_entry: self.has_late_entry, ..new })
+        Ok(Self { view, name, has_late_entry: self.has_late_entry, ..new })
     }
 
     /// Handles a call at its seccomp stop. Afterwards, [`Interceptor::resume`] lets the thread continue.

@@ -23,6 +23,8 @@
     allow(clippy::large_types_passed_by_value, reason = "the registers exceed the limit by 16 bytes there")
 )]
 
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
+mod channels;
 mod errno;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),

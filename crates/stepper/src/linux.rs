@@ -19,8 +19,8 @@
 //! [`sharing`] keeps its descriptors in step with them.
 //!
 //! The [`table`] lists every system call. [`signals`] are emulated, and so are the [`descriptors`] of
-//! sockets, epoll sets and signalfds. To wait for any other file, the stepper polls its own duplicate of the
-//! thread's descriptor. Only [`arch`] depends on the architecture.
+//! sockets, [`channels`](crate::channels), epoll sets and signalfds. To wait for any other file, the stepper
+//! polls its own duplicate of the thread's descriptor. Only [`arch`] depends on the architecture.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -155,12 +155,11 @@ pub struct Stepper {
     aio: Aio,
     semaphores: Semaphores,
     segments: Vec<Segment>,
-    peers: snapshot::Peers,
     /// Separate from the schedule, so that a program's use of random numbers does not change that.
     entropy: Random,
 
-    // The network, which only a server has.
-    stack: Option<Rc<Stack>>,
+    // The channels, and the network that only a server has.
+    stack: Rc<Stack>,
     interfaces: Vec<Interface>,
     redials: Redials,
 
@@ -192,14 +191,13 @@ impl Stepper {
         watchdog.begin(&program.cancel, program.stall_limit, shared.mapping());
         let host = private.host(program).map_err(unavailable)?;
         let program = &setup::with_real_paths(program, &host, &files).map_err(unavailable)?;
-        let mut host =
-            Interceptor::new(&host, network.is_some(), Some(files.clone())).map_err(unavailable)?;
+        let mut host = Interceptor::new(&host, false, Some(files.clone())).map_err(unavailable)?;
         let (streams, standard_files) = Streams::open(program).map_err(unavailable)?;
         let filter = filter::program(program.host.is_some(), program.logs_calls);
         let launch = setup::launch(program, &files, standard_files, filter).map_err(unavailable)?;
         let first = host.launch(program, launch)?;
+        let storage = Storage::new(files.clone(), &shared.schedule);
         let stepper = Self {
-            storage: Storage::new(files, &shared.schedule),
             memory_limit: MemoryLimit::new(program.memory_bytes_max),
             host,
             private: Rc::new(private),
@@ -218,7 +216,8 @@ impl Stepper {
             ids: Ids::new(program.pid.clamp(2, 32_000) as i32),
             descriptors: Descriptors::default(),
             is_server: network.is_some(),
-            stack: network.map(|network| Rc::new(Stack::new(network, shared))),
+            stack: Rc::new(Stack::new(network, files, storage.program, shared)),
+            storage,
             interfaces: interfaces::of_host(program.host.as_ref().and_then(|host| host.address)),
             progress: Progress::default(),
             holds: Holds::new(!program.seed),
@@ -230,7 +229,6 @@ impl Stepper {
             aio: Aio::default(),
             semaphores: Semaphores::default(),
             segments: Vec::new(),
-            peers: snapshot::Peers::new(),
             timers: Timers::default(),
             terminals: Terminals::default(),
             call_log: program.logs_calls.then(CallLog::default),
@@ -255,10 +253,8 @@ impl Stepper {
         self.maintain_files();
         // Hosts can share files.
         self.progress.are_files_stale = true;
-        if let Some(stack) = &self.stack {
-            stack.deliver_wakes();
-            stack.note_news();
-        }
+        self.stack.deliver_wakes();
+        self.stack.note_news();
         self.tend_all_places();
         let mut is_idle = false;
         while !is_idle && !self.is_step_over() {
@@ -273,7 +269,7 @@ impl Stepper {
             self.report_closes();
             self.report_hangups();
             self.finish_operations();
-            self.descriptors.drop_lost_sockets();
+            self.settle_channels();
             self.fire_timers();
             match self.pick() {
                 Some((slot, is_signalled)) => self.run(slot, is_signalled),
@@ -285,7 +281,8 @@ impl Stepper {
         if let Some(failure) = &self.failure {
             return Err(self.watchdog.verdict().unwrap_or_else(|| failure.clone()));
         }
-        let has_file_events = self.storage.files.table().take_news();
+        let wakes_others = self.stack.channels().take_woken().iter().any(|&it| it != self.stack.program);
+        let has_file_events = self.storage.files.table().take_news() || wakes_others;
         let activity = std::mem::take(&mut self.storage.activity);
         Ok(Step {
             now_ns: self.shared.clock.now(),

@@ -1,4 +1,4 @@
-"""Leaves the kernel's files in many states, sleeps while snapshots are taken, and prints what it finds.
+"""Leaves open files in many states, sleeps while snapshots are taken, and prints what it finds.
 
 Each case is a generator, which yields once when its state is ready, and then yields its observations.
 """
@@ -92,8 +92,7 @@ def connections_of(kind, name):
         for end in ends[-2:] * 2:
             end.send(b"from %d" % end.fileno())
     ends[0].shutdown(socket.SHUT_WR)
-    if kind == socket.SOCK_STREAM:
-        ends.pop().close()
+    ends.pop().close()
     child(lambda: ((own := unix(None, kind)).connect(name), own.send(b"child"), time.sleep(9)))
     select.select([listener], [], [])
     ends.append(listener.accept()[0])
@@ -119,6 +118,39 @@ def datagrams():
     yield
     unnamed.send(b"late")
     yield [attempt(log.recvfrom, 9) for _ in range(6)]
+
+
+@case
+def unaccepted_connections():
+    listener, first, second = unix("backlog"), unix(), socket.socket(socket.AF_UNIX)
+    listener.listen(0)
+    first.connect("backlog")
+    socket.send_fds(first, [b"early"], [os.eventfd(4)])
+    thread = threading.Thread(target=second.connect, args=["backlog"])
+    thread.start()
+    yield
+    yield thread.is_alive(), os.eventfd_read(socket.recv_fds(listener.accept()[0], 9, 1)[1][0]), thread.join()
+
+
+@case
+def wait_on_a_closed_socket():
+    (one, other), seen = socket.socketpair(type=socket.SOCK_DGRAM), []
+    one.send(b"")
+    thread = threading.Thread(target=lambda: seen.append(one.recv(9)))
+    thread.start()
+    time.sleep(0.05)
+    one.close()
+    yield
+    yield other.recv(9), other.send(b"x"), thread.join(), seen
+
+
+@case
+def packets_in_a_pipe():
+    reader, writer = os.pipe2(os.O_DIRECT)
+    os.write(writer, b"one")
+    os.write(writer, b"two")
+    yield
+    yield os.read(reader, 9), fcntl.fcntl(writer, fcntl.F_GETFL) & os.O_DIRECT
 
 
 @case
@@ -209,9 +241,7 @@ def processes():
 
 @case
 def semaphore_file():
-    # An older kernel does not show this mode.
-    is_shown = tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 6)
-    file = os.eventfd(3, os.EFD_SEMAPHORE * is_shown)
+    file = os.eventfd(3, os.EFD_SEMAPHORE)
     yield
     yield os.eventfd_read(file)
 

@@ -7,6 +7,7 @@ import socket
 import sys
 import threading
 import time
+from functools import partial
 
 me, rng = int(sys.argv[1]), random.Random(int(sys.argv[1]))
 listener = socket.create_server(("0.0.0.0", 7000))
@@ -79,7 +80,43 @@ def juggle(links, epoll):
         attempt(name, lambda name=name: actions[name](rng.choice(links)))
 
 
-# Connections between the hosts, one within this host, and a pair of the kernel's.
+def wake(pairs, epoll):
+    """Uses eventfds, pipes and Unix sockets as event loops do."""
+    masks = [select.EPOLLIN | extra for extra in (0, select.EPOLLET, select.EPOLLET | select.EPOLLOUT)]
+    for _ in range(300):
+        reader, writer = rng.choice(pairs)
+        data = (1).to_bytes(8 if reader == writer else rng.choice((1, 8, 8, 8, 9000)), "little")
+        for _ in range(rng.randrange(3)):
+            attempt("signal", partial(os.write, writer, data))
+        if rng.random() < 0.5:
+            attempt("woken", partial(epoll.poll, rng.choice((0, 0.002))))
+        for _ in range(0 if os.get_blocking(reader) else rng.randrange(4)):
+            attempt("drain", partial(os.read, reader, rng.choice((8, 90000))))
+        if rng.random() < 0.2:
+            epoll.modify(rng.choice((reader, writer)), rng.choice(masks))
+            time.sleep(0.005)
+
+
+def consume(reader):
+    while True:
+        attempt("await", partial(os.read, reader, 5000))
+
+
+def new_channels():
+    counters = [[os.eventfd(0, flags)] * 2 for flags in (0, os.EFD_SEMAPHORE)]
+    return [*counters, os.pipe(), [end.detach() for end in socket.socketpair()]]
+
+
+polled, awaited, wakers = new_channels(), new_channels(), select.epoll()
+for pair in polled + awaited:
+    for each in set(pair):
+        os.set_blocking(each, pair in awaited)
+        wakers.register(each, select.EPOLLIN | select.EPOLLET)
+for reader, _ in awaited:
+    threading.Thread(target=consume, args=[reader], daemon=True).start()
+for part in (polled, polled + awaited):
+    threading.Thread(target=wake, args=[part, wakers], daemon=True).start()
+# Connections between the hosts, one within this host, and a Unix socket pair.
 mixed = [outgoing.pop(), outgoing.pop(), incoming.pop(), incoming.pop(), *socket.socketpair()]
 mixed += [socket.create_connection(("127.0.0.1", 7000)), listener.accept()[0]]
 for each in mixed:

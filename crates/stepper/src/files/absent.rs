@@ -100,6 +100,11 @@ impl Files {
     }
 
     /// Cannot be called.
+    pub fn take_hangups(&self) -> bool {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn restore(&self) -> io::Result<Self> {
         match self.0 {}
     }

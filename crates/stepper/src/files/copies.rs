@@ -45,12 +45,6 @@ impl FileSystem {
         Ok(copy)
     }
 
-    /// The real paths of the named pipes.
-    pub(crate) fn pipes(&self) -> Vec<PathBuf> {
-        let pipes = self.inodes.iter().filter(|(_, inode)| inode.kind == Kind::Pipe);
-        pipes.map(|(&number, _)| self.store.path(number)).collect()
-    }
-
     /// What the host has created or changed below a folder, with relative paths. A folder precedes its files.
     pub(super) fn changes(&self, folder: Ino) -> Vec<(PathBuf, Ino)> {
         let (mut changes, mut unvisited) = (Vec::new(), vec![(PathBuf::new(), folder)]);

@@ -13,18 +13,22 @@ use super::durability::Scope;
 use super::inode::{Caller, Kind};
 use super::names::Entry;
 use super::{FileSystem, Image, Ino, Trouble};
+use crate::channels::Channels;
 use crate::errno::Errno;
 use crate::shared::random::Random;
 use crate::{EPOCH_NS, Mount};
 
 /// The files of a host. They outlive its programs, and clones refer to the same files.
 #[derive(Clone)]
-pub struct Files(Rc<RefCell<FileSystem>>);
+pub struct Files {
+    table: Rc<RefCell<FileSystem>>,
+    channels: Rc<RefCell<Channels>>,
+}
 
 impl Files {
     /// Keeps the contents of changed files in a new folder inside `temporary`, which it deletes when dropped.
     pub fn new(temporary: &Path) -> io::Result<Self> {
-        FileSystem::new(temporary).map(Self::of)
+        FileSystem::new(temporary).map(|table| Self::of(table, Channels::default()))
     }
 
     /// Adds the folders of those mounts that belong to the host, unless they are known.
@@ -133,20 +137,29 @@ impl Files {
     /// A copy for a snapshot, which must not be changed. Its size is subtracted from `room_bytes`, and the
     /// error is `QuotaExceeded` if that is not enough.
     pub fn save(&self, room_bytes: &mut u64) -> io::Result<Self> {
-        self.table().save(room_bytes).map(Self::of)
+        self.table().save(room_bytes).map(|table| Self::of(table, self.channels().clone()))
     }
 
     /// A copy of such a copy.
     pub fn restore(&self) -> io::Result<Self> {
-        self.table().restore().map(Self::of)
+        self.table().restore().map(|table| Self::of(table, self.channels().clone()))
+    }
+
+    /// Whether the other programs need a step, because one that was killed has closed pipes or Unix sockets.
+    pub fn take_hangups(&self) -> bool {
+        !self.channels().take_woken().is_empty()
     }
 
     pub(crate) fn table(&self) -> RefMut<'_, FileSystem> {
-        self.0.borrow_mut()
+        self.table.borrow_mut()
     }
 
-    fn of(table: FileSystem) -> Self {
-        Self(Rc::new(RefCell::new(table)))
+    pub(crate) fn channels(&self) -> RefMut<'_, Channels> {
+        self.channels.borrow_mut()
+    }
+
+    fn of(table: FileSystem, channels: Channels) -> Self {
+        Self { table: Rc::new(RefCell::new(table)), channels: Rc::new(RefCell::new(channels)) }
     }
 
     /// Runs an operation of the table, and gives its error the real cause.

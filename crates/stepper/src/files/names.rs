@@ -114,35 +114,20 @@ impl FileSystem {
         Ok(())
     }
 
-    /// Creates the file of a Unix socket. `bind` gets the [`Self::socket_address`], and `given` is the
-    /// program's name for it.
+    /// Creates the file of a Unix socket. It gets its name only if `bind` succeeds.
     pub(crate) fn create_socket(
         &mut self,
         caller: &Caller,
         entry: &Entry,
-        given: &[u8],
-        bind: impl FnOnce(&[u8]) -> Result<(), Errno>,
+        bind: impl FnOnce(Ino) -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         let checked = self.check_new_name(caller, entry, Kind::Socket);
         let (folder, name) =
             checked.map_err(|errno| if errno == Errno::EXIST { Errno::ADDRINUSE } else { errno })?;
         let inode = self.create_unnamed(caller, folder, Kind::Socket, 0o777)?;
-        bind(&self.socket_address(inode))?;
-        self.socket_names.insert(inode, given.to_vec());
+        bind(inode)?;
         self.add_name(caller, folder, name, inode);
         Ok(())
-    }
-
-    /// The abstract name by which the kernel knows a socket. Unlike a real path, it is always short enough.
-    pub(crate) fn socket_address(&self, inode: Ino) -> Vec<u8> {
-        [b"\0", self.store.name(), format!("{:x}", inode.0).as_bytes()].concat()
-    }
-
-    /// The socket with this abstract name, and the name with which the program has bound it.
-    pub(crate) fn socket_at(&self, address: &[u8]) -> Option<(Ino, &[u8])> {
-        let digits = address.strip_prefix(b"\0")?.strip_prefix(self.store.name())?;
-        let inode = Ino(u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?);
-        Some((inode, self.socket_names.get(&inode)?))
     }
 
     pub(crate) fn link(&mut self, caller: &Caller, inode: Ino, to: &Entry) -> Result<(), Errno> {

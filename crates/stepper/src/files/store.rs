@@ -40,11 +40,6 @@ impl Store {
         self.family.path()
     }
 
-    /// A name that no other store has.
-    pub(super) fn name(&self) -> &[u8] {
-        self.folder.path().file_name().unwrap_or_default().as_bytes()
-    }
-
     pub(super) fn path(&self, inode: Ino) -> PathBuf {
         self.folder.path().join(inode.0.to_string())
     }

@@ -12,7 +12,7 @@ use core::sync::atomic::{Ordering, compiler_fence};
 use crate::errno::Errno;
 use crate::shared;
 use crate::shared::clock::Layout;
-use crate::shared::epolls::{Control, ERROR_OR_HANGUP, EpollEvent, Member};
+use crate::shared::epolls::{Control, ERROR_OR_HANGUP, EpollEvent, Member, ROOM};
 use crate::shared::mailboxes::{LOG_ENTRIES, Mailbox, Route, Transfer};
 use crate::shared::quick::{self, number};
 
@@ -35,12 +35,21 @@ pub(crate) fn is_candidate(call: i64, [file, ..]: [u64; 6]) -> bool {
 
 pub(crate) fn attempt(call: i64, [first, second, third, fourth, fifth, _]: [u64; 6]) -> Attempt {
     let file = first as i32;
-    let is_plain = fourth as i32 & !(DONT_WAIT | NO_SIGNAL) == 0 && fifth == 0;
+    let written = shared().mailboxes.written_channel.get();
+    let is_write = matches!(call, number::WRITE | number::WRITEV | number::SENDTO);
+    if written != 0 && !(is_write && socket_of(file) == Some(written)) {
+        return None;
+    }
+    let is_plain = || {
+        fourth as i32 & !(DONT_WAIT | NO_SIGNAL) == 0
+            && fifth == 0
+            && socket_of(file).is_some_and(|it| !has_flag(it, Mailbox::COUNTER | Mailbox::PIPE))
+    };
     match call {
         number::READ => read(file, second, third as usize, true),
-        number::RECVFROM if is_plain => read(file, second, third as usize, fourth as i32 & DONT_WAIT == 0),
+        number::RECVFROM if is_plain() => read(file, second, third as usize, fourth as i32 & DONT_WAIT == 0),
         number::WRITE => write(file, [[second, third]].into_iter()),
-        number::SENDTO if is_plain => write(file, [[second, third]].into_iter()),
+        number::SENDTO if is_plain() => write(file, [[second, third]].into_iter()),
         number::WRITEV if second != 0 && third <= ENTRIES_MAX as u64 => {
             write(file, (0..third as usize).map(|index| load(second, index)))
         }
@@ -60,7 +69,8 @@ pub(crate) fn attempt(call: i64, [first, second, third, fourth, fifth, _]: [u64;
 fn read(file: i32, buffer: u64, capacity: usize, may_wait: bool) -> Attempt {
     let cell = mailbox_for_transfer(file)?;
     let mut mailbox = cell.get();
-    if mailbox.flags & Mailbox::LENT == 0 || capacity == 0 || buffer == 0 {
+    let capacity_min = if mailbox.flags & Mailbox::COUNTER == 0 { 1 } else { size_of::<u64>() };
+    if mailbox.flags & Mailbox::LENT == 0 || capacity < capacity_min || buffer == 0 {
         return None;
     } else if mailbox.unread_bytes == 0 {
         if may_wait && mailbox.flags & Mailbox::BLOCKING != 0 {
@@ -79,6 +89,7 @@ fn read(file: i32, buffer: u64, capacity: usize, may_wait: bool) -> Attempt {
         mailbox.events &= !READABLE;
     }
     cell.set(mailbox);
+    shared().charge_read(mailbox.flags, length);
     log(number::READ, file, 0, length);
     Some(Ok(length))
 }
@@ -96,8 +107,18 @@ fn write(file: i32, buffers: impl Iterator<Item = [u64; 2]>) -> Attempt {
         unsafe { copy_nonoverlapping(address as *const u8, bytes.as_ptr() as *mut u8, bytes.len()) };
         length += bytes.len();
     }
-    if length == 0 {
+    let bytes = all.outbox.part(all.sent_bytes.get(), length)?;
+    let is_small_count = || length == size_of::<u64>() && bytes.iter().skip(4).all(|byte| byte.get() == 0);
+    if length == 0 || mailbox.flags & Mailbox::COUNTER != 0 && !is_small_count() {
         return None;
+    }
+    if mailbox.flags & CHANNEL == 0 {
+        shared().charge_transfer(length);
+    } else {
+        mailbox.room_bytes = cell.get().room_bytes.checked_sub(length.next_multiple_of(PAGE) as u32)?;
+        all.written_channel.set(socket_of(file)?);
+        shared().limit_ns.set(0);
+        shared().charge_write(mailbox.flags);
     }
     cell.set(mailbox);
     log(number::WRITE, file, all.sent_bytes.replace(all.sent_bytes.get() + length), length);
@@ -109,6 +130,12 @@ fn control(epoll: i32, operation: i32, file: i32, address: u64) -> Attempt {
     let event = || if address == 0 { Err(Errno::FAULT) } else { Ok(load(address, 0)) };
     let control = Control::decode(operation, event).ok()?;
     let events = match control {
+        // Such a watch would notice the reads that the guest makes at the other end.
+        Control::Add(event) | Control::Modify(event)
+            if event.events & ROOM != 0 && has_flag(member.socket, CHANNEL) =>
+        {
+            return None;
+        }
         Control::Add(event) | Control::Modify(event) => events_of(member.socket)? & event.events,
         Control::Delete => 0,
     };
@@ -168,7 +195,6 @@ fn charge_wait(count: usize, may_wait: bool) -> Option<()> {
 
 fn log(call: i64, file: i32, start: usize, length: usize) {
     let all = &shared().mailboxes;
-    shared().charge_transfer(length);
     let transfer = Transfer { call, at_ns: shared().clock.now(), file, start: start as u32, length };
     all.log[all.logged.get() % LOG_ENTRIES].set(transfer);
     // The stepper may look at any moment.
@@ -179,6 +205,10 @@ fn log(call: i64, file: i32, start: usize, length: usize) {
 fn mailbox_for_transfer(file: i32) -> Option<&'static Cell<Mailbox>> {
     let all = &shared().mailboxes;
     socket_of(file).filter(|_| all.logged.get() < LOG_ENTRIES).map(|socket| all.mailbox(socket))
+}
+
+fn has_flag(socket: u32, flags: u16) -> bool {
+    shared().mailboxes.mailbox(socket).get().flags & flags != 0
 }
 
 fn events_of(socket: u32) -> Option<u32> {
@@ -218,4 +248,6 @@ const DONT_WAIT: i32 = 0x40;
 const NO_SIGNAL: i32 = 0x4000;
 /// `POLLIN` and `POLLRDNORM`.
 const READABLE: u16 = 0x41;
+const CHANNEL: u16 = Mailbox::COUNTER | Mailbox::PIPE | Mailbox::UNIX;
+const PAGE: usize = 4096;
 const ENTRIES_MAX: usize = 1024;

@@ -226,7 +226,7 @@ impl Interceptor {
         self.executed_name.take()
     }
 
-    pub(super) fn locate(
+    pub(crate) fn locate(
         &self,
         call: &Call,
         folder: c_int,

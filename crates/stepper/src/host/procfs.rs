@@ -75,7 +75,7 @@ pub(super) fn is_open_for_writing(link: &Path) -> bool {
 }
 
 /// `O_RDONLY`, `O_WRONLY` or `O_RDWR`, for the descriptor that a link stands for.
-pub(crate) fn access_mode(link: &Path) -> Option<i32> {
+fn access_mode(link: &Path) -> Option<i32> {
     let info = fs::read_to_string(link.parent()?.with_file_name("fdinfo").join(link.file_name()?)).ok()?;
     let flags = i32::from_str_radix(info.lines().find_map(|line| line.strip_prefix("flags:"))?.trim(), 8);
     Some(flags.ok()? & libc::O_ACCMODE)

@@ -16,7 +16,6 @@ use super::socket::Address;
 use super::tracee::{Errno, Tracee};
 use super::view::{Last, bytes};
 use super::{After, Interceptor, ProcessIds, Rewrite, paths};
-use crate::files::inode::{Kind, WRITE};
 
 /// Where a call stores an address and its length.
 pub(crate) struct AddressBuffer {
@@ -58,8 +57,6 @@ impl Interceptor {
                     && let (Some(address), Some(_)) = (given.to_inet(), &self.network)
                 {
                     return self.bind(&call, address);
-                } else if call.number() == SYS_bind && self.bind_in_table(&call, &given, ids)? {
-                    return Ok(Some(0));
                 }
                 if let Some(Address(real)) = self.real_address(&call, &given, ids)? {
                     rewrite.arguments[index] = self.stash(rewrite, &real)?;
@@ -96,13 +93,10 @@ impl Interceptor {
                     Some(Address::unix(&[bytes(&shown), b"\0"].concat()))
                 }
                 (Some(name), _, Some(prefix)) => {
-                    let in_table =
-                        |files: &crate::Files| Some([files.table().socket_at(name)?.1, b"\0"].concat());
-                    let path = self.view.files.as_ref().and_then(in_table);
                     let own = name
                         .strip_prefix(&prefix)
                         .map(|it| self.long_names.get(it).map_or(it, Vec::as_slice));
-                    path.as_deref().or(own).map(Address::unix)
+                    own.map(Address::unix)
                 }
                 (None, Some(network), _) => {
                     network.decode(&real).zip(real.family()).map(|(place, family)| {
@@ -132,16 +126,6 @@ impl Interceptor {
             self.network()?.announce(call, &socket, place)?;
         }
         Ok(Some(0))
-    }
-
-    /// Binds a Unix socket if its path is in the host's table, and returns whether it is.
-    fn bind_in_table(&mut self, call: &Call, given: &Address, ids: &dyn ProcessIds) -> Result<bool, Errno> {
-        let name = given.path().and_then(|path| path.split(|&byte| byte == 0).next()).unwrap_or_default();
-        let Some(files) = self.view.files.clone().filter(|_| !name.is_empty()) else { return Ok(false) };
-        let Some(entry) = self.locate(call, AT_FDCWD, name, Last::Name, ids)?.entry else { return Ok(false) };
-        let socket = self.fetch(call, call.arguments()[0] as c_int)?;
-        files.table().create_socket(&self.caller, &entry, name, |real| socket.bind(&Address::unix(real)))?;
-        Ok(true)
     }
 
     fn listen(&mut self, call: &Call) -> Result<Option<i64>, Errno> {
@@ -204,15 +188,6 @@ impl Interceptor {
                 let name = name.split(|&byte| byte == 0).next().unwrap_or_default();
                 let last = if call.number() == SYS_bind { Last::Name } else { Last::Follow };
                 let file = self.locate(call, AT_FDCWD, name, last, ids)?;
-                if let (Some(entry), Some(files)) = (&file.entry, &self.view.files) {
-                    let table = files.table();
-                    let inode = table.existing(entry)?;
-                    table.check_access(&self.caller, inode, WRITE)?;
-                    if table.kind(inode) != Kind::Socket {
-                        return Err(Errno::CONNREFUSED);
-                    }
-                    return Ok(Some(Address::unix(&table.socket_address(inode))));
-                }
                 if call.number() == SYS_bind && !file.is_writable {
                     return Err(Errno(EROFS));
                 }

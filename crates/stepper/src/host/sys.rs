@@ -261,15 +261,6 @@ pub(crate) fn file_size_limit(process: i32) -> u64 {
     limit.rlim_cur
 }
 
-pub(crate) fn socket_pair(kind: c_int) -> io::Result<[File; 2]> {
-    let mut numbers = [0; 2];
-    // SAFETY: the call writes two descriptors, which nothing else owns.
-    unsafe {
-        check(libc::socketpair(libc::AF_UNIX, kind | libc::SOCK_CLOEXEC, 0, numbers.as_mut_ptr()).into())?;
-        Ok(numbers.map(|number| File::from_raw_fd(number)))
-    }
-}
-
 /// A file in memory that can be sealed.
 pub(crate) fn memory_file(bytes: u64) -> io::Result<File> {
     let flags = libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING;
@@ -284,32 +275,23 @@ pub(crate) fn memory_file(bytes: u64) -> io::Result<File> {
 pub(crate) fn send_files(address: &[u8], files: &[RawFd]) -> io::Result<()> {
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     // gVisor drops the control data of an empty message.
-    send_message(socket.as_raw_fd(), Some(address), &[0], files).map(drop)
-}
-
-/// Sends bytes and descriptors on a Unix socket without waiting. Returns the number of bytes sent.
-pub(crate) fn send_message(
-    socket: RawFd,
-    to: Option<&[u8]>,
-    bytes: &[u8],
-    files: &[RawFd],
-) -> io::Result<usize> {
+    let bytes = [0_u8];
     let header = [16 + 4 * files.len() as c_int, 0, libc::SOL_SOCKET, libc::SCM_RIGHTS];
     let mut control = [&header, files].concat();
     let mut vector = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
     // SAFETY: `msghdr` consists of integers and pointers, so zeros are valid.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
     (message.msg_iov, message.msg_iovlen) = (&raw mut vector, 1);
-    if let Some(address) = to {
-        (message.msg_name, message.msg_namelen) = (address.as_ptr().cast_mut().cast(), address.len() as u32);
-    }
+    (message.msg_name, message.msg_namelen) = (address.as_ptr().cast_mut().cast(), address.len() as u32);
     if !files.is_empty() {
         (message.msg_control, message.msg_controllen) =
             (control.as_mut_ptr().cast(), size_of_val(&control[..]));
     }
     // SAFETY: the buffers outlive the call, which only reads them.
-    let count = unsafe { libc::sendmsg(socket, &raw const message, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) };
-    Ok(check(count as c_long)? as usize)
+    let count = unsafe {
+        libc::sendmsg(socket.as_raw_fd(), &raw const message, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
+    };
+    check(count as c_long).map(drop)
 }
 
 /// Waits for a child or tracee of this thread, or for any of them if `pid` is -1. Returns its id and status.

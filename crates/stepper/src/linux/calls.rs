@@ -1,6 +1,7 @@
 //! Decides what happens to each system call at which the filter stops a thread.
 
 pub(super) mod aio;
+pub(super) mod channels;
 mod control;
 mod copying;
 mod disk;
@@ -15,7 +16,7 @@ pub(super) mod locks;
 pub(super) mod machine;
 mod messages;
 mod names;
-mod opening;
+pub(super) mod opening;
 pub(super) mod options;
 mod polling;
 mod priorities;
@@ -39,7 +40,7 @@ use super::arch::libc;
 use super::open_files::File;
 use super::signals::RESTART;
 use super::table::{self, Policy};
-use super::threads::{Action, Interest, Opening, Until, Wait, Wake};
+use super::threads::{Action, Interest, Until, Wait, Wake};
 use crate::Notice;
 use crate::host;
 use crate::host::call::Call;
@@ -77,11 +78,9 @@ fn handler(number: i64) -> Option<Handler> {
         SYS_dup | SYS_dup2 | SYS_dup3 => |stepper, call| Ok(stepper.duplicate_descriptor(call)),
         SYS_open | SYS_openat | SYS_creat => Stepper::open,
         SYS_socket => Stepper::socket,
-        SYS_socketpair => |stepper, call| Ok(stepper.socket_pair(call)),
-        SYS_eventfd2 => |stepper, _| {
-            stepper.descriptors.note_semaphore_file();
-            Ok(Action::Pass)
-        },
+        SYS_socketpair => Stepper::create_socket_pair,
+        SYS_pipe | SYS_pipe2 => Stepper::create_pipe,
+        SYS_eventfd | SYS_eventfd2 => |stepper, call| Ok(stepper.create_counter(call)),
         SYS_bind | SYS_listen | SYS_connect | SYS_shutdown | SYS_getsockname | SYS_getpeername
         | SYS_getsockopt | SYS_setsockopt => Stepper::control_socket,
         SYS_mmap | SYS_mremap | SYS_brk => |stepper, call| {
@@ -173,6 +172,7 @@ fn is_bookkeeping(call: &Call) -> bool {
         || matches!(number, libc::SYS_fallocate | libc::SYS_getdents64 | libc::SYS_ioctl | libc::SYS_dup)
         || matches!(number, libc::SYS_epoll_create | libc::SYS_epoll_create1 | libc::SYS_epoll_ctl)
         || number == libc::SYS_fcntl && files::COMMANDS.contains(&(call.arguments()[1] as i32))
+        || matches!(number, libc::SYS_pipe | libc::SYS_pipe2 | libc::SYS_eventfd | libc::SYS_eventfd2)
         || requests::ON_DESCRIPTORS.contains(&number)
         || ids::CREDENTIALS.contains(&number)
 }
@@ -194,7 +194,9 @@ impl Stepper {
             libc::SYS_read | libc::SYS_pread64 | libc::SYS_close => {
                 self.descriptors.is_untracked_file(call.process, first)
             }
-            libc::SYS_write | libc::SYS_writev if matches!(first, 1 | 2) => {
+            libc::SYS_write | libc::SYS_writev
+                if matches!(first, 1 | 2) && self.channel_of(call).is_none() =>
+            {
                 let metadata = self.descriptor(call, first).ok().and_then(|it| it.metadata().ok());
                 metadata
                     .and_then(|it| self.streams.output_stream(&it))
@@ -217,6 +219,7 @@ impl Stepper {
         self.descriptors.note_use(call.process, call.arguments()[0] as i32);
         self.check_files();
         self.report_hangups();
+        self.settle_channels();
         action
     }
 
@@ -236,9 +239,7 @@ impl Stepper {
     /// Makes the last changes to a call that the kernel is about to run.
     pub(super) fn pass(&mut self, call: &Call) {
         let number = call.number();
-        if matches!(number, libc::SYS_sendmsg | libc::SYS_recvmsg) {
-            self.pass_descriptors(call);
-        } else if host::paths::is_handled(number) || host::sockets::is_handled(number) {
+        if host::paths::is_handled(number) || host::sockets::is_handled(number) {
             self.host.enter(call, &self.ids);
         }
     }
@@ -248,7 +249,7 @@ impl Stepper {
         let is_transfer =
             [libc::SYS_read, libc::SYS_write, libc::SYS_writev, libc::SYS_recvfrom, libc::SYS_sendto]
                 .contains(&call.number());
-        !(is_transfer && self.socket_of(call).is_some()
+        !(is_transfer && (self.socket_of(call).is_some() || self.channel_of(call).is_some())
             || polling::EPOLL.contains(&call.number())
             || matches!(
                 call.number(),
@@ -272,14 +273,15 @@ impl Stepper {
             self.touch_files();
         }
         self.signals.set_temporary_mask(wait.mask.filter(|_| wake == Wake::Signal));
-        let mut action = self.continue_call(wait, wake)?;
-        if let Action::Wait(next) = &mut action {
+        let mut action = self.continue_call(wait, wake);
+        self.settle_channels();
+        if let Ok(Action::Wait(next)) = &mut action {
             next.is_retry = true;
             if !is_lock {
                 next.deadline_ns = deadline_ns;
             }
         }
-        Ok(action)
+        action
     }
 
     /// `signal(7)` says which calls a signal lets restart.
@@ -293,22 +295,21 @@ impl Stepper {
             (Until::Socket { interest: Interest { file: File::Socket(socket), .. }, done, .. }, _) => {
                 self.end_socket_wait(&call, (socket, done), wake, deadline_ns.is_some())
             }
-            (Until::Pipe(Opening { both_ends: Some(pipe), .. }), _) => self.finish_opening(&call, &pipe),
+            (Until::Channel(blocked), _) => {
+                self.end_channel_wait(&call, blocked, wake, deadline_ns.is_some())
+            }
             (Until::Retry(_) | Until::Change(_), Wake::Ready)
             | (Until::Lock(_), Wake::Ready | Wake::Timeout) => self.dispatch(&call),
             (Until::Change(_), Wake::Timeout) if is_aio => self.take_completions(&call),
             (Until::Retry(Interest { file: File::Terminal(_), .. }), Wake::Timeout) => Ok(Action::Return(0)),
             (Until::Change(_), Wake::Signal) => Err(Errno(libc::EINTR)),
-            (Until::Transfer { .. } | Until::Retry(_) | Until::Change(_), Wake::Timeout) => Err(Errno::AGAIN),
-            (Until::Transfer { file, .. }, Wake::Ready) if may_be_stale => self.finish_transfer(&call, &file),
-            (Until::Transfer { .. }, Wake::Ready) => Ok(Action::Pass),
-            (Until::Written { file, bytes, done }, _) => {
-                transfers::continue_write(&call, wake, file, bytes, done, deadline_ns)
-            }
+            (Until::Retry(_) | Until::Change(_), Wake::Timeout) => Err(Errno::AGAIN),
+            (Until::Input(file), Wake::Ready) if may_be_stale => self.finish_transfer(&call, &file),
+            (Until::Input(_), Wake::Ready) => Ok(Action::Pass),
             (Until::Exit(_), Wake::Ready) => self.wait_for_child(&call),
             (Until::Signal(set), Wake::Ready | Wake::Timeout) => self.accept_signal(&call, set),
             (Until::Signal(_), _) => Err(Errno::INTR),
-            (Until::Transfer { .. } | Until::Retry(_), _) if deadline_ns.is_some() => Err(Errno::INTR),
+            (Until::Retry(_), _) if deadline_ns.is_some() => Err(Errno::INTR),
             _ => Err(RESTART),
         }
     }

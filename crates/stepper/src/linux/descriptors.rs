@@ -5,7 +5,7 @@
 //! them through `dup`, `fork`, `execve` and Unix sockets, and the last reference closes the file.
 //!
 //! **Invariant.** The stepper drops its duplicate of a descriptor when the program closes that. Otherwise the
-//! reader of a pipe would never see its end.
+//! file would keep its locks, and stay in epoll sets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,8 @@ use std::ops::{Bound, RangeBounds};
 use std::os::fd::RawFd;
 use std::rc::Rc;
 
-use super::open_files::{Copies, File, Socket};
+use super::open_files::{Channel, Copies, File, Socket};
+use crate::channels::Id;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Tracee;
 
@@ -26,17 +27,12 @@ pub(super) struct Descriptors {
     regular: BTreeMap<(Tracee, RawFd), bool>,
     /// The id of the process that each pidfd refers to.
     pidfds: BTreeMap<(Tracee, RawFd), i32>,
-    /// The sockets that were sent over a Unix socket and not yet received, with their placeholders' inodes.
-    in_flight: Vec<(u64, Rc<Socket>)>,
-    /// How often the program has closed descriptors, in all and when those sockets were last checked.
+    /// The emulated files other than channels that are in the queues of Unix sockets, by parcel.
+    in_flight: BTreeMap<Id, File>,
+    /// How often the program has closed descriptors.
     closes: u64,
-    closes_at_check: u64,
     /// The descriptors of which the guest has yet to be told.
     changed: Vec<(Tracee, RawFd)>,
-    /// What a snapshot needs and not all kernels tell: whether an eventfd counts like a semaphore, and
-    /// the other end of each socket pair, by inode.
-    uses_semaphore_files: bool,
-    socket_pairs: BTreeMap<u64, u64>,
     /// In a snapshot, duplicates of all descriptors.
     held: Option<BTreeMap<(Tracee, RawFd), Descriptor>>,
 }
@@ -44,16 +40,9 @@ pub(super) struct Descriptors {
 impl Descriptors {
     /// The copy is complete after [`Self::finish_copy`].
     pub(super) fn duplicate(&self, copies: &mut impl Copies) -> io::Result<Self> {
-        let mut copy = Self {
-            closes: self.closes,
-            closes_at_check: self.closes_at_check,
-            uses_semaphore_files: self.uses_semaphore_files,
-            ..Self::default()
-        };
-        for (inode, socket) in &self.in_flight {
-            if let File::Socket(socket) = copies.open_file(&File::Socket(Rc::clone(socket)))? {
-                copy.in_flight.push((copies.socket_inode(*inode).unwrap_or(*inode), socket));
-            }
+        let mut copy = Self { closes: self.closes, ..Self::default() };
+        for (&parcel, file) in &self.in_flight {
+            copy.in_flight.insert(parcel, copies.open_file(file)?);
         }
         for (&(owner, number), file) in &self.fetched {
             copy.fetched.insert((copies.process(owner), number), copies.kernel_file(file)?);
@@ -67,12 +56,7 @@ impl Descriptors {
         Ok(copy)
     }
 
-    pub(super) fn finish_copy(
-        &mut self,
-        socket_pairs: BTreeMap<u64, u64>,
-        held: Option<BTreeMap<(Tracee, RawFd), Descriptor>>,
-    ) {
-        self.socket_pairs = socket_pairs;
+    pub(super) fn finish_copy(&mut self, held: Option<BTreeMap<(Tracee, RawFd), Descriptor>>) {
         self.held = held;
     }
 
@@ -141,26 +125,6 @@ impl Descriptors {
         self.changed.pop()
     }
 
-    pub(super) fn note_semaphore_file(&mut self) {
-        self.uses_semaphore_files = true;
-    }
-
-    pub(super) fn uses_semaphore_files(&self) -> bool {
-        self.uses_semaphore_files
-    }
-
-    pub(super) fn add_socket_pair(&mut self, one: u64, other: u64) {
-        self.socket_pairs.extend([(one, other), (other, one)]);
-        // Most are closed soon, and forgetting one only prevents a snapshot.
-        while self.socket_pairs.len() > PAIRED_MAX {
-            self.socket_pairs.pop_last();
-        }
-    }
-
-    pub(super) fn socket_pairs(&self) -> &BTreeMap<u64, u64> {
-        &self.socket_pairs
-    }
-
     pub(super) fn emulated(&self, process: Tracee, number: RawFd) -> Option<&File> {
         self.emulated.get(&(process, number))
     }
@@ -168,6 +132,11 @@ impl Descriptors {
     pub(super) fn socket(&self, process: Tracee, number: RawFd) -> Option<Rc<Socket>> {
         let File::Socket(socket) = self.emulated(process, number)? else { return None };
         Some(Rc::clone(socket))
+    }
+
+    pub(super) fn channel(&self, process: Tracee, number: RawFd) -> Option<Rc<Channel>> {
+        let File::Channel(channel) = self.emulated(process, number)? else { return None };
+        Some(Rc::clone(channel))
     }
 
     /// Closes the file that had this number, if any.
@@ -199,37 +168,17 @@ impl Descriptors {
         self.in_flight.clear();
     }
 
-    /// Keeps a socket open while its placeholder, which has this inode, travels over a Unix socket.
-    pub(super) fn send_socket(&mut self, inode: u64, socket: Rc<Socket>) {
-        self.in_flight.push((inode, socket));
+    /// Keeps a file open while it travels over a Unix socket.
+    pub(super) fn send(&mut self, parcel: Id, file: File) {
+        self.in_flight.insert(parcel, file);
     }
 
-    /// Notes that a process has received a descriptor, which may be the placeholder of such a socket.
-    pub(super) fn receive(&mut self, process: Tracee, number: RawFd, inode: u64) {
-        if let Some(place) = self.in_flight.iter().position(|sent| sent.0 == inode) {
-            let (_, socket) = self.in_flight.remove(place);
-            self.set(process, number, Some(File::Socket(socket)));
-        }
+    pub(super) fn in_flight(&self, parcel: Id) -> Option<&File> {
+        self.in_flight.get(&parcel)
     }
 
-    pub(super) fn has_sockets_in_flight(&self) -> bool {
-        !self.in_flight.is_empty()
-    }
-
-    /// Closes the sockets in flight that nobody can receive any more. The kernel has destroyed their
-    /// placeholders.
-    pub(super) fn drop_lost_sockets(&mut self) {
-        if self.in_flight.is_empty() || self.closes_at_check == self.closes {
-            return;
-        }
-        self.closes_at_check = self.closes;
-        if let Ok(table) = std::fs::read("/proc/net/unix") {
-            let table = String::from_utf8_lossy(&table);
-            let exists = |inode: &u64| {
-                table.lines().any(|row| row.split_whitespace().nth(6) == Some(&inode.to_string()))
-            };
-            self.in_flight.retain(|(inode, _)| exists(inode));
-        }
+    pub(super) fn retain_in_flight(&mut self, exists: impl Fn(Id) -> bool) {
+        self.in_flight.retain(|&parcel, _| exists(parcel));
     }
 
     pub(super) fn inherit(&mut self, parent: Tracee, child: Tracee) {
@@ -258,8 +207,6 @@ fn remove_range<T>(
         table.remove(&key);
     }
 }
-
-const PAIRED_MAX: usize = 8192;
 
 #[cfg(test)]
 mod tests {

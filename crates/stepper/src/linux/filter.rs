@@ -5,20 +5,20 @@
 use super::arch::libc::*;
 
 use super::addresses;
-use super::calls::{files, ids, locks, options, processes};
+use super::calls::{channels, files, ids, locks, options, processes};
 use super::{arch, table};
 use crate::host::filter::{self, Rule};
 
 pub(super) fn program(is_server: bool, logs_calls: bool) -> Vec<sock_filter> {
-    let commands = [&ids::OWNER_COMMANDS[..], &files::COMMANDS, &locks::COMMANDS].concat();
+    let commands =
+        [&ids::OWNER_COMMANDS[..], &files::COMMANDS, &locks::COMMANDS, &channels::COMMANDS].concat();
     let requests = [&options::REQUESTS[..], &super::interfaces::REQUESTS].concat();
     let mut allowed: Vec<_> = table::passed().collect();
-    allowed.extend(if is_server { &[] } else { WATCHED_IN_SERVERS });
+    allowed.extend((!is_server).then_some(SYS_msync));
     let mut rules = vec![
         (SYS_fcntl, Rule::StopIfAny(1, &commands)),
         (SYS_prctl, Rule::StopIfAny(0, &processes::OPTIONS)),
     ];
-    rules.push((SYS_eventfd2, Rule::StopWith([(1, EFD_SEMAPHORE); 2])));
     rules.push((SYS_ioctl, Rule::StopIfAny(1, &requests)));
     allowed.extend([SYS_mremap, SYS_brk]);
     let executable = if *arch::SHOWS_HARDWARE_RANDOM { PROT_EXEC } else { 0 };
@@ -71,7 +71,3 @@ pub(super) const PROBED: [(c_long, c_int); 7] = [
     (SYS_userfaultfd, EPERM),
     (SYS_keyctl, EPERM),
 ];
-
-/// Deterministic calls that sync a mapping or concern a network socket.
-const WATCHED_IN_SERVERS: &[c_long] =
-    &[SYS_msync, SYS_shutdown, SYS_getsockname, SYS_getpeername, SYS_setsockopt];

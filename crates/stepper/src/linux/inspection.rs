@@ -7,6 +7,7 @@ use super::open_files::File;
 use super::signals::Info;
 use super::threads::{Interest, State, Task, Until, Wait};
 use super::{Stepper, core_file, places};
+use crate::channels::Side;
 use crate::host::call;
 use crate::net::Protocol;
 use crate::shared::{NEVER, Phase};
@@ -124,7 +125,9 @@ fn describe_wait(wait: &Wait) -> String {
         Until::Exit(_) => "waits for a child process".to_owned(),
         Until::Signal(_) => "waits for a signal".to_owned(),
         Until::Change(_) => "waits for a semaphore or for asynchronous I/O".to_owned(),
-        Until::Pipe(_) => "waits for the other end of a named pipe".to_owned(),
+        Until::Channel(_) if super::calls::opening::CALLS.contains(&wait.call.number()) => {
+            "waits for the other end of a named pipe".to_owned()
+        }
         Until::Socket { interest: Interest { file: File::Socket(socket), events }, .. } => {
             // A socket is named after the lower of its two ports, since the other one is ephemeral.
             let status = socket.status();
@@ -132,10 +135,11 @@ fn describe_wait(wait: &Wait) -> String {
             let kind = if status.protocol == Protocol::Tcp { "a connection on" } else { "UDP" };
             transfer(*events, &format!("{kind} port {port}"))
         }
-        Until::Transfer { events, .. }
-        | Until::Retry(Interest { events, .. })
-        | Until::Socket { interest: Interest { events, .. }, .. } => transfer(*events, OTHER_FILE),
-        Until::Written { .. } => transfer(libc::POLLOUT, OTHER_FILE),
+        Until::Retry(Interest { events, .. }) | Until::Socket { interest: Interest { events, .. }, .. } => {
+            transfer(*events, OTHER_FILE)
+        }
+        Until::Channel(it) if it.side == Side::Writing => transfer(libc::POLLOUT, OTHER_FILE),
+        Until::Channel(_) | Until::Input(_) => transfer(libc::POLLIN, OTHER_FILE),
     };
     what + if wait.deadline_ns.is_some() { WITH_TIMEOUT } else { "" }
 }

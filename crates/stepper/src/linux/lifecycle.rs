@@ -119,10 +119,12 @@ impl Stepper {
         let signals = self.processes.remove(id, status, |parent| self.signals.discards_zombies(parent));
         self.signals.remove_process(id);
         self.forget_files(tracee, ..);
+        self.descriptors.close(tracee, ..);
+        // A later process can have the same id.
+        self.update_routes();
         self.ids.remove(id);
         self.storage.remove_process(id);
         self.announce_processes();
-        self.descriptors.close(tracee, ..);
         self.aio.forget(tracee);
         self.detach_all(id);
         self.semaphores.undo(id);

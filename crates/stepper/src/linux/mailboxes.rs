@@ -7,6 +7,7 @@ use std::os::fd::RawFd;
 use super::Stepper;
 use super::open_files::File;
 use super::switching::TAMPERED;
+use crate::channels::messages::Envelope;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Tracee;
 use crate::shared::mailboxes::{LOG_ENTRIES, Route, Transfer};
@@ -16,13 +17,12 @@ impl Stepper {
     /// Prepares the mailboxes for the running process.
     pub(super) fn lend_sockets(&mut self) {
         self.update_routes();
-        if let Some(stack) = &self.stack {
-            stack.renew_mailboxes();
-        }
+        self.stack.renew_mailboxes();
         let all = &self.shared.mailboxes;
         all.logged.set(0);
         all.settled.set(0);
         all.sent_bytes.set(0);
+        all.written_channel.set(0);
         let process = self.task().tracee;
         all.plain_set.set(match self.descriptors.emulated(process, self.progress.latest_epoll) {
             Some(File::Epoll(epoll)) if epoll.is_plain(process) => epoll.set,
@@ -40,11 +40,17 @@ impl Stepper {
     pub(super) fn settle_transfers(&mut self, tracee: Tracee) {
         let all = &self.shared.mailboxes;
         let logged = all.logged.get().min(LOG_ENTRIES);
-        for index in all.settled.replace(logged)..logged {
+        let unsettled = all.settled.replace(logged)..logged;
+        let may_wake = !unsettled.is_empty() && all.written_channel.get() != 0;
+        for index in unsettled {
             let transfer = self.shared.mailboxes.log[index].get();
             if self.repeat(tracee, transfer) != Some(transfer.length) {
                 return self.fail(TAMPERED);
             }
+        }
+        // The next call may take the data away, after the write has woken a thread.
+        if may_wake {
+            self.update_waits();
         }
     }
 
@@ -54,15 +60,30 @@ impl Stepper {
         tracee: Tracee,
         Transfer { call, at_ns, file, start, length }: Transfer,
     ) -> Option<usize> {
-        let File::Socket(socket) = self.descriptors.emulated(tracee, file)? else { return None };
-        let network = &socket.stack.network;
-        if call == number::READ {
-            return Some(network.receive(socket.id, length, false).ok()?.0.len());
+        let sent = || {
+            Some(
+                self.shared
+                    .mailboxes
+                    .outbox
+                    .part(start as usize, length)?
+                    .iter()
+                    .map(Cell::get)
+                    .collect::<Vec<_>>(),
+            )
+        };
+        match (self.descriptors.emulated(tracee, file)?, call) {
+            (File::Socket(it), number::READ) => {
+                Some(self.stack.network().receive(it.id, length, false).ok()?.0.len())
+            }
+            (File::Socket(it), _) => {
+                let bytes = sent()?;
+                self.streams.record_sent(at_ns, &bytes);
+                self.stack.network().send(it.id, &bytes, None).ok()
+            }
+            (File::Channel(it), number::READ) => Some(it.table().read_bytes(it.id, length).ok()?.len()),
+            (File::Channel(it), _) => it.table().write(it.id, &sent()?, Envelope::default()).ok(),
+            _ => None,
         }
-        let bytes: Vec<u8> =
-            self.shared.mailboxes.outbox.part(start as usize, length)?.iter().map(Cell::get).collect();
-        self.streams.record_sent(at_ns, &bytes);
-        network.send(socket.id, &bytes, None).ok()
     }
 
     fn update_route(&self, tracee: Tracee, file: RawFd) {
@@ -70,6 +91,7 @@ impl Stepper {
         let route = Route { process, file, ..Route::default() };
         self.shared.mailboxes.route(process, file).set(match self.descriptors.emulated(tracee, file) {
             Some(File::Socket(socket)) => Route { socket: socket.mailbox().unwrap_or(0), ..route },
+            Some(File::Channel(channel)) => Route { socket: channel.mailbox().unwrap_or(0), ..route },
             Some(File::Epoll(epoll)) => Route { set: epoll.set, ..route },
             _ => Route::default(),
         });

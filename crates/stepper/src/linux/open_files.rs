@@ -1,6 +1,7 @@
-//! The open files whose behaviour is emulated: sockets, epoll sets, timerfds, signalfds and terminals.
+//! The open files whose behaviour is emulated: sockets, channels, epoll sets, timerfds, signalfds and
+//! terminals.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -10,8 +11,9 @@ use std::rc::{Rc, Weak};
 use libc::{AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, POLLIN, c_int, pollfd};
 
 use super::area::Area;
-use super::stack::Stack;
+use super::stack::{Source, Stack};
 use super::terminals::End;
+use crate::channels::{Channels, Id, Kind, Mode};
 use crate::host::socket::Address;
 use crate::host::sockets::check_family;
 use crate::host::sys::{Descriptor, EpollEvent};
@@ -25,6 +27,7 @@ pub(super) enum File {
     /// A timerfd, which the stepper makes readable.
     Timer(Rc<Descriptor>),
     Socket(Rc<Socket>),
+    Channel(Rc<Channel>),
     Epoll(Rc<Epoll>),
     Signals(Rc<SignalFile>),
     Terminal(Rc<End>),
@@ -33,8 +36,7 @@ pub(super) enum File {
 /// Makes the copies for a snapshot. Asking twice for the same open file gives the same copy.
 pub(super) trait Copies {
     fn process(&self, original: Tracee) -> Tracee;
-    /// The inode of the copy of a Unix socket, unless the original is gone.
-    fn socket_inode(&self, original: u64) -> Option<u64>;
+    fn channel(&mut self, original: &Rc<Channel>) -> Rc<Channel>;
     fn kernel_file(&mut self, original: &Descriptor) -> io::Result<Descriptor>;
     fn open_file(&mut self, original: &File) -> io::Result<File>;
 }
@@ -51,11 +53,18 @@ pub(super) struct Socket {
     pub(super) options: RefCell<BTreeMap<(c_int, c_int), Vec<u8>>>,
 }
 
+/// Keeps an eventfd, an end of a pipe or a Unix socket open.
+pub(super) struct Channel {
+    pub(super) id: Id,
+    pub(super) kind: Kind,
+    pub(super) stack: Rc<Stack>,
+}
+
 pub(super) struct Epoll {
     /// The index of the set that has its sockets, in [`epolls`](crate::shared::epolls).
     pub(super) set: u32,
     pub(super) shared: Area,
-    pub(super) stack: Option<Rc<Stack>>,
+    pub(super) stack: Rc<Stack>,
     /// A duplicate of the kernel's set, once that has had a member.
     pub(super) kernel: OnceCell<Descriptor>,
     /// The value of [`TOUCHES`] when that set was last found without events.
@@ -96,7 +105,7 @@ impl File {
             Self::Kernel(file) => Some(file),
             Self::Timer(file) => Some(&**file),
             Self::Epoll(epoll) => epoll.busy_kernel(),
-            Self::Socket(_) | Self::Signals(_) | Self::Terminal(_) => None,
+            Self::Socket(_) | Self::Channel(_) | Self::Signals(_) | Self::Terminal(_) => None,
         };
         kernel.map_or(pollfd { fd: -1, events, revents: 0 }, |file| file.poll_entry(events))
     }
@@ -110,6 +119,7 @@ impl File {
     pub(super) fn socket_events(&self) -> i16 {
         match self {
             Self::Socket(socket) => socket.events(),
+            Self::Channel(channel) => channel.events(),
             Self::Epoll(epoll) if epoll.has_socket_events() => POLLIN,
             _ => 0,
         }
@@ -129,19 +139,19 @@ impl Socket {
     /// For an operation that may change the socket.
     pub(super) fn network(&self) -> &dyn Network {
         self.stack.mark_stale(self.id);
-        &*self.stack.network
+        self.stack.network()
     }
 
     pub(super) fn events(&self) -> i16 {
-        self.stack.network.events(self.id)
+        self.stack.network().events(self.id)
     }
 
     pub(super) fn status(&self) -> Status {
-        self.stack.network.status(self.id)
+        self.stack.network().status(self.id)
     }
 
     pub(super) fn mailbox(&self) -> Option<u32> {
-        self.stack.mailbox_of(self.id, self.is_blocking.get())
+        self.stack.mailbox_of(Source::Socket(self.id), self.is_blocking.get())
     }
 
     /// The form in which the program gets an address. A Netlink message comes from the kernel.
@@ -172,6 +182,43 @@ impl Drop for Socket {
     }
 }
 
+impl Channel {
+    pub(super) fn hold(stack: &Rc<Stack>, id: Id) -> Rc<Self> {
+        stack.channels().hold(id, stack.program);
+        Rc::new(Self { id, kind: stack.channels().kind(id), stack: Rc::clone(stack) })
+    }
+
+    pub(super) fn table(&self) -> RefMut<'_, Channels> {
+        self.stack.channels()
+    }
+
+    pub(super) fn events(&self) -> i16 {
+        self.table().events(self.id)
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        self.table().mode(self.id)
+    }
+
+    pub(super) fn change_mode(&self, change: impl FnOnce(&mut Mode)) {
+        self.table().change_mode(self.id, change);
+    }
+
+    pub(super) fn mailbox(&self) -> Option<u32> {
+        self.stack.mailbox_of(Source::Channel(self.id), !self.mode().is_nonblocking)
+    }
+
+    pub(super) fn mailbox_flags(&self) -> u16 {
+        self.stack.flags_of(self.id)
+    }
+}
+
+impl Drop for Channel {
+    fn drop(&mut self) {
+        self.table().release(self.id);
+    }
+}
+
 impl SignalFile {
     pub(super) fn is_readable_by(&self, process: Tracee) -> bool {
         self.readers.borrow().contains(&process)
@@ -180,7 +227,7 @@ impl SignalFile {
 
 impl Epoll {
     fn has_socket_events(&self) -> bool {
-        let Some(stack) = &self.stack else { return false };
+        let stack = &self.stack;
         stack.deliver_wakes();
         let in_nested_set = |(other, event): &(Other, EpollEvent)| {
             event.events & POLLIN as u32 != 0 && other.file().is_some_and(|file| file.socket_events() != 0)
@@ -219,16 +266,14 @@ impl Epoll {
         let from_kernel = |count| kernel.map_or(Ok(Vec::new()), |it| it.epoll_events(count));
         let starts_with_kernel = self.starts_with_kernel.get();
         let mut events = if starts_with_kernel { from_kernel(count_max)? } else { Vec::new() };
-        if let Some(stack) = &self.stack {
-            stack.deliver_wakes();
-            let room = count_max - events.len();
-            self.shared.epolls.take_events(
-                self.set,
-                room,
-                |it| stack.events_of(it),
-                |_, event| events.push(event),
-            );
-        }
+        self.stack.deliver_wakes();
+        let room = count_max - events.len();
+        self.shared.epolls.take_events(
+            self.set,
+            room,
+            |it| self.stack.events_of(it),
+            |_, it| events.push(it),
+        );
         for (other, event) in self.others.borrow_mut().values_mut() {
             if events.len() < count_max && other.is_ready(*event, process) {
                 events.push(EpollEvent { events: other.report(*event), ..*event });

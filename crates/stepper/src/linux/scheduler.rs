@@ -63,7 +63,6 @@ impl Stepper {
             || self.holds.is_handing_over()
             || self.streams.has_queued_input()
             || self.storage.has_closes_to_report()
-            || self.descriptors.has_sockets_in_flight()
             || self.signals.may_be_pending()
                 && self.tasks.iter().any(|(&slot, task)| self.is_signalled(slot, task.mask()));
         let step_end_ns = self.shared.step_end_ns.get();
@@ -108,7 +107,6 @@ impl Stepper {
         match &wait.until {
             Until::Exit(exits) => *exits != self.processes.exits(),
             Until::Change(changes) | Until::Lock(changes) => *changes != self.progress.changes,
-            Until::Pipe(opening) => opening.both_ends.is_some(),
             Until::Signal(set) => self.signals.pending(slot) & set != 0,
             _ => {
                 let has_events = |it: &Interest| it.file.other_events(wait.call.process) & it.events != 0;
@@ -139,7 +137,7 @@ impl Stepper {
         if self.progress.are_files_stale {
             self.poll_kernel_files();
         }
-        if self.stack.as_ref().is_some_and(|stack| stack.take_news()) {
+        if self.stack.take_news() {
             self.tasks.values_mut().filter_map(Task::wait).for_each(Wait::check_sockets);
         }
         let (mut is_set_awaited, mut is_any_parked) = (false, false);

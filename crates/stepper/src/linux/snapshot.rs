@@ -2,7 +2,7 @@
 //!
 //! `fork` copies a process with all the program's threads. What it leaves shared is then replaced: the
 //! [`files`] behind the descriptors, and those behind the [`mappings`]. The kernel has no call that copies
-//! [`pipes`], Unix [`sockets`] or [`epoll`] sets, so these are inspected and built again.
+//! its [`pipes`] or [`epoll`] sets, so these are inspected and built again.
 //!
 //! **Invariant.** The copy continues exactly as the original does, and neither affects the other. A state
 //! that cannot be copied exactly is refused.
@@ -12,8 +12,6 @@ mod files;
 mod mappings;
 mod owners;
 mod pipes;
-mod queues;
-mod sockets;
 mod vfork;
 
 use std::collections::BTreeMap;
@@ -22,12 +20,12 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::rc::Rc;
 
 use self::files::Copier;
-pub(super) use self::owners::Peers;
 use super::addresses::LatestSpace;
 use super::area::Area;
+use super::open_files::Copies as _;
 use super::scheduler::Progress;
 use super::shared_words::SharedWords;
-use super::threads::{Interest, State, Task, Until, Wait};
+use super::threads::{Blocked, Interest, State, Task, Until, Wait};
 use super::trace_error::TraceError;
 use super::{Stepper, area};
 use crate::files::sparse;
@@ -70,33 +68,21 @@ impl Stepper {
         files: Files,
         network: Option<Box<dyn Network>>,
     ) -> io::Result<Self> {
+        let is_inside = !files.channels().has_names_on_machine();
+        require(is_inside, "it uses a Unix socket or a named pipe outside its folders")?;
         let (mut forks, clones, descriptors) = self.fork_processes(purpose)?;
         let sets = self.epoll_sets(&descriptors).map_err(because("its epoll sets cannot be read"))?;
-        let sockets =
-            sockets::find(descriptors.values().cloned().collect(), self.descriptors.socket_pairs())?;
         let host = self.host.duplicate(files.clone())?;
         let shared = Area::new()?;
         sparse::copy(&self.shared.file, &shared.file, STATE - BASE..area::BYTES)?;
-        let stack = self
-            .stack
-            .as_ref()
-            .zip(network)
-            .map(|(own, network)| Rc::new(own.duplicate(network, shared.clone())));
-        let mut copier = Copier::new(
-            purpose,
-            [self.storage.files.clone(), files],
-            [&self.host, &host],
-            self.descriptors.uses_semaphore_files(),
-            stack,
-            shared,
-        );
+        let stack = Rc::new(self.stack.duplicate(network, files.clone(), shared.clone()));
+        let mut copier = Copier::new(purpose, [self.storage.files.clone(), files], stack, shared);
         copier.tracees.clone_from(&forks.0);
         copier.sources = Rc::clone(&self.memory_files);
         copier.terminals = self.terminals.duplicate();
-        copier.copy_sockets(&sockets)?;
+        copier.copy_parcels()?;
         let held = copier.descriptors(&descriptors)?;
-        let peers = self.peers_of_copies(&sockets, &copier.sockets)?;
-        let mut copy = self.copy_state(&mut copier, host, peers)?;
+        let mut copy = self.copy_state(&mut copier, host)?;
         let tracees = std::mem::take(&mut forks.0);
         copy.announce_processes();
         for (&original, &tracee) in &tracees {
@@ -114,16 +100,16 @@ impl Stepper {
             copy.memory_files = Rc::new(copier.memory_files()?);
         }
         // This closes the spare ends of pipes, which must not count as an event.
-        let pairs = copier.finish()?;
+        copier.finish()?;
         let mut finish = || {
             clones.iter().try_for_each(|original| copy.finish_clone(*original, tracees[original]))?;
             tracees.values().try_for_each(|&tracee| copy.enforce_limits(tracee))?;
             sets.iter().try_for_each(|set| copy.fill_epoll_set(set, &held, |process| tracees[&process]))?;
-            copy.replace_owners([&descriptors, &held], &sockets, &tracees)
+            copy.replace_owners([&descriptors, &held], &tracees)
         };
         finish().map_err(because("its copy cannot be completed"))?;
         // A program that runs must be alone in holding its files open.
-        copy.descriptors.finish_copy(pairs, matches!(purpose, Purpose::Saving(_)).then_some(held));
+        copy.descriptors.finish_copy(matches!(purpose, Purpose::Saving(_)).then_some(held));
         copy.failure.take().map_or(Ok(copy), |error| Err(io::Error::other(error)))
     }
 
@@ -185,7 +171,7 @@ impl Stepper {
     }
 
     /// Everything that the stepper itself knows. The result owns the new processes.
-    fn copy_state(&self, copier: &mut Copier<'_>, host: Interceptor, peers: Peers) -> io::Result<Self> {
+    fn copy_state(&self, copier: &mut Copier<'_>, host: Interceptor) -> io::Result<Self> {
         let tasks = self.tasks.iter().map(|(&slot, task)| Ok((slot, copier.task(task)?)));
         let tasks = tasks.collect::<io::Result<_>>()?;
         Ok(Self {
@@ -195,10 +181,9 @@ impl Stepper {
                 .timers
                 .duplicate(|file| copier.timer(file.as_ptr()).map(Rc::downgrade).unwrap_or_default()),
             storage: self.storage.duplicate(copier.new_files.clone()),
-            stack: copier.stack.clone(),
+            stack: Rc::clone(&copier.stack),
             ids: self.ids.duplicate(&copier.tracees),
-            aio: self.aio.duplicate(copier)?,
-            peers,
+            aio: self.aio.duplicate(copier),
             host,
             shared: copier.shared.clone(),
             progress: Progress { cpu: None, ..self.progress },
@@ -320,17 +305,12 @@ impl Copier<'_> {
             Until::Socket { interest: ref it, done, unread_min } => {
                 Until::Socket { interest: interest(it)?, done, unread_min }
             }
-            Until::Transfer { ref file, events, bytes_min } => {
-                Until::Transfer { file: self.descriptor(file)?, events, bytes_min }
-            }
-            Until::Written { ref file, ref bytes, done } => {
-                Until::Written { file: self.descriptor(file)?, bytes: bytes.clone(), done }
-            }
+            Until::Input(ref file) => Until::Input(self.descriptor(file)?),
             Until::Change(count) => Until::Change(count),
             Until::Lock(count) => Until::Lock(count),
             Until::Exit(count) => Until::Exit(count),
             Until::Signal(set) => Until::Signal(set),
-            Until::Pipe(ref it) => Until::Pipe(self.opening(it)?),
+            Until::Channel(ref it) => Until::Channel(Blocked { channel: self.channel(&it.channel), ..*it }),
         })
     }
 }

@@ -1,24 +1,31 @@
-//! What all sockets of a server share: its network, and their [`mailboxes`](crate::shared::mailboxes).
+//! What all sockets and channels of a program share: the network, the table of channels, and their
+//! [`mailboxes`](crate::shared::mailboxes).
 //!
 //! **Invariant.** After [`Stack::renew_mailboxes`], each mailbox is exact or empty. A socket changes only by
 //! a call of the program, which marks it as stale, or with a wake.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 
 use super::area::Area;
+use crate::Files;
+use crate::channels::{Channels, Id, Kind, News};
 use crate::net::{DRAINED, FAILED, Network, SocketId, State};
 use crate::shared::mailboxes::{BUFFER_BYTES, Mailbox, SOCKETS_MAX};
 
 pub(super) struct Stack {
-    pub(super) network: Box<dyn Network>,
+    /// Only a server has one.
+    pub(super) network: Option<Box<dyn Network>>,
+    files: Files,
+    /// The number by which the files know the program.
+    pub(super) program: u64,
     shared: Area,
     table: RefCell<Table>,
 }
 
 #[derive(Clone, Default)]
 struct Table {
-    indexes: BTreeMap<SocketId, u32>,
+    indexes: BTreeMap<Source, u32>,
     /// The owners of the mailboxes from 1 on.
     owners: Vec<Option<Owner>>,
     free: Vec<u32>,
@@ -30,25 +37,51 @@ struct Table {
     lent_bytes: usize,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Socket(SocketId),
+    Channel(Id),
+}
+
 #[derive(Clone, Copy)]
 struct Owner {
-    id: SocketId,
+    id: Source,
     is_blocking: bool,
     is_stale: bool,
 }
 
 impl Stack {
-    pub(super) fn new(network: Box<dyn Network>, shared: Area) -> Self {
-        Self { network, shared, table: RefCell::default() }
+    pub(super) fn new(network: Option<Box<dyn Network>>, files: Files, program: u64, shared: Area) -> Self {
+        Self { network, files, program, shared, table: RefCell::default() }
     }
 
-    /// Both arguments must be copies of its own.
-    pub(super) fn duplicate(&self, network: Box<dyn Network>, shared: Area) -> Self {
-        Self { network, shared, table: self.table.clone() }
+    /// All arguments must be copies of its own.
+    pub(super) fn duplicate(&self, network: Option<Box<dyn Network>>, files: Files, shared: Area) -> Self {
+        assert_eq!(network.is_some(), self.network.is_some(), "the copy of a server needs a network");
+        Self { network, files, program: self.program, shared, table: self.table.clone() }
+    }
+
+    pub(super) fn network(&self) -> &dyn Network {
+        self.network.as_deref().expect("only a server has network sockets")
+    }
+
+    pub(super) fn channels(&self) -> RefMut<'_, Channels> {
+        self.files.channels()
+    }
+
+    /// The flags that a channel's mailbox has for its kind and its mode.
+    pub(super) fn flags_of(&self, id: Id) -> u16 {
+        let channels = self.channels();
+        let kind = match channels.kind(id) {
+            Kind::Counter => Mailbox::COUNTER,
+            Kind::Pipe(_) => Mailbox::PIPE,
+            Kind::Socket(_) => Mailbox::UNIX,
+        };
+        kind | if channels.mode(id).is_nonblocking { 0 } else { Mailbox::BLOCKING }
     }
 
     /// The index of a socket's mailbox, which it gets now if it has none. `None` if all are in use.
-    pub(super) fn mailbox_of(&self, id: SocketId, is_blocking: bool) -> Option<u32> {
+    pub(super) fn mailbox_of(&self, id: Source, is_blocking: bool) -> Option<u32> {
         let mut table = self.table.borrow_mut();
         let index = table.indexes.get(&id).copied().or_else(|| table.add(id))?;
         table.owner(index)?.is_blocking = is_blocking;
@@ -59,12 +92,17 @@ impl Stack {
     pub(super) fn mark_stale(&self, id: SocketId) {
         let mut table = self.table.borrow_mut();
         table.has_news = true;
-        if let Some(&index) = table.indexes.get(&id) {
+        if let Some(&index) = table.indexes.get(&Source::Socket(id)) {
             table.mark_stale(index);
         }
     }
 
     pub(super) fn close(&self, id: SocketId) {
+        self.remove_mailbox(Source::Socket(id));
+        self.network().close(id);
+    }
+
+    fn remove_mailbox(&self, id: Source) {
         let mut table = self.table.borrow_mut();
         if let Some(index) = table.indexes.remove(&id) {
             table.owners[index as usize - 1] = None;
@@ -72,24 +110,24 @@ impl Stack {
             self.shared.mailboxes.mailbox(index).take();
             self.shared.epolls.remove_socket(index);
         }
-        self.network.close(id);
     }
 
-    /// The true events of a mailbox's socket. The index may be forged.
+    /// The true events of a mailbox's owner. The index may be forged. All wakes must have been delivered.
     pub(super) fn events_of(&self, index: u32) -> u32 {
-        self.table
-            .borrow_mut()
-            .owner(index)
-            .map_or(0, |it| (self.network.events(it.id) & !(DRAINED | FAILED)) as u32)
+        self.table.borrow_mut().owner(index).map_or(0, |owner| match owner.id {
+            Source::Socket(id) => (self.network().events(id) & !(DRAINED | FAILED)) as u32,
+            Source::Channel(id) => self.channels().events(id) as u32,
+        })
     }
 
     pub(super) fn deliver_wakes(&self) {
-        for (id, events) in self.network.take_wakes() {
-            let mut table = self.table.borrow_mut();
-            table.has_news = true;
-            if let Some(&index) = table.indexes.get(&id) {
-                table.mark_stale(index);
-                self.shared.epolls.wake(index, (events as u16).into());
+        for (id, events) in self.network.iter().flat_map(|network| network.take_wakes()) {
+            self.wake(Source::Socket(id), events);
+        }
+        for (id, news) in self.channels().take_news(self.program) {
+            match news {
+                News::Changed(events) => self.wake(Source::Channel(id), events),
+                News::Closed => self.remove_mailbox(Source::Channel(id)),
             }
         }
     }
@@ -116,15 +154,49 @@ impl Stack {
             let Some(owner) = table.owner(index) else { continue };
             owner.is_stale = false;
             let owner = *owner;
-            all.mailbox(index).set(self.fill(&mut table, index, owner));
+            all.mailbox(index).set(match owner.id {
+                Source::Socket(id) => self.fill(&mut table, index, id, owner.is_blocking),
+                Source::Channel(id) => self.fill_for_channel(&mut table, index, id),
+            });
         }
     }
 
-    fn fill(&self, table: &mut Table, index: u32, Owner { id, is_blocking, .. }: Owner) -> Mailbox {
+    fn wake(&self, id: Source, events: i16) {
+        let mut table = self.table.borrow_mut();
+        table.has_news = true;
+        if let Some(&index) = table.indexes.get(&id) {
+            table.mark_stale(index);
+            self.shared.epolls.wake(index, (events as u16).into());
+        }
+    }
+
+    fn fill_for_channel(&self, table: &mut Table, index: u32, id: Id) -> Mailbox {
+        let awaits_room = |writer| {
+            table
+                .indexes
+                .get(&Source::Channel(writer))
+                .is_some_and(|&it| self.shared.epolls.is_watched_for_room(it))
+        };
+        let Some(loan) = self.channels().loan(id, awaits_room) else { return Mailbox::default() };
+        let mut mailbox = Mailbox {
+            flags: Mailbox::KNOWN | self.flags_of(id) | if loan.unread.is_some() { Mailbox::LENT } else { 0 },
+            events: self.channels().events(id) as u16,
+            room_bytes: loan.room_bytes as u32,
+            ..Mailbox::default()
+        };
+        if let Some(bytes) = loan.unread.filter(|bytes| !bytes.is_empty()) {
+            mailbox.unread_bytes = bytes.len() as u32;
+            mailbox.start = self.put_in_inbox(table, &bytes);
+            table.lent.push(index);
+        }
+        mailbox
+    }
+
+    fn fill(&self, table: &mut Table, index: u32, id: SocketId, is_blocking: bool) -> Mailbox {
         let flags = Mailbox::KNOWN | if is_blocking { Mailbox::BLOCKING } else { 0 };
         let mut mailbox = Mailbox { flags, ..Mailbox::default() };
-        let Some(loan) = self.network.loan(id) else {
-            let is_idle = self.network.events(id) == 0 && self.network.status(id).state == State::Listen;
+        let Some(loan) = self.network().loan(id) else {
+            let is_idle = self.network().events(id) == 0 && self.network().status(id).state == State::Listen;
             return if is_idle { mailbox } else { Mailbox::default() };
         };
         mailbox.events = loan.events() as u16;
@@ -134,7 +206,8 @@ impl Stack {
             mailbox.unread_bytes = loan.unread_bytes as u32;
         }
         if mailbox.unread_bytes > 0 {
-            let (bytes, ..) = self.network.receive(id, loan.unread_bytes, true).expect("it has unread bytes");
+            let (bytes, ..) =
+                self.network().receive(id, loan.unread_bytes, true).expect("it has unread bytes");
             mailbox.start = self.put_in_inbox(table, &bytes);
             table.lent.push(index);
         }
@@ -159,8 +232,14 @@ impl Stack {
     }
 }
 
+impl Drop for Stack {
+    fn drop(&mut self) {
+        self.channels().remove_program(self.program);
+    }
+}
+
 impl Table {
-    fn add(&mut self, id: SocketId) -> Option<u32> {
+    fn add(&mut self, id: Source) -> Option<u32> {
         if self.free.is_empty() && self.owners.len() + 1 < SOCKETS_MAX {
             self.owners.push(None);
             self.free.push(self.owners.len() as u32);

@@ -12,7 +12,7 @@ use crate::shared::random::Random;
 pub(super) struct Storage {
     pub(super) files: Files,
     /// The number by which the files know the program.
-    program: u64,
+    pub(super) program: u64,
     /// By process id.
     users: BTreeMap<i32, User>,
     pub(super) is_full: bool,

@@ -42,7 +42,7 @@ fn numbered() -> impl Iterator<Item = (c_long, &'static str)> {
 }
 
 #[rustfmt::skip]
-const GROUPS: [(Policy, &str); 14] = [
+const GROUPS: [(Policy, &str); 13] = [
     // Files, paths, and the user who accesses them.
     (Policy::Handled, "
         read write open close stat fstat lstat pread64 pwrite64 readv writev access dup dup2 sendfile fcntl
@@ -55,11 +55,11 @@ const GROUPS: [(Policy, &str); 14] = [
         io_destroy io_getevents io_submit io_cancel getdents fchmod fchown fsetxattr fgetxattr flistxattr
         fremovexattr inotify_init inotify_init1 inotify_rm_watch umask setuid setgid setreuid setregid
         setresuid setresgid setgroups setfsuid setfsgid"),
-    // Sockets, and waiting for files.
+    // Sockets, channels, and waiting for files.
     (Policy::Handled, "
-        socket socketpair eventfd2 connect accept sendto recvfrom sendmsg recvmsg shutdown bind listen getsockname getpeername
-        setsockopt getsockopt accept4 recvmmsg sendmmsg poll select epoll_create epoll_wait epoll_ctl
-        pselect6 ppoll epoll_pwait epoll_create1 epoll_pwait2"),
+        socket socketpair pipe pipe2 eventfd eventfd2 connect accept sendto recvfrom sendmsg recvmsg shutdown
+        bind listen getsockname getpeername setsockopt getsockopt accept4 recvmmsg sendmmsg poll select
+        epoll_create epoll_wait epoll_ctl pselect6 ppoll epoll_pwait epoll_create1 epoll_pwait2"),
     // Time, randomness and the machine.
     (Policy::Handled, "
         timerfd_create nanosleep getitimer alarm setitimer gettimeofday time timer_create timer_settime
@@ -81,9 +81,6 @@ const GROUPS: [(Policy, &str); 14] = [
         munmap mprotect madvise mlock munlock mlock2 mlockall munlockall membarrier memfd_create
         get_mempolicy set_mempolicy mbind set_mempolicy_home_node pkey_free pkey_mprotect
         remap_file_pages map_shadow_stack mseal modify_ldt set_thread_area get_thread_area"),
-    // These create files that only the program's own calls make ready. Waits on them are handled.
-    (Policy::Passed, "
-        pipe pipe2 eventfd"),
     // These concern an open file, never wait, and change no inode.
     (Policy::Passed, "
         lseek fchdir fadvise64 readahead"),

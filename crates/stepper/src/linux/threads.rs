@@ -4,9 +4,10 @@ use std::rc::Rc;
 
 use libc::pollfd;
 
-use super::open_files::File;
+use super::open_files::{Channel, File};
 use super::priorities::Priorities;
 use super::signals::Stack;
+use crate::channels::Side;
 use crate::files::durability::Barrier;
 use crate::host::call::Call;
 use crate::host::sys::{self, Descriptor};
@@ -99,18 +100,8 @@ pub(super) struct Wait {
 pub(super) enum Until {
     /// One of the files of a `poll`, `select` or `epoll_wait` is ready.
     Files(Vec<Interest>),
-    /// A read, a write or an `accept` can proceed. With `MSG_WAITALL`, `bytes_min` bytes must be available.
-    Transfer {
-        file: Descriptor,
-        events: i16,
-        bytes_min: usize,
-    },
-    /// There is room for the rest of a large write.
-    Written {
-        file: Descriptor,
-        bytes: Vec<u8>,
-        done: usize,
-    },
+    /// One of the kernel's files, such as the standard input or a timerfd, can be read.
+    Input(Descriptor),
     /// A file is ready, so that the stepper can try again to emulate the call.
     Retry(Interest),
     /// A call on an emulated socket can continue. It has transferred `done` bytes so far. It also continues
@@ -124,7 +115,7 @@ pub(super) enum Until {
     Change(u64),
     /// The same, or the deadline has passed.
     Lock(u64),
-    Pipe(Opening),
+    Channel(Blocked),
     /// `Processes::exits` differs from this value.
     Exit(u64),
     /// One of these signals is pending.
@@ -162,12 +153,14 @@ pub(super) struct Spin {
     pub(super) stops: u32,
 }
 
-/// The `open` of a named pipe whose other end is not open yet.
-pub(super) struct Opening {
-    pub(super) pipe: (u64, u64),
-    pub(super) writes: bool,
-    /// Once the other end has been opened, this keeps both ends open, so that neither `open` can block.
-    pub(super) both_ends: Option<Rc<std::fs::File>>,
+/// A call that is tried again after the next wake of one side of a channel.
+pub(super) struct Blocked {
+    pub(super) channel: Rc<Channel>,
+    pub(super) side: Side,
+    /// The number of wakes before the wait.
+    pub(super) wakes: u64,
+    /// How much it has transferred. An `open` has its descriptor here.
+    pub(super) done: usize,
 }
 
 impl Wait {
@@ -193,16 +186,19 @@ impl Wait {
     }
 
     pub(super) fn check_sockets(&mut self) {
+        let accepts = matches!(self.call.number(), libc::SYS_accept | libc::SYS_accept4);
         let has_enough = match &self.until {
             Until::Socket {
                 interest: Interest { file: File::Socket(socket), .. },
                 unread_min: least @ 1..,
                 ..
             } => socket.status().unread_bytes >= *least,
+            Until::Channel(it) if accepts => it.channel.events() & libc::POLLIN != 0,
+            Until::Channel(it) => it.channel.table().wakes(it.channel.id, it.side) != it.wakes,
             _ => false,
         };
         // Linux wakes only one thread for a new connection.
-        self.is_woken &= !matches!(self.call.number(), libc::SYS_accept | libc::SYS_accept4);
+        self.is_woken &= !accepts;
         self.is_woken = self.is_woken
             || has_enough
             || self.interests().iter().any(|it| it.file.socket_events() & it.events != 0);
@@ -210,10 +206,7 @@ impl Wait {
 
     pub(super) fn poll_entries(&self) -> impl Iterator<Item = pollfd> {
         let own = match &self.until {
-            Until::Transfer { file, events, .. } => Some(file.poll_entry(*events)),
-            Until::Written { file, .. } => {
-                Some(file.poll_entry(libc::POLLOUT | libc::POLLERR | libc::POLLHUP))
-            }
+            Until::Input(file) => Some(file.poll_entry(libc::POLLIN | libc::POLLERR | libc::POLLHUP)),
             _ => None,
         };
         let entries = self.interests().iter().map(|interest| interest.file.poll_entry(interest.events));
@@ -221,12 +214,7 @@ impl Wait {
     }
 
     pub(super) fn note_events(&mut self, polled: &[pollfd]) {
-        self.has_kernel_events = match &self.until {
-            Until::Transfer { file, bytes_min: bytes_min @ 1.., .. } => {
-                polled[0].revents & !libc::POLLIN != 0 || file.unread_bytes() >= *bytes_min
-            }
-            _ => polled.iter().any(|entry| entry.revents & entry.events != 0),
-        };
+        self.has_kernel_events = polled.iter().any(|entry| entry.revents & entry.events != 0);
     }
 }
 

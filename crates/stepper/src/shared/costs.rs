@@ -7,6 +7,7 @@
 
 use super::Shared;
 use super::clock::{FOREVER_NS, TICK_NS};
+use super::mailboxes::Mailbox;
 
 /// What some work costs a busy host, including the program's usual share, in nanoseconds.
 #[derive(Clone, Copy)]
@@ -34,6 +35,26 @@ impl Shared {
     pub(crate) fn charge_transfer(&self, bytes: usize) {
         self.clock.spend(TICK_NS);
         self.note_transfer(bytes);
+    }
+
+    /// Charges for a read that has got data. `flags` are those of the file's mailbox. An event loop that
+    /// keeps waking itself through an eventfd is polling.
+    pub(crate) fn charge_read(&self, flags: u16, bytes: usize) {
+        if flags & Mailbox::COUNTER == 0 {
+            self.charge_transfer(bytes);
+        } else if flags & Mailbox::BLOCKING == 0 {
+            self.charge_poll();
+        } else {
+            self.clock.spend(TICK_NS);
+        }
+    }
+
+    /// Charges for a write to a channel. The reader is on the same host, and pays for the transfer.
+    pub(crate) fn charge_write(&self, flags: u16) {
+        self.clock.spend(TICK_NS);
+        if flags & Mailbox::UNIX != 0 {
+            self.note_progress();
+        }
     }
 
     fn add_backlog_ns(&self, price_ns: u64) {

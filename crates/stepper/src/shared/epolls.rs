@@ -1,4 +1,5 @@
-//! The sockets in a host's epoll sets. The stepper and the guest run this same code on the same tables.
+//! The sockets and channels in a host's epoll sets. The stepper and the guest run this same code on the
+//! same tables, in which both count as sockets.
 //!
 //! As in Linux, a wake of a socket puts its watches on their sets' ready lists. A wait looks only at that
 //! list, and a level-triggered watch moves to its end while it has events.
@@ -122,6 +123,10 @@ impl Epolls {
                 self.enqueue(watch);
             }
         }
+    }
+
+    pub(crate) fn is_watched_for_room(&self, socket: u32) -> bool {
+        self.watches_of(socket).any(|watch| self.watch(watch).event.get().events & ROOM != 0)
     }
 
     /// The sockets on a set's ready list, each with the events that it is watched for.
@@ -276,6 +281,8 @@ fn walk(first: u32, next: impl Fn(u32) -> u32) -> impl Iterator<Item = u32> {
 }
 
 pub(crate) const ERROR_OR_HANGUP: u32 = 0x18;
+/// `EPOLLOUT`, `EPOLLWRNORM` and `EPOLLWRBAND`.
+pub(crate) const ROOM: u32 = 0x304;
 const ONE_SHOT: u32 = 1 << 30;
 const EDGE_TRIGGERED: u32 = 1 << 31;
 /// The watches of one socket.

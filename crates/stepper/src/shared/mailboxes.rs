@@ -1,8 +1,11 @@
-//! Lets the guest read, write and poll sockets without a stop.
+//! Lets the guest read, write and poll sockets and channels without a stop.
 //!
 //! A socket's mailbox has its events, its unread bytes, and how much it can send. The stepper renews it when
 //! the socket has changed. The guest logs its transfers, and the stepper repeats them on the real sockets at
 //! the next stop. Nothing else runs in between, so the result is that of a stop at each call.
+//!
+//! A write to a channel also changes its reader, and may wake a thread. After one, the guest only continues
+//! to write there. It leaves all other files, and the choice of the next thread, to the stepper.
 
 use core::cell::Cell;
 
@@ -14,6 +17,8 @@ pub(crate) struct Mailboxes {
     pub(crate) plain_set: Cell<u32>,
     /// Whether any thread waits for an epoll set. Only the stepper can wake it.
     pub(crate) is_set_awaited: Flag,
+    /// The mailbox of the channel that the guest has written to, or 0.
+    pub(crate) written_channel: Cell<u32>,
     /// The number of entries in the log, and of those that the stepper has repeated.
     pub(crate) logged: Cell<usize>,
     pub(crate) settled: Cell<usize>,
@@ -80,6 +85,10 @@ impl Mailbox {
     /// The inbox has all unread bytes, and a read after them would have to wait.
     pub(crate) const LENT: u16 = 2;
     pub(crate) const BLOCKING: u16 = 4;
+    /// The kinds of channels. A network socket has none of these flags.
+    pub(crate) const COUNTER: u16 = 8;
+    pub(crate) const PIPE: u16 = 16;
+    pub(crate) const UNIX: u16 = 32;
 }
 
 impl Buffer {

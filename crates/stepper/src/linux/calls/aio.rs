@@ -5,18 +5,19 @@
 //! the magic number that tells libraries to read them from memory.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
+use std::rc::Rc;
 
 use super::disk::{Regular, implied_sync};
 use super::transfers::{gather_from, total, vector};
 use super::{Action, Call};
+use crate::channels::Kind;
 use crate::files::contents::Change;
 use crate::files::durability::{Barrier, Scope, WHOLE};
 use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::open_files::Copies;
+use crate::linux::open_files::{Channel, Copies, File};
 use crate::linux::threads::Until;
 use crate::shared::clock::{Layout, TICK_NS};
 
@@ -35,11 +36,11 @@ struct Operation {
     due_ns: u64,
     event: Event,
     sync: Option<Barrier>,
-    eventfd: Option<Descriptor>,
+    eventfd: Option<Rc<Channel>>,
 }
 
 impl Aio {
-    pub(in crate::linux) fn duplicate(&self, copies: &mut impl Copies) -> std::io::Result<Self> {
+    pub(in crate::linux) fn duplicate(&self, copies: &mut impl Copies) -> Self {
         let mut copy = Self::default();
         for (&(owner, id), events) in &self.contexts {
             copy.contexts.insert((copies.process(owner), id), events.clone());
@@ -49,10 +50,10 @@ impl Aio {
             // An operation can outlive its process.
             let owner =
                 if self.contexts.contains_key(&operation.context) { copies.process(owner) } else { owner };
-            let eventfd = operation.eventfd.as_ref().map(|it| copies.kernel_file(it)).transpose()?;
+            let eventfd = operation.eventfd.as_ref().map(|it| copies.channel(it));
             copy.running.push(Operation { context: (owner, id), eventfd, ..*operation });
         }
-        Ok(copy)
+        copy
     }
 
     pub(in crate::linux) fn next_deadline(&self) -> Option<u64> {
@@ -139,7 +140,7 @@ impl Stepper {
                 events.push_back(operation.event);
             }
             if let Some(eventfd) = operation.eventfd {
-                let _ = (&*eventfd.file).write(&1_u64.to_ne_bytes());
+                eventfd.table().increment(eventfd.id);
             }
             self.progress.changes += 1;
             self.touch_files();
@@ -160,7 +161,10 @@ impl Stepper {
             return Err(Errno::AGAIN);
         }
         let eventfd = (notification & 1 == 1)
-            .then(|| self.descriptor(call, (notification >> 32) as i32))
+            .then(|| match self.file(call, (notification >> 32) as i32)? {
+                File::Channel(channel) if channel.kind == Kind::Counter => Ok(channel),
+                _ => Err(Errno::INVAL),
+            })
             .transpose()?;
         let buffers = match operation {
             READ_VECTOR | WRITE_VECTOR => vector(call.tracee, buffer, length)?,

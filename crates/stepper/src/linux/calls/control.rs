@@ -14,9 +14,9 @@ use crate::shared::clock::{Layout, REALTIME};
 
 /// A control message.
 pub(super) struct Control {
-    level: c_int,
-    kind: c_int,
-    data: Vec<u8>,
+    pub(super) level: c_int,
+    pub(super) kind: c_int,
+    pub(super) data: Vec<u8>,
 }
 
 impl Stepper {
@@ -198,6 +198,14 @@ impl Control {
             rest = rest.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
         }
         Ok(controls)
+    }
+
+    /// How much data a further message can have in the `msghdr` at `header`.
+    pub(super) fn room_after(tracee: Tracee, header: u64, controls: &[Self]) -> Result<usize, Errno> {
+        let [1..=u64::MAX, capacity] = buffer(tracee, header)? else { return Ok(0) };
+        let used: usize =
+            controls.iter().map(|it| HEADER_BYTES + it.data.len().next_multiple_of(ALIGNMENT)).sum();
+        Ok((capacity as usize).saturating_sub(used + HEADER_BYTES))
     }
 
     /// Stores as much of the messages as fits in the `msghdr` at `header`, and the flags of the call's

@@ -10,21 +10,23 @@ use libc::{POLLIN, POLLOUT};
 
 use super::disk::Regular;
 use super::{Action, Call};
+use crate::channels::Kind;
+use crate::channels::messages::Envelope;
 use crate::files::contents::Change;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
-use crate::linux::open_files::File;
-use crate::linux::open_files::Socket;
+use crate::linux::open_files::{Channel, Socket};
 
 /// The source or the sink of a copy.
 struct End {
     number: i32,
     file: Descriptor,
     metadata: Metadata,
-    /// If there is one, `file` is its placeholder.
+    /// If there is a socket or a channel, `file` is its placeholder.
     socket: Option<Rc<Socket>>,
+    channel: Option<Rc<Channel>>,
     /// The address of the offset that replaces the file's position, or 0.
     address: u64,
     /// `None` unless it is a regular file.
@@ -54,8 +56,9 @@ impl Stepper {
         let may_wait =
             |end: &End| end.file.is_blocking() && !(end.is_pipe() && flags & libc::SPLICE_F_NONBLOCK != 0);
         for (end, events) in [(&source, POLLIN), (&sink, POLLOUT)] {
+            end.check_direction(events)?;
             if !end.is_ready(events) {
-                let file = end.socket.clone().map_or_else(|| File::Kernel(end.file.clone()), File::Socket);
+                let file = self.file(call, end.number)?;
                 return self.retry_when(call, file, events, may_wait(end));
             }
         }
@@ -68,6 +71,14 @@ impl Stepper {
             self.print(stream, take(usize::MAX)?)
         } else if self.streams.is_report_file(&sink.metadata) {
             self.report(call, take(usize::MAX)?)
+        } else if let Some(channel) = &sink.channel {
+            let room = channel.table().room_bytes(channel.id).max(1);
+            match &take(room)?[..] {
+                [] => Action::Return(0),
+                bytes => {
+                    Action::Return(self.write_bytes(call, channel, (bytes, Envelope::default()), 0)? as i64)
+                }
+            }
         } else if let Some(offset) = sink.offset {
             // Files in /proc claim to be empty.
             let is_sized = source.offset.is_none() || source.metadata.len() > 0;
@@ -84,7 +95,7 @@ impl Stepper {
             let target = Regular { number: sink.number, file: &sink.file, metadata: &sink.metadata };
             return self.change_file(call, target, &change, copy);
         } else {
-            // A writable pipe or socket takes this much without blocking.
+            // A writable pipe takes this much without blocking.
             let room = if sink.metadata.file_type().is_char_device() { usize::MAX } else { libc::PIPE_BUF };
             Action::Return((&*sink.file.file).write(&take(room)?)? as i64)
         };
@@ -116,7 +127,9 @@ impl Stepper {
     }
 
     fn end_of_copy(&mut self, call: &Call, [number, address]: [u64; 2]) -> Result<End, Errno> {
-        if self.terminal_of(call, number as i32).is_some() {
+        let channel = self.descriptors.channel(call.process, number as i32);
+        let is_counter = channel.as_ref().is_some_and(|it| it.kind == Kind::Counter);
+        if is_counter || self.terminal_of(call, number as i32).is_some() {
             // Programs then fall back to `read` and `write`.
             return Err(Errno::INVAL);
         }
@@ -133,6 +146,7 @@ impl Stepper {
             file,
             metadata,
             socket: self.descriptors.socket(call.process, number as i32),
+            channel,
             address,
             offset,
         })
@@ -144,23 +158,35 @@ impl End {
         self.metadata.file_type().is_fifo()
     }
 
+    /// The wrong end of a pipe would never become ready.
+    fn check_direction(&self, events: i16) -> Result<(), Errno> {
+        let Some(Kind::Pipe(end)) = self.channel.as_ref().map(|it| it.kind) else { return Ok(()) };
+        let is_permitted = if events == POLLIN { end.reads } else { end.writes };
+        if is_permitted { Ok(()) } else { Err(Errno(libc::EBADF)) }
+    }
+
     fn is_ready(&self, events: i16) -> bool {
-        match &self.socket {
-            Some(socket) => socket.events() & (events | libc::POLLERR | libc::POLLHUP) != 0,
-            None => self.file.ready(events) != 0,
-        }
+        let found = match (&self.socket, &self.channel) {
+            (Some(socket), _) => socket.events(),
+            (_, Some(channel)) => channel.events(),
+            _ => return self.file.ready(events) != 0,
+        };
+        found & (events | libc::POLLERR | libc::POLLHUP) != 0
     }
 
     fn available(&self) -> usize {
-        match self.offset {
-            Some(offset) => self.metadata.len().saturating_sub(offset) as usize,
-            None => self.file.unread_bytes(),
+        match (self.offset, &self.channel) {
+            (Some(offset), _) => self.metadata.len().saturating_sub(offset) as usize,
+            (_, Some(channel)) => channel.table().unread_bytes(channel.id).unwrap_or(0),
+            _ => self.file.unread_bytes(),
         }
     }
 
     fn read(&self, length_max: usize) -> Result<Vec<u8>, Errno> {
         if let Some(socket) = &self.socket {
             return Ok(socket.network().receive(socket.id, length_max, false)?.0);
+        } else if let Some(channel) = &self.channel {
+            return channel.table().read_bytes(channel.id, length_max);
         }
         let mut bytes = vec![0; self.available().max(libc::PIPE_BUF).min(length_max).min(COPY_BYTES_MAX)];
         let count = match self.offset {

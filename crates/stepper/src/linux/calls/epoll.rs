@@ -20,7 +20,7 @@ impl Stepper {
         let epoll = Epoll {
             set,
             shared: self.shared.clone(),
-            stack: self.stack.clone(),
+            stack: Rc::clone(&self.stack),
             kernel: OnceCell::new(),
             idle_at: Cell::new(0),
             others: RefCell::default(),
@@ -49,16 +49,18 @@ impl Stepper {
         let read =
             || call.tracee.read(call.arguments()[3], EpollEvent::BYTES).map(|it| EpollEvent::decode(&it));
         let control = Control::decode(operation, read)?;
-        if let Some(stack) = &self.stack {
-            stack.deliver_wakes();
-            stack.note_news();
-        }
+        self.stack.deliver_wakes();
+        self.stack.note_news();
+        let control_mailbox = |mailbox: Option<u32>| {
+            let member = Member { set: epoll.set, socket: mailbox.ok_or(Errno::NOSPC)?, file: number };
+            self.shared.epolls.control(member, control, self.stack.events_of(member.socket))?;
+            Ok(Action::Return(0))
+        };
         let other = match member {
-            File::Socket(socket) => {
-                let member =
-                    Member { set: epoll.set, socket: socket.mailbox().ok_or(Errno::NOSPC)?, file: number };
-                self.shared.epolls.control(member, control, socket.stack.events_of(member.socket))?;
-                return Ok(Action::Return(0));
+            File::Socket(socket) => return control_mailbox(socket.mailbox()),
+            File::Channel(channel) => {
+                channel.table().note_change(channel.id);
+                return control_mailbox(channel.mailbox());
             }
             File::Epoll(inner) if inner.set == epoll.set => return Err(Errno::INVAL),
             File::Epoll(inner) if inner.contains(&epoll) => return Err(Errno(libc::ELOOP)),

@@ -1,11 +1,10 @@
-//! Duplicating, passing and closing descriptors.
+//! Duplicating and closing descriptors.
 
 use std::fs::{self, Metadata};
 use std::ops::RangeBounds;
 use std::rc::Rc;
 
-use super::{Action, Call, locks};
-use crate::Notice;
+use super::{Action, Call, channels, locks};
 use crate::host::ProcessIds as _;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
@@ -118,9 +117,11 @@ impl Stepper {
     /// Handles the commands of `fcntl` at which a thread stops.
     pub(super) fn control_file(&mut self, call: &Call) -> Result<Action, Errno> {
         let [_, command, flags, ..] = call.arguments().map(|argument| argument as i32);
-        match command {
-            libc::F_DUPFD | libc::F_DUPFD_CLOEXEC => Ok(self.duplicate_descriptor(call)),
-            libc::F_SETFL => {
+        match (command, self.channel_of(call)) {
+            (libc::F_DUPFD | libc::F_DUPFD_CLOEXEC, _) => Ok(self.duplicate_descriptor(call)),
+            _ if locks::COMMANDS.contains(&command) => self.lock(call),
+            (_, Some(channel)) => self.control_channel(call, &channel),
+            (libc::F_SETFL, None) => {
                 self.shared.charge_file_call();
                 let Some(socket) = self.socket_of(call) else { return Ok(Action::Pass) };
                 if flags & libc::O_ASYNC != 0 {
@@ -129,68 +130,14 @@ impl Stepper {
                 socket.is_blocking.set(flags & libc::O_NONBLOCK == 0);
                 Ok(Action::Pass)
             }
-            _ if locks::COMMANDS.contains(&command) => self.lock(call),
+            _ if channels::COMMANDS.contains(&command) => {
+                self.shared.charge_file_call();
+                Ok(Action::Pass)
+            }
             _ => self.control_owner(call),
         }
     }
-
-    /// Lets the kernel run a `sendmsg` or `recvmsg` on a Unix socket, and follows the emulated files that it
-    /// passes to another process.
-    pub(super) fn pass_descriptors(&mut self, call: &Call) {
-        let is_sending = call.number() == libc::SYS_sendmsg;
-        if is_sending {
-            // A descriptor in flight could not be replaced. A copy that fails ends the run.
-            for number in rights(call) {
-                let _ = self.unshare(call, number);
-            }
-        }
-        let is_emulated = |&number: &i32| self.descriptors.emulated(call.process, number).is_some();
-        let has_sockets = if is_sending {
-            rights(call).iter().any(is_emulated)
-        } else {
-            self.descriptors.has_sockets_in_flight()
-        };
-        self.host.enter(call, &self.ids);
-        if !has_sockets {
-            return;
-        }
-        let result = self.complete(call);
-        self.host.finish(call.tracee);
-        for number in rights(call).into_iter().filter(|_| result >= Some(0)) {
-            let Some(inode) = call.tracee.inode(number) else { continue };
-            if is_sending {
-                match self.descriptors.emulated(call.process, number).cloned() {
-                    Some(File::Socket(socket)) => self.descriptors.send_socket(inode, socket),
-                    Some(_) => self.notice(Notice::Refused(
-                        "passes an epoll set, timerfd, signalfd or terminal over a socket".to_owned(),
-                    )),
-                    None => {}
-                }
-            } else {
-                self.descriptors.receive(call.process, number, inode);
-            }
-        }
-    }
-}
-
-/// The descriptors in the control data of a call's `msghdr`.
-fn rights(call: &Call) -> Vec<i32> {
-    let field = call.arguments()[1].wrapping_add(std::mem::offset_of!(libc::msghdr, msg_control) as u64);
-    let [address, length] = call.tracee.read_words(field).unwrap_or_default();
-    let control = call.tracee.read(address, length.min(CONTROL_BYTES_MAX) as usize).unwrap_or_default();
-    let words: Vec<i32> = control.as_chunks().0.iter().map(|&word| i32::from_ne_bytes(word)).collect();
-    let mut rest = &words[..];
-    let mut numbers = Vec::new();
-    while let &[length @ 16..=i32::MAX, _, level, kind, ..] = rest {
-        let end = (length as usize / 4).min(rest.len());
-        if (level, kind) == (libc::SOL_SOCKET, libc::SCM_RIGHTS) {
-            numbers.extend(&rest[4..end]);
-        }
-        rest = rest.get(2 * (length as usize).div_ceil(8)..).unwrap_or_default();
-    }
-    numbers
 }
 
 /// The commands of `fcntl` that create a descriptor or change its mode.
 pub(in crate::linux) const COMMANDS: [i32; 3] = [libc::F_DUPFD, libc::F_DUPFD_CLOEXEC, libc::F_SETFL];
-const CONTROL_BYTES_MAX: u64 = 4096;

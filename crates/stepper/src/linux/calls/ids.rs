@@ -7,10 +7,10 @@ use crate::linux::Stepper;
 
 /// The commands of `fcntl` that set or get the receiver of SIGIO.
 pub(in crate::linux) const OWNER_COMMANDS: [i32; 4] = [F_SETOWN, F_GETOWN, F_SETOWN_EX, F_GETOWN_EX];
-const F_SETOWN: i32 = 8;
-const F_GETOWN: i32 = 9;
-const F_SETOWN_EX: i32 = 15;
-const F_GETOWN_EX: i32 = 16;
+pub(in crate::linux) const F_SETOWN: i32 = 8;
+pub(in crate::linux) const F_GETOWN: i32 = 9;
+pub(in crate::linux) const F_SETOWN_EX: i32 = 15;
+pub(in crate::linux) const F_GETOWN_EX: i32 = 16;
 
 /// The calls that change with which permissions a process uses and creates files.
 pub(super) const CREDENTIALS: [i64; 10] = [

@@ -86,4 +86,4 @@ fn real_user(process: Tracee) -> Option<u32> {
 /// The `libc` crate lacks these numbers on aarch64.
 pub(super) const GETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 97 } else { 163 };
 pub(super) const SETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 160 } else { 164 };
-const CAP_SYS_RESOURCE: u64 = 1 << 24;
+pub(super) const CAP_SYS_RESOURCE: u64 = 1 << 24;

@@ -21,10 +21,10 @@ use crate::net::{Protocol, READ_HANGUP};
 use crate::shared::clock::TICK_NS;
 
 /// The arguments of a call that describe one message.
-struct Message {
-    buffers: Vec<(u64, u64)>,
+pub(super) struct Message {
+    pub(super) buffers: Vec<(u64, u64)>,
     /// The address of its `msghdr`, if it has one.
-    header: Option<u64>,
+    pub(super) header: Option<u64>,
 }
 
 impl Stepper {
@@ -194,13 +194,7 @@ impl Stepper {
         message: &Message,
         bytes: &[u8],
     ) -> Result<usize, Errno> {
-        let [name, length] = match (message.header, call.arguments()) {
-            (Some(header), _) => call.tracee.read_words(header)?,
-            (None, [.., name, length]) if call.number() == libc::SYS_sendto => [name, length],
-            (None, _) => [0, 0],
-        };
-        let to = Address::read(call.tracee, name, length)?.filter(|it| !it.0.is_empty());
-        let to = to.map(|given| socket.decode(&given, true)).transpose()?;
+        let to = message.destination(call)?.map(|given| socket.decode(&given, true)).transpose()?;
         let controls = message.header.map_or(Ok(Vec::new()), |it| Control::read_all(call.tracee, it))?;
         let mut dispatch = self.dispatch_of(socket, to, &controls)?;
         dispatch.has_more |= has_flag(call, libc::MSG_MORE);
@@ -224,39 +218,22 @@ impl Stepper {
         };
         let source = envelope.map(|envelope| envelope.source);
         let discards = has_flag(call, MSG_TRUNC) && socket.protocol == Protocol::Tcp;
-        let mut rest = if discards { &[] } else { &bytes[..] };
-        let mut skipped = done;
-        for &(address, length) in &message.buffers {
-            let start = skipped.min(length as usize);
-            let part;
-            (part, rest) = rest.split_at(rest.len().min(length as usize - start));
-            skipped -= start;
-            if !part.is_empty() {
-                call.tracee.write(address + start as u64, part)?;
+        let count = if discards { bytes.len() } else { message.scatter(call, done, &bytes)? };
+        if let Some(header) = message.header {
+            let mut flags = if count == bytes.len() { 0 } else { MSG_TRUNC };
+            let mut controls = envelope.map_or(Ok(Vec::new()), |it| self.controls_of(socket, &it))?;
+            if reads_errors {
+                flags |= MSG_ERRQUEUE;
+                controls.extend(source.map(|source| Control::port_unreachable(socket, source.ip())));
             }
+            Control::write_all(call.tracee, header, &controls, flags)?;
         }
-        let name = match (message.header, call.arguments()) {
-            (Some(header), _) => {
-                let mut flags = if rest.is_empty() { 0 } else { MSG_TRUNC };
-                let mut controls = envelope.map_or(Ok(Vec::new()), |it| self.controls_of(socket, &it))?;
-                if reads_errors {
-                    flags |= MSG_ERRQUEUE;
-                    controls.extend(source.map(|source| Control::port_unreachable(socket, source.ip())));
-                }
-                Control::write_all(call.tracee, header, &controls, flags)?;
-                (call.tracee.read_words::<1>(header)?[0], header + offset_of!(msghdr, msg_namelen) as u64)
-            }
-            (None, [.., name, length]) if call.number() == libc::SYS_recvfrom => (name, length),
-            (None, _) => (0, 0),
-        };
-        if name.0 != 0 {
-            AddressBuffer::at(call.tracee, name)?.store(call.tracee, &socket.encode(source))?;
-        }
-        Ok(if has_flag(call, MSG_TRUNC) { bytes.len() } else { bytes.len() - rest.len() })
+        message.store_source(call, &socket.encode(source))?;
+        Ok(if has_flag(call, MSG_TRUNC) { bytes.len() } else { count })
     }
 
     /// Handles the messages of `sendmmsg` or `recvmmsg` up to the first that fails.
-    fn for_each_message(
+    pub(super) fn for_each_message(
         &mut self,
         call: &Call,
         mut transfer: impl FnMut(&mut Self, &Message) -> Result<usize, Errno>,
@@ -269,8 +246,7 @@ impl Stepper {
                 Err(_) if index > 0 => return Ok(Action::Return(index as i64)),
                 Err(errno) => return Err(errno),
             };
-            let field = message.header.unwrap_or(0) + offset_of!(mmsghdr, msg_len) as u64;
-            call.tracee.write(field, &(length as u32).to_ne_bytes())?;
+            message.store_length(call, length)?;
             if length < total(&message.buffers) && call.number() == libc::SYS_sendmmsg {
                 return Ok(Action::Return(index as i64 + 1));
             }
@@ -295,14 +271,18 @@ impl Stepper {
         self.shared.charge_poll();
         let is_stream = self.socket_of(call).is_none_or(|socket| socket.protocol == Protocol::Tcp);
         if errno == Errno::PIPE && is_stream && !has_flag(call, libc::MSG_NOSIGNAL) {
-            let id = self.task().process;
-            self.post(id, Some(self.current), Info::of_process(libc::SIGPIPE, libc::SI_USER, id, 0));
+            self.raise_sigpipe();
         }
+    }
+
+    pub(super) fn raise_sigpipe(&mut self) {
+        let id = self.task().process;
+        self.post(id, Some(self.current), Info::of_process(libc::SIGPIPE, libc::SI_USER, id, 0));
     }
 }
 
 impl Message {
-    fn of(call: &Call, index: u64) -> Result<Self, Errno> {
+    pub(super) fn of(call: &Call, index: u64) -> Result<Self, Errno> {
         if !WITH_HEADER.contains(&call.number()) {
             return Ok(Self { buffers: buffers(call)?, header: None });
         }
@@ -310,6 +290,47 @@ impl Message {
         let [address, count] =
             call.tracee.read_words(header.wrapping_add(offset_of!(msghdr, msg_iov) as u64))?;
         Ok(Self { buffers: vector(call.tracee, address, count)?, header: Some(header) })
+    }
+
+    pub(super) fn destination(&self, call: &Call) -> Result<Option<Address>, Errno> {
+        let [name, length] = match (self.header, call.arguments()) {
+            (Some(header), _) => call.tracee.read_words(header)?,
+            (None, [.., name, length]) if call.number() == libc::SYS_sendto => [name, length],
+            (None, _) => [0, 0],
+        };
+        Ok(Address::read(call.tracee, name, length)?.filter(|it| !it.0.is_empty()))
+    }
+
+    /// Fills the buffers after their first `skipped` bytes, and returns how much has fitted.
+    pub(super) fn scatter(&self, call: &Call, mut skipped: usize, bytes: &[u8]) -> Result<usize, Errno> {
+        let mut rest = bytes;
+        for &(address, length) in &self.buffers {
+            let start = skipped.min(length as usize);
+            let part;
+            (part, rest) = rest.split_at(rest.len().min(length as usize - start));
+            skipped -= start;
+            if !part.is_empty() {
+                call.tracee.write(address.wrapping_add(start as u64), part)?;
+            }
+        }
+        Ok(bytes.len() - rest.len())
+    }
+
+    pub(super) fn store_source(&self, call: &Call, source: &Address) -> Result<(), Errno> {
+        let name = match (self.header, call.arguments()) {
+            (Some(header), _) => {
+                (call.tracee.read_words::<1>(header)?[0], header + offset_of!(msghdr, msg_namelen) as u64)
+            }
+            (None, [.., name, length]) if call.number() == libc::SYS_recvfrom => (name, length),
+            (None, _) => (0, 0),
+        };
+        if name.0 == 0 { Ok(()) } else { AddressBuffer::at(call.tracee, name)?.store(call.tracee, source) }
+    }
+
+    /// Stores the result for one message of `sendmmsg` or `recvmmsg`.
+    pub(super) fn store_length(&self, call: &Call, length: usize) -> Result<(), Errno> {
+        let field = self.header.unwrap_or(0) + offset_of!(mmsghdr, msg_len) as u64;
+        call.tracee.write(field, &(length as u32).to_ne_bytes())
     }
 }
 
@@ -329,4 +350,4 @@ const WRITES: [i64; 6] = [
 ];
 const WITH_HEADER: [i64; 4] = [libc::SYS_sendmsg, libc::SYS_sendmmsg, libc::SYS_recvmsg, libc::SYS_recvmmsg];
 /// As in Linux.
-const TRANSFER_BYTES_MAX: usize = 0x7fff_f000;
+pub(super) const TRANSFER_BYTES_MAX: usize = 0x7fff_f000;

@@ -20,13 +20,14 @@ use crate::linux::open_files::Socket;
 use crate::net::{self, Protocol, Setting, State};
 use crate::shared::clock::Layout;
 
-/// The requests of `ioctl` that concern a socket.
-pub(in crate::linux) const REQUESTS: [c_int; 9] = [
+/// The requests of `ioctl` that concern a socket or a channel.
+pub(in crate::linux) const REQUESTS: [c_int; 10] = [
     FICLONE,
     FICLONERANGE,
     FS_IOC_SETFLAGS,
     FS_IOC_FSSETXATTR,
     FIONBIO,
+    FIOASYNC,
     FIONREAD,
     SIOCOUTQ,
     SIOCOUTQNSD,
@@ -205,6 +206,9 @@ impl Stepper {
             // The table would not see these changes, and other hosts may share the real file.
             return Err(Errno::OPNOTSUPP);
         }
+        if let Some(channel) = self.channel_of(call) {
+            return super::channels::answer_request(call, &channel);
+        }
         let Some(socket) = self.socket_of(call) else {
             return if request == FIONREAD { self.count_event_bytes(call) } else { Ok(Action::Pass) };
         };
@@ -214,17 +218,13 @@ impl Stepper {
                 socket.is_blocking.set(call.tracee.read_u32(address)? == 0);
                 return Ok(Action::Pass);
             }
+            FIOASYNC => return Ok(Action::Pass),
             SIOCATMARK => 0,
             _ if status.state == State::Listen => return Err(Errno::INVAL),
             FIONREAD => status.unread_bytes,
             _ => status.unacknowledged_bytes,
         };
         call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
-    }
-
-    /// The deadline of a call that blocks on one of the kernel's sockets with the given timeout option.
-    pub(super) fn socket_deadline(&mut self, socket: &Descriptor, option: i32) -> Option<u64> {
-        self.timeout_deadline(socket.option(SOL_SOCKET, option, 16).ok())
     }
 
     /// The deadline for a value of `SO_RCVTIMEO` or `SO_SNDTIMEO`.
@@ -273,10 +273,11 @@ const UNKNOWN: [(c_int, c_int); 5] =
     [(libc::SOL_UDP, 103), (libc::SOL_UDP, 104), (SOL_SOCKET, 60), (IPPROTO_TCP, 30), (IPPROTO_TCP, 31)];
 const BUFFER_BYTES: usize = 212_992;
 const TCP_INFO_TIMES: std::ops::Range<usize> = 44..60;
-const OPTION_BYTES_MAX: u32 = 1024;
-const FIONBIO: c_int = 0x5421;
-const FIONREAD: c_int = 0x541b;
-const SIOCOUTQ: c_int = 0x5411;
+pub(super) const OPTION_BYTES_MAX: u32 = 1024;
+pub(super) const FIONBIO: c_int = 0x5421;
+pub(super) const FIOASYNC: c_int = 0x5452;
+pub(super) const FIONREAD: c_int = 0x541b;
+pub(super) const SIOCOUTQ: c_int = 0x5411;
 const SIOCOUTQNSD: c_int = 0x894b;
 const SIOCATMARK: c_int = 0x8905;
 const FS_IOC_SETFLAGS: c_int = 0x4008_6602;

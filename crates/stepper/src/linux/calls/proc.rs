@@ -230,7 +230,7 @@ impl Stepper {
     }
 
     fn network_file(&self, name: &str) -> Option<String> {
-        let network = &self.stack.as_ref()?.network;
+        let network = self.stack.network.as_ref()?;
         let mut text = String::new();
         let (protocol, is_v6) = match name {
             "tcp" | "tcp6" => (Protocol::Tcp, name == "tcp6"),

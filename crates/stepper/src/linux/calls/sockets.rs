@@ -1,5 +1,5 @@
 //! The calls that create, connect and describe a server's sockets. TCP and UDP belong to the [`Network`], and
-//! Unix sockets to the kernel.
+//! Unix sockets are [`channels`](super::channels).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,7 +23,7 @@ use crate::shared::clock::TICK_NS;
 impl Stepper {
     pub(super) fn socket(&mut self, call: &Call) -> Result<Action, Errno> {
         let [family, kind, protocol, ..] = call.arguments().map(|argument| argument as i32);
-        let Some(stack) = self.stack.clone() else {
+        if !self.is_server {
             if family == AF_UNIX {
                 // The C library tries to reach a name service daemon over a Unix socket. If that fails, it
                 // reads the files itself.
@@ -31,10 +31,10 @@ impl Stepper {
                 return Err(Errno(libc::EAFNOSUPPORT));
             }
             return self.refuse("opens a network socket", libc::EAFNOSUPPORT);
-        };
+        }
         self.shared.clock.spend(TICK_NS);
         let protocol = match (family, kind & !FLAGS, protocol) {
-            (AF_UNIX, ..) => return Ok(Action::Pass),
+            (AF_UNIX, ..) => return Ok(self.create_unix_socket(call)),
             (AF_INET | AF_INET6, libc::SOCK_STREAM, 0 | libc::IPPROTO_TCP) => Protocol::Tcp,
             (AF_INET | AF_INET6, libc::SOCK_DGRAM, 0 | libc::IPPROTO_UDP)
             | (AF_NETLINK, libc::SOCK_DGRAM | libc::SOCK_RAW, libc::NETLINK_ROUTE) => Protocol::Udp,
@@ -46,25 +46,14 @@ impl Stepper {
             (AF_INET | AF_INET6 | AF_NETLINK, ..) => return Err(Errno(libc::EPROTONOSUPPORT)),
             _ => return Err(Errno(libc::EAFNOSUPPORT)),
         };
-        let id = stack.network.open(protocol, family == AF_INET6)?;
+        let stack = Rc::clone(&self.stack);
+        let id = stack.network().open(protocol, family == AF_INET6)?;
         let is_blocking = Cell::new(kind & libc::SOCK_NONBLOCK == 0);
         let options = RefCell::default();
         let socket = Socket { id, stack, family, protocol, is_blocking, options };
         let Some(number) = self.open_placeholder(call, kind) else { return Ok(Action::Resume) };
         self.descriptors.set(call.process, number, Some(File::Socket(Rc::new(socket))));
         Ok(Action::Resume)
-    }
-
-    pub(super) fn socket_pair(&mut self, call: &Call) -> Action {
-        self.shared.charge_file_call();
-        let inode =
-            |offset| call.tracee.inode(call.tracee.read_u32(call.arguments()[3] + offset).ok()? as c_int);
-        if self.complete(call) == Some(0)
-            && let (Some(one), Some(other)) = (inode(0), inode(4))
-        {
-            self.descriptors.add_socket_pair(one, other);
-        }
-        Action::Resume
     }
 
     /// Handles the calls that transfer no data and create no descriptor.
@@ -146,19 +135,8 @@ impl Stepper {
         if let Some(listener) = self.socket_of(call) {
             return self.accept_connection(call, listener);
         }
-        let file =
-            self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.shared.charge_poll())?;
-        if file.ready(POLLIN) == POLLIN {
-            self.shared.charge_work();
-            return Ok(Action::Pass);
-        }
-        if !file.is_blocking() {
-            self.shared.charge_poll();
-            return Ok(Action::Pass);
-        }
-        self.shared.clock.spend(TICK_NS);
-        let deadline_ns = self.socket_deadline(&file, libc::SO_RCVTIMEO);
-        Ok(call.wait(Until::Transfer { file, events: POLLIN | POLLERR | POLLHUP, bytes_min: 0 }, deadline_ns))
+        let listener = self.unix_socket_of(call).inspect_err(|_| self.shared.charge_poll())?;
+        self.accept_unix(call, listener)
     }
 
     pub(super) fn accept_connection(&mut self, call: &Call, listener: Rc<Socket>) -> Result<Action, Errno> {
@@ -195,7 +173,7 @@ impl Stepper {
         Ok(Action::Resume)
     }
 
-    /// The socket in a call's first argument, unless it is the kernel's.
+    /// The network socket in a call's first argument.
     pub(super) fn socket_of(&self, call: &Call) -> Option<Rc<Socket>> {
         self.descriptors.socket(call.process, call.arguments()[0] as c_int)
     }
@@ -222,29 +200,6 @@ impl Stepper {
         let number = self.run_instead(call, libc::SYS_socket, [AF_UNIX as u64, kind, 0, 0, 0, 0])?;
         (number >= 0).then_some(number as c_int)
     }
-
-    fn control_unix_socket(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [number, second, third, value, ..] = call.arguments();
-        if self.terminal_of(call, number as c_int).is_some() {
-            return Err(Errno(libc::ENOTSOCK));
-        }
-        // Hide the machine's daemons, such as its name service, because they answer in real time.
-        let is_daemon = |path: &[u8]| path.starts_with(b"/run/") || path.starts_with(b"/var/run/");
-        if call.number() == libc::SYS_connect
-            && Address::read(call.tracee, second, third)?.is_some_and(|it| it.path().is_some_and(is_daemon))
-        {
-            return Err(Errno(libc::ENOENT));
-        }
-        let option = (second as c_int, third as c_int);
-        if call.number() != libc::SYS_getsockopt || option != (libc::SOL_SOCKET, libc::SO_PEERCRED) {
-            return Ok(Action::Pass);
-        }
-        if self.complete(call) == Some(0) {
-            self.translate_stored_id(call, value);
-            self.show_original_peer(call);
-        }
-        Ok(Action::Resume)
-    }
 }
 
-const FLAGS: c_int = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
+pub(super) const FLAGS: c_int = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;

@@ -71,12 +71,7 @@ impl Stepper {
             Device::Master => self.terminals.open_master(flags & O_ACCMODE),
             Device::Slave(number) => self.terminals.open_slave(number, flags & O_ACCMODE),
         }?);
-        // Runtimes ask whether each file is a terminal. Only a process that may have one stops for that.
-        if !self.process().stops_at_ioctl {
-            self.host
-                .add_filter(call, &filter::assemble([(SYS_ioctl, Rule::Stop)].into_iter(), Rule::Allow))?;
-            self.process_mut().stops_at_ioctl = true;
-        }
+        self.stop_at_ioctl(call)?;
         if let Some(number) = self.open_placeholder(call, flags) {
             if !end.is_master && flags & O_NOCTTY == 0 && end.access != O_WRONLY {
                 // The `open` also succeeds for a caller that cannot take control.
@@ -85,6 +80,16 @@ impl Stepper {
             self.descriptors.set(call.process, number, Some(File::Terminal(end)));
         }
         Ok(Action::Resume)
+    }
+
+    /// Runtimes ask whether each file is a terminal. Only a process that may have one stops for that.
+    pub(super) fn stop_at_ioctl(&mut self, call: &Call) -> Result<(), Errno> {
+        if !self.process().stops_at_ioctl {
+            self.host
+                .add_filter(call, &filter::assemble([(SYS_ioctl, Rule::Stop)].into_iter(), Rule::Allow))?;
+            self.process_mut().stops_at_ioctl = true;
+        }
+        Ok(())
     }
 
     /// Answers a call on a name or on attributes if it concerns a terminal.

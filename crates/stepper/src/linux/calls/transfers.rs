@@ -1,21 +1,21 @@
-//! Reading and writing files, pipes and sockets.
+//! Reading and writing. Emulated files have their own modules, and the kernel's are handled here.
 
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::mem::offset_of;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
-use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLRDHUP};
+use libc::{POLLERR, POLLHUP, POLLOUT, POLLRDHUP};
 
 use super::{Action, Call};
 use crate::Stream;
+use crate::channels::Side;
 use crate::files::Ino;
 use crate::host::ProcessIds as _;
-use crate::host::sys::{self, Descriptor};
+use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::open_files::File;
-use crate::linux::signals::RESTART;
-use crate::linux::threads::{Interest, Until, Wake};
+use crate::linux::threads::{Interest, Until};
 use crate::shared::clock::TICK_NS;
 
 impl Stepper {
@@ -24,6 +24,7 @@ impl Stepper {
             Some(File::Socket(socket)) => {
                 return self.receive(call, socket, 0);
             }
+            Some(File::Channel(channel)) => return self.read_channel(call, channel, 0),
             Some(File::Terminal(end)) => return self.read_terminal(call, end),
             Some(File::Signals(signals)) => return self.read_signal(call, signals),
             _ => {}
@@ -46,16 +47,16 @@ impl Stepper {
             let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
             return if is_random { self.fill_randomly(call, &buffers(call)?) } else { Ok(Action::Pass) };
         }
-        if !kind.is_fifo() && !kind.is_socket() {
+        if !kind.is_fifo() {
             self.update_unread_timer(call);
         }
         let never_blocks = match call.number() {
             _ if offset(call).is_some() || has_file_flag(call, libc::RWF_NOWAIT) => true,
             libc::SYS_read | libc::SYS_readv | libc::SYS_preadv2 => call.arguments()[2] == 0,
-            _ => !kind.is_socket() || has_flag(call, libc::MSG_DONTWAIT),
+            _ => true,
         };
-        let blocks = !never_blocks && can_block(&file, libc::O_RDONLY);
-        // A loop that keeps reading nothing is polling, even if it reads the end of a closed connection.
+        let blocks = !never_blocks && can_block(&file);
+        // A loop that keeps reading nothing is polling, even if it reads the end of a pipe.
         if file.unread_bytes() > 0 {
             self.shared.charge_transfer(length(call).unwrap_or(0) as usize);
         } else if !blocks || file.ready(POLLRDHUP) != 0 {
@@ -63,17 +64,7 @@ impl Stepper {
         } else {
             self.shared.clock.spend(TICK_NS);
         }
-        if !blocks {
-            return Ok(Action::Pass);
-        }
-        let waits_for_all = has_flag(call, libc::MSG_WAITALL) && file.is_stream_socket();
-        let bytes_min = if waits_for_all { length(call)? as usize } else { 0 };
-        if bytes_min > WAITALL_BYTES_MAX {
-            return self.refuse("waits for more than 1 MiB with MSG_WAITALL", libc::EINVAL);
-        }
-        let deadline_ns = self.socket_deadline(&file, libc::SO_RCVTIMEO);
-        let events = POLLIN | POLLRDHUP | POLLERR | POLLHUP;
-        Ok(call.wait(Until::Transfer { file, events, bytes_min }, deadline_ns))
+        Ok(if blocks { call.wait(Until::Input(file), None) } else { Action::Pass })
     }
 
     fn note_read(&self, inode: Option<Ino>) {
@@ -85,6 +76,8 @@ impl Stepper {
     pub(super) fn write(&mut self, call: &Call) -> Result<Action, Errno> {
         if let Some(socket) = self.socket_of(call) {
             return self.send(call, socket, 0);
+        } else if let Some(channel) = self.channel_of(call) {
+            return self.write_channel(call, channel, 0);
         } else if let Some(end) = self.terminal_of(call, call.arguments()[0] as i32) {
             return self.write_terminal(call, end);
         }
@@ -98,32 +91,7 @@ impl Stepper {
             return Ok(self.report(call, gather(call, usize::MAX)?));
         }
         self.shared.clock.spend(TICK_NS);
-        let kind = metadata.file_type();
-        if kind.is_file() {
-            return self.write_file(call, &file, &metadata);
-        } else if offset(call).is_some() {
-            return Ok(Action::Pass);
-        }
-        if kind.is_socket() && file.ready(POLLOUT) == POLLOUT {
-            self.shared.note_progress();
-        }
-        let may_block = kind.is_socket() || kind.is_fifo() && is_plain;
-        if !may_block || has_flag(call, libc::MSG_DONTWAIT) || !can_block(&file, libc::O_WRONLY) {
-            return Ok(Action::Pass);
-        }
-        // A writable pipe has room for `PIPE_BUF` bytes. A larger write to a stream could block halfway, so
-        // the stepper performs it in pieces.
-        let is_large = call.number() != libc::SYS_sendmmsg
-            && !has_control_data(call)
-            && length(call)? > libc::PIPE_BUF as u64
-            && (kind.is_fifo() || file.is_stream_socket());
-        let deadline_ns = self.socket_deadline(&file, libc::SO_SNDTIMEO);
-        let until = if is_large {
-            Until::Written { file, bytes: gather(call, usize::MAX)?, done: 0 }
-        } else {
-            Until::Transfer { file, events: POLLOUT | POLLERR | POLLHUP, bytes_min: 0 }
-        };
-        Ok(call.wait(until, deadline_ns))
+        if metadata.is_file() { self.write_file(call, &file, &metadata) } else { Ok(Action::Pass) }
     }
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {
@@ -160,10 +128,10 @@ impl Stepper {
         if !may_wait {
             return Err(Errno(libc::EAGAIN));
         }
-        let option = if events == POLLOUT { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
+        let side = if events == POLLOUT { Side::Writing } else { Side::Reading };
         let deadline_ns = match file {
             File::Socket(socket) => return Ok(self.wait_on_socket(call, socket, events, 0)),
-            File::Kernel(ref file) => self.socket_deadline(file, option),
+            File::Channel(ref channel) => self.channel_deadline(channel, side),
             _ => None,
         };
         Ok(call.wait(Until::Retry(Interest { file, events: events | POLLERR | POLLHUP }), deadline_ns))
@@ -178,12 +146,11 @@ impl Stepper {
         {
             return Ok(Action::Pass);
         }
-        let [_, buffer, capacity, flags, sender, _] = call.arguments();
-        let is_plain_receive = call.number() == libc::SYS_recvfrom && flags as i32 == 0 && sender == 0;
-        if call.number() != libc::SYS_read && !is_plain_receive {
+        let [_, buffer, capacity, ..] = call.arguments();
+        if call.number() != libc::SYS_read {
             return Err(Errno(libc::EBADF));
         }
-        let mut bytes = vec![0; (capacity as usize).min(WAITALL_BYTES_MAX)];
+        let mut bytes = vec![0; (capacity as usize).min(INPUT_BYTES_MAX)];
         let count = (&*file.file).read(&mut bytes)?;
         call.tracee.write(buffer, &bytes[..count])?;
         Ok(Action::Return(count as i64))
@@ -191,40 +158,9 @@ impl Stepper {
 }
 
 /// The wrong end of a pipe never becomes ready. The kernel fails a transfer on it at once, with `EBADF`.
-fn can_block(file: &Descriptor, access: i32) -> bool {
+fn can_block(file: &Descriptor) -> bool {
     let flags = file.flags();
-    flags & libc::O_NONBLOCK == 0 && [access, libc::O_RDWR].contains(&(flags & libc::O_ACCMODE))
-}
-
-/// Writes as much of a large write as fits.
-pub(super) fn continue_write(
-    call: &Call,
-    wake: Wake,
-    file: Descriptor,
-    bytes: Vec<u8>,
-    done: usize,
-    deadline_ns: Option<u64>,
-) -> Result<Action, Errno> {
-    let target = &file;
-    if wake == Wake::Ready && target.ready(POLLOUT) == POLLOUT {
-        // The program shares the `O_NONBLOCK` flag, but cannot see it change while all its threads are
-        // stopped.
-        sys::set_blocking(&target.file, false);
-        let written = (&*target.file).write(&bytes[done..]);
-        sys::set_blocking(&target.file, true);
-        match written.map(|count| done + count) {
-            Ok(done) if done == bytes.len() => return Ok(Action::Return(done as i64)),
-            Ok(done) => return Ok(call.wait(Until::Written { file, bytes, done }, deadline_ns)),
-            Err(_) => {}
-        }
-    }
-    match (done, wake) {
-        (0, Wake::Timeout) => Err(Errno(libc::EAGAIN)),
-        (0, Wake::Signal) => Err(if deadline_ns.is_some() { Errno::INTR } else { RESTART }),
-        (0, Wake::Ready) => Ok(Action::Pass),
-        // After a signal, an error or a timeout, the kernel reports a partial write as a success.
-        _ => Ok(Action::Return(done as i64)),
-    }
+    flags & libc::O_NONBLOCK == 0 && flags & libc::O_ACCMODE != libc::O_WRONLY
 }
 
 pub(super) fn has_flag(call: &Call, flag: i32) -> bool {
@@ -241,11 +177,6 @@ pub(super) fn has_flag(call: &Call, flag: i32) -> bool {
 /// Whether a `preadv2` or `pwritev2` has one of these flags.
 pub(super) fn has_file_flag(call: &Call, flags: i32) -> bool {
     matches!(call.number(), libc::SYS_preadv2 | libc::SYS_pwritev2) && call.arguments()[5] as i32 & flags != 0
-}
-
-fn has_control_data(call: &Call) -> bool {
-    let address = call.arguments()[1].wrapping_add(offset_of!(libc::msghdr, msg_controllen) as u64);
-    call.number() == libc::SYS_sendmsg && call.tracee.read_words(address).ok() != Some([0])
 }
 
 /// Where in the file a read or write begins, unless it uses the file's position.
@@ -325,5 +256,4 @@ const WITH_VECTOR_AND_OFFSET: [i64; 4] =
 /// The device numbers of /dev/random and /dev/urandom.
 const RANDOM_DEVICES: [u64; 2] = [libc::makedev(1, 8), libc::makedev(1, 9)];
 const WRITE_BYTES_MAX: usize = 128 << 20;
-/// A socket's buffer is certain to hold this much.
-const WAITALL_BYTES_MAX: usize = 1 << 20;
+const INPUT_BYTES_MAX: usize = 1 << 20;

@@ -117,7 +117,7 @@ impl Member {
         if let Some(&(process, set)) = holders.iter().find(|holder| has_it(holder.0)) {
             return Ok(Self { descriptor: (process, number), set: Some(set), event });
         }
-        // Both ends of a pipe have one inode, and so do all eventfds.
+        // Both ends of a pipe have one inode, and so do all timerfds.
         let other_end = if event.events & POLLOUT as u32 == 0 { libc::O_WRONLY } else { libc::O_RDONLY };
         let mut found =
             table.iter().filter(|(_, it)| it.inode() == inode && it.flags() & libc::O_ACCMODE != other_end);

@@ -4,7 +4,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File as Real};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -12,18 +12,15 @@ use std::rc::Rc;
 
 use libc::c_int;
 
-use super::{Table, pipes, refusal, require, spend_memory};
+use super::{Table, pipes, refusal, spend_memory};
 use crate::files::sparse;
-use crate::host::Interceptor;
-use crate::host::socket::Address;
 use crate::host::sys::{self, Descriptor, path_of};
 use crate::host::tracee::{Errno, Mapping, Tracee};
 use crate::linux::area::Area;
-use crate::linux::open_files::{Copies, Epoll, File, Other, SignalFile, Socket};
+use crate::linux::open_files::{Channel, Copies, Epoll, File, Other, SignalFile, Socket};
 use crate::linux::setup::is_generated;
 use crate::linux::stack::Stack;
 use crate::linux::terminals::Terminals;
-use crate::linux::threads::Opening;
 use crate::{Files, Purpose};
 
 pub(super) struct Copier<'a> {
@@ -34,10 +31,6 @@ pub(super) struct Copier<'a> {
     seals: Vec<(Real, c_int)>,
     pub(super) tracees: BTreeMap<Tracee, Tracee>,
     pub(super) terminals: Terminals,
-    /// The prefixes of the abstract sockets of the original and of the copy.
-    prefixes: [Option<[u8; 8]>; 2],
-    /// Whether some eventfd may count like a semaphore.
-    has_semaphores: bool,
     /// The originals and their copies, by inode.
     descriptors: BTreeMap<u64, Vec<(Descriptor, Descriptor)>>,
     /// The copy of each pipe and file without a name, by the inode of the original and its name in /proc.
@@ -46,23 +39,18 @@ pub(super) struct Copier<'a> {
     filled: BTreeSet<[u64; 3]>,
     /// The files of the original's shared memory, if it is a snapshot.
     pub(super) sources: Rc<BTreeMap<u64, Real>>,
-    /// The copy of each Unix socket, by the inode of the original.
-    pub(super) sockets: BTreeMap<u64, Descriptor>,
-    /// The other end of each connection among those copies.
-    pub(super) pairs: BTreeMap<u64, u64>,
-    pub(super) stack: Option<Rc<Stack>>,
+    pub(super) stack: Rc<Stack>,
     pub(super) shared: Area,
     /// By the address of the original.
     emulated: BTreeMap<usize, File>,
+    channels: BTreeMap<*const Channel, Rc<Channel>>,
 }
 
 impl<'a> Copier<'a> {
     pub(super) fn new(
         purpose: Purpose<'a>,
         [old_files, new_files]: [Files; 2],
-        hosts: [&Interceptor; 2],
-        has_semaphores: bool,
-        stack: Option<Rc<Stack>>,
+        stack: Rc<Stack>,
         shared: Area,
     ) -> Self {
         Self {
@@ -72,27 +60,23 @@ impl<'a> Copier<'a> {
             seals: Vec::new(),
             tracees: BTreeMap::new(),
             terminals: Terminals::default(),
-            prefixes: hosts.map(|host| host.socket_prefix),
-            has_semaphores,
             descriptors: BTreeMap::new(),
             objects: BTreeMap::new(),
             filled: BTreeSet::new(),
             sources: Rc::default(),
-            sockets: BTreeMap::new(),
-            pairs: BTreeMap::new(),
             stack,
             shared,
             emulated: BTreeMap::new(),
+            channels: BTreeMap::new(),
         }
     }
 
-    /// Returns the new socket pairs.
-    pub(super) fn finish(self) -> io::Result<BTreeMap<u64, u64>> {
+    pub(super) fn finish(self) -> io::Result<()> {
         for (file, seals) in self.seals {
             // SAFETY: the command takes no pointer.
             sys::check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_ADD_SEALS, seals) }.into())?;
         }
-        Ok(self.pairs)
+        Ok(())
     }
 
     /// The real inode of the copy of some shared memory.
@@ -125,10 +109,8 @@ impl<'a> Copier<'a> {
         {
             Some(kind) => self.copy_anonymous(kind, original)?,
             None if original.metadata()?.file_type().is_socket() => {
-                let copy = self.sockets.get(&original.inode());
-                copy.ok_or_else(|| refusal("it waits on a Unix socket that it has closed"))?
-                    .file
-                    .try_clone()?
+                // Every socket is a placeholder.
+                Descriptor::socket(libc::AF_UNIX, libc::SOCK_STREAM)?.file.try_clone()?
             }
             None => self.reopen(&original.file)?,
         };
@@ -183,16 +165,13 @@ impl<'a> Copier<'a> {
         self.own_copy(original)?.ok_or_else(|| refusal(FOREIGN_PIPE))
     }
 
-    /// Copies an `open` that waits for the other end of a named pipe.
-    pub(super) fn opening(&mut self, original: &Opening) -> io::Result<Opening> {
-        let identity = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino()));
-        let pipes = self.old_files.table().pipes();
-        let path = pipes.iter().find(|path| identity(path).is_ok_and(|it| it == original.pipe));
-        Ok(Opening {
-            pipe: identity(&self.named_pipe(path.ok_or_else(|| refusal(FOREIGN_PIPE))?)?)?,
-            writes: original.writes,
-            both_ends: original.both_ends.as_ref().map(|it| self.reopen(it).map(Rc::new)).transpose()?,
-        })
+    /// Replaces the real files in the queues of the copied Unix sockets.
+    pub(super) fn copy_parcels(&mut self) -> io::Result<()> {
+        let stack = Rc::clone(&self.stack);
+        for parcel in stack.channels().parcels_of(stack.program) {
+            parcel.real = self.descriptor(&parcel.real)?;
+        }
+        Ok(())
     }
 
     /// The file for a copy of a mapping, unless the original's can stay.
@@ -272,19 +251,11 @@ impl<'a> Copier<'a> {
             // SAFETY: these calls take no pointers, and return a new descriptor.
             unsafe { sys::new_descriptor(libc::syscall(number, first, second)) }.map(Descriptor::new)
         };
-        let copy = match (kind, count("eventfd-count:", 16).or(count("ticks:", 10))) {
+        let copy = match (kind, count("ticks:", 10)) {
             // The members follow later.
             ("[eventpoll]", _) if info.contains("mnt_id:") => new(libc::SYS_epoll_create1, [0; 2])?,
-            ("[eventfd]", Some(count)) => {
-                let mode = field(&info, "eventfd-semaphore:");
-                require(
-                    mode.is_some() || !self.has_semaphores,
-                    "it uses EFD_SEMAPHORE, which this kernel does not show",
-                )?;
-                let copy =
-                    new(libc::SYS_eventfd2, [0, if mode == Some("1") { libc::EFD_SEMAPHORE } else { 0 }])?;
-                (&*copy.file).write_all(&count.to_ne_bytes()).map(|()| copy)?
-            }
+            // It is a placeholder, or the pidfd of a zombie, which is readable.
+            ("[eventfd]", _) => new(libc::SYS_eventfd2, [1, 0])?,
             ("[timerfd]", Some(count)) => {
                 let copy = new(libc::SYS_timerfd_create, [libc::CLOCK_MONOTONIC, 0])?;
                 if count > 0 {
@@ -304,22 +275,10 @@ impl<'a> Copier<'a> {
         copy.file.try_clone()
     }
 
-    pub(super) fn name_of_copy(&self, name: &[u8]) -> io::Result<Option<Address>> {
-        if let Some((inode, _)) = self.old_files.table().socket_at(name) {
-            return Ok(Some(Address::unix(&self.new_files.table().socket_address(inode))));
-        }
-        match self.prefixes {
-            _ if name.is_empty() => Ok(None),
-            [Some(old), Some(new)] if name.starts_with(&old) => {
-                Ok(Some(Address::unix(&[&new, &name[old.len()..]].concat())))
-            }
-            _ => Err(refusal("a Unix socket is outside its folders")),
-        }
-    }
-
     pub(super) fn file(&mut self, original: &File) -> io::Result<File> {
         let key = match original {
             File::Kernel(it) => return self.descriptor(it).map(File::Kernel),
+            File::Channel(it) => return Ok(File::Channel(self.channel(it))),
             File::Timer(it) => Rc::as_ptr(it) as usize,
             File::Socket(it) => Rc::as_ptr(it) as usize,
             File::Epoll(it) => Rc::as_ptr(it) as usize,
@@ -330,10 +289,10 @@ impl<'a> Copier<'a> {
             return Ok(copy.clone());
         }
         let copy = match original {
-            File::Kernel(it) => File::Kernel(it.clone()),
+            File::Kernel(_) | File::Channel(_) => unreachable!("they have been handled"),
             File::Timer(it) => File::Timer(Rc::new(self.descriptor(it)?)),
             File::Socket(it) => File::Socket(Rc::new(Socket {
-                stack: self.stack.clone().ok_or_else(|| refusal("it has no network"))?,
+                stack: Rc::clone(&self.stack),
                 is_blocking: it.is_blocking.clone(),
                 options: it.options.clone(),
                 ..**it
@@ -375,7 +334,7 @@ impl<'a> Copier<'a> {
         let copy = Rc::new(Epoll {
             set: original.set,
             shared: self.shared.clone(),
-            stack: self.stack.clone(),
+            stack: Rc::clone(&self.stack),
             kernel: kernel.map_or_else(OnceCell::new, OnceCell::from),
             idle_at: Cell::new(0),
             others: RefCell::new(others),
@@ -390,8 +349,10 @@ impl Copies for Copier<'_> {
         self.tracees[&original]
     }
 
-    fn socket_inode(&self, original: u64) -> Option<u64> {
-        self.sockets.get(&original).map(Descriptor::inode)
+    /// The copy of the table already counts the new handle.
+    fn channel(&mut self, original: &Rc<Channel>) -> Rc<Channel> {
+        let copy = || Rc::new(Channel { stack: Rc::clone(&self.stack), ..**original });
+        Rc::clone(self.channels.entry(Rc::as_ptr(original)).or_insert_with(copy))
     }
 
     fn kernel_file(&mut self, original: &Descriptor) -> io::Result<Descriptor> {

@@ -1,4 +1,5 @@
-//! Copies pipes, with and without a name.
+//! Copies the kernel's pipes. Those of the standard input and of inotify have data, and the others are
+//! placeholders.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -43,13 +44,14 @@ pub(super) fn copy(original: &File, path: Option<&Path>) -> io::Result<File> {
     Ok(reader)
 }
 
-/// Opens the end of `copy` that `original` is of its own pipe. The result does not block.
+/// Opens the end of `copy` that `original` is of its own pipe.
 pub(super) fn open_end(original: &File, copy: &File) -> io::Result<File> {
-    // The reader of a named pipe gets no hang-up before it has seen a writer.
-    let has_hung_up = duplicate(original)?.ready(0) & libc::POLLHUP != 0;
-    let _writer = has_hung_up.then(|| open(&path_of(copy), O_WRONLY)).transpose()?;
-    // `O_ASYNC` has an effect only if it is set later.
-    open(&path_of(copy), sys::status_flags(original) & !(libc::O_NOFOLLOW | libc::O_ASYNC))
+    // `open` refuses `O_DIRECT`, and `O_ASYNC` has an effect only if it is set later.
+    let flags = sys::status_flags(original) & !(libc::O_NOFOLLOW | libc::O_ASYNC);
+    let end = open(&path_of(copy), flags & !libc::O_DIRECT)?;
+    // SAFETY: the command takes no pointer.
+    sys::check(unsafe { libc::fcntl(end.as_raw_fd(), libc::F_SETFL, flags) }.into())?;
+    Ok(end)
 }
 
 fn tee(from: &File, to: &File, length: usize) -> io::Result<()> {

@@ -1,0 +1,201 @@
+"""Blocks on eventfds, pipes and Unix sockets, and prints results that do not depend on the schedule."""
+
+import ctypes
+import errno
+import fcntl
+import os
+import resource
+import select
+import signal
+import socket
+import struct
+import subprocess
+import tempfile
+import threading
+from socket import AF_UNIX, SOCK_DGRAM, SOCK_SEQPACKET, SOCK_STREAM, SOL_SOCKET
+
+DATA = bytes(range(251)) * 4000
+SHORT = struct.pack("ll", 0, 10_000)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE, signal.SIGRTMIN])
+
+
+def case(steps):
+    for result in steps():
+        print(f"{steps.__name__}: {result}")
+
+
+def attempt(work, *arguments):
+    try:
+        return work(*arguments)
+    except OSError as error:
+        return errno.errorcode[error.errno]
+
+
+def later(work, *arguments):
+    thread = threading.Timer(0.01, work, arguments)
+    thread.start()
+    return thread
+
+
+def bound(name, kind=SOCK_STREAM):
+    new = socket.socket(AF_UNIX, kind)
+    new.bind(name)
+    return new
+
+
+def both_streams():
+    return os.pipe(), [end.detach() for end in socket.socketpair()]
+
+
+@case
+def large_writes():
+    for reader, writer in both_streams():
+        later(lambda writer=writer: (os.writev(writer, [DATA, DATA]), os.close(writer)))
+        with open(reader, "rb") as file:
+            yield file.read() == DATA * 2
+
+
+@case
+def reader_leaves():
+    for reader, writer in both_streams():
+        later(lambda reader=reader: (os.read(reader, 1), os.close(reader)))
+        yield 0 < os.write(writer, DATA) < len(DATA), bool(signal.sigtimedwait([signal.SIGPIPE], 0))
+        yield attempt(os.write, writer, b"x"), bool(signal.sigtimedwait([signal.SIGPIPE], 0))
+
+
+@case
+def full_counter():
+    counter = os.eventfd(5)
+    later(os.eventfd_read, counter)
+    yield os.eventfd_write(counter, 2**64 - 3), os.eventfd_read(counter)
+    later(os.eventfd_write, counter, 7)
+    yield os.eventfd_read(counter)
+
+
+@case
+def whole_reads():
+    one, other = socket.socketpair()
+    later(one.sendall, DATA * 2)
+    yield other.recv(2 * len(DATA), socket.MSG_WAITALL) == DATA * 2
+    other.setsockopt(SOL_SOCKET, socket.SO_RCVLOWAT, 4)
+    one.send(b"ab")
+    later(one.send, b"cde")
+    yield other.recv(9)
+    other.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, SHORT)
+    yield one.send(b"f"), other.recvmsg(9, 99), attempt(other.recv, 9)
+
+
+@case
+def full_buffers():
+    for kind in SOCK_STREAM, SOCK_DGRAM, SOCK_SEQPACKET:
+        one, other = socket.socketpair(type=kind)
+        one.setsockopt(SOL_SOCKET, socket.SO_SNDBUF, 20_000)
+        one.setsockopt(SOL_SOCKET, socket.SO_SNDTIMEO, SHORT)
+        yield [attempt(one.send, bytes(size)) for size in (15_000, 15_000, 15_000, 15_000, 50_000)]
+        yield [(len(other.recv(15_000)), len(select.select([], [one], [], 0)[1])) for _ in range(3)]
+
+
+@case
+def full_queues():
+    listener = bound("backlog")
+    listener.listen(0)
+    thread = later(lambda: [listener.accept() for _ in range(3)])
+    yield [socket.socket(AF_UNIX).connect("backlog") for _ in range(3)], thread.join()
+    later(listener.shutdown, socket.SHUT_RD)
+    yield attempt(listener.accept)
+    log, sender = bound("log", SOCK_DGRAM), socket.socket(AF_UNIX, SOCK_DGRAM)
+    later(lambda: [sender.sendto(b"x", "log") for _ in range(600)])
+    yield sum(len(log.recv(9)) for _ in range(600))
+    sender.connect("log")
+    while attempt(sender.send, b"x", socket.MSG_DONTWAIT) == 1:
+        pass
+    poller = select.epoll()
+    poller.register(sender, select.EPOLLOUT | select.EPOLLET)
+    yield poller.poll(0), log.close(), len(poller.poll())
+
+
+@case
+def named_files():
+    with tempfile.TemporaryDirectory() as outside:
+        for folder in ".", outside:
+            os.mkfifo(path := f"{folder}/fifo")
+            thread = later(lambda path=path: (os.close(os.open(path, os.O_WRONLY)), os.unlink(path)))
+            reader = os.open(path, os.O_RDONLY)
+            yield os.read(reader, 9), os.get_blocking(reader), thread.join()
+            own = bound(path, SOCK_DGRAM)
+            yield own.sendto(b"x", path), own.recvfrom(9) == (b"x", path), attempt(bound, path)
+
+
+@case
+def interrupted_open():
+    os.mkfifo("lonely")
+    before = os.listdir("/proc/self/fd")
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
+    result = ctypes.CDLL(None).open(b"lonely", os.O_RDONLY)
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    yield (
+        result,
+        os.listdir("/proc/self/fd") == before,
+        attempt(os.open, "lonely", os.O_WRONLY | os.O_NONBLOCK),
+    )
+
+
+@case
+def copies():
+    (reader, writer), (near, far) = both_streams()
+    file = os.open("given-1", os.O_RDWR)
+    yield os.sendfile(writer, file, 0, 9), os.splice(reader, near, 3), os.splice(far, writer, 9)
+    yield os.splice(reader, file, 9, None, 4), os.pread(file, 9, 0), attempt(os.splice, writer, near, 1)
+    later(os.write, writer, b"late")
+    yield os.splice(reader, near, 9), os.read(far, 9)
+
+
+@case
+def sigio():
+    for reader, writer in both_streams():
+        fcntl.fcntl(reader, fcntl.F_SETOWN, os.getpid())
+        fcntl.fcntl(reader, fcntl.F_SETSIG, signal.SIGRTMIN)
+        fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
+        os.write(writer, b"x")
+        os.close(writer)
+        while info := signal.sigtimedwait([signal.SIGRTMIN], 0):
+            yield info.si_code, info.si_band
+
+
+@case
+def passed_files():
+    (one, other), counter, poller = socket.socketpair(), os.eventfd(0), select.epoll()
+    poller.register(counter, select.EPOLLIN)
+    master, terminal = os.openpty()
+    socket.send_fds(one, [b"x"], [counter, poller.fileno(), terminal, os.open("given-2", os.O_RDONLY)])
+    os.close(counter)
+    counter, poller, terminal, file = socket.recv_fds(other, 1, 4)[1]
+    os.eventfd_write(counter, 1)
+    yield len(select.epoll.fromfd(poller).poll(0)), os.isatty(terminal), os.read(file, 9)
+    socket.send_fds(one, [b"x"], [master, master])
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    os.close(free := os.dup(master))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (free + 1, limits[1]))
+    yield socket.recv_fds(other, 1, 2)[1:3] == ([free], socket.MSG_CTRUNC)
+    resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+
+@case
+def cycle_in_flight():
+    (one, other), (reader, writer) = socket.socketpair(), os.pipe()
+    socket.send_fds(one, [b"x"], [other.fileno(), writer])
+    os.close(writer)
+    yield select.select([reader], [], [], 0)[0], other.close()
+    for _ in range(6000):
+        # Linux looks for cycles when a socket closes.
+        socket.socket(AF_UNIX).close()
+        if select.select([reader], [], [], 0.01)[0]:
+            yield os.read(reader, 1)
+            break
+
+
+@case
+def shell():
+    script = "yes | head -c 300000 | wc -c; cat <(echo a) /dev/stdin <<<b; echo c >/dev/stdout"
+    yield subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout

@@ -1,0 +1,228 @@
+//! The calls that create and configure [`channels`](crate::channels).
+//!
+//! A channel's placeholder is a file of the same kind. The kernel therefore checks the arguments of the call
+//! that creates it, and answers `fstat` and `F_GETFL`.
+
+mod ancillary;
+mod fifos;
+mod sockets;
+mod transfers;
+
+use std::rc::Rc;
+
+use libc::{O_ASYNC, O_DIRECT, O_NONBLOCK, c_int};
+
+use super::ids::{F_GETOWN, F_GETOWN_EX, F_SETOWN, F_SETOWN_EX};
+use super::limits::CAP_SYS_RESOURCE;
+use super::options::{FIOASYNC, FIONBIO, FIONREAD, SIOCOUTQ};
+use super::{Action, Call};
+use crate::Resource;
+use crate::channels::{Cause, Id, Kind, Mode, READABLE, Side, WRITABLE};
+use crate::host::ProcessIds as _;
+use crate::host::tracee::Errno;
+use crate::linux::Stepper;
+use crate::linux::arch::libc;
+use crate::linux::open_files::{Channel, File};
+use crate::linux::signals::{Info, RESTART};
+use crate::linux::threads::{Blocked, Until, Wake};
+
+/// The commands of `fcntl` at which a thread stops only for the sake of channels.
+pub(in crate::linux) const COMMANDS: [c_int; 4] =
+    [F_SETSIG, F_GETSIG, libc::F_SETPIPE_SZ, libc::F_GETPIPE_SZ];
+
+impl Stepper {
+    /// The channel in a call's first argument.
+    pub(super) fn channel_of(&self, call: &Call) -> Option<Rc<Channel>> {
+        self.descriptors.channel(call.process, call.arguments()[0] as c_int)
+    }
+
+    pub(super) fn create_counter(&mut self, call: &Call) -> Action {
+        self.shared.charge_file_call();
+        let flags = if call.number() == libc::SYS_eventfd2 { call.arguments()[1] as c_int } else { 0 };
+        if let Some(number @ 0..) = self.complete(call) {
+            let is_semaphore = flags & libc::EFD_SEMAPHORE != 0;
+            let id = self.stack.channels().create_counter(call.arguments()[0] as u32, is_semaphore);
+            self.install(call, number as c_int, id, flags);
+        }
+        Action::Resume
+    }
+
+    pub(super) fn create_pipe(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let flags = if call.number() == libc::SYS_pipe2 { call.arguments()[1] as c_int } else { 0 };
+        if self.complete(call) == Some(0) {
+            let [numbers] = call.tracee.read_words(call.arguments()[0])?;
+            let [reader, writer] = self.stack.channels().create_pipe();
+            self.install(call, numbers as c_int, reader, flags);
+            self.install(call, (numbers >> 32) as c_int, writer, flags);
+        }
+        Ok(Action::Resume)
+    }
+
+    /// Handles `F_SETFL`, and the commands of `fcntl` that concern SIGIO or a pipe's capacity.
+    pub(super) fn control_channel(&mut self, call: &Call, channel: &Channel) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let [number, command, value, ..] = call.arguments().map(|argument| argument as c_int);
+        let address = call.arguments()[2];
+        let mode = channel.mode();
+        let owner @ [owner_kind, owner_id] = mode.owner.map_or([F_OWNER_TID, 0], |(_, owner)| owner);
+        match (command, channel.kind) {
+            (libc::F_SETFL, Kind::Counter | Kind::Socket(_)) if value & O_DIRECT != 0 => {
+                return Err(Errno::INVAL);
+            }
+            (libc::F_SETFL, _) => {
+                channel.change_mode(|mode| {
+                    set_flags(mode, value);
+                    set_async(mode, number, value & O_ASYNC != 0);
+                });
+                return Ok(Action::Pass);
+            }
+            (libc::F_SETPIPE_SZ | libc::F_GETPIPE_SZ, Kind::Pipe(end)) => {
+                if command == libc::F_SETPIPE_SZ {
+                    let is_privileged = call.tracee.status().capabilities() & CAP_SYS_RESOURCE != 0;
+                    channel.table().set_capacity(end, value as u32, is_privileged)?;
+                }
+                return Ok(Action::Return(channel.table().capacity(end) as i64));
+            }
+            (F_SETSIG, _) if (0..=64).contains(&value) => channel.change_mode(|mode| mode.signal = value),
+            (F_GETSIG, _) => return Ok(Action::Return(mode.signal.into())),
+            (F_SETOWN, _) if value < 0 => self.set_owner(channel, [F_OWNER_PGRP, value.wrapping_neg()])?,
+            (F_SETOWN, _) => self.set_owner(channel, [F_OWNER_PID, value])?,
+            (F_SETOWN_EX, _) => {
+                let [fields] = call.tracee.read_words(address)?;
+                self.set_owner(channel, [fields as c_int, (fields >> 32) as c_int])?;
+            }
+            (F_GETOWN, _) if owner_kind == F_OWNER_PGRP => return Ok(Action::Return((-owner_id).into())),
+            (F_GETOWN, _) => return Ok(Action::Return(owner_id.into())),
+            (F_GETOWN_EX, _) => call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?,
+            // The placeholder has the right error.
+            _ => return Ok(Action::Pass),
+        }
+        Ok(Action::Return(0))
+    }
+
+    /// Continues a call whose wait on a channel is over.
+    pub(super) fn end_channel_wait(
+        &mut self,
+        call: &Call,
+        Blocked { channel, side, done, .. }: Blocked,
+        wake: Wake,
+        has_timeout: bool,
+    ) -> Result<Action, Errno> {
+        match (call.number(), wake) {
+            (number, _) if super::opening::CALLS.contains(&number) => {
+                self.meet_other_end(call, channel, done as c_int, wake)
+            }
+            (libc::SYS_connect, Wake::Ready) => self.connect_unix(call, channel),
+            (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_unix(call, channel),
+            (_, Wake::Ready) if side == Side::Writing => self.write_channel(call, channel, done),
+            (_, Wake::Ready) => self.read_channel(call, channel, done),
+            _ if done > 0 => transfers::end_early(call, done),
+            (_, Wake::Timeout) => Err(Errno::AGAIN),
+            (_, Wake::Signal) => Err(if has_timeout { Errno::INTR } else { RESTART }),
+        }
+    }
+
+    /// Carries out what changes to channels mean for the rest of the program.
+    pub(in crate::linux) fn settle_channels(&mut self) {
+        self.descriptors.retain_in_flight(|parcel| self.stack.channels().parcel(parcel).is_some());
+        let signals = self.stack.channels().take_signals(self.stack.program);
+        for (mode, cause) in signals {
+            self.send_sigio(mode, cause);
+        }
+        if self.stack.channels().is_over_limit() {
+            self.exceed(Resource::Memory, self.tasks.get(&self.current).map(|it| it.tracee));
+        }
+    }
+
+    /// The deadline for the timeout that a socket may have.
+    pub(super) fn channel_deadline(&mut self, channel: &Channel, side: Side) -> Option<u64> {
+        let Kind::Socket(_) = channel.kind else { return None };
+        let option = if side == Side::Writing { libc::SO_SNDTIMEO } else { libc::SO_RCVTIMEO };
+        let value = channel.table().socket(channel.id).options.get(&option).cloned();
+        self.timeout_deadline(value)
+    }
+
+    fn wait_on_channel(&mut self, call: &Call, channel: Rc<Channel>, side: Side, done: usize) -> Action {
+        let deadline_ns = self.channel_deadline(&channel, side);
+        let wakes = channel.table().wakes(channel.id, side);
+        call.wait(Until::Channel(Blocked { channel, side, wakes, done }), deadline_ns)
+    }
+
+    /// Makes a placeholder stand for a new channel.
+    fn install(&mut self, call: &Call, number: c_int, id: Id, flags: c_int) {
+        let channel = Channel::hold(&self.stack, id);
+        channel.change_mode(|mode| set_flags(mode, flags));
+        self.descriptors.set(call.process, number, Some(File::Channel(channel)));
+    }
+
+    fn set_owner(&self, channel: &Channel, owner @ [kind, id]: [c_int; 2]) -> Result<(), Errno> {
+        if !(F_OWNER_TID..=F_OWNER_PGRP).contains(&kind) {
+            return Err(Errno::INVAL);
+        } else if id != 0 && self.ids.real(id).is_none() && self.processes.members(id).next().is_none() {
+            return Err(Errno(libc::ESRCH));
+        }
+        channel.change_mode(|mode| mode.owner = Some((self.stack.program, owner)));
+        Ok(())
+    }
+
+    fn send_sigio(&mut self, mode: Mode, cause: Cause) {
+        let Mode { async_number: Some(number), owner: Some((_, [kind, id])), signal, .. } = mode else {
+            unreachable!("only such a channel sends signals")
+        };
+        let band = match cause {
+            Cause::Input => READABLE,
+            Cause::Room => WRITABLE,
+            Cause::Hangup => libc::POLLHUP | libc::POLLERR,
+        };
+        let info = match signal {
+            0 => Info::new(libc::SIGIO, libc::SI_KERNEL, [0; 4]),
+            _ => Info::new(signal, cause as c_int, [band.into(), 0, number, 0]),
+        };
+        let receivers: Vec<_> = match kind {
+            F_OWNER_PID => vec![(id, None)],
+            F_OWNER_PGRP => self.processes.members(id).map(|member| (member, None)).collect(),
+            _ => {
+                let threads = self.tasks.iter().filter(|(_, task)| task.id == id);
+                threads.map(|(&slot, task)| (task.process, Some(slot))).collect()
+            }
+        };
+        for (process, slot) in receivers {
+            self.post(process, slot, info);
+        }
+    }
+}
+
+/// Handles `ioctl`.
+pub(super) fn answer_request(call: &Call, channel: &Channel) -> Result<Action, Errno> {
+    let [number, request, address, ..] = call.arguments();
+    let count = match (request as c_int, channel.kind) {
+        (FIONREAD, _) => channel.table().unread_bytes(channel.id)?,
+        (SIOCOUTQ, Kind::Socket(_)) => channel.table().socket(channel.id).charged_bytes,
+        (request @ (FIONBIO | FIOASYNC), _) => {
+            let is_on = call.tracee.read_u32(address)? != 0;
+            channel.change_mode(|mode| match request {
+                FIONBIO => mode.is_nonblocking = is_on,
+                _ => set_async(mode, number as c_int, is_on),
+            });
+            return Ok(Action::Pass);
+        }
+        _ => return Ok(Action::Pass),
+    };
+    call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
+}
+
+fn set_flags(mode: &mut Mode, flags: c_int) {
+    mode.is_nonblocking = flags & O_NONBLOCK != 0;
+    mode.is_direct = flags & O_DIRECT != 0;
+}
+
+fn set_async(mode: &mut Mode, number: c_int, is_on: bool) {
+    mode.async_number = is_on.then_some(mode.async_number.unwrap_or(number));
+}
+
+pub(in crate::linux) const F_SETSIG: c_int = 10;
+pub(in crate::linux) const F_GETSIG: c_int = 11;
+const F_OWNER_TID: c_int = 0;
+const F_OWNER_PID: c_int = 1;
+const F_OWNER_PGRP: c_int = 2;

@@ -1,0 +1,262 @@
+//! The calls that create, connect and describe Unix sockets.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::rc::Rc;
+
+use libc::{AF_UNIX, AT_FDCWD, SOL_SOCKET, c_int};
+
+use super::{Action, Call};
+use crate::channels::sockets::Identity;
+use crate::channels::{Kind, Name, Side};
+use crate::files::inode::WRITE;
+use crate::host::socket::Address;
+use crate::host::sockets::AddressBuffer;
+use crate::host::sys::Descriptor;
+use crate::host::tracee::Errno;
+use crate::host::view::Last;
+use crate::linux::Stepper;
+use crate::linux::calls::options::OPTION_BYTES_MAX;
+use crate::linux::calls::sockets::FLAGS;
+use crate::linux::open_files::Channel;
+use crate::shared::clock::TICK_NS;
+
+impl Stepper {
+    pub(in crate::linux::calls) fn create_unix_socket(&mut self, call: &Call) -> Action {
+        let kind = call.arguments()[1] as c_int;
+        if let Some(number @ 0..) = self.complete(call) {
+            let id = self.stack.channels().create_socket(kind & !FLAGS);
+            self.install(call, number as c_int, id, kind);
+        }
+        Action::Resume
+    }
+
+    pub(in crate::linux::calls) fn create_socket_pair(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let [family, kind, ..] = call.arguments().map(|argument| argument as c_int);
+        if family != AF_UNIX {
+            return Err(Errno::OPNOTSUPP);
+        } else if self.complete(call) == Some(0) {
+            let [numbers] = call.tracee.read_words(call.arguments()[3])?;
+            let [one, other] = self.stack.channels().create_pair(kind & !FLAGS, &self.identity());
+            self.install(call, numbers as c_int, one, kind);
+            self.install(call, (numbers >> 32) as c_int, other, kind);
+        }
+        Ok(Action::Resume)
+    }
+
+    /// Handles the calls that transfer no data and create no descriptor.
+    pub(in crate::linux::calls) fn control_unix_socket(&mut self, call: &Call) -> Result<Action, Errno> {
+        let socket = self.unix_socket_of(call)?;
+        let id = socket.id;
+        let second = call.arguments()[1] as c_int;
+        let store = |path: &[u8]| {
+            AddressBuffer::of(call)?.pop().ok_or(Errno::FAULT)?.store(call.tracee, &Address::unix(path))
+        };
+        match call.number() {
+            libc::SYS_connect => return self.connect_unix(call, socket),
+            libc::SYS_bind => self.bind_unix(call, &socket)?,
+            libc::SYS_listen => socket.table().listen(id, second as u32, self.identity())?,
+            libc::SYS_getsockname => store(&socket.table().socket(id).address)?,
+            libc::SYS_getpeername => store(socket.table().peer_address(id)?)?,
+            libc::SYS_getsockopt => show_option(call, &socket)?,
+            libc::SYS_setsockopt => self.set_unix_option(call, &socket)?,
+            _ if !(libc::SHUT_RD..=libc::SHUT_RDWR).contains(&second) => return Err(Errno::INVAL),
+            _ => socket.table().shut_down(id, second != libc::SHUT_WR, second != libc::SHUT_RD),
+        }
+        Ok(Action::Return(0))
+    }
+
+    pub(in crate::linux::calls) fn unix_socket_of(&self, call: &Call) -> Result<Rc<Channel>, Errno> {
+        self.channel_of(call).filter(|it| matches!(it.kind, Kind::Socket(_))).ok_or_else(|| {
+            let is_open = call.tracee.inode(call.arguments()[0] as c_int).is_some();
+            Errno(if is_open { libc::ENOTSOCK } else { libc::EBADF })
+        })
+    }
+
+    pub(in crate::linux::calls) fn accept_unix(
+        &mut self,
+        call: &Call,
+        listener: Rc<Channel>,
+    ) -> Result<Action, Errno> {
+        let flags = if call.number() == libc::SYS_accept4 { call.arguments()[3] as c_int } else { 0 };
+        let checked = if flags & !FLAGS == 0 {
+            listener.table().check_acceptance(listener.id)
+        } else {
+            Err(Errno::INVAL)
+        };
+        if checked == Err(Errno::AGAIN) && !listener.mode().is_nonblocking {
+            self.shared.clock.spend(TICK_NS);
+            return Ok(self.wait_on_channel(call, listener, Side::Reading, 0));
+        }
+        checked.inspect_err(|_| self.shared.charge_poll())?;
+        self.shared.charge_work();
+        let buffer = AddressBuffer::of(call)?.pop();
+        // Without a free descriptor, the connection stays in the queue.
+        let Some(number) = self.open_placeholder(call, flags) else { return Ok(Action::Resume) };
+        let id = listener.table().accept(listener.id);
+        self.install(call, number, id, flags);
+        if let Some(buffer) = buffer {
+            buffer.store(call.tracee, &Address::unix(listener.table().peer_address(id)?))?;
+        }
+        Ok(Action::Resume)
+    }
+
+    pub(super) fn connect_unix(&mut self, call: &Call, socket: Rc<Channel>) -> Result<Action, Errno> {
+        let given = given_address(call)?;
+        if given.family() == Some(libc::AF_UNSPEC) && socket.kind == Kind::Socket(libc::SOCK_DGRAM) {
+            socket.table().disconnect(socket.id);
+            return Ok(Action::Return(0));
+        }
+        self.bind_for_credentials(&socket)?;
+        let name = self.name_at(call, &socket, &given)?;
+        let result = socket.table().connect(socket.id, &name, self.identity());
+        if result == Err(Errno::AGAIN) && !socket.mode().is_nonblocking {
+            return Ok(self.wait_on_channel(call, socket, Side::Writing, 0));
+        }
+        result.map(|()| Action::Return(0))
+    }
+
+    /// With `SO_PASSCRED`, a socket gets an address when it connects or sends a datagram.
+    pub(super) fn bind_for_credentials(&self, socket: &Channel) -> Result<(), Errno> {
+        let mut table = socket.table();
+        if table.socket(socket.id).is_on(libc::SO_PASSCRED) {
+            table.autobind(socket.id, self.stack.program)?;
+        }
+        Ok(())
+    }
+
+    /// Resolves a destination.
+    pub(super) fn name_at(&mut self, call: &Call, socket: &Channel, given: &Address) -> Result<Name, Errno> {
+        let path = path_in(given)?;
+        if path[0] == 0 {
+            return Ok(self.abstract_name(socket, path));
+        }
+        self.prepare_files();
+        let file = self.host.locate(call, AT_FDCWD, path, Last::Follow, &self.ids)?;
+        let Some(entry) = &file.entry else {
+            // The error must not tell which daemons the machine has, such as a name service.
+            let is_hidden = ["/run", "/var/run", "/dev/log"].iter().any(|it| file.shown.starts_with(it));
+            return if is_hidden { Err(Errno::NOENT) } else { name_on_machine(&file.real) };
+        };
+        let table = self.storage.files.table();
+        let inode = table.existing(entry)?;
+        table.check_access(&self.host.caller, inode, WRITE).map(|()| Name::Own(inode))
+    }
+
+    fn bind_unix(&mut self, call: &Call, socket: &Channel) -> Result<(), Errno> {
+        let given = given_address(call)?;
+        if given.path() == Some(&[]) {
+            return socket.table().autobind(socket.id, self.stack.program);
+        }
+        let path = path_in(&given)?;
+        if path[0] == 0 {
+            let name = self.abstract_name(socket, path);
+            return socket.table().bind(socket.id, name, path);
+        }
+        let bind = |name| socket.table().bind(socket.id, name, &[path, b"\0"].concat());
+        let file = self.host.locate(call, AT_FDCWD, path, Last::Name, &self.ids)?;
+        if let Some(entry) = &file.entry {
+            return self
+                .storage
+                .files
+                .table()
+                .create_socket(&self.host.caller, entry, |it| bind(Name::Own(it)));
+        } else if !socket.table().socket(socket.id).address.is_empty() {
+            return Err(Errno::INVAL);
+        }
+        // Binding the placeholder creates the file with the program's rights, and keeps its inode in use.
+        self.host.enter(call, &self.ids);
+        let result = self.complete(call).ok_or(Errno(libc::ESRCH))?;
+        self.host.finish(call.tracee);
+        if result == 0 { bind(name_on_machine(&file.real)?) } else { Err(Errno(-result as c_int)) }
+    }
+
+    fn set_unix_option(&mut self, call: &Call, socket: &Channel) -> Result<(), Errno> {
+        let [_, level, name, address, length, _] = call.arguments();
+        let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
+        if (level as c_int, name as c_int) == (SOL_SOCKET, libc::SO_ATTACH_FILTER) {
+            return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
+        }
+        let mut table = socket.table();
+        model(table.socket(socket.id).kind, name as c_int)?.set_option(
+            level as c_int,
+            name as c_int,
+            &value,
+        )?;
+        table.set_option(socket.id, name as c_int, value);
+        Ok(())
+    }
+
+    fn abstract_name(&self, socket: &Channel, path: &[u8]) -> Name {
+        let kind = socket.table().socket(socket.id).kind;
+        Name::Abstract { program: self.stack.program, kind, bytes: path.to_vec() }
+    }
+
+    fn identity(&self) -> Identity {
+        let caller = &self.host.caller;
+        let credentials = [self.task().process as u32, caller.user, caller.group];
+        Identity { credentials, groups: Rc::clone(&caller.other_groups) }
+    }
+}
+
+fn show_option(call: &Call, channel: &Channel) -> Result<(), Errno> {
+    let [_, level, name, address, length, _] = call.arguments();
+    let capacity = usize::try_from(call.tracee.read_u32(length)? as c_int).or(Err(Errno::INVAL))?;
+    let store_length = |bytes: usize| call.tracee.write(length, &(bytes as u32).to_ne_bytes());
+    let words = |words: &[u32]| words.iter().flat_map(|it| it.to_ne_bytes()).collect::<Vec<_>>();
+    let mut table = channel.table();
+    let socket = table.socket(channel.id);
+    let peer = socket.peer_identity.as_ref();
+    let mut value = match name as c_int {
+        _ if level as c_int != SOL_SOCKET => return Err(Errno::OPNOTSUPP),
+        libc::SO_ERROR => words(&[table.take_error(channel.id).err().map_or(0, |it| it.0 as u32)]),
+        libc::SO_ACCEPTCONN => words(&[socket.is_listening().into()]),
+        libc::SO_SNDBUF => words(&[socket.send_buffer_bytes() as u32]),
+        libc::SO_RCVBUF => words(&[socket.receive_buffer_bytes() as u32]),
+        libc::SO_PEEK_OFF => words(&[socket.peek_offset.map_or(u32::MAX, |it| it as u32)]),
+        libc::SO_PEERCRED => words(&peer.map_or([0, u32::MAX, u32::MAX], |it| it.credentials)),
+        SO_PEERGROUPS => match words(&peer.ok_or(Errno(libc::ENODATA))?.groups) {
+            groups if groups.len() > capacity => {
+                return store_length(groups.len()).and(Err(Errno(libc::ERANGE)));
+            }
+            groups => groups,
+        },
+        name => {
+            let model = model(socket.kind, name)?;
+            socket.options.get(&name).map_or(Ok(()), |value| model.set_option(SOL_SOCKET, name, value))?;
+            model.option(SOL_SOCKET, name, capacity.min(OPTION_BYTES_MAX as usize))?
+        }
+    };
+    value.truncate(capacity);
+    call.tracee.write(address, &value)?;
+    store_length(value.len())
+}
+
+/// An unconnected socket of the kernel, which checks an option and knows its default.
+fn model(kind: c_int, option: c_int) -> Result<Descriptor, Errno> {
+    if option >= SO_PASSPIDFD { Err(Errno(libc::ENOPROTOOPT)) } else { Descriptor::socket(AF_UNIX, kind) }
+}
+
+fn given_address(call: &Call) -> Result<Address, Errno> {
+    let [_, address, length, ..] = call.arguments();
+    Address::read(call.tracee, address, length)?.ok_or(Errno::FAULT)
+}
+
+/// An abstract name with its leading zero, or a path without its final one. It is never empty.
+fn path_in(given: &Address) -> Result<&[u8], Errno> {
+    match given.path().filter(|_| given.0.len() <= size_of::<libc::sockaddr_un>()) {
+        None | Some([]) => Err(Errno::INVAL),
+        Some(name @ [0, ..]) => Ok(name),
+        Some(path) => Ok(path.split(|&byte| byte == 0).next().unwrap_or(path)),
+    }
+}
+
+fn name_on_machine(real: &Path) -> Result<Name, Errno> {
+    let metadata = real.metadata()?;
+    Ok(Name::Machine { device: metadata.dev(), inode: metadata.ino() })
+}
+
+const SO_PEERGROUPS: c_int = 59;
+/// This option and the later ones are unknown, as before Linux 6.5.
+const SO_PASSPIDFD: c_int = 76;

@@ -108,19 +108,19 @@ fn finish(engine: &mut Engine) -> (String, Vec<(u32, Hold)>) {
 #[test]
 fn in_c_even_within_one_instruction() {
     Subject::build("counter.c", "cc -g -O1 -pthread -o OUT/counter SOURCE", "OUT/counter")
-        .inspect(|it| it.check());
+        .inspect(Subject::check);
 }
 
 #[test]
 fn in_go_without_symbols() {
     Subject::build("counter.go", "go build -ldflags=-s -o OUT/counter SOURCE", "OUT/counter")
-        .inspect(|it| it.check());
+        .inspect(Subject::check);
 }
 
 #[test]
 fn in_java_inside_a_standard_collection() {
     let run = "java -Xmx64m -XX:+UseSerialGC -cp OUT Counter";
-    Subject::build("Counter.java", "javac -d OUT SOURCE", run).inspect(|it| it.check());
+    Subject::build("Counter.java", "javac -d OUT SOURCE", run).inspect(Subject::check);
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub(super) enum Trap {
 pub(super) struct Visit {
     /// The source line, if it is known.
     pub(super) place: String,
-    /// Whether it is in the program's own code, and not in a standard library.
+    /// Whether it counts as the program's own code. A library's gets fewer holds.
     pub(super) is_own: bool,
     /// 0 for a rare place. It grows with the square root of the earlier visits.
     pub(super) familiarity: u64,
@@ -388,6 +388,7 @@ impl Stepper {
         if let Some(duration_ns) = self.holds.ambush_ns(now_ns)
             && visit.is_own
             && visit.familiarity == 0
+            && self.holds.repaid_ns < now_ns + WAIT_NS_MAX
             && self.holds.random.one_in(3)
         {
             self.begin_ambush(visit, duration_ns);

@@ -90,7 +90,9 @@ impl Breakpoints {
         self.plan(index, tick + 1 + random.below(hits));
         let Some(text) = self.describe(tracee, place.address, registers.rbp) else { return Trap::Passed };
         let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();
-        Trap::Place(Visit { place: text, is_own: true, familiarity: hits / 4, update, gil: 0..0 })
+        // A container's many instructions stand for one line of the program.
+        let is_own = !self.code.is_container(place.address) || random.one_in(3);
+        Trap::Place(Visit { place: text, is_own, familiarity: hits / 4, update, gil: 0..0 })
     }
 
     /// Describes the direct call that returns to an address.

@@ -10,7 +10,7 @@ use addr2line::Context;
 use gimli::EndianRcSlice;
 use object::{LittleEndian, Object as _, ObjectSection as _, ObjectSymbol as _, ReadCache, SymbolKind};
 
-use super::instructions::{self, Place};
+use super::instructions::{self, Callee, Place};
 use super::{describe, elf, go};
 
 type Lines = Context<EndianRcSlice<gimli::LittleEndian>>;
@@ -148,8 +148,8 @@ impl Executable {
         if self.file.read_exact_at(&mut code, range.start.wrapping_sub(self.text_shift)).is_err() {
             return Vec::new();
         }
-        let is_cold = |callee| self.go.as_ref().and_then(|it| it.name_at(callee)).is_some_and(go::is_cold);
-        instructions::places(&code, range.start, is_cold)
+        let name = |callee| self.go.as_ref()?.name_at(callee);
+        instructions::places(&code, range.start, |callee| name(callee).map_or(Callee::Other, go::classify))
     }
 }
 

@@ -7,6 +7,7 @@ use object::{Object as _, ObjectSection as _};
 
 use super::describe;
 use super::elf::{Parsed, table, text_at};
+use super::instructions::Callee;
 
 pub(super) struct Table {
     bytes: Vec<u8>,
@@ -124,10 +125,22 @@ pub(super) fn is_container(name: &str) -> bool {
     CONTAINERS.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether the compiler calls a function only on paths that are hardly ever taken.
-pub(super) fn is_cold(name: &str) -> bool {
-    let prefixes = ["panic", "gopanic", "morestack", "gcWriteBarrier", "wb", "throw", "fatal"];
-    name.strip_prefix("runtime.").is_some_and(|name| prefixes.iter().any(|it| name.starts_with(it)))
+/// What calling a function means.
+pub(super) fn classify(name: &str) -> Callee {
+    let in_runtime = |prefixes: &[&str]| {
+        name.strip_prefix("runtime.").is_some_and(|name| prefixes.iter().any(|it| name.starts_with(it)))
+    };
+    if in_runtime(&["panic", "gopanic", "morestack", "gcWriteBarrier", "wb", "throw"])
+        || name.ends_with("lockSlow")
+    {
+        Callee::Cold
+    } else if name.ends_with("Unlock") {
+        Callee::Releases
+    } else if in_runtime(&["chansend", "closechan", "select"]) || name.ends_with("Lock") {
+        Callee::Synchronises
+    } else {
+        Callee::Other
+    }
 }
 
 /// The runtime's assembly has no package.

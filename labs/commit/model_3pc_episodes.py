@@ -23,19 +23,21 @@ VICTIMS = {
 }
 # A little more than the assignment's deadlines.
 CHANGE_MS, START_MS = 2100, 3100
+# Many designs log their whole playlist, so names are reused. The rush pauses for reads before that happens.
+SONGS_MAX, RUSHES = 24, 5
 
 
 class CommitEpisodes(Episodes):
     """The master waits for each answer, so a command meets the decision and the late votes of the previous one."""
 
-    CLUSTERS = ("3", "4")
+    CLUSTERS = ("4",)
     FAULTS = tuple(VICTIMS)
     COMMANDS = (NEW_SONG, OVERWRITE, REFUSED)
     SERVERS = (PARTICIPANT, COORDINATOR)
     SIZES = (SMALL, LARGE)
     SHORT_MS = (START_MS, START_MS + 500)
     LONGEST_MS: ClassVar = {"kill participant": DOWN_MS.high}
-    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 8, 3, 2, 20
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 12, 3, 2, 6
 
     def begin(self) -> None:
         self._count = int(self.situation.cluster)
@@ -54,7 +56,7 @@ class CommitEpisodes(Episodes):
         rng, kind = self.rng, self.situation.command
         if self.situation.fault == NONE and rng.random() < 0.4:
             kind = rng.choice(self.COMMANDS)
-        song = rng.choice(SONGS) if kind == OVERWRITE else f"s{len(self._songs)}"
+        song = rng.choice(SONGS) if kind == OVERWRITE else f"s{len(self._songs) % SONGS_MAX}"
         song = song.ljust(SONG_BYTES.high * (self.situation.size == LARGE), "x")
         if kind == OVERWRITE and rng.random() < 0.4:
             self._songs.append(song)
@@ -107,7 +109,8 @@ class CommitEpisodes(Episodes):
 
     def finish(self) -> None:
         """After the rush, all servers die in a transaction, and restart with what their threads have logged."""
-        super().finish()
+        for _ in range(RUSHES):
+            super().finish()
         rng = self.rng
         self._add(SONGS[0])
         self.add(f"await step {rng.randint(1, 12)} of {self.available[0]} within 100")

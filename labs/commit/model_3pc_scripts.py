@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from model_3pc_run import AFTER_ACK, AFTER_VOTE, BEFORE_VOTE, COORDINATOR_POINTS, PRECOMMIT, VOTE_REQUEST
-from ranges import Range, sweep
+from ranges import Range, nearest, sweep
 
 SERVERS = Range("servers", 2, 6, is_reversed=True)
 CHANGES = Range("changes in a row", 1, 300)
@@ -37,7 +37,7 @@ def generate(rng: random.Random) -> list[str]:
 
 def explore(rng: random.Random) -> list[str]:
     """A script for the search: servers are killed during transactions, and then all fail one after another."""
-    script = _Script(rng, SERVERS.cover(rng))
+    script = _Script(rng, nearest(SERVERS.cover(rng), (2, 3, 4, SERVERS.high)))
     script.change()
     for is_coordinator, step in sweep(rng, KILL_POINTS, KILLS):
         while len(script.alive) < 2 or (len(script.alive) < script.n and rng.random() < 0.5):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from history import DIED, END, FAULT, HEARD, READY, SENT, START, Event, History, Violation
 from model_answers import (
@@ -41,9 +41,11 @@ def check(history: History, needs_acks: bool) -> Violation | None:
     """The first broken promise, if any."""
     stream = Stream(needs_acks)
     for event in history.events:
-        violation = stream.check_deadlines(event.at)
-        if violation or event.kind == END or not stream.is_specified(event):
-            return violation
+        if violation := stream.check_deadlines(event.at):
+            # Shrinking ends a script at the last evidence, and the deadline has to pass before that.
+            return replace(violation, evidence=[*violation.evidence, event])
+        if event.kind == END or not stream.is_specified(event):
+            return None
         if violation := stream.take(event):
             return violation
     return None

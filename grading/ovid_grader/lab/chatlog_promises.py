@@ -188,15 +188,16 @@ def _unanswered_messages(run: Timeline) -> Iterator[Violation]:
     for message in run.messages.values():
         for send in message.sends:
             # A server cannot know that the master has heard another one, so only its own earlier answer counts.
-            acks = (ack.at for ack in message.acks if ack.at >= send.at or ack.server == send.server)
-            periods = _overdue_under(run, send, next(acks, run.ended_at))
+            acks = (ack for ack in message.acks if ack.at >= send.at or ack.server == send.server)
+            until = next(acks, run.last)  # Shrinking ends a script at the last evidence.
+            periods = _overdue_under(run, send, until.at)
             if any(_has_majority(run, conditions, send.server) for conditions in periods):
                 again = " again" * any(ack.at < send.at for ack in message.acks)
                 text = (
                     f"message {message.mid} was not acknowledged{again}, although server {send.server} could reach "
                     f"a majority for {ANSWER_SECONDS:g} s"
                 )
-                yield Violation(MAJORITY, text, [send], is_timing=True)
+                yield Violation(MAJORITY, text, [send, until], is_timing=True)
 
 
 def _overdue_under(run: Timeline, request: Event, until: float) -> Iterator[Conditions]:

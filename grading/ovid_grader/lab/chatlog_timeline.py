@@ -93,9 +93,10 @@ class Timeline:
         self.messages: dict[str, Message] = {}
         self.reads: list[Read] = []
         self.ended_at = 0.0
+        self.last = Event(END, 0.0, 0)
         self._latest: dict[int, Life] = {}
         for event in history.events:
-            self.ended_at = event.at
+            self.last, self.ended_at = event, event.at
             if event.kind == END:
                 break
             self._add(event)

@@ -43,6 +43,10 @@ fn arguments(words: &[&str]) -> Vec<String> {
 
 /// `None` if this machine has no virtual time, which is an error in CI.
 fn in_engine(words: &[&str], seed: u64) -> Option<String> {
+    with_notices(words, seed, |notice| panic!("the program {notice}"))
+}
+
+fn with_notices(words: &[&str], seed: u64, mut note: impl FnMut(String)) -> Option<String> {
     let (folder, address) = (new_folder(), Some(Ipv4Addr::new(10, 0, 10, 1)));
     let (mut program, mut host) = (Program::new(&*PYTHON, folder.path(), 0), Host::default());
     host.address = address;
@@ -68,6 +72,7 @@ fn in_engine(words: &[&str], seed: u64) -> Option<String> {
                 Event::Exited(status) if status.success() => {
                     return Some(String::from_utf8(printed).unwrap());
                 }
+                Event::Notice(notice) => note(notice.to_string()),
                 Event::ReplacingFile => {}
                 other => panic!("{other:?} after:\n{}", String::from_utf8_lossy(&printed)),
             }
@@ -117,6 +122,20 @@ fn random_calls_on_channels_give_the_results_of_linux() {
 fn channels_block_as_on_linux() {
     for seed in 1..=2 {
         assert_agrees(&["channel_waits.py"], seed);
+    }
+}
+
+#[test]
+fn channels_of_the_machine_are_reported() {
+    let outside = tempfile::tempdir().unwrap();
+    let _listener = std::os::unix::net::UnixListener::bind(outside.path().join("socket")).unwrap();
+    output(Command::new("mkfifo").arg(outside.path().join("pipe")));
+    let words = ["channel_limits.py", outside.path().to_str().unwrap()];
+    let mut notices = String::new();
+    if with_notices(&words, 1, |notice| notices.push_str(&notice)).is_some() {
+        for expected in ["attaches a filter", "the machine's socket", "the machine's named pipe"] {
+            assert!(notices.contains(expected), "{notices}");
+        }
     }
 }
 

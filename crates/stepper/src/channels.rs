@@ -10,6 +10,7 @@
 
 #![expect(clippy::cast_sign_loss, reason = "Linux too takes a negative size for a large one")]
 
+mod backlog;
 mod counters;
 pub(crate) mod messages;
 pub(crate) mod parcels;
@@ -17,9 +18,12 @@ mod pipes;
 pub(crate) mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
 
 use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLRDNORM, POLLWRBAND, POLLWRNORM, c_int};
 
+use self::backlog::Backlog;
 use self::counters::Counter;
 use self::messages::{Envelope, Received};
 use self::parcels::Parcel;
@@ -37,13 +41,15 @@ pub(crate) struct Channels {
     parcels: BTreeMap<Id, Parcel>,
     /// The named pipes that are open, and the sockets that are bound.
     names: BTreeMap<Name, Id>,
+    /// The names that the host has created outside its folders.
+    created: BTreeSet<Name>,
     latest_id: u64,
     autobinds: u32,
     /// What each running program has yet to learn.
     inboxes: BTreeMap<u64, Inbox>,
     /// The programs that may have a thread to wake.
     woken: BTreeSet<u64>,
-    /// How much was written since the size of all buffers was last checked.
+    /// About how much memory was taken since the total was last checked.
     unchecked_bytes: usize,
 }
 
@@ -95,7 +101,7 @@ pub(crate) enum Side {
     Writing,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum News {
     /// With the events for which epoll looks at the channel again. There may be none.
     Changed(i16),
@@ -103,7 +109,7 @@ pub(crate) enum News {
 }
 
 /// The `si_code` of a SIGIO.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
     Input = 1,
     Room = 2,
@@ -140,8 +146,14 @@ struct Description {
 
 #[derive(Clone, Default)]
 struct Inbox {
-    news: Vec<(Id, News)>,
-    signals: Vec<(Mode, Cause)>,
+    news: Backlog<(Id, News), (Id, News)>,
+    signals: Backlog<(Id, Cause), (Mode, Cause)>,
+}
+
+impl Name {
+    pub(crate) fn on_machine(file: &Metadata) -> Self {
+        Self::Machine { device: file.dev(), inode: file.ino() }
+    }
 }
 
 impl Channels {
@@ -169,11 +181,11 @@ impl Channels {
     }
 
     pub(crate) fn take_news(&mut self, program: u64) -> Vec<(Id, News)> {
-        self.inboxes.get_mut(&program).map(|it| std::mem::take(&mut it.news)).unwrap_or_default()
+        self.inboxes.get_mut(&program).map(|it| it.news.take()).unwrap_or_default()
     }
 
     pub(crate) fn take_signals(&mut self, program: u64) -> Vec<(Mode, Cause)> {
-        self.inboxes.get_mut(&program).map(|it| std::mem::take(&mut it.signals)).unwrap_or_default()
+        self.inboxes.get_mut(&program).map(|it| it.signals.take()).unwrap_or_default()
     }
 
     /// The programs whose channels have had a wake since the last call.
@@ -237,6 +249,16 @@ impl Channels {
         Ok(bytes)
     }
 
+    /// What [`Self::read_bytes`] would return. Unlike `MSG_PEEK`, this ignores `SO_PEEK_OFF`.
+    pub(crate) fn peek_bytes(&mut self, id: Id, capacity: usize) -> Result<Vec<u8>, Errno> {
+        let mut bytes = None;
+        let result = self.read(id, Request { capacity, peeks: false, may_wait: false }, |part| {
+            bytes = Some(part.to_vec());
+            Err(Errno::AGAIN)
+        });
+        bytes.map_or_else(|| result.map(|_| Vec::new()), Ok)
+    }
+
     /// Writes as much as fits. The envelope matters only on a socket.
     pub(crate) fn write(&mut self, id: Id, bytes: &[u8], envelope: Envelope) -> Result<usize, Errno> {
         let result = match self.kind(id) {
@@ -245,7 +267,7 @@ impl Channels {
             Kind::Socket(libc::SOCK_STREAM) => self.write_stream(id, bytes, envelope),
             Kind::Socket(_) => self.write_datagram(id, bytes, envelope),
         };
-        self.unchecked_bytes += result.unwrap_or(0);
+        self.unchecked_bytes += result.map_or(0, |count| count + OVERHEAD_BYTES);
         self.note_change(id);
         result
     }
@@ -309,14 +331,24 @@ impl Channels {
         self.names.keys().any(|name| matches!(name, Name::Machine { .. }))
     }
 
-    /// Whether the unread data is found to take too much of the stepper's memory.
+    pub(crate) fn note_created(&mut self, name: Name) {
+        self.created.insert(name);
+    }
+
+    /// Whether somebody else has created a file outside the host's folders, and may be at its other end.
+    pub(crate) fn is_foreign(&self, name: &Name) -> bool {
+        !self.created.contains(name)
+    }
+
+    /// Whether the channels and their data are found to take too much of the stepper's memory.
     pub(crate) fn is_over_limit(&mut self) -> bool {
-        if self.unchecked_bytes < UNREAD_BYTES_MAX / 16 {
+        if self.unchecked_bytes < MEMORY_BYTES_MAX / 16 {
             return false;
         }
         self.unchecked_bytes = 0;
-        let pipes = self.pipes.values().map(Pipe::unread_bytes);
-        pipes.chain(self.sockets.values().map(Socket::queued_bytes)).sum::<usize>() > UNREAD_BYTES_MAX
+        let pipes: usize = self.pipes.values().map(Pipe::memory_bytes).sum();
+        let sockets: usize = self.sockets.values().map(Socket::memory_bytes).sum();
+        self.open.len() * OVERHEAD_BYTES + pipes + sockets > MEMORY_BYTES_MAX
     }
 
     fn new_id(&mut self) -> Id {
@@ -326,6 +358,7 @@ impl Channels {
 
     fn add(&mut self, kind: Kind) -> Id {
         let id = self.new_id();
+        self.unchecked_bytes += OVERHEAD_BYTES;
         let mode = Mode::default();
         self.open.insert(id, Description { kind, mode, handles: 0, programs: Vec::new(), wakes: [0; 2] });
         id
@@ -358,7 +391,7 @@ impl Channels {
     fn tell(&mut self, id: Id, news: News) {
         for program in &self.open[&id].programs {
             if let Some(inbox) = self.inboxes.get_mut(program) {
-                inbox.news.push((id, news));
+                inbox.news.push((id, news), (id, news));
             }
         }
     }
@@ -383,7 +416,7 @@ impl Channels {
         if let mode @ Mode { async_number: Some(_), owner: Some((program, _)), .. } = self.mode(id)
             && let Some(inbox) = self.inboxes.get_mut(&program)
         {
-            inbox.signals.push((mode, cause));
+            inbox.signals.push((id, cause), (mode, cause));
             self.woken.insert(program);
         }
     }
@@ -400,4 +433,41 @@ const ANY_EVENT: i16 = -1;
 const PAGE: usize = 4096;
 /// Each write renews the reader's loan, so it must be cheap to copy.
 const LOAN_BYTES_MAX: usize = 1024;
-const UNREAD_BYTES_MAX: usize = 1 << 30;
+/// An estimate for a channel or a message without any data.
+const OVERHEAD_BYTES: usize = 2048;
+const MEMORY_BYTES_MAX: usize = 1 << 30;
+
+#[cfg(test)]
+mod tests {
+    use super::sockets::Identity;
+    use super::*;
+
+    fn identity() -> Identity {
+        Identity { credentials: [0; 3], groups: [].into() }
+    }
+
+    #[test]
+    fn empty_messages_count_as_memory() {
+        let mut channels = Channels::default();
+        let [one, other] = channels.create_pair(libc::SOCK_DGRAM, &identity());
+        while channels.write(one, &[], Envelope::default()).is_ok() {}
+        let full_bytes = channels.socket(one).send_buffer_bytes();
+        assert!(channels.socket(other).memory_bytes() >= full_bytes);
+        assert!(channels.unchecked_bytes >= full_bytes);
+    }
+
+    #[test]
+    fn a_full_listener_forgets_closed_clients() {
+        let mut channels = Channels::default();
+        let name = Name::Machine { device: 0, inode: 0 };
+        let listener = channels.create_socket(libc::SOCK_STREAM);
+        channels.bind(listener, name.clone(), b"s").unwrap();
+        channels.listen(listener, 0, identity()).unwrap();
+        for round in 0..100 {
+            let client = channels.create_socket(libc::SOCK_STREAM);
+            assert_eq!(channels.connect(client, &name, identity()).is_ok(), round == 0);
+            channels.close(client);
+        }
+        assert!(channels.socket(listener).refused.len() < 10);
+    }
+}

@@ -152,6 +152,77 @@ def copies():
 
 
 @case
+def failed_copies():
+    (reader, writer), (near, far) = both_streams()
+    broken = both_streams()
+    for end, _ in broken:
+        os.close(end)
+    for sink in broken[0][1], broken[1][1], socket.socket(AF_UNIX).detach(), socket.socket().detach():
+        yield os.write(writer, b"kept"), attempt(os.splice, reader, sink, 9), os.read(reader, 9)
+    yield os.write(near, b"kept"), attempt(os.splice, far, broken[0][1], 9), os.read(far, 9)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        client, server = socket.create_connection(listener.getsockname()), listener.accept()[0]
+    yield client.send(b"kept"), attempt(os.splice, server.fileno(), broken[0][1], 9)
+    yield os.splice(server.fileno(), writer, 2), os.read(reader, 9), server.recv(9)
+    signal.sigtimedwait([signal.SIGPIPE], 0)
+
+
+@case
+def not_sockets():
+    libc = ctypes.CDLL(None, use_errno=True)
+    for file in os.open("given-3", os.O_RDWR), 1, 999:
+        for work in libc.send, libc.recv:
+            yield work(file, ctypes.create_string_buffer(1), 1, 0), ctypes.get_errno()
+
+
+@case
+def owner_requests():
+    own = struct.pack("i", os.getpid())
+    for setter, getter in (0x8901, 0x8903), (0x8902, 0x8904):
+        for sock in socket.socket(AF_UNIX), socket.socket():
+            fcntl.ioctl(sock, setter, own)
+            yield fcntl.ioctl(sock, getter, bytes(4)) == own, fcntl.fcntl(sock, fcntl.F_GETOWN) == os.getpid()
+        yield attempt(fcntl.ioctl, os.pipe()[0], setter, own)
+
+
+@case
+def pipe_of_another_process():
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        with open(f"/proc/{child.pid}/task/{child.pid}/fd/0", "w") as file:
+            file.write("x")
+        yield child.communicate()
+
+
+@case
+def number_closed_during_open():
+    os.mkfifo("slow")
+    os.close(free := os.dup(1))
+    files = []
+
+    def disturb():
+        attempt(os.close, free)
+        files.append(os.open("given-3", os.O_RDONLY))
+        with open("slow", "w") as file:
+            file.write("fifo")
+
+    thread = later(disturb)
+    reader = os.open("slow", os.O_RDONLY)
+    yield thread.join(), os.read(reader, 9), os.read(files[0], 9), os.get_inheritable(reader)
+
+
+@case
+def last_descriptor_of_another_user():
+    one, other = socket.socketpair()
+    socket.send_fds(one, [b"x"], [os.eventfd(0)])
+    if (child := os.fork()) == 0:
+        attempt(os.setuid, 65534)
+        os.close(free := os.dup(1))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (free + 1, free + 1))
+        os._exit(socket.recv_fds(other, 1, 1)[1:3] != ([free], 0))
+    yield os.waitpid(child, 0)[1]
+
+
+@case
 def sigio():
     for reader, writer in both_streams():
         fcntl.fcntl(reader, fcntl.F_SETOWN, os.getpid())

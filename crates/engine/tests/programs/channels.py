@@ -150,7 +150,7 @@ def packets_in_a_pipe():
     os.write(writer, b"one")
     os.write(writer, b"two")
     yield
-    yield os.read(reader, 9), fcntl.fcntl(writer, fcntl.F_GETFL) & os.O_DIRECT
+    yield os.read(reader, 9), [fcntl.fcntl(it, fcntl.F_GETFL) for it in (reader, writer, 0, 1)]
 
 
 @case

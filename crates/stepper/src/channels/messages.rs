@@ -59,6 +59,11 @@ impl Socket {
         self.input.iter().map(|message| message.unread().len()).sum()
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        let messages: usize = self.input.iter().map(|message| message.charged_bytes).sum();
+        messages + self.input.capacity() * size_of::<Message>() + self.refused.len() * size_of::<Id>()
+    }
+
     pub(super) fn unread_bytes(&self) -> Result<usize, Errno> {
         match self.kind {
             _ if self.is_listening() => Err(Errno::INVAL),
@@ -256,7 +261,7 @@ impl Channels {
             Some(name) => self.find(id, &name?)?,
             None => self.sockets[&id].peer_id().ok_or(Errno::NOTCONN)?,
         };
-        let Some(other) = self.sockets.get_mut(&receiver) else {
+        let Some(other) = self.sockets.get(&receiver) else {
             self.disconnect(id);
             return Err(Errno::CONNREFUSED);
         };
@@ -265,7 +270,7 @@ impl Channels {
         } else if other.is_input_shut {
             return Err(Errno::PIPE);
         } else if receiver != id && other.is_full_for(id) {
-            other.refused.insert(id);
+            self.note_refusal(receiver, id);
             return Err(Errno::AGAIN);
         }
         Ok(receiver)

@@ -59,6 +59,10 @@ impl Pipe {
         self.pages.iter().map(|page| page.unread().len()).sum()
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.pages.len() * PAGE + self.pages.capacity() * size_of::<Page>()
+    }
+
     pub(super) fn loan(&self, end: End) -> Loan {
         let is_lent = end.reads
             && self.readers.len() == 1

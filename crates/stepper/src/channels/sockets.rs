@@ -210,7 +210,7 @@ impl Channels {
         }
         let backlog = other.backlog.filter(|_| !other.is_input_shut).ok_or(Errno::CONNREFUSED)?;
         if other.unaccepted.len() > backlog {
-            self.socket_mut(target).refused.insert(id);
+            self.note_refusal(target, id);
             return Err(Errno::AGAIN);
         } else if own.peer.is_some() {
             return Err(Errno::ISCONN);
@@ -349,6 +349,17 @@ impl Channels {
             if std::mem::take(&mut self.socket_mut(id).lacks_room) {
                 self.signal(id, Cause::Room);
             }
+        }
+    }
+
+    /// Remembers a sender that has found the queue full. Closed ones are dropped before they pile up.
+    pub(super) fn note_refusal(&mut self, id: Id, sender: Id) {
+        let refused = &mut self.sockets.get_mut(&id).expect("the channel is a socket").refused;
+        if refused.insert(sender) {
+            self.unchecked_bytes += size_of::<Id>();
+        }
+        if refused.len() > 2 * self.open.len() {
+            refused.retain(|it| self.open.contains_key(it));
         }
     }
 

@@ -27,6 +27,8 @@ pub(super) struct Descriptors {
     regular: BTreeMap<(Tracee, RawFd), bool>,
     /// The id of the process that each pidfd refers to.
     pidfds: BTreeMap<(Tracee, RawFd), i32>,
+    /// The named pipe for which each placeholder was opened. Its `open` may still be waiting.
+    reserved: BTreeMap<(Tracee, RawFd), Id>,
     /// The emulated files other than channels that are in the queues of Unix sockets, by parcel.
     in_flight: BTreeMap<Id, File>,
     /// How often the program has closed descriptors.
@@ -52,6 +54,9 @@ impl Descriptors {
         }
         for (&(owner, number), &id) in &self.pidfds {
             copy.pidfds.insert((copies.process(owner), number), id);
+        }
+        for (&(owner, number), &id) in &self.reserved {
+            copy.reserved.insert((copies.process(owner), number), id);
         }
         Ok(copy)
     }
@@ -98,12 +103,22 @@ impl Descriptors {
         remove_range(&mut self.fetched, process, &numbers);
         remove_range(&mut self.regular, process, &numbers);
         remove_range(&mut self.pidfds, process, &numbers);
+        remove_range(&mut self.reserved, process, &numbers);
         self.closes += 1;
     }
 
     /// While this count stays the same, each descriptor refers to the same file.
     pub(super) fn closes(&self) -> u64 {
         self.closes
+    }
+
+    pub(super) fn reserve(&mut self, process: Tracee, number: RawFd, channel: Id) {
+        self.reserved.insert((process, number), channel);
+    }
+
+    /// Whether the descriptor has stayed open since [`Self::reserve`].
+    pub(super) fn is_reserved(&self, process: Tracee, number: RawFd, channel: Id) -> bool {
+        self.reserved.get(&(process, number)) == Some(&channel)
     }
 
     pub(super) fn pidfd(&self, process: Tracee, number: RawFd) -> Option<i32> {

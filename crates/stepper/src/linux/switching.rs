@@ -108,9 +108,25 @@ impl Stepper {
         files: &[RawFd],
         scratch: u64,
     ) -> Result<Vec<u64>, TraceError> {
-        let name = Address::unix(format!("\0ovid-gift-{:016x}", sys::random()).as_bytes());
         let socket =
             self.inject(tracee, libc::SYS_socket, &[libc::AF_UNIX as u64, libc::SOCK_DGRAM as u64])?;
+        let numbers = self.give_through(tracee, socket, files, scratch);
+        // The program must find neither the socket nor its random name, even after a failure.
+        let cleared = tracee.write(scratch, &[0; 2048]);
+        let closed = self.inject(tracee, libc::SYS_close, &[socket]);
+        let numbers = numbers?;
+        cleared?;
+        closed.map(|_| numbers)
+    }
+
+    fn give_through(
+        &mut self,
+        tracee: Tracee,
+        socket: u64,
+        files: &[RawFd],
+        scratch: u64,
+    ) -> Result<Vec<u64>, TraceError> {
+        let name = Address::unix(format!("\0ovid-gift-{:016x}", sys::random()).as_bytes());
         tracee.write(scratch, &name.0)?;
         self.inject(tracee, libc::SYS_bind, &[socket, scratch, name.0.len() as u64])?;
         let mut numbers = Vec::new();
@@ -127,9 +143,7 @@ impl Stepper {
             let bytes = tracee.read(scratch + 72, 4 * files.len())?;
             numbers.extend(bytes.as_chunks().0.iter().map(|&it| u64::from(u32::from_ne_bytes(it))));
         }
-        // The program must not find the random name.
-        tracee.write(scratch, &[0; 2048])?;
-        self.inject(tracee, libc::SYS_close, &[socket]).map(|_| numbers)
+        Ok(numbers)
     }
 
     /// The kernel hands its own signals over only while a process runs.

@@ -19,7 +19,7 @@ use super::{Action, Call};
 use crate::Resource;
 use crate::channels::{Cause, Id, Kind, Mode, READABLE, Side, WRITABLE};
 use crate::host::ProcessIds as _;
-use crate::host::tracee::Errno;
+use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::open_files::{Channel, File};
@@ -50,11 +50,10 @@ impl Stepper {
     pub(super) fn create_pipe(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
         let flags = if call.number() == libc::SYS_pipe2 { call.arguments()[1] as c_int } else { 0 };
-        if self.complete(call) == Some(0) {
-            let [numbers] = call.tracee.read_words(call.arguments()[0])?;
+        if let Some(numbers) = self.complete_pair(call, call.arguments()[0])? {
             let [reader, writer] = self.stack.channels().create_pipe();
-            self.install(call, numbers as c_int, reader, flags);
-            self.install(call, (numbers >> 32) as c_int, writer, flags);
+            self.install(call, numbers[0], reader, flags);
+            self.install(call, numbers[1], writer, flags);
         }
         Ok(Action::Resume)
     }
@@ -65,7 +64,7 @@ impl Stepper {
         let [number, command, value, ..] = call.arguments().map(|argument| argument as c_int);
         let address = call.arguments()[2];
         let mode = channel.mode();
-        let owner @ [owner_kind, owner_id] = mode.owner.map_or([F_OWNER_TID, 0], |(_, owner)| owner);
+        let owner = mode.owner.map_or([F_OWNER_TID, 0], |(_, owner)| owner);
         match (command, channel.kind) {
             (libc::F_SETFL, Kind::Counter | Kind::Socket(_)) if value & O_DIRECT != 0 => {
                 return Err(Errno::INVAL);
@@ -86,19 +85,47 @@ impl Stepper {
             }
             (F_SETSIG, _) if (0..=64).contains(&value) => channel.change_mode(|mode| mode.signal = value),
             (F_GETSIG, _) => return Ok(Action::Return(mode.signal.into())),
-            (F_SETOWN, _) if value < 0 => self.set_owner(channel, [F_OWNER_PGRP, value.wrapping_neg()])?,
-            (F_SETOWN, _) => self.set_owner(channel, [F_OWNER_PID, value])?,
+            (F_SETOWN, _) => self.set_owner(channel, decode_owner(value))?,
             (F_SETOWN_EX, _) => {
                 let [fields] = call.tracee.read_words(address)?;
                 self.set_owner(channel, [fields as c_int, (fields >> 32) as c_int])?;
             }
-            (F_GETOWN, _) if owner_kind == F_OWNER_PGRP => return Ok(Action::Return((-owner_id).into())),
-            (F_GETOWN, _) => return Ok(Action::Return(owner_id.into())),
+            (F_GETOWN, _) => return Ok(Action::Return(encode_owner(owner).into())),
             (F_GETOWN_EX, _) => call.tracee.write(address, owner.map(c_int::to_ne_bytes).as_flattened())?,
             // The placeholder has the right error.
             _ => return Ok(Action::Pass),
         }
         Ok(Action::Return(0))
+    }
+
+    /// Handles the requests of `ioctl` that are a socket's `F_SETOWN` and `F_GETOWN`.
+    pub(super) fn control_socket_owner(&mut self, call: &Call, sets: bool) -> Result<Action, Errno> {
+        let [number, _, address, ..] = call.arguments();
+        let channel = self.channel_of(call).filter(|it| matches!(it.kind, Kind::Socket(_)));
+        if channel.is_none() && self.socket_of(call).is_none() {
+            return self.file(call, number as c_int).and(Err(Errno(libc::ENOTTY)));
+        }
+        let given = sets.then(|| call.tracee.read_u32(address)).transpose()?;
+        let owner = match (channel, given) {
+            (Some(channel), Some(id)) => {
+                return self.set_owner(&channel, decode_owner(id as c_int)).map(|()| Action::Return(0));
+            }
+            (Some(channel), None) => channel.mode().owner.map_or(0, |(_, owner)| encode_owner(owner)),
+            // The placeholder of a network socket remembers its owner.
+            (None, Some(id)) => {
+                let arguments = [number, F_SETOWN as u64, self.ids.real_argument(id.into())?, 0, 0, 0];
+                self.signals.expect_sigio();
+                self.run_instead(call, libc::SYS_fcntl, arguments);
+                return Ok(Action::Resume);
+            }
+            (None, None) => {
+                match self.run_instead(call, libc::SYS_fcntl, [number, F_GETOWN as u64, 0, 0, 0, 0]) {
+                    Some(real @ 1..) => self.ids.shown(Tracee(real as c_int)),
+                    _ => 0,
+                }
+            }
+        };
+        call.tracee.write(address, &owner.to_ne_bytes()).map(|()| Action::Return(0))
     }
 
     /// Continues a call whose wait on a channel is over.
@@ -147,6 +174,17 @@ impl Stepper {
         let deadline_ns = self.channel_deadline(&channel, side);
         let wakes = channel.table().wakes(channel.id, side);
         call.wait(Until::Channel(Blocked { channel, side, wakes, done }), deadline_ns)
+    }
+
+    /// Runs a call that stores two new descriptors at `address`, and returns them unless it fails.
+    fn complete_pair(&mut self, call: &Call, address: u64) -> Result<Option<[c_int; 2]>, Errno> {
+        // The kernel can write to a page that the stepper cannot read, which would leave them untracked.
+        call.tracee.read_words::<1>(address)?;
+        if self.complete(call) != Some(0) {
+            return Ok(None);
+        }
+        let [numbers] = call.tracee.read_words(address)?;
+        Ok(Some([numbers as c_int, (numbers >> 32) as c_int]))
     }
 
     /// Makes a placeholder stand for a new channel.
@@ -210,6 +248,15 @@ pub(super) fn answer_request(call: &Call, channel: &Channel) -> Result<Action, E
         _ => return Ok(Action::Pass),
     };
     call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
+}
+
+/// A negative id stands for a process group.
+fn decode_owner(id: c_int) -> [c_int; 2] {
+    if id < 0 { [F_OWNER_PGRP, id.wrapping_neg()] } else { [F_OWNER_PID, id] }
+}
+
+fn encode_owner([kind, id]: [c_int; 2]) -> c_int {
+    if kind == F_OWNER_PGRP { -id } else { id }
 }
 
 fn set_flags(mode: &mut Mode, flags: c_int) {

@@ -2,7 +2,8 @@
 //! write. Like the kernel, it may move less than was asked for.
 
 use std::fs::Metadata;
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 use std::rc::Rc;
 
@@ -13,7 +14,7 @@ use super::{Action, Call};
 use crate::channels::Kind;
 use crate::channels::messages::Envelope;
 use crate::files::contents::Change;
-use crate::host::sys::Descriptor;
+use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
@@ -66,7 +67,7 @@ impl Stepper {
             let waits = call.number() == libc::SYS_sendfile && may_wait(&sink);
             return self.copy_to_socket(call, &source, socket, (done, count as usize), waits);
         }
-        let take = |room: usize| source.read(room.min(count as usize));
+        let take = |room: usize| source.peek(room.min(count as usize));
         let action = if let Some(stream) = self.streams.output_stream(&sink.metadata) {
             self.print(stream, take(usize::MAX)?)
         } else if self.streams.is_report_file(&sink.metadata) {
@@ -87,7 +88,7 @@ impl Stepper {
             let change = Change::Write(offset..offset.saturating_add(length as u64));
             let copy = || {
                 let count = sink.file.file.write_at(&take(length)?, offset)? as u64;
-                source.advance(call, count).and(sink.advance(call, count)).map(|()| Some(count as i64))
+                source.consume(call, count).and(sink.advance(call, count)).map(|()| Some(count as i64))
             };
             if length > 0 {
                 self.shared.note_progress();
@@ -101,7 +102,7 @@ impl Stepper {
         };
         if let Action::Return(count @ 1..) = action {
             self.shared.note_progress();
-            source.advance(call, count as u64)?;
+            source.consume(call, count as u64)?;
             sink.advance(call, count as u64)?;
         }
         Ok(action)
@@ -115,11 +116,11 @@ impl Stepper {
         (done, count): (usize, usize),
         waits: bool,
     ) -> Result<Action, Errno> {
-        let bytes = source.read(socket.status().room_bytes.max(1).min(count - done))?;
+        let bytes = source.peek(socket.status().room_bytes.max(1).min(count - done))?;
         let sent = self
             .send_bytes(call, socket, &bytes)
             .or_else(|errno| if done > 0 { Ok(0) } else { Err(errno) })?;
-        source.advance(call, sent as u64)?;
+        source.consume(call, sent as u64)?;
         if waits && sent > 0 && done + sent < count && sent < source.available() {
             return Ok(self.wait_on_socket(call, Rc::clone(socket), POLLOUT, done + sent));
         }
@@ -182,6 +183,25 @@ impl End {
         }
     }
 
+    /// The bytes stay in the source until [`Self::consume`], because the sink may fail. A device loses them.
+    fn peek(&self, length_max: usize) -> Result<Vec<u8>, Errno> {
+        let bytes = match (&self.socket, &self.channel) {
+            (Some(socket), _) => socket.network().receive(socket.id, length_max, true)?.0,
+            (_, Some(channel)) => channel.table().peek_bytes(channel.id, length_max)?,
+            _ if self.is_pipe() => return Ok(peek_pipe(&self.file, length_max)?),
+            _ => return self.read(length_max),
+        };
+        // An empty datagram would otherwise stay for ever.
+        if bytes.is_empty() && length_max > 0 { self.read(length_max) } else { Ok(bytes) }
+    }
+
+    fn consume(&self, call: &Call, count: u64) -> Result<(), Errno> {
+        if count > 0 && (self.socket.is_some() || self.channel.is_some() || self.is_pipe()) {
+            self.read(count as usize)?;
+        }
+        self.advance(call, count)
+    }
+
     fn read(&self, length_max: usize) -> Result<Vec<u8>, Errno> {
         if let Some(socket) = &self.socket {
             return Ok(socket.network().receive(socket.id, length_max, false)?.0);
@@ -204,6 +224,17 @@ impl End {
             (None, _) => Ok(()),
         }
     }
+}
+
+/// The first bytes in one of the kernel's pipes, such as the standard input.
+fn peek_pipe(pipe: &Descriptor, length_max: usize) -> io::Result<Vec<u8>> {
+    let (mut reader, writer) = io::pipe()?;
+    let length = length_max.min(COPY_BYTES_MAX);
+    // SAFETY: the call takes no pointers.
+    let count =
+        unsafe { libc::tee(pipe.file.as_raw_fd(), writer.as_raw_fd(), length, libc::SPLICE_F_NONBLOCK) };
+    let mut bytes = vec![0; sys::check(count as i64)? as usize];
+    reader.read_exact(&mut bytes).map(|()| bytes)
 }
 
 const COPY_BYTES_MAX: usize = 128 << 20;

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use super::requests::{self, Request};
 use super::{Action, Call, proc, status};
+use crate::channels::Name;
 use crate::files::attributes::DISK_DEVICE;
 use crate::files::inode::{Kind, WRITE};
 use crate::files::names::Entry;
@@ -163,6 +164,7 @@ impl Stepper {
             }
             _ => {}
         }
+        let new_pipe = matches!(request, Request::Create(Kind::Pipe, _)).then(|| file.real.clone());
         let action = self.pass_with(call, targets)?;
         if let Request::DiskStatus(buffer) = *request {
             let result = self.complete(call);
@@ -170,6 +172,14 @@ impl Stepper {
             if result == Some(0) {
                 let [kind] = call.tracee.read_words(buffer)?;
                 status::write_disk(call.tracee, buffer, kind, self.storage.is_full)?;
+            }
+        } else if let (Some(real), Action::Resume) = (new_pipe, &action) {
+            let result = self.complete(call);
+            self.host.finish(call.tracee);
+            if result == Some(0)
+                && let Ok(metadata) = real.metadata()
+            {
+                self.stack.channels().note_created(Name::on_machine(&metadata));
             }
         } else if matches!(request, Request::Use) {
             // A process that another thread is starting may still have a new copy open for writing, which

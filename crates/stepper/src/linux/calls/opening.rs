@@ -1,6 +1,6 @@
 //! `open` and its variants.
 
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use libc::{O_ACCMODE, O_PATH, O_RDONLY};
@@ -77,14 +77,17 @@ impl Stepper {
             && flags & O_PATH == 0
             && let Some(pipe) = file.real.symlink_metadata().ok().filter(|it| it.file_type().is_fifo())
         {
-            let name = Name::Machine { device: pipe.dev(), inode: pipe.ino() };
+            let name = Name::on_machine(&pipe);
+            if self.stack.channels().is_foreign(&name) {
+                self.notice(Notice::Refused(format!("opens the machine's named pipe {}", path.display())));
+            }
             return self.open_fifo(call, name, &file.real, flags);
         }
         self.pass_opening(call, targets, flags)
     }
 }
 
-fn flags_and_mode(call: &Call) -> (i32, u32) {
+pub(super) fn flags_and_mode(call: &Call) -> (i32, u32) {
     match (call.number(), call.arguments()) {
         (libc::SYS_openat, [_, _, flags, mode, ..]) | (libc::SYS_open, [_, flags, mode, ..]) => {
             (flags as i32, mode as u32)

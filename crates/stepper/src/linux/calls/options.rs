@@ -21,7 +21,7 @@ use crate::net::{self, Protocol, Setting, State};
 use crate::shared::clock::Layout;
 
 /// The requests of `ioctl` that concern a socket or a channel.
-pub(in crate::linux) const REQUESTS: [c_int; 10] = [
+pub(in crate::linux) const REQUESTS: [c_int; 14] = [
     FICLONE,
     FICLONERANGE,
     FS_IOC_SETFLAGS,
@@ -32,6 +32,10 @@ pub(in crate::linux) const REQUESTS: [c_int; 10] = [
     SIOCOUTQ,
     SIOCOUTQNSD,
     SIOCATMARK,
+    FIOSETOWN,
+    SIOCSPGRP,
+    FIOGETOWN,
+    SIOCGPGRP,
 ];
 
 impl Socket {
@@ -99,7 +103,7 @@ impl Stepper {
             | (SOL_SOCKET, libc::SO_BINDTODEVICE)
             | (IPPROTO_IP, libc::IP_MULTICAST_IF) => {}
             (IPPROTO_IPV6, _) if socket.family == libc::AF_INET6 => check_v6_option(name, &value)?,
-            (SOL_SOCKET, libc::SO_ATTACH_FILTER) => {
+            (SOL_SOCKET, _) if FILTERS.contains(&name) => {
                 return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
             }
             _ => socket.model(key)?.set_option(level, name, &value)?,
@@ -172,6 +176,10 @@ impl Stepper {
         };
         let mut value = if let Some(known) = known {
             known.to_ne_bytes().to_vec()
+        } else if key == (SOL_SOCKET, SO_COOKIE) {
+            (socket.id.0 + 1).to_ne_bytes().to_vec()
+        } else if key == (SOL_SOCKET, SO_NETNS_COOKIE) {
+            1_u64.to_ne_bytes().to_vec()
         } else {
             let model = socket.model(key)?;
             given.map_or(Ok(()), |value| model.set_option(level, name, &value))?;
@@ -205,6 +213,9 @@ impl Stepper {
         if matches!(request, FICLONE | FICLONERANGE | FS_IOC_SETFLAGS | FS_IOC_FSSETXATTR) {
             // The table would not see these changes, and other hosts may share the real file.
             return Err(Errno::OPNOTSUPP);
+        }
+        if matches!(request, FIOSETOWN | SIOCSPGRP | FIOGETOWN | SIOCGPGRP) {
+            return self.control_socket_owner(call, matches!(request, FIOSETOWN | SIOCSPGRP));
         }
         if let Some(channel) = self.channel_of(call) {
             return super::channels::answer_request(call, &channel);
@@ -271,14 +282,27 @@ fn buffer_bytes(requested: u32) -> usize {
 /// `TCP_FASTOPEN_CONNECT` and `TCP_ULP`.
 const UNKNOWN: [(c_int, c_int); 5] =
     [(libc::SOL_UDP, 103), (libc::SOL_UDP, 104), (SOL_SOCKET, 60), (IPPROTO_TCP, 30), (IPPROTO_TCP, 31)];
+/// A model would look for their pointers and descriptors in the stepper.
+pub(super) const FILTERS: [c_int; 4] = [
+    libc::SO_ATTACH_FILTER,
+    libc::SO_ATTACH_BPF,
+    libc::SO_ATTACH_REUSEPORT_CBPF,
+    libc::SO_ATTACH_REUSEPORT_EBPF,
+];
+const SO_COOKIE: c_int = 57;
+const SO_NETNS_COOKIE: c_int = 71;
 const BUFFER_BYTES: usize = 212_992;
 const TCP_INFO_TIMES: std::ops::Range<usize> = 44..60;
-pub(super) const OPTION_BYTES_MAX: u32 = 1024;
+const OPTION_BYTES_MAX: u32 = 1024;
 pub(super) const FIONBIO: c_int = 0x5421;
 pub(super) const FIOASYNC: c_int = 0x5452;
 pub(super) const FIONREAD: c_int = 0x541b;
 pub(super) const SIOCOUTQ: c_int = 0x5411;
 const SIOCOUTQNSD: c_int = 0x894b;
+const FIOSETOWN: c_int = 0x8901;
+const SIOCSPGRP: c_int = 0x8902;
+const FIOGETOWN: c_int = 0x8903;
+const SIOCGPGRP: c_int = 0x8904;
 const SIOCATMARK: c_int = 0x8905;
 const FS_IOC_SETFLAGS: c_int = 0x4008_6602;
 const FS_IOC_FSSETXATTR: c_int = 0x401c_5820;

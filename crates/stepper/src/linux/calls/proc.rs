@@ -276,6 +276,7 @@ impl Stepper {
 /// The process and the descriptor that a link in /proc stands for.
 pub(super) fn linked_descriptor(call: &Call, real: &Path) -> Option<(Tracee, i32)> {
     let (owner, number) = real.to_str()?.strip_prefix("/proc/")?.split_once("/fd/")?;
+    let owner = owner.split_once("/task/").map_or(owner, |(process, _)| process);
     Some((owner.parse().map_or(call.process, Tracee), number.parse().ok()?))
 }
 

@@ -342,10 +342,6 @@ impl Device {
 fn check_transfer(call: &Call, is_permitted: bool) -> Result<(), Errno> {
     if transfers::offset(call).is_some() {
         Err(Errno(ESPIPE))
-    } else if ![SYS_read, SYS_readv, SYS_preadv2, SYS_write, SYS_writev, SYS_pwritev2]
-        .contains(&call.number())
-    {
-        Err(Errno(ENOTSOCK))
     } else if is_permitted {
         Ok(())
     } else {

@@ -25,6 +25,7 @@ impl Stepper {
                 return self.receive(call, socket, 0);
             }
             Some(File::Channel(channel)) => return self.read_channel(call, channel, 0),
+            _ if needs_socket(call) => return self.reject_socket_call(call),
             Some(File::Terminal(end)) => return self.read_terminal(call, end),
             Some(File::Signals(signals)) => return self.read_signal(call, signals),
             _ => {}
@@ -67,6 +68,12 @@ impl Stepper {
         Ok(if blocks { call.wait(Until::Input(file), None) } else { Action::Pass })
     }
 
+    /// Every socket is emulated. In the kernel, the call could reach the machine through a placeholder.
+    fn reject_socket_call(&self, call: &Call) -> Result<Action, Errno> {
+        self.shared.charge_poll();
+        Err(not_a_socket(call))
+    }
+
     fn note_read(&self, inode: Option<Ino>) {
         if let Some(inode) = inode {
             self.storage.files.table().note_access(inode, self.host.caller.now_ns);
@@ -78,6 +85,8 @@ impl Stepper {
             return self.send(call, socket, 0);
         } else if let Some(channel) = self.channel_of(call) {
             return self.write_channel(call, channel, 0);
+        } else if needs_socket(call) {
+            return self.reject_socket_call(call);
         } else if let Some(end) = self.terminal_of(call, call.arguments()[0] as i32) {
             return self.write_terminal(call, end);
         }
@@ -161,6 +170,17 @@ impl Stepper {
 fn can_block(file: &Descriptor) -> bool {
     let flags = file.flags();
     flags & libc::O_NONBLOCK == 0 && flags & libc::O_ACCMODE != libc::O_WRONLY
+}
+
+pub(super) fn needs_socket(call: &Call) -> bool {
+    matches!(call.number(), libc::SYS_sendto | libc::SYS_sendmsg | libc::SYS_sendmmsg)
+        || matches!(call.number(), libc::SYS_recvfrom | libc::SYS_recvmsg | libc::SYS_recvmmsg)
+}
+
+/// The error for a call whose first argument should have been a socket.
+pub(super) fn not_a_socket(call: &Call) -> Errno {
+    let is_open = call.tracee.inode(call.arguments()[0] as i32).is_some();
+    Errno(if is_open { libc::ENOTSOCK } else { libc::EBADF })
 }
 
 pub(super) fn has_flag(call: &Call, flag: i32) -> bool {

@@ -33,8 +33,9 @@ pub(super) struct Copier<'a> {
     pub(super) terminals: Terminals,
     /// The originals and their copies, by inode.
     descriptors: BTreeMap<u64, Vec<(Descriptor, Descriptor)>>,
-    /// The copy of each pipe and file without a name, by the inode of the original and its name in /proc.
+    /// The copy of each file without a name, by the inode of the original and its name in /proc.
     objects: BTreeMap<(u64, PathBuf), Real>,
+    pipes: BTreeMap<(u64, PathBuf), pipes::Pipe>,
     /// The parts of shared memory that have been copied, as inode, offset and length.
     filled: BTreeSet<[u64; 3]>,
     /// The files of the original's shared memory, if it is a snapshot.
@@ -62,6 +63,7 @@ impl<'a> Copier<'a> {
             terminals: Terminals::default(),
             descriptors: BTreeMap::new(),
             objects: BTreeMap::new(),
+            pipes: BTreeMap::new(),
             filled: BTreeSet::new(),
             sources: Rc::default(),
             stack,
@@ -126,11 +128,11 @@ impl<'a> Copier<'a> {
         let path = fs::read_link(path_of(original))?;
         let key = (metadata.ino(), path.clone());
         let path = if metadata.file_type().is_fifo() && sys::status_flags(original) & libc::O_PATH == 0 {
-            if !self.objects.contains_key(&key) {
+            if !self.pipes.contains_key(&key) {
                 let named = path.is_absolute().then(|| self.named_pipe(&path)).transpose()?;
-                self.objects.insert(key.clone(), pipes::copy(original, named.as_deref())?);
+                self.pipes.insert(key.clone(), pipes::copy(original, named.as_deref())?);
             }
-            return pipes::open_end(original, &self.objects[&key]);
+            return pipes::open_end(original, &self.pipes[&key]);
         } else if path.starts_with("/proc") {
             // The files of a process that has died never change again.
             let Some(path) = self.in_proc(&path) else { return original.try_clone() };

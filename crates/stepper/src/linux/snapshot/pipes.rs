@@ -12,17 +12,25 @@ use libc::{O_ACCMODE, O_RDONLY, O_WRONLY, c_int};
 use super::require;
 use crate::host::sys::{self, Descriptor, path_of};
 
-/// Returns a reader of a pipe with the same capacity and contents. `path` is that of a named copy.
-pub(super) fn copy(original: &File, path: Option<&Path>) -> io::Result<File> {
-    let reader = match path {
-        Some(path) => open(path, O_RDONLY)?,
-        None => OwnedFd::from(io::pipe()?.0).into(),
+pub(super) struct Pipe {
+    reader: File,
+    /// Set if both ends come from `pipe`.
+    writer: Option<File>,
+}
+
+/// Returns a pipe with the same capacity and contents. `path` is that of a named copy.
+pub(super) fn copy(original: &File, path: Option<&Path>) -> io::Result<Pipe> {
+    let pipe = if let Some(path) = path {
+        Pipe { reader: open(path, O_RDONLY)?, writer: None }
+    } else {
+        let (reader, writer) = io::pipe()?;
+        Pipe { reader: OwnedFd::from(reader).into(), writer: Some(OwnedFd::from(writer).into()) }
     };
     // Another program of the host, or inotify, has already filled it.
-    if duplicate(&reader)?.unread_bytes() > 0 {
-        return Ok(reader);
+    if duplicate(&pipe.reader)?.unread_bytes() > 0 {
+        return Ok(pipe);
     }
-    let mut writer = open(&path_of(&reader), O_WRONLY)?;
+    let mut writer = open(&path_of(&pipe.reader), O_WRONLY)?;
     // SAFETY: the calls take no pointers.
     unsafe {
         libc::fcntl(
@@ -37,18 +45,22 @@ pub(super) fn copy(original: &File, path: Option<&Path>) -> io::Result<File> {
         // a buffer of `tee`, so the last one is written.
         let source = open(&path_of(original), O_RDONLY)?;
         tee(&source, &writer, length)?;
-        let last = drain(&reader, length)?;
+        let last = drain(&pipe.reader, length)?;
         tee(&source, &writer, length - last.len())?;
         writer.write_all(&last)?;
     }
-    Ok(reader)
+    Ok(pipe)
 }
 
 /// Opens the end of `copy` that `original` is of its own pipe.
-pub(super) fn open_end(original: &File, copy: &File) -> io::Result<File> {
+pub(super) fn open_end(original: &File, copy: &Pipe) -> io::Result<File> {
     // `open` refuses `O_DIRECT`, and `O_ASYNC` has an effect only if it is set later.
     let flags = sys::status_flags(original) & !(libc::O_NOFOLLOW | libc::O_ASYNC);
-    let end = open(&path_of(copy), flags & !libc::O_DIRECT)?;
+    let end = match (&copy.writer, flags & (O_LARGEFILE | O_ACCMODE)) {
+        (Some(_), O_RDONLY) => copy.reader.try_clone()?,
+        (Some(writer), O_WRONLY) => writer.try_clone()?,
+        _ => open(&path_of(&copy.reader), flags & !libc::O_DIRECT)?,
+    };
     // SAFETY: the command takes no pointer.
     sys::check(unsafe { libc::fcntl(end.as_raw_fd(), libc::F_SETFL, flags) }.into())?;
     Ok(end)
@@ -91,3 +103,6 @@ fn open(path: &Path, flags: c_int) -> io::Result<File> {
 fn duplicate(file: &File) -> io::Result<Descriptor> {
     Ok(Descriptor::new(file.try_clone()?.into()))
 }
+
+/// `open` always sets this flag, and `pipe` never does. The C library defines it as 0.
+const O_LARGEFILE: c_int = if cfg!(target_arch = "x86_64") { 0o100_000 } else { 0o400_000 };

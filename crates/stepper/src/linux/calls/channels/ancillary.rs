@@ -1,6 +1,6 @@
 //! The control messages of Unix sockets: descriptors, credentials and times.
 
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, RawFd};
 
 use libc::{MSG_CMSG_CLOEXEC, SCM_CREDENTIALS, SCM_RIGHTS, SOCK_STREAM, SOL_SOCKET, c_int};
 
@@ -10,7 +10,6 @@ use crate::channels::messages::{Envelope, Received};
 use crate::channels::parcels::{Contents, Parcel};
 use crate::channels::{Id, Kind};
 use crate::host::ProcessIds as _;
-use crate::host::sys;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::calls::control::{Control, TIMESTAMPS};
@@ -156,7 +155,7 @@ impl Stepper {
                 return None;
             }
         };
-        let given = self.give_lowest(call, &parcel);
+        let given = self.give_lowest(call, parcel.real.file.as_raw_fd(), has_flag(call, MSG_CMSG_CLOEXEC));
         let number =
             given.inspect_err(|error| log::debug!("stepper: descriptor not received: {error}")).ok()?;
         if matches!(file, Some(File::Terminal(_))) {
@@ -168,10 +167,18 @@ impl Stepper {
     }
 
     /// The socket through which a process gets a file has occupied its lowest free number.
-    fn give_lowest(&mut self, call: &Call, parcel: &Parcel) -> Result<c_int, TraceError> {
-        let give = || self.give_files(call.tracee, &[parcel.real.file.as_raw_fd()], STATE);
-        let given = sys::with_spare_descriptor(call.process.0, give)?[0];
-        let command = if has_flag(call, MSG_CMSG_CLOEXEC) { libc::F_DUPFD_CLOEXEC } else { libc::F_DUPFD };
+    pub(super) fn give_lowest(
+        &mut self,
+        call: &Call,
+        file: RawFd,
+        closes_on_exec: bool,
+    ) -> Result<c_int, TraceError> {
+        let limit = self.process().limits.get(libc::RLIMIT_NOFILE)?;
+        self.set_real_limit(call.process, libc::RLIMIT_NOFILE, [u64::MAX; 2])?;
+        let given = self.give_files(call.tracee, &[file], STATE);
+        self.set_real_limit(call.process, libc::RLIMIT_NOFILE, limit)?;
+        let given = given?[0];
+        let command = if closes_on_exec { libc::F_DUPFD_CLOEXEC } else { libc::F_DUPFD };
         let number = self.inject(call.tracee, libc::SYS_fcntl, &[given, command as u64]);
         self.inject(call.tracee, libc::SYS_close, &[given])?;
         Ok(number? as c_int)

@@ -1,9 +1,10 @@
 //! Opening a pipe by its name, or through /proc.
 
-use std::fs;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::rc::Rc;
+use std::{fs, io};
 
 use libc::{O_ACCMODE, O_NONBLOCK, O_WRONLY, c_int};
 
@@ -12,10 +13,11 @@ use crate::channels::{Kind, Name, Side};
 use crate::host::paths::Target;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::calls::proc;
+use crate::linux::calls::{opening, proc};
 use crate::linux::open_files::{Channel, File};
 use crate::linux::signals::RESTART;
 use crate::linux::threads::Wake;
+use crate::linux::trace_error::TraceError;
 
 impl Stepper {
     /// The placeholder is opened before the wait, since the name may be gone after it. Linux too reserves the
@@ -44,6 +46,7 @@ impl Stepper {
         let id = self.stack.channels().open_fifo(name, flags);
         let channel = Channel::hold(&self.stack, id);
         channel.change_mode(|mode| set_flags(mode, flags));
+        self.descriptors.reserve(call.process, number as c_int, id);
         self.meet_other_end(call, channel, number as c_int, Wake::Ready)
     }
 
@@ -77,14 +80,29 @@ impl Stepper {
         wake: Wake,
     ) -> Result<Action, Errno> {
         let Kind::Pipe(end) = channel.kind else { unreachable!("only a pipe is opened") };
+        let is_reserved = self.descriptors.is_reserved(call.process, number, channel.id);
         if channel.mode().is_nonblocking || channel.table().has_met(end) {
+            let number = if is_reserved { number } else { self.replace_placeholder(call, end.reads)? };
             self.descriptors.set(call.process, number, Some(File::Channel(channel)));
             return Ok(Action::Return(number.into()));
         } else if wake == Wake::Ready {
             return Ok(self.wait_on_channel(call, channel, Side::Reading, number as usize));
         }
-        self.try_inject(call.tracee, libc::SYS_close, &[number as u64]);
-        self.forget_files(call.process, number as u32..=number as u32);
+        if is_reserved {
+            self.try_inject(call.tracee, libc::SYS_close, &[number as u64]);
+            self.forget_files(call.process, number as u32..=number as u32);
+        }
         Err(RESTART)
+    }
+
+    /// Another thread has closed the placeholder during the wait. The new one is a pipe without a name.
+    fn replace_placeholder(&mut self, call: &Call, reads: bool) -> Result<c_int, Errno> {
+        let (reader, writer) = io::pipe()?;
+        let file = if reads { reader.as_raw_fd() } else { writer.as_raw_fd() };
+        let closes_on_exec = opening::flags_and_mode(call).0 & libc::O_CLOEXEC != 0;
+        self.give_lowest(call, file, closes_on_exec).map_err(|error| {
+            log::debug!("stepper: placeholder not replaced: {error}");
+            if let TraceError::Call { errno, .. } = error { errno } else { Errno(libc::EMFILE) }
+        })
     }
 }

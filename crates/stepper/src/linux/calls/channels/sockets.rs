@@ -1,12 +1,12 @@
 //! The calls that create, connect and describe Unix sockets.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::os::unix::fs::FileTypeExt as _;
 use std::rc::Rc;
 
 use libc::{AF_UNIX, AT_FDCWD, SOL_SOCKET, c_int};
 
 use super::{Action, Call};
+use crate::Notice;
 use crate::channels::sockets::Identity;
 use crate::channels::{Kind, Name, Side};
 use crate::files::inode::WRITE;
@@ -16,8 +16,9 @@ use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::host::view::Last;
 use crate::linux::Stepper;
-use crate::linux::calls::options::OPTION_BYTES_MAX;
+use crate::linux::calls::options::FILTERS;
 use crate::linux::calls::sockets::FLAGS;
+use crate::linux::calls::transfers::not_a_socket;
 use crate::linux::open_files::Channel;
 use crate::shared::clock::TICK_NS;
 
@@ -36,11 +37,10 @@ impl Stepper {
         let [family, kind, ..] = call.arguments().map(|argument| argument as c_int);
         if family != AF_UNIX {
             return Err(Errno::OPNOTSUPP);
-        } else if self.complete(call) == Some(0) {
-            let [numbers] = call.tracee.read_words(call.arguments()[3])?;
+        } else if let Some(numbers) = self.complete_pair(call, call.arguments()[3])? {
             let [one, other] = self.stack.channels().create_pair(kind & !FLAGS, &self.identity());
-            self.install(call, numbers as c_int, one, kind);
-            self.install(call, (numbers >> 32) as c_int, other, kind);
+            self.install(call, numbers[0], one, kind);
+            self.install(call, numbers[1], other, kind);
         }
         Ok(Action::Resume)
     }
@@ -68,10 +68,9 @@ impl Stepper {
     }
 
     pub(in crate::linux::calls) fn unix_socket_of(&self, call: &Call) -> Result<Rc<Channel>, Errno> {
-        self.channel_of(call).filter(|it| matches!(it.kind, Kind::Socket(_))).ok_or_else(|| {
-            let is_open = call.tracee.inode(call.arguments()[0] as c_int).is_some();
-            Errno(if is_open { libc::ENOTSOCK } else { libc::EBADF })
-        })
+        self.channel_of(call)
+            .filter(|it| matches!(it.kind, Kind::Socket(_)))
+            .ok_or_else(|| not_a_socket(call))
     }
 
     pub(in crate::linux::calls) fn accept_unix(
@@ -137,7 +136,16 @@ impl Stepper {
         let Some(entry) = &file.entry else {
             // The error must not tell which daemons the machine has, such as a name service.
             let is_hidden = ["/run", "/var/run", "/dev/log"].iter().any(|it| file.shown.starts_with(it));
-            return if is_hidden { Err(Errno::NOENT) } else { name_on_machine(&file.real) };
+            if is_hidden {
+                return Err(Errno::NOENT);
+            }
+            let metadata = file.real.metadata()?;
+            let name = Name::on_machine(&metadata);
+            if metadata.file_type().is_socket() && socket.table().is_foreign(&name) {
+                let what = format!("connects to the machine's socket {}", file.shown.display());
+                self.notice(Notice::Refused(what));
+            }
+            return Ok(name);
         };
         let table = self.storage.files.table();
         let inode = table.existing(entry)?;
@@ -169,13 +177,18 @@ impl Stepper {
         self.host.enter(call, &self.ids);
         let result = self.complete(call).ok_or(Errno(libc::ESRCH))?;
         self.host.finish(call.tracee);
-        if result == 0 { bind(name_on_machine(&file.real)?) } else { Err(Errno(-result as c_int)) }
+        if result != 0 {
+            return Err(Errno(-result as c_int));
+        }
+        let name = Name::on_machine(&file.real.metadata()?);
+        socket.table().note_created(name.clone());
+        bind(name)
     }
 
     fn set_unix_option(&mut self, call: &Call, socket: &Channel) -> Result<(), Errno> {
         let [_, level, name, address, length, _] = call.arguments();
         let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
-        if (level as c_int, name as c_int) == (SOL_SOCKET, libc::SO_ATTACH_FILTER) {
+        if level as c_int == SOL_SOCKET && FILTERS.contains(&(name as c_int)) {
             return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
         }
         let mut table = socket.table();
@@ -235,7 +248,11 @@ fn show_option(call: &Call, channel: &Channel) -> Result<(), Errno> {
 
 /// An unconnected socket of the kernel, which checks an option and knows its default.
 fn model(kind: c_int, option: c_int) -> Result<Descriptor, Errno> {
-    if option >= SO_PASSPIDFD { Err(Errno(libc::ENOPROTOOPT)) } else { Descriptor::socket(AF_UNIX, kind) }
+    if PLAIN_OPTIONS.contains(&option) || TIME_OPTIONS.contains(&option) {
+        Descriptor::socket(AF_UNIX, kind)
+    } else {
+        Err(Errno(libc::ENOPROTOOPT))
+    }
 }
 
 fn given_address(call: &Call) -> Result<Address, Errno> {
@@ -252,11 +269,36 @@ fn path_in(given: &Address) -> Result<&[u8], Errno> {
     }
 }
 
-fn name_on_machine(real: &Path) -> Result<Name, Errno> {
-    let metadata = real.metadata()?;
-    Ok(Name::Machine { device: metadata.dev(), inode: metadata.ino() })
-}
-
 const SO_PEERGROUPS: c_int = 59;
-/// This option and the later ones are unknown, as before Linux 6.5.
-const SO_PASSPIDFD: c_int = 76;
+/// The options whose values are neither pointers nor descriptors, and do not describe the machine.
+const PLAIN_OPTIONS: &[c_int] = &[
+    libc::SO_DEBUG,
+    libc::SO_REUSEADDR,
+    libc::SO_REUSEPORT,
+    libc::SO_TYPE,
+    libc::SO_PROTOCOL,
+    libc::SO_DOMAIN,
+    libc::SO_DONTROUTE,
+    libc::SO_BROADCAST,
+    libc::SO_SNDBUF,
+    libc::SO_RCVBUF,
+    libc::SO_SNDBUFFORCE,
+    libc::SO_RCVBUFFORCE,
+    libc::SO_KEEPALIVE,
+    libc::SO_OOBINLINE,
+    libc::SO_NO_CHECK,
+    libc::SO_PRIORITY,
+    libc::SO_LINGER,
+    libc::SO_BSDCOMPAT,
+    libc::SO_PASSCRED,
+    libc::SO_PASSSEC,
+    libc::SO_RCVLOWAT,
+    libc::SO_SNDLOWAT,
+    libc::SO_MARK,
+    libc::SO_RXQ_OVFL,
+    libc::SO_PEEK_OFF,
+];
+/// The old and the new numbers of the two timeouts and the three kinds of timestamp.
+const TIME_OPTIONS: [c_int; 10] = [20, 21, 29, 35, 37, 63, 64, 65, 66, 67];
+/// The longest of their values is a `timeval`.
+const OPTION_BYTES_MAX: u32 = 16;

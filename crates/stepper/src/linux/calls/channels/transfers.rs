@@ -12,7 +12,7 @@ use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::calls::control::Control;
 use crate::linux::calls::messages::{Message, TRANSFER_BYTES_MAX};
-use crate::linux::calls::transfers::{gather_from, has_file_flag, has_flag, offset, total};
+use crate::linux::calls::transfers::{gather_from, has_file_flag, has_flag, needs_socket, offset, total};
 use crate::linux::open_files::Channel;
 use crate::shared::clock::TICK_NS;
 
@@ -219,9 +219,4 @@ fn wanted_bytes(call: &Call, socket: &Channel) -> usize {
 
 fn may_wait(call: &Call, channel: &Channel) -> bool {
     !channel.mode().is_nonblocking && !has_flag(call, MSG_DONTWAIT) && !has_file_flag(call, libc::RWF_NOWAIT)
-}
-
-fn needs_socket(call: &Call) -> bool {
-    matches!(call.number(), libc::SYS_sendto | libc::SYS_sendmsg | libc::SYS_sendmmsg)
-        || matches!(call.number(), libc::SYS_recvfrom | libc::SYS_recvmsg | libc::SYS_recvmmsg)
 }

@@ -403,6 +403,7 @@ class Grading:
             has_real_time_tests=not (options.virtual_time or options.power_loss or options.stop_at),
             runs=self.runs,
             stop_at=options.stop_at,
+            sanitizers_count=options.sanitizers == "fail",
             fails_fast=options.fail_fast,
             logs_calls=options.syscall_log,
             unavailable=self._unavailable_checks(submission.isolation),

@@ -227,6 +227,11 @@ def make_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="a server that exits or crashes may lose what it has not synced; implies --virtual-time",
     )
+    how.add_argument(
+        "--sanitizers",
+        choices=("note", "fail"),
+        help="whether a report of Go's race detector or of a sanitizer is only noted (default), or fails its test",
+    )
     how.add_argument("--isolation", choices=MODES, help="the sandbox mode (default: the strongest available)")
     how.add_argument(
         "--no-relay",

@@ -93,11 +93,13 @@ def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
     unchecked = [pair for pair in others if set(pair[1].gaps) - pair[1].lacking]
     remarked = [pair for pair in others if pair[1].flaky and pair not in unchecked]
     passed = [pair for pair in others if not pair[1].flaky and pair not in unchecked]
+    noted = [pair for pair in passed if pair[1].explanation]
     parts = []
     for title, pairs in (
         ("Failed tests", failed),
         ("Tests that could not be checked as usual", unchecked),
         ("Tests that passed only on a rerun", remarked),
+        ("Notes on passed tests", noted),
     ):
         if pairs:
             parts.append(tag("h2", f"{title} ({len(pairs)})"))

@@ -15,6 +15,8 @@ UNAVAILABLE, INTERRUPTED, INTERNAL, FAULT_MODEL = "unavailable", "interrupted", 
 STOPPED = "stopped"  # by --stop-at
 # What the checkers found. The master's problems keep their own kinds.
 WRONG_OUTPUT, BROKEN_PROMISE, INVALID, FIGURE = "wrong_output", "broken_promise", "invalid", "figure"
+# A report of a race detector or a sanitizer, and a busy loop that virtual time has slowed down.
+SANITIZER, SLOWED = "sanitizer", "slowed"
 # Help with debugging.
 STANDARD_ERROR, NOTE, SHRUNK, SAVED, TRACE, REPEAT = "stderr", "note", "shrunk", "saved", "trace", "repeat"
 STANDARD_OUTPUT = "stdout"

@@ -73,6 +73,7 @@ class MaelstromTester(Tester):
         # The n-th run of a test is that of all others with its arguments, unless each has a trace of its own.
         finished = self._finished((traces_to, arguments, number), arguments, traces_to)
         attempt = judge(finished, case.below, self.settings.limits)
+        attempt.add_reports(finished.outcome.sanitizers, self.settings.sanitizers_count)
         attempt.traces = traces_to
         if case.seed is None:
             attempt.virtual = None

@@ -19,6 +19,7 @@ SUFFIX = ".replay.json"
 OPTIONS: dict[str, tuple[type, ...]] = {
     "limit": (int, float),
     "power_loss": (bool,),
+    "sanitizers": (str,),
     "pace": (str,),
     "one_pace": (bool,),
     "reply_framing": (str,),

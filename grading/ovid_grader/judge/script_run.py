@@ -9,7 +9,16 @@ from dataclasses import replace
 from typing import Any
 
 from ovid_grader.judge import duration, failures, published, replay, search, silence, verdict
-from ovid_grader.judge.findings import BROKEN_PROMISE, FAULT_MODEL, STOPPED, Blame, Finding, notes
+from ovid_grader.judge.findings import (
+    BROKEN_PROMISE,
+    FAULT_MODEL,
+    SANITIZER,
+    SLOWED,
+    STOPPED,
+    Blame,
+    Finding,
+    notes,
+)
 from ovid_grader.judge.sessions import Sessions
 from ovid_grader.judge.submission import Submission
 from ovid_grader.judge.tester import LAB_PACE, Attempt, Search, Settings, Tester
@@ -64,14 +73,24 @@ class ScriptTester(Tester):
 
     def search(self, case: Case, passed: Attempt) -> Search:
         """Runs the scripts of the search."""
-        return search.search(
-            lambda trial, is_traced: self._attempt(trial, LAB_PACE, None, is_traced),
+        reports: list[Finding] = []
+
+        def run(trial: Case, is_traced: bool) -> Attempt:
+            attempt = self._attempt(trial, LAB_PACE, None, is_traced)
+            reports.extend(each for each in attempt.findings if each.kind == SANITIZER)
+            return attempt
+
+        found = search.search(
+            run,
             self.settings,
             labs.find(self.lab.for_master),
             case,
             passed,
             lambda lead, attempt: self.keep(lead, attempt).findings,
         )
+        if found.stop is None and all(each.kind != SANITIZER for each in passed.findings):
+            found.findings += reports[:1]
+        return found
 
     def _attempt(self, case: Case, pace: str, limit_seconds: float | None, is_traced: bool) -> Attempt:
         attempt = self._in_session(case, limit_seconds, is_traced) if self._is_passing else None
@@ -79,7 +98,7 @@ class ScriptTester(Tester):
             attempt.drop_traces()
         if attempt is None or not attempt.correct:
             attempt = self._in_new_sandbox(case, pace, limit_seconds, is_traced)
-        self._is_passing = attempt.correct and not attempt.findings
+        self._is_passing = attempt.correct and all(it.kind in (SANITIZER, SLOWED) for it in attempt.findings)
         return attempt
 
     def _in_session(self, case: Case, limit_seconds: float | None, is_traced: bool) -> Attempt | None:
@@ -145,6 +164,8 @@ class ScriptTester(Tester):
             attempt.virtual = replay.of_record(record, finished.outcome)
             attempt.seconds = attempt.virtual.seconds
             attempt.is_unsafe = _is_unsafe(attempt.violation, attempt.virtual, record)
+            attempt.findings += _slowed(record)
+        attempt.add_reports(finished.outcome.sanitizers, settings.sanitizers_count)
         return attempt
 
     def _stopped(self, case: Case, event: dict[str, Any]) -> list[Finding]:
@@ -280,6 +301,13 @@ class ScriptTester(Tester):
         lines = [f'broken promise "{violation.promise}"'] if is_brief else lab_model.explain(violation)
         line = max((event.line for event in violation.evidence), default=None)
         return Finding(BROKEN_PROMISE, "\n".join(lines), Blame.SUBMISSION, line, promise=violation.promise)
+
+
+def _slowed(record: verdict.Record) -> list[Finding]:
+    events = [event for event in record.events if event["event"] == SLOWED]
+    return [
+        Finding(SLOWED, printable(f"note: server {each['server']} {each['text']}")) for each in events[:1]
+    ]
 
 
 def _is_unsafe(violation: Violation | None, run: replay.Replay, record: verdict.Record) -> bool:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from ovid_grader.judge.checks import Check
 from ovid_grader.judge.failures import Failures, Kept
-from ovid_grader.judge.findings import BROKEN_PROMISE, UNAVAILABLE, WRONG_OUTPUT, Blame, Finding
+from ovid_grader.judge.findings import BROKEN_PROMISE, SANITIZER, UNAVAILABLE, WRONG_OUTPUT, Blame, Finding
 from ovid_grader.judge.published import Published
 from ovid_grader.judge.replay import Replay
 from ovid_grader.judge.run_folder import RunFolder
@@ -20,7 +20,9 @@ from ovid_grader.lab.cases import Case
 from ovid_grader.lab.history import Violation
 from ovid_grader.sandbox import container
 from ovid_grader.sandbox.order import Limits
+from ovid_grader.sandbox.sanitizers import Reports
 from ovid_grader.sandbox.work_folder import remove_tree
+from ovid_master.system.text import printable
 
 LAB_PACE, READY_PACE = "lab", "ready"
 
@@ -49,6 +51,7 @@ class Settings:
     stop_at: float | None = None  # the virtual second at which the servers are dumped
     unavailable: dict[Check, str] = field(default_factory=dict)  # why this machine lacks each of these checks
     unsearched: str | None = None  # the teacher's verdict for a test whose search cannot finish
+    sanitizers_count: bool = False  # whether a report of a race detector or a sanitizer fails a test
     fails_fast: bool = False  # whether no test starts after a wrong one
     logs_calls: bool = False  # whether the files of a test include its system calls
 
@@ -102,6 +105,19 @@ class Attempt:
         """A note on what virtual time refused in a run that counts all the same, if it refused anything."""
         why = self.virtual.obstacle(True) if self.virtual else None
         return [f"this failure counts although {why}"] if why else []
+
+    def add_reports(self, reports: Reports | None, do_count: bool) -> None:
+        """Adds what a race detector or a sanitizer has printed. No luckier run excuses a report that counts."""
+        if reports is None:
+            return
+        count = f"{reports['count']} report{'s' * (reports['count'] != 1)}"
+        heading = f"a race detector or sanitizer printed {count}. The first is from {reports['source']}:"
+        text = "\n  | ".join(map(printable, [heading, *reports["first"]]))
+        if do_count:
+            self.findings.insert(0, Finding(SANITIZER, text, Blame.SUBMISSION))
+            self.correct, self.curable, self.is_unsafe = False, False, True
+        else:
+            self.findings.append(Finding(SANITIZER, f"note: {text}"))
 
     def drop_traces(self) -> None:
         """Deletes what the servers wrote about this run."""

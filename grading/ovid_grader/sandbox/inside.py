@@ -9,20 +9,19 @@ from __future__ import annotations
 import contextlib
 import errno
 import importlib
+import itertools
 import json
 import os
 import resource
 import select
 import signal
-import stat
 import sys
 import traceback
 from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
 
-from ovid_grader.sandbox import session
-from ovid_grader.sandbox.logs import excerpt
+from ovid_grader.sandbox import logs, sanitizers, session
 from ovid_grader.sandbox.order import Order
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, View
 from ovid_master.run import trials
@@ -62,7 +61,7 @@ def run_as_init(order: Order, report: int, command: int, ready: int) -> None:
     left = _others() if status is not None else []
     with contextlib.suppress(OSError):
         os.kill(-1, signal.SIGKILL)
-    _tell(report, status=status, left=left, logs=read_logs(outputs))
+    _tell(report, status=status, left=left, logs=read_logs(outputs), sanitizers=sanitizers.scan(outputs))
     # The supervisor looks at the files now, copies what is wanted, and then ends this process and with it the files.
     os.read(command, 1)
     os._exit(0)
@@ -118,18 +117,9 @@ def _others() -> list[str]:
 
 
 def read_logs(folder: int) -> dict[str, str]:
-    """What is shown of each output. The folder is the submission's own: no link, no pipe in it is followed."""
-    logs = {}
-    for name in sorted(os.listdir(folder))[:LOGS_MAX]:
-        with contextlib.suppress(OSError):
-            descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
-            try:
-                found = os.fstat(descriptor)
-                if stat.S_ISREG(found.st_mode) and found.st_size > 0:
-                    logs[name] = excerpt(descriptor, found.st_size)
-            finally:
-                os.close(descriptor)
-    return logs
+    """What is shown of each output."""
+    first = itertools.islice(logs.outputs(folder), LOGS_MAX)
+    return {name: logs.excerpt(descriptor, size) for name, descriptor, size in first}
 
 
 def start_payload(order: Order) -> int:

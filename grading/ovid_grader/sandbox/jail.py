@@ -20,7 +20,7 @@ import time
 sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__)))))
 
 from ovid_grader import MASTER
-from ovid_grader.sandbox import census, cgroups, forkserver
+from ovid_grader.sandbox import census, cgroups, forkserver, sanitizers
 from ovid_grader.sandbox.census import size_of
 from ovid_grader.sandbox.inside import exit_status, read_logs, run_as_init, start_payload
 from ovid_grader.sandbox.order import Order, Outcome
@@ -176,6 +176,7 @@ class InNamespaces(Supervisor):
             self.outcome.status = final.get("status")
             self.outcome.left = final["left"]
             self.outcome.logs = final["logs"]
+            self.outcome.sanitizers = final["sanitizers"]
             self.look_at_storage()
             if self.order.keep is not None and self.outcome.status == 0 and not self.must_stop():
                 self._keep()
@@ -310,6 +311,7 @@ class WithProcesses(Supervisor):
         if not self._end_all():
             self.outcome.notes.append("some processes could not be killed")
         self.outcome.logs = read_logs(outputs_descriptor)
+        self.outcome.sanitizers = sanitizers.scan(outputs_descriptor)
         self.keep_traces(outputs)
         if self.outcome.limit is None:
             self.outcome.limit = cgroup_limit(self.order.cgroups)

@@ -5,14 +5,30 @@ A trace in Go or Java names its reason first, in Python last, and a server may h
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+import stat
+from collections.abc import Iterator
 
 FIRST_LINES, TRACE_LINES, LAST_LINES = 5, 5, 8
 LINE_BYTES_MAX = 300
 # So much is read of each end; what lies between is only counted.
 PART_BYTES = 1 << 16
 TRACE = re.compile(rb"panic: |fatal error: |Exception in thread |Caused by: |Traceback |thread .* panicked ")
+
+
+def outputs(folder: int) -> Iterator[tuple[str, int, int]]:
+    """The name, a descriptor and the size of each output. It skips a submission's links and pipes."""
+    for name in sorted(os.listdir(folder)):
+        with contextlib.suppress(OSError):
+            descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
+            try:
+                found = os.fstat(descriptor)
+                if stat.S_ISREG(found.st_mode) and found.st_size > 0:
+                    yield name, descriptor, found.st_size
+            finally:
+                os.close(descriptor)
 
 
 def excerpt(descriptor: int, size: int) -> str:

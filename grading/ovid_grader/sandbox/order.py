@@ -11,6 +11,8 @@ import json
 import sys
 from dataclasses import dataclass, field
 
+from ovid_grader.sandbox.sanitizers import Reports
+
 MIB = 1024 * 1024
 # A Java machine has 20 to 130 threads, by the number of cores, and a server may have some for each link.
 THREADS_PER_PROCESS = 32
@@ -94,6 +96,7 @@ class Outcome:
     logs: dict[str, str] = field(default_factory=dict)  # what is shown of the servers' outputs
     left: list[str] = field(default_factory=list)  # command lines of processes that lived on
     notes: list[str] = field(default_factory=list)
+    sanitizers: Reports | None = None
 
     def to_line(self) -> bytes:
         """The outcome as one line."""

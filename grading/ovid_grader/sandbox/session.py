@@ -2,7 +2,7 @@
 
 The engine keeps snapshots, so a script continues from the last moment that it has in common with an earlier one.
 `Session` runs in the grader, and `serve` in the sandbox. A request is a line of JSON. A reply is a line of JSON with
-the master's exit status and the names and sizes of its outputs, followed by their contents.
+the master's exit status, the sanitizers' reports, and the names and sizes of its outputs, whose contents follow.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
+from ovid_grader.sandbox import sanitizers
 from ovid_grader.sandbox.census import size_of
 from ovid_grader.sandbox.forkserver import Child
 from ovid_grader.sandbox.order import HOSTS_FOLDER, Finished, Order, Outcome
@@ -42,7 +43,7 @@ class Session:
         if not self._read(received, lambda: b"\n" in received, began_at + seconds):
             return None
         place = received.index(b"\n") + 1
-        status, sizes = json.loads(received[:place])
+        status, reports, sizes = json.loads(received[:place])
         if not self._read(received, lambda: len(received) >= place + sum(sizes.values()), began_at + seconds):
             return None
         outputs = {}
@@ -51,7 +52,9 @@ class Session:
             if traces_to is not None and name.endswith(FILE_ENDINGS):
                 Path(traces_to, os.path.basename(name)).write_bytes(outputs[name])
         stdout, stderr, record = (outputs[name] for name in STREAMS)
-        return Finished(Outcome(status), stdout, stderr, record, time.monotonic() - began_at)
+        return Finished(
+            Outcome(status, sanitizers=reports), stdout, stderr, record, time.monotonic() - began_at
+        )
 
     def _read(self, received: bytearray, is_enough: Callable[[], bool], ends_at: float) -> bool:
         poll, replies = select.poll(), self._child.pipes["record"]
@@ -82,13 +85,16 @@ def serve(order: Order, become_master: Callable[[Order], NoReturn]) -> None:
             is_loud = sum(map(len, outputs.values())) + size_of(order.output) > limits.output_bytes
             if is_loud or size_of(str(hosts)) > limits.disk_bytes // 2 or popen.poll() is not None:
                 return
+            folder = os.open(order.output, os.O_RDONLY | os.O_DIRECTORY)
+            reports = sanitizers.scan(folder)
+            os.close(folder)
             for path in [*(temporary / trace_files.FOLDER).glob("*"), *Path(order.output).glob("*")]:
                 if "--trace" in arguments and path.name.endswith(FILE_ENDINGS):
                     outputs[path.name] = path.read_bytes()
                 path.unlink()
             sizes = {name: len(data) for name, data in outputs.items()}
             with open(order.record_descriptor, "wb", closefd=False) as replies:
-                replies.writelines([json.dumps([status, sizes]).encode(), b"\n", *outputs.values()])
+                replies.writelines([json.dumps([status, reports, sizes]).encode(), b"\n", *outputs.values()])
 
 
 def _run(order: Order, become_master: Callable[[Order], NoReturn]) -> tuple[int, dict[str, bytes]]:

@@ -168,8 +168,8 @@ class VirtualTime(Clock):
             process.has_ended = True
         elif name == "refused":
             self._out.problem(report.REFUSED_CALL, value, server)
-        elif name == "leak":
-            self._out.event("leak", server=server, text=value)
+        elif name in ("leak", "slowed"):
+            self._out.event(name, server=server, text=value)
             self._out.note(value, server)
         elif name == "ignored":
             self._out.note(value, server)

@@ -189,9 +189,8 @@ impl<'a> Master<'a> {
                     ("ended", Value::Null)
                 }
                 Event::Notice(notice @ Notice::Refused(_)) => ("refused", notice.to_string().into()),
-                Event::Notice(notice @ (Notice::Ignored(_) | Notice::Slowed(_))) => {
-                    ("ignored", notice.to_string().into())
-                }
+                Event::Notice(notice @ Notice::Ignored(_)) => ("ignored", notice.to_string().into()),
+                Event::Notice(notice @ Notice::Slowed(_)) => ("slowed", notice.to_string().into()),
                 Event::Notice(notice) => ("leak", notice.to_string().into()),
                 Event::Activity { receivers, shape, is_using_disk } => {
                     ("activity", json!([receivers, shape, is_using_disk]))

@@ -2,7 +2,7 @@
 """The bugs of docs/results/systems.md, which tests/bugs.py finds again. As a program, runs their reproducers.
 
 Each test must pass without faults, and fail with its bug's message under faults. The pinned versions are installed
-in target/findings, which needs micromamba, npm, a C compiler, and an apt-get that offers beanstalkd 1.12.
+in target/findings, which needs micromamba, npm, a C compiler, curl, and the packages of Debian 12.
 """
 
 import argparse
@@ -36,6 +36,7 @@ FINDINGS = {
     "diskcache/system.toml": r"the key has its committed value.*is_missing\W+true",
     "dramatiq/system.toml": r"message \d+ has not run, and is assigned to the worker",
     "durus/system.toml": r"the file can be repaired.*(OSError\(22|ValueError|OverflowError)",
+    "etcd/revision.toml": r"the revision was \d+, and is \d+",
     "mosquitto/system.toml": r"message \d+ was acknowledged, but never arrived",
     "mosquitto/unlimited.toml": r"message \d+ arrived \d+ times",
     "nedb/system.toml": r"a removed document stays removed",
@@ -43,6 +44,7 @@ FINDINGS = {
     "persist-queue/system.toml": r"an accepted item is delivered.*was_refused\W+true",
     "persist-queue/power-loss.toml": r"persistqueue/serializers.*(EOFError|UnpicklingError)",
     "pysyncobj/system.toml": r"the set has all acknowledged elements",
+    "pysyncobj/registers.toml": r"The first operation below cannot be placed",
     "python-redis-lock/system.toml": r"two clients hold the lock, and 0 threads renew it",
     "saq/system.toml": r"job \d+ is aborting \(swept\), and the queue has 0 jobs",
     "semidbm/system.toml": r"a synced write can be read",
@@ -84,7 +86,8 @@ def install() -> None:
         "python": f"{python} -m venv python && python/bin/pip install {shlex.join(packages)}",
         "conda": "micromamba create -y -p ./conda -c conda-forge mosquitto=2.0.20 redis-server=8.8.0",
         # Installing the package would start a service.
-        "debian": "mkdir debian && cd debian && apt-get download 'beanstalkd=1.12-*' && dpkg -x *.deb .",
+        "debian": "mkdir debian && cd debian && apt-get download 'beanstalkd=1.12-*' 'etcd-server=3.4.23-*' "
+        "&& for file in *.deb; do dpkg -x $file . || exit; done",
         "node": "npm install --prefix node --ignore-scripts --no-audit --no-fund @seald-io/nedb@4.1.2",
     }
     FOLDER.mkdir(parents=True, exist_ok=True)

@@ -9,6 +9,7 @@ mod plot;
 pub mod process;
 pub mod report;
 mod results_edn;
+pub mod sanitizers;
 mod serve;
 pub mod store;
 mod timeline;
@@ -18,6 +19,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use anyhow::Context as _;
 use clap::Subcommand;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -26,9 +28,11 @@ use self::check::CheckArgs;
 use self::host::Host;
 use self::process::Launch;
 use self::report::Report;
+use self::sanitizers::Reports;
 use self::serve::ServeArgs;
 pub use self::serve::ServePages;
 use self::store::Store;
+use self::virtual_time::recording::Evidence as _;
 use crate::history::Validity;
 use crate::run::Run;
 
@@ -112,8 +116,11 @@ fn test(args: &TestArgs, seed: u64, is_last: bool, stop: &AtomicBool) -> anyhow:
     if stop.load(Ordering::Relaxed) {
         run.interrupt();
     }
-    let report = Report::of(&run, args, work);
+    let mut report = Report::of(&run, args, work);
     if args.for_grader.is_none() {
+        let reports =
+            Reports::in_logs(store.logs(), args.sanitizers).context("cannot read the nodes' logs")?;
+        reports.assign_blame(&mut report);
         store.write(&run, &report)?;
         report.print(&run, store.folder())?;
     } else if is_last || report.validity != Validity::Valid {

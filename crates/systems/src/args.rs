@@ -64,6 +64,12 @@ pub struct SystemArgs {
     /// Inject only the faults with these numbers, such as 3,7-9 or none. Shrinking prints this flag
     #[arg(long, value_name = "NUMBERS")]
     pub(crate) only_faults: Option<Numbers>,
+    /// The most crash points to try one by one in every third seed of a search
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    pub(crate) crash_points: usize,
+    /// Crash the servers at this point of the seed, as fault 0. A search prints this flag
+    #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
+    pub(crate) crash_point: Option<u64>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "seed", conflicts_with = "seeds")]
     pub(crate) hash: Option<RunHash>,

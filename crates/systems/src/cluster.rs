@@ -16,16 +16,19 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_engine::{Files, Journal, PowerLoss, Record, links};
+use ovid_maelstrom::cli::sanitizers::{Reports, Scanner};
 use serde_json::{Value, json};
 
 pub(crate) use self::events::{News, describe_exit};
 use crate::aim::Aim;
+use crate::crash_points::Survey;
 use crate::damage::{Damage, Inventory};
 use crate::evidence::Observations;
 use crate::file::{Command, Kind, Limit, System};
 use crate::hosts::{self, CHECKER, CLIENTS, CONTROL, OPERATORS};
 use crate::machine::{Machine, Surroundings};
 use crate::properties::Reader;
+use crate::recovery::Recovery;
 
 pub(crate) struct Cluster<'a> {
     pub(crate) system: &'a System,
@@ -54,6 +57,9 @@ pub(crate) struct Cluster<'a> {
     pub(crate) countdowns: BTreeMap<u64, (u32, u64, Trigger)>,
     /// Set during the time for faults, if the run has any.
     pub(crate) aim: Option<Aim>,
+    /// Set from the start of the load, if the run's crash points matter.
+    pub(crate) survey: Option<Survey>,
+    pub(crate) recovery: Recovery,
 }
 
 /// The hosts of a cluster before anything has run on them.
@@ -118,6 +124,7 @@ pub(crate) struct Process {
     pub(crate) has_ended: bool,
     /// The log and the last bytes of standard output and of standard error.
     outputs: [(File, Vec<u8>); 2],
+    scanners: [Scanner; 2],
     /// For a client, its incomplete last line.
     line: Option<Vec<u8>>,
     /// By process id.
@@ -189,7 +196,7 @@ impl<'a> Cluster<'a> {
             cancel: Arc::clone(cancel),
             starts: BTreeMap::new(),
             news: Vec::new(),
-            seen: Observations::default(),
+            seen: Observations { sanitizers: Reports::new(system.sanitizers), ..Observations::default() },
             has_changed: false,
             is_healed: false,
             has_reached_limit: false,
@@ -198,6 +205,8 @@ impl<'a> Cluster<'a> {
             cuts: BTreeMap::new(),
             countdowns: BTreeMap::new(),
             aim: None,
+            survey: None,
+            recovery: Recovery::default(),
         };
         cluster.record("origin", &json!({"unix_ns": ovid_engine::EPOCH_NS}));
         cluster.record("names", &json!({"names": names}));
@@ -241,6 +250,15 @@ impl<'a> Cluster<'a> {
         self.engine.call((event, fields), move |engine| {
             engine.network().record().into_iter().for_each(|record| record.write(now, event, &copy));
         });
+    }
+
+    pub(crate) fn begin_recovery(&mut self) {
+        self.recovery.begin(self.engine.now());
+    }
+
+    /// Call this when a request has succeeded.
+    pub(crate) fn note_service(&mut self) {
+        self.has_changed |= self.recovery.note_service(self.engine.now());
     }
 
     pub(crate) fn is_calm(&self) -> bool {
@@ -424,6 +442,7 @@ impl<'a> Cluster<'a> {
             is_killed: false,
             has_ended: false,
             outputs: [(out?, Vec::new()), (errors?, Vec::new())],
+            scanners: Default::default(),
             line: is_client.then(Vec::new),
             reports: BTreeMap::new(),
         });

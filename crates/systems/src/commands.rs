@@ -255,7 +255,7 @@ impl Cluster<'_> {
 
 /// The requests of `[test]`, in a run's folder.
 pub(crate) const COMMANDS: &str = "commands.jsonl";
-const CHECKS: [Role; 3] = [Role::Check, Role::Eventually, Role::Finally];
+pub(crate) const CHECKS: [Role; 3] = [Role::Check, Role::Eventually, Role::Finally];
 /// The name of a folder in the test's /tmp.
 const HISTORY: &str = ".ovid-history";
 /// Beside a workload, whose requests count from 1, the numbers of the commands follow this one.

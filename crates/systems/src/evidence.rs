@@ -9,6 +9,7 @@ use std::fmt;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_maelstrom::cli::report::Report;
+use ovid_maelstrom::cli::sanitizers::Reports;
 use ovid_maelstrom::cli::virtual_time::recording;
 use ovid_maelstrom::history::{Finding, Validity};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,7 @@ pub(crate) struct Observations {
     /// The host of the first record that could not be read, and what was wrong.
     pub(crate) malformed: Option<(String, String)>,
     pub(crate) restarts: usize,
+    pub(crate) sanitizers: Reports,
     /// See [`Evidence::failed_calls`].
     pub(crate) failed_calls: Option<String>,
 }
@@ -52,6 +54,14 @@ pub(crate) struct Evidence {
     /// The rounds of final reads, and the virtual seconds that they took.
     pub(crate) final_rounds: u32,
     pub(crate) final_seconds: f64,
+    /// The number of crash points that were tried and gave a verdict.
+    #[serde(default)]
+    pub(crate) crash_points_tried: usize,
+    /// The crash points that a search may try, the most deserving first.
+    #[serde(skip)]
+    pub(crate) crash_points: Vec<u64>,
+    #[serde(skip)]
+    pub(crate) sanitizers: Reports,
     /// What the run could not test or control.
     pub(crate) notes: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -121,6 +131,7 @@ impl Evidence {
         }
         (self.restarts, self.has_false_assertion) = (seen.restarts, seen.has_false_assertion);
         (self.commands, self.properties) = (seen.requests.len(), std::mem::take(&mut seen.properties));
+        self.sanitizers = std::mem::take(&mut seen.sanitizers);
         self.failed_calls = seen.failed_calls.take();
         let is_first_command =
             !system.has_workload() && seen.faults.is_empty() && seen.commands.lines().nth(1).is_none();
@@ -159,9 +170,22 @@ impl Evidence {
 }
 
 impl recording::Evidence for Evidence {
+    fn assign_blame(&self, report: &mut Report) {
+        if !self.sanitizers.is_failure() {
+            self.excuse(report);
+        }
+        self.sanitizers.assign_blame(report);
+    }
+
+    fn has_sanitizer_failure(&self) -> bool {
+        self.sanitizers.is_failure()
+    }
+}
+
+impl Evidence {
     /// A violation in the history and a false assertion always count. Any other failure is inconclusive if
     /// the test never began, or if a refused call may have caused it.
-    fn assign_blame(&self, report: &mut Report) {
+    fn excuse(&self, report: &mut Report) {
         if report.validity != Validity::Invalid || report.has_violation || self.has_false_assertion {
             return;
         }

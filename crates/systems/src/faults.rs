@@ -69,8 +69,11 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
     let destructive = kinds.iter().copied().find(|kind| kind.destroys_data());
     kinds.retain(|&kind| !kind.destroys_data() || Some(kind) == destructive);
     // In one seed of three, one of the first faults is long enough for leases and sessions to expire.
+    // Such a seed has few crash points, so it is none of those whose points are tried.
     let lasting = kinds.iter().copied().find(|kind| !matches!(kind, Kind::Reset | Kind::ClockSkew));
-    let long = lasting.zip(Some(rng.index(2))).filter(|_| rng.below(3) == 0);
+    let long = lasting
+        .zip(Some(rng.index(2)))
+        .filter(|_| rng.below(2) == 0 && !crate::crash_points::are_tried(seed));
     let (mut faults, mean_us) = (Vec::new(), micros(system.fault_interval));
     let drivers: Vec<_> = drivers.iter().map(|&(host, _)| host).collect();
     for kind in kinds {
@@ -97,6 +100,13 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
 }
 
 impl Fault {
+    pub(crate) fn at_crash_point(kind: Kind, victims: Vec<u32>, system: &System, rng: &mut Rng) -> Self {
+        let names = listed(victims.iter().copied().map(hosts::name));
+        let text = format!("{} {names} at a crash point", system.fault_name(kind));
+        let drawn = Self::new(kind, false, system, [&victims, &[]], rng);
+        Self { number: CHOSEN_CRASH, duration_us: 0, victims, text, ..drawn }
+    }
+
     fn new(
         kind: Kind,
         is_long: bool,
@@ -257,6 +267,8 @@ pub(crate) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// The number of the fault at a [crash point](crate::crash_points). Planned faults count from 1.
+pub(crate) const CHOSEN_CRASH: u64 = 0;
 const AFTER_MAX: u64 = 12;
 const PERCENTAGES: [u8; 5] = [3, 10, 25, 50, 80];
 

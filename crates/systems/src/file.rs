@@ -16,10 +16,11 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use clap::{Args as _, FromArgMatches as _};
+use clap::{Args as _, FromArgMatches as _, ValueEnum as _};
 use ovid_agent::text::printable;
 use ovid_engine::{FixedHasher, Image};
 use ovid_maelstrom::cli::args::TestArgs;
+use ovid_maelstrom::cli::sanitizers::Policy;
 
 pub(crate) use self::command::Command;
 use self::command::{Scope, expand};
@@ -52,6 +53,7 @@ pub(crate) struct System {
     /// The most servers that one fault hits.
     pub(crate) victims_max: usize,
     pub(crate) limits: Limits,
+    pub(crate) sanitizers: Policy,
     /// The folder of the file and its image, once the session has a place for that.
     pub(crate) project: OnceLock<(PathBuf, Image)>,
     /// A hash of the file.
@@ -110,6 +112,11 @@ impl System {
 
     pub(crate) fn has_test(&self) -> bool {
         !self.test.commands.is_empty()
+    }
+
+    /// Whether a run is judged at its end too, and not only by its commands as they run.
+    pub(crate) fn has_final_checks(&self) -> bool {
+        self.has_workload() || !self.test.with(&crate::commands::CHECKS).is_empty()
     }
 
     /// Whether the whole load of a seed is over when its suites have ended.
@@ -197,6 +204,7 @@ impl System {
                 .expect("a small number"),
             project: OnceLock::new(),
             limits: Limits::new(&top)?,
+            sanitizers: top.get("sanitizers").map_or(Ok(Policy::Fail), policy)?,
             digest: digest.finish(),
             servers,
             network,
@@ -210,6 +218,11 @@ impl System {
 }
 
 impl Server {
+    /// Its faults that crash it without destroying synced data.
+    pub(crate) fn crashes(&self) -> impl Iterator<Item = Kind> {
+        self.faults.iter().copied().filter(|kind| matches!(kind, Kind::Kill | Kind::PowerLoss))
+    }
+
     /// Whether the run must keep track of what the server has not synced.
     pub(crate) fn can_lose_writes(&self) -> bool {
         self.faults.iter().any(|kind| matches!(kind, Kind::PowerLoss | Kind::SyncError))
@@ -312,6 +325,11 @@ fn variables(id: u32, roles: &[Group<'_>], network: Ipv4Addr) -> Result<Variable
     Ok(lists)
 }
 
+fn policy(item: Item<'_>) -> Result<Policy, Mistake> {
+    let policy = Policy::from_str(item.text()?, false).ok();
+    policy.ok_or_else(|| item.mistake("`sanitizers` must be \"fail\" or \"note\""))
+}
+
 fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     let first = item.text()?.strip_suffix("/16").and_then(|text| text.parse::<Ipv4Addr>().ok());
     first.filter(|first| matches!(first.octets(), [1..224, _, 0, 0])).ok_or_else(|| {
@@ -368,7 +386,7 @@ pub(crate) fn workload_args(flags: impl Iterator<Item = OsString>) -> anyhow::Re
     Ok(TestArgs::from_arg_matches(&command.try_get_matches_from(words)?)?)
 }
 
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 17] = [
     "faults",
     "client",
     "setup",
@@ -379,6 +397,7 @@ const KEYS: [&str; 16] = [
     "fault-interval",
     "longest-fault",
     "victims",
+    "sanitizers",
     "servers",
     "test",
     "custom-faults",

@@ -1,6 +1,7 @@
 //! The tasks that inject the planned faults, and decide when they begin and end. Faults of different kinds
 //! overlap, and all but a long one end by the time limit.
 
+mod chosen_crash;
 mod effects;
 
 use std::time::Duration;
@@ -11,6 +12,7 @@ use ovid_agent::time::Time;
 use crate::aim::Aim;
 use crate::boot::POLL_INTERVAL;
 use crate::cluster::{Cluster, FOREVER, News, Trigger};
+use crate::crash_points::{self, Survey};
 use crate::faults::Fault;
 use crate::file::Kind;
 use crate::hosts::{self, CHECKER, OPERATORS};
@@ -22,6 +24,9 @@ pub(crate) struct Schedule {
     /// The time of the first fault, whether or not that is kept.
     pub(crate) first_us: u64,
     pub(crate) time_limit: Duration,
+    pub(crate) crash_point: Option<u64>,
+    /// Whether the run only looks for a failure, and is not shown if it has none.
+    pub(crate) may_end_early: bool,
 }
 
 impl Context<'_> {
@@ -51,6 +56,12 @@ impl Context<'_> {
         let has_faults = !self.system().faults().is_empty();
         let aim = Aim::new(self.now(), self.system().fault_interval, rng);
         self.cluster().aim = has_faults.then_some(aim);
+        if crash_points::are_tried(self.seed()) || schedule.crash_point.is_some() {
+            self.cluster().survey = Some(Survey::new(origin, schedule.crash_point));
+        }
+        if let Some(point) = schedule.crash_point {
+            self.spawn(self.clone().crash_at(point, schedule.may_end_early));
+        }
         for fault in schedule.faults.into_iter().filter(|fault| fault.kind != Kind::ClockSkew) {
             let [start, due] = [fault.at_us - fault.gap_us, fault.at_us]
                 .map(|at_us| origin + Duration::from_micros(at_us).saturating_sub(lead));
@@ -87,7 +98,9 @@ impl Context<'_> {
     }
 
     async fn carry_out(self, fault: Fault, [due, end, limit]: [Time; 3]) -> anyhow::Result<()> {
-        let is_on_target = self.now() < due && self.await_rare_moment(&fault, due.min(limit)).await;
+        let is_rested = self.await_rest(&fault, due.min(limit)).await;
+        let is_on_target =
+            is_rested && self.now() < due && self.await_rare_moment(&fault, due.min(limit)).await;
         let end = end.min(self.now() + Duration::from_micros(fault.duration_us));
         let (planned, is_custom) = (self.now(), matches!(fault.kind, Kind::Custom(_)));
         let first = fault.victims[0];
@@ -98,22 +111,39 @@ impl Context<'_> {
             };
             self.wait(limit, |cluster| is_next(cluster) && cluster.is_serving(first)).await;
         }
-        if fault.kind.is_crash() || fault.kind.hits_clients() {
+        if is_rested && (fault.kind.is_crash() || fault.kind.hits_clients()) {
             self.await_crash_point(&fault, is_on_target, limit).await;
         }
         let is_too_late = is_custom && self.now() >= limit || !is_on_target && due >= limit;
-        if !self.cluster().is_calm() && !is_too_late {
+        if is_rested && !self.cluster().is_calm() && !is_too_late {
             let keeps_duration = fault.kind == Kind::ClientPause && !fault.is_long;
             self.apply(&fault, if keeps_duration { limit.min(end + self.now().since(planned)) } else { end })
                 .await?;
             if self.cluster().is_calm() {
                 self.cluster().skip_backoffs();
             }
+            self.cluster().begin_recovery();
             self.cluster().tell(News::FaultEnded);
         }
         self.cluster().active_faults.retain(|&(number, _)| number != fault.number);
         self.cluster().has_changed = true;
         Ok(())
+    }
+
+    /// Lets the system [recover](crate::recovery) from the last fault and serve for a while. Returns whether
+    /// that was over by the deadline. One seed in three does not wait, so that faults hit recoveries too.
+    async fn await_rest(&self, fault: &Fault, deadline: Time) -> bool {
+        let is_rare = fault.is_long || fault.kind.destroys_data() || matches!(fault.kind, Kind::Custom(_));
+        if is_rare || self.seed() % 3 == 2 {
+            return true;
+        }
+        loop {
+            let (now, end) = (self.now(), self.cluster().recovery.rest_end());
+            if now >= end.min(deadline) || is_over(&mut self.cluster()) {
+                return now >= end;
+            }
+            self.wait(end.min(deadline), |it| it.recovery.rest_end() != end || is_over(it)).await;
+        }
     }
 
     /// Waits for a rare moment, and half of the time for up to three more steps. Returns whether one came.

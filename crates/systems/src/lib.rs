@@ -5,13 +5,14 @@
 //! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the
 //! planned [`faults`]. Beside or instead of a workload, they run the user's own [`commands`], and programs
 //! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`]. The runs
-//! of a [`search`] [`reuse`] the snapshots of earlier ones.
+//! of a [`search`] [`reuse`] the snapshots of earlier ones, which makes it cheap to try [`crash_points`].
 
 mod aim;
 mod args;
 mod boot;
 mod cluster;
 mod commands;
+mod crash_points;
 mod damage;
 mod document;
 mod evidence;
@@ -22,6 +23,7 @@ mod hosts;
 mod injection;
 mod machine;
 mod properties;
+mod recovery;
 mod replay;
 mod reports;
 mod results;
@@ -36,6 +38,7 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use ovid_engine::FixedHasher;
+use ovid_maelstrom::cli::virtual_time::recording::Case;
 use ovid_maelstrom::history::Validity;
 
 use self::args::Shard;
@@ -77,15 +80,20 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
 
     let mut difference = None;
     let (summaries, mut recording, mut repeated) = if args.seed_count() == 1 {
-        let (mut recording, repeated) = session.run_twice(&session.case(seed(0)))?;
+        let case = Case { crash_point: args.crash_point, ..session.case(seed(0)) };
+        let (mut recording, repeated) = session.run_twice(&case)?;
         difference = replay::difference(args, &system, &recording);
+        if recording.evidence.crash_points_tried == 0 && case.crash_point.is_some() {
+            difference
+                .get_or_insert_with(|| "The run has not reached the point of --crash-point.".to_owned());
+        }
         // A violation counts in any run.
         if let Some(why) = difference.take_if(|_| recording.validity == Validity::Valid) {
             recording.evidence.gap = Some(Gap::OtherRun(why));
         }
         (vec![Summary::of(&recording)], recording, repeated)
     } else {
-        search::search(&session, seed_count, args.budget, seed)?
+        search::search(&session, args, seed_count, seed)?
     };
     let (case, kinds) = (&recording.case, system.faults().into_iter());
     let mut hasher = FixedHasher::default();

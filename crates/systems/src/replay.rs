@@ -17,6 +17,8 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> anyhow
     let mut words = vec![format!("ovid test {} --seed {}", quoted(&args.file.to_string_lossy()), case.seed)];
     let in_file = crate::file::workload_args(system.flags.iter().map(Into::into))?.time_limit;
     words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
+    let point = case.crash_point.filter(|_| case.selection.keeps_fault(crate::faults::CHOSEN_CRASH));
+    words.extend(point.map(|point| format!("--crash-point {point}")));
     words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
     words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
     Ok(words.join(" "))

@@ -55,13 +55,17 @@ pub(crate) struct Summary {
     /// What can keep the run from repeating.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     leaks: BTreeSet<String>,
+    /// The number of reports of a race detector or a sanitizer, and the first one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sanitizers: Option<String>,
     #[serde(flatten)]
-    evidence: Evidence,
+    pub(crate) evidence: Evidence,
 }
 
 impl Summary {
     pub(crate) fn of(run: &Recording) -> Self {
         let mut evidence = run.evidence.clone();
+        evidence.crash_points = Vec::new();
         evidence.gap.take_if(|_| run.validity != Validity::Valid);
         Self {
             seed: run.case.seed,
@@ -71,6 +75,7 @@ impl Summary {
             requests: run.happened.requests.len(),
             faults: run.happened.faults.len(),
             leaks: run.leaks().map(str::to_owned).collect(),
+            sanitizers: evidence.sanitizers.text(),
             evidence,
         }
     }
@@ -245,6 +250,9 @@ impl Outcome {
         // The report of a single run has its own notes.
         let notes = notes.iter().filter(|note| !lines[0].contains(note.as_str()));
         let notes: Vec<_> = notes.map(|note| format!("Note: {note}")).collect();
+        let first = self.summaries.iter().find_map(|it| Some((it.seed, it.sanitizers.as_ref()?)));
+        let first = first.filter(|(_, text)| !lines[0].contains(*text));
+        lines.extend(first.map(|(seed, text)| format!("Note on seed {seed}: {text}")));
         [lines, notes, self.leaks()].concat()
     }
 
@@ -267,6 +275,8 @@ impl Outcome {
             ),
             ("the clients' traffic", format!("{sent} bytes to the servers, {received} from them")),
         ];
+        let points = all().map(|it| it.crash_points_tried).sum::<usize>();
+        rows.extend((points > 0).then(|| ("crash points tried", points.to_string())));
         let restarts = all().map(|it| it.restarts).sum::<usize>();
         rows.extend((restarts > 0).then(|| ("restarts after an exit", restarts.to_string())));
         let slowest = all().filter(|it| it.final_rounds > 0).map(|it| it.final_seconds).reduce(f64::max);

@@ -5,11 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_engine::Notice;
-use ovid_maelstrom::cli::virtual_time::recording::{self, Entry, Symptom, Tape};
+use ovid_maelstrom::cli::report::total;
+use ovid_maelstrom::cli::virtual_time::recording::{self, Case, Entry, Symptom, Tape};
 use ovid_maelstrom::cli::virtual_time::session;
 use ovid_maelstrom::cli::virtual_time::subject::{Subject, Trial};
 use ovid_maelstrom::history::Validity;
@@ -17,6 +19,7 @@ use ovid_maelstrom::run::{Output, Phase, Run, Selection};
 
 use crate::cluster::News;
 use crate::commands::{COMMANDS, Drivers};
+use crate::crash_points::Survey;
 use crate::evidence::{Evidence, Observations, Traffic};
 use crate::file::{Kind, System};
 use crate::hosts::CLIENTS;
@@ -93,12 +96,14 @@ impl Subject for &System {
         let executor = Executor::new(cluster, case.seed);
         executor.context.skew_clocks(&skews);
         executor.context.spawn(executor.context.clone().boot());
+        let crash_point = case.crash_point.filter(|_| case.selection.keeps_fault(faults::CHOSEN_CRASH));
+        let schedule = Schedule { faults, first_us, time_limit, crash_point, may_end_early: has_successors };
         let mut host = Host {
             system: self,
             executor,
             run,
             stage: Stage::StartingServers,
-            plan: Some((Schedule { faults, first_us, time_limit }, case.selection.clone())),
+            plan: Some((schedule, case.selection.clone())),
             drivers: Rc::default(),
             now: Time::ZERO,
             began: None,
@@ -128,13 +133,15 @@ impl Subject for &System {
         if self.has_test() {
             std::fs::write(folder.join(COMMANDS), &seen.commands).context("cannot write the history")?;
         }
-        let evidence = host.evidence(&mut seen);
+        let mut evidence = host.evidence(&mut seen);
+        host.add_crash_points(&case, &mut evidence);
         let Host { executor, tape, notes, run, began, symptom, now, .. } = host;
         let mut recording = Recording::new(case, tape, notes, evidence, folder.to_owned(), &run, args);
         // Of many seeds, only one that fails is shown.
         if !has_successors || recording.validity != Validity::Valid {
             executor.context.cluster().export_files().context("cannot save the hosts' files")?;
         }
+        let symptom = symptom.filter(|_| recording.symptom != Some(Symptom::Sanitizer));
         // Without requests and faults there is nothing to shrink.
         recording.symptom =
             recording.symptom.take().filter(|_| began.is_some()).map(|it| symptom.unwrap_or(it));
@@ -235,7 +242,7 @@ impl Host<'_> {
                 self.stage =
                     Stage::Recovering { since: self.now, until: self.now + self.system.progress_timeout };
             }
-            News::Checked => self.stage = Stage::Done,
+            News::Checked | News::Survived => self.stage = Stage::Done,
             News::Refuted { text, symptom } => {
                 if self.run.trouble().is_none() {
                     self.symptom = Some(Symptom::Trouble(symptom));
@@ -251,7 +258,17 @@ impl Host<'_> {
 
     fn apply(&mut self, entry: Entry) -> anyhow::Result<()> {
         let had_final_reads = self.run.final_reads().is_some();
+        let before = self.successes();
         let outputs = entry.apply(self.now, &mut self.run);
+        if let Entry::Line { node, .. } = entry
+            && self.successes() != before
+        {
+            let mut cluster = self.executor.context.cluster();
+            cluster.note_service();
+            if self.successes().1 > before.1 {
+                cluster.offer_crash_point(self.now, node, Survey::note_acknowledgement);
+            }
+        }
         self.tape.push(self.now, entry);
         if !had_final_reads && self.run.final_reads().is_some() {
             self.count_traffic();
@@ -269,6 +286,12 @@ impl Host<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The number of successful requests, and of those among them that are not plain reads.
+    fn successes(&self) -> (u64, u64) {
+        let all = total(&self.run).ok;
+        (all, all - self.run.load().tallies().get("read").map_or(0, |reads| reads.ok))
     }
 
     fn count_traffic(&mut self) {
@@ -292,6 +315,18 @@ impl Host<'_> {
         let unsupported = |kind| format!("The system does not support {kind}, so that was not tested.");
         evidence.notes.extend(self.run.load().unsupported().map(unsupported));
         evidence
+    }
+
+    fn add_crash_points(&self, case: &Case, evidence: &mut Evidence) {
+        let mut cluster = self.executor.context.cluster();
+        let Some(survey) = cluster.survey.take() else { return };
+        evidence.crash_points_tried = survey.reached.iter().count();
+        // Without a snapshot, each point would cost as much as a seed.
+        if case.crash_point.is_none() && case.selection.faults.is_none() && cluster.engine.is_saved() {
+            // Only the runs of such a test all last until the time limit.
+            let favours_late = self.system.has_test() && self.system.has_final_checks();
+            evidence.crash_points = survey.ranking(favours_late, &mut Rng::new(case.seed));
+        }
     }
 
     /// A system has recovered when a request that was sent since healing has succeeded at every client, and

@@ -96,6 +96,9 @@ pub struct TestArgs {
     /// txn-rw-register
     #[arg(long, value_name = "STEPS", default_value_t = SEARCH_LIMIT)]
     pub(super) search_limit: u64,
+    /// Whether a report of Go's race detector or of a sanitizer fails the run, or is only noted
+    #[arg(long, value_name = "EFFECT", default_value = "fail")]
+    pub(super) sanitizers: super::sanitizers::Policy,
     /// Print the standard error of the nodes
     #[arg(long)]
     pub(super) log_stderr: bool,

@@ -76,7 +76,7 @@ impl Report {
     }
 
     /// Adds a violation that is not visible in the history.
-    fn add(&mut self, what: String) {
+    pub(super) fn add(&mut self, what: String) {
         self.validity = Validity::Invalid;
         self.findings.insert(0, Finding { what, operations: Vec::new() });
     }

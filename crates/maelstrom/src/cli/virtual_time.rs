@@ -37,7 +37,7 @@ use super::report::plural;
 use super::store::Store;
 use crate::history::Validity;
 
-type Recording = recording::Recording<()>;
+type Recording = recording::Recording<super::sanitizers::Reports>;
 
 pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Validity> {
     let session = Session::new(args, Nodes(super::process::find(&args.bin)?), stop)?;

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::{Cluster, Trigger};
 use crate::aim::Source;
+use crate::crash_points::{Moment, Survey};
 use crate::file::{Kind, Limit, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
 use crate::machine::Machine;
@@ -32,6 +33,8 @@ pub(crate) enum News {
     Healed,
     /// The test's final checks have passed.
     Checked,
+    /// The system has served for a while after a chosen crash, and the search moves on.
+    Survived,
     Failed(String),
     /// A property is false. A shrunk run must fail with the same `symptom`.
     Refuted {
@@ -68,8 +71,17 @@ impl Cluster<'_> {
                 let text = format!("{} {notice}.", node.name);
                 self.tell(News::Notice(notice, text));
             }
-            Event::Activity { shape, is_using_disk, .. } => {
+            Event::Activity { shape, is_using_disk, receivers } => {
                 let previous = std::mem::replace(&mut node.last_shape, shape);
+                if hosts::is_server(host) {
+                    self.offer_crash_point(at, host, |survey, moment| {
+                        survey.note_step(moment, is_using_disk, !receivers.is_empty())
+                    });
+                    // Whether a command has got what it wanted is unknown, so any reply counts.
+                    if !self.system.has_workload() && receivers.iter().any(|&it| it > hosts::CHECKER) {
+                        self.note_service();
+                    }
+                }
                 self.aim(host, Source::Step, (previous, shape, is_using_disk));
                 self.count_step(host, |trigger| {
                     trigger == Trigger::Activity || trigger == Trigger::Disk && is_using_disk
@@ -77,6 +89,9 @@ impl Cluster<'_> {
             }
             Event::ReplacingFile => {
                 node.last_replacement = Some(at);
+                if let Some(survey) = self.survey.as_mut().filter(|_| hosts::is_server(host)) {
+                    survey.note_replacement(at, host);
+                }
                 self.count_step(host, |trigger| trigger == Trigger::Replacement);
             }
             Event::Failed(why) => {
@@ -114,6 +129,26 @@ impl Cluster<'_> {
         }
     }
 
+    /// Shows the survey a possible crash point, and lets the crash begin if `note` returns true.
+    pub(crate) fn offer_crash_point(
+        &mut self,
+        at: Time,
+        server: u32,
+        note: impl FnOnce(&mut Survey, Moment) -> bool,
+    ) {
+        if self.survey.is_none() || self.aim.is_none() {
+            return;
+        }
+        // Beside a server that is down already, a crash could exceed `victims`.
+        let may_crash = !self.is_calm()
+            && self.system.server(server).crashes().next().is_some()
+            && self.system.servers.iter().all(|it| self.is_serving(it.id) && self.is_running(it.id));
+        let is_recovering =
+            if self.recovery.has_served() { !self.recovery.is_over() } else { self.system.has_workload() };
+        let moment = Moment { at, server, may_crash, is_recovering };
+        self.has_changed |= self.survey.as_mut().is_some_and(|survey| note(survey, moment));
+    }
+
     fn count_step(&mut self, host: u32, counts: impl Fn(Trigger) -> bool) {
         for (watched, left, trigger) in self.countdowns.values_mut() {
             *left = left.saturating_sub((*watched == host && counts(*trigger)).into());
@@ -126,7 +161,13 @@ impl Cluster<'_> {
         if bytes.is_empty() {
             return Ok(());
         }
-        let Some(process) = &mut self.node(host).process else { return Ok(()) };
+        let node = self.nodes.get_mut(&host).expect("it has run a program");
+        let Some(process) = &mut node.process else { return Ok(()) };
+        self.seen.sanitizers.scan(
+            &node.name,
+            &mut process.scanners[usize::from(stream == Stream::Error)],
+            bytes,
+        );
         let (log, tail) = &mut process.outputs[usize::from(stream == Stream::Error)];
         log.write_all(bytes).context("cannot write a log")?;
         tail.extend(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);

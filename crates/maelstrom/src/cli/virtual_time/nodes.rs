@@ -16,6 +16,7 @@ use ovid_engine::{CallLog, Engine, Error, Event, Notice, Program, Settings, Stre
 
 use super::recording::{Entry, Recording, Tape};
 use super::subject::{Subject, Trial};
+use crate::cli::sanitizers::{Reports, Scanner};
 use crate::run::{Output, Phase};
 
 /// The program of a node.
@@ -31,6 +32,7 @@ struct Host<'a> {
     /// Those of all nodes that have been started.
     folders: SortedSet<PathBuf>,
     tape: Tape,
+    reports: Reports,
     /// The nodes that caused each notice.
     notices: SortedMap<Notice, SortedSet<u32>>,
 }
@@ -41,16 +43,17 @@ struct Node {
     partial: [Vec<u8>; 2],
     /// How its first process has exited.
     exit: String,
+    scanner: Scanner,
 }
 
 impl Subject for Nodes {
-    type Evidence = ();
+    type Evidence = Reports;
 
     fn record(
         &self,
         trial: Trial<'_>,
         goes_on: &mut dyn FnMut(Time, Duration) -> bool,
-    ) -> anyhow::Result<Recording<()>> {
+    ) -> anyhow::Result<Recording<Reports>> {
         let mut engine =
             Engine::new(Settings { seed: trial.case.seed, shares_cpu: false, steps_max: u64::MAX });
         if trial.logs_calls {
@@ -62,7 +65,9 @@ impl Subject for Nodes {
             engine.log_calls(log);
         }
         let (nodes, folders, tape, notices) = Default::default();
-        let mut host = Host { program: self, trial, engine, now: Time::ZERO, nodes, folders, tape, notices };
+        let reports = Reports::new(trial.args.sanitizers);
+        let mut host =
+            Host { program: self, trial, engine, now: Time::ZERO, nodes, folders, tape, reports, notices };
         host.apply(Entry::Timeout)?;
         while host.trial.run.phase() != Phase::Over {
             if host.tape.is_full() {
@@ -81,7 +86,7 @@ impl Subject for Nodes {
             (notice.clone(), format!("n{}{others} {notice}.", nodes.first().copied().unwrap_or_default()))
         });
         let Trial { args, case, run, folder, .. } = host.trial;
-        Ok(Recording::new(case, host.tape, remarks.collect(), (), folder.to_owned(), &run, args))
+        Ok(Recording::new(case, host.tape, remarks.collect(), host.reports, folder.to_owned(), &run, args))
     }
 }
 
@@ -111,6 +116,10 @@ impl Host<'_> {
         let mut entries = Vec::new();
         match event {
             Event::Output(stream, bytes) => {
+                // The grader reads the logs itself.
+                if stream == Stream::Error && self.trial.args.for_grader.is_none() {
+                    self.reports.scan(&format!("n{number}"), &mut node.scanner, &bytes);
+                }
                 let partial = &mut node.partial[usize::from(stream == Stream::Error)];
                 for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
                     partial.extend_from_slice(piece);
@@ -129,7 +138,7 @@ impl Host<'_> {
             }
             Event::Exited(status) => node.exit = status.to_string(),
             Event::Ended => {
-                let Node { partial: [_, line], exit: how } = std::mem::take(node);
+                let Node { partial: [_, line], exit: how, .. } = std::mem::take(node);
                 entries.extend((!line.is_empty()).then_some(Entry::Log { node: number, line }));
                 entries.push(Entry::Exit { node: number, how });
             }

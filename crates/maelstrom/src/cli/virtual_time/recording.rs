@@ -27,15 +27,17 @@ pub struct Case {
     pub seed: u64,
     pub time_limit_s: u64,
     pub selection: Selection,
+    /// Where `ovid test` crashes the servers, beside the planned faults.
+    pub crash_point: Option<u64>,
 }
 
 /// What a subject knows about a run beyond its history.
 pub trait Evidence: Send {
-    /// Corrects the report of a failure that may not be the program's fault.
-    fn assign_blame(&self, _report: &mut Report) {}
-}
+    /// Adds its own findings to the report, and corrects a failure that may not be the program's fault.
+    fn assign_blame(&self, report: &mut Report);
 
-impl Evidence for () {}
+    fn has_sanitizer_failure(&self) -> bool;
+}
 
 pub struct Recording<E> {
     pub case: Case,
@@ -66,6 +68,8 @@ pub struct Recording<E> {
 pub enum Symptom {
     /// The checker found operations that contradict each other.
     Violation,
+    /// A race detector or a sanitizer printed a report.
+    Sanitizer,
     /// The run was aborted. The string is the beginning of the error message, with numbers removed.
     Trouble(String),
 }
@@ -188,6 +192,7 @@ impl<E: Evidence> Recording<E> {
         let times = run.load().times();
         let operations = finding.iter().flat_map(|finding| &finding.operations);
         let symptom = match run.trouble() {
+            _ if evidence.has_sanitizer_failure() => Some(Symptom::Sanitizer),
             Some(why) => Some(Symptom::Trouble(why.chars().filter(|it| !it.is_numeric()).take(24).collect())),
             None => finding.map(|_| Symptom::Violation),
         };

@@ -101,7 +101,7 @@ impl<'a, S: Subject> Session<'a, S> {
         })
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
@@ -118,7 +118,7 @@ impl<'a, S: Subject> Session<'a, S> {
     pub fn case(&self, seed: u64) -> Case {
         let VirtualTimeArgs { only_requests, only_faults, .. } = &self.args.stepping;
         let selection = Selection { requests: only_requests.clone(), faults: only_faults.clone() };
-        Case { seed, time_limit_s: self.args.time_limit, selection }
+        Case { seed, time_limit_s: self.args.time_limit, selection, crash_point: None }
     }
 
     pub fn new_run(&self, case: &Case, traces_messages: bool) -> anyhow::Result<Run> {
@@ -173,6 +173,12 @@ impl<'a, S: Subject> Session<'a, S> {
             Ok(())
         })?;
         Ok(found.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs one more case from within [`Self::first_of`], with the snapshots of the calling thread.
+    pub fn run_here(&self, case: &Case, bar: &ProgressBar) -> anyhow::Result<Recorded<S>> {
+        bar.inc_length(case.time_limit_s);
+        self.record(case, Mode::Shared, bar, || true)
     }
 
     /// Runs a case once more from its start, unless the user has interrupted the command.

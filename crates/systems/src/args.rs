@@ -68,6 +68,12 @@ pub struct SystemArgs {
     /// flag
     #[arg(long, value_name = "COUNT")]
     pub(crate) holds: Option<u64>,
+    /// The most crash points to try one by one in every third seed of a search
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    pub(crate) crash_points: usize,
+    /// Crash the servers at this point of the seed, as fault 0. A search prints this flag
+    #[arg(long, value_name = "POINT", requires = "seed", conflicts_with = "seeds")]
+    pub(crate) crash_point: Option<u64>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "seed", conflicts_with = "seeds")]
     pub(crate) hash: Option<RunHash>,

@@ -181,7 +181,7 @@ class VirtualTime(Clock):
             process.has_ended = True
         elif name == "refused":
             self._out.problem(report.REFUSED_CALL, value, server)
-        elif name in ("leak", report.UNPREEMPTED):
+        elif name in ("leak", "slowed", report.UNPREEMPTED):
             self._out.event(name, server=server, text=value)
             self._out.note(value, server)
         elif name == "ignored":

@@ -17,6 +17,7 @@ use ovid_engine::{CallLog, Engine, Error, Event, Notice, Program, Settings, Stre
 use super::recording::{Entry, Recording, Tape};
 use super::subject::{Subject, Trial};
 use super::threads::{LONGEST_HOLD, Threads};
+use crate::cli::sanitizers::{Reports, Scanner};
 use crate::history::Validity;
 use crate::run::{Output, Phase};
 
@@ -33,6 +34,7 @@ struct Host<'a> {
     /// Those of all nodes that have been started.
     folders: SortedSet<PathBuf>,
     tape: Tape,
+    reports: Reports,
     /// The nodes that caused each notice.
     notices: SortedMap<Notice, SortedSet<u32>>,
 }
@@ -43,16 +45,17 @@ struct Node {
     partial: [Vec<u8>; 2],
     /// How its first process has exited.
     exit: String,
+    scanner: Scanner,
 }
 
 impl Subject for Nodes {
-    type Evidence = ();
+    type Evidence = Reports;
 
     fn record(
         &self,
         trial: Trial<'_>,
         goes_on: &mut dyn FnMut(Time, Duration) -> bool,
-    ) -> anyhow::Result<Recording<()>> {
+    ) -> anyhow::Result<Recording<Reports>> {
         let mut engine =
             Engine::new(Settings { seed: trial.case.seed, shares_cpu: false, steps_max: u64::MAX });
         if trial.logs_calls {
@@ -65,7 +68,9 @@ impl Subject for Nodes {
         }
         engine.set_preemption(0..u32::MAX, trial.case.preemption(LONGEST_HOLD));
         let (nodes, folders, tape, notices) = Default::default();
-        let mut host = Host { program: self, trial, engine, now: Time::ZERO, nodes, folders, tape, notices };
+        let reports = Reports::new(trial.args.sanitizers);
+        let mut host =
+            Host { program: self, trial, engine, now: Time::ZERO, nodes, folders, tape, reports, notices };
         host.apply(Entry::Timeout)?;
         while host.trial.run.phase() != Phase::Over {
             if host.tape.is_full() {
@@ -84,7 +89,7 @@ impl Subject for Nodes {
         });
         let Trial { args, case, run, folder, .. } = host.trial;
         let mut recording =
-            Recording::new(case, host.tape, remarks.collect(), (), folder.to_owned(), &run, args);
+            Recording::new(case, host.tape, remarks.collect(), host.reports, folder.to_owned(), &run, args);
         if recording.validity != Validity::Valid {
             recording.threads =
                 Threads::of(&mut host.engine, recording.is_complete, |node| format!("n{node}"));
@@ -119,6 +124,10 @@ impl Host<'_> {
         let mut entries = Vec::new();
         match event {
             Event::Output(stream, bytes) => {
+                // The grader reads the logs itself.
+                if stream == Stream::Error && self.trial.args.for_grader.is_none() {
+                    self.reports.scan(&format!("n{number}"), &mut node.scanner, &bytes);
+                }
                 let partial = &mut node.partial[usize::from(stream == Stream::Error)];
                 for piece in bytes.split_inclusive(|&byte| byte == b'\n') {
                     partial.extend_from_slice(piece);
@@ -137,7 +146,7 @@ impl Host<'_> {
             }
             Event::Exited(status) => node.exit = status.to_string(),
             Event::Ended => {
-                let Node { partial: [_, line], exit: how } = std::mem::take(node);
+                let Node { partial: [_, line], exit: how, .. } = std::mem::take(node);
                 entries.extend((!line.is_empty()).then_some(Entry::Log { node: number, line }));
                 entries.push(Entry::Exit { node: number, how });
             }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from episodes import ALONE, LARGE, NONE, PLAIN, SMALL, Episodes
+from episodes import ALONE, LARGE, NONE, PLAIN, SLOW, SMALL, Episodes, Situation
 from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
 from model_steps import MERGE_SECONDS, deadline_seconds
 
@@ -27,13 +27,18 @@ READING_MS = 100
 class ChainEpisodes(Episodes):
     """All updates go to the head. Reads, snapshots and acknowledgements are what they meet there and below."""
 
-    CLUSTERS = ("3", "4")
+    CLUSTERS = ("3", "4", "6")
     FAULTS = tuple(CRASHES)
     COMMANDS = (OVERWRITE, NEW_SONG, REPEAT)
     SIZES = (SMALL, LARGE)
     LONGEST_MS: ClassVar = {NONE: 65_000}
-    # Six episodes with two starts each use up the ids.
-    EPISODES_MAX, RUSH_MOMENTS = 6, 70
+    # Five episodes with two starts each use up the ids.
+    EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS = 5, 50, 40
+
+    @staticmethod
+    def is_possible(situation: Situation) -> bool:
+        """A long chain differs from a short one in how long updates are in flight."""
+        return situation.cluster != "6" or situation.links == SLOW
 
     def begin(self) -> None:
         self._started, self._song = 0, SONGS[0]

@@ -34,7 +34,8 @@ class ChatEpisodes(Episodes):
     SERVERS = (LOWEST, HIGHEST)
     SIZES = (SMALL, LARGE, HUGE)
     SHORT_MS = (QUIET_MS, QUIET_MS + 200)
-    EPISODES_MAX, MOMENTS, RUSH_MOMENTS = 5, 8, 60
+    EPISODES_MAX, MOMENTS, RUSH_MOMENTS = 5, 8, 40
+    LULLS, STREAM_COMMANDS = 24, 12
 
     @staticmethod
     def is_possible(situation: Situation) -> bool:
@@ -100,6 +101,15 @@ class ChatEpisodes(Episodes):
             for server in self.available:
                 self.command(server)
             self.settle()
+
+    def lull(self) -> None:
+        """Only the reader is asked again, because each answer has the whole log."""
+        if self._count > 2:
+            sender, reader = self.rng.sample(self.available, 2)
+            self._large_left = 0
+            for server in (reader, sender)[self.rng.random() < 0.3 :]:
+                self.command(server)
+            self.add(f"{reader} get", f"sleep {QUIET_MS}", f"{reader} get")
 
     def finish(self) -> None:
         """In the rush, a server also leaves and joins."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from episodes import LARGE, NONE, SMALL, THROUGHOUT, Episodes
+from episodes import INSTANT, LARGE, NONE, SMALL, THROUGHOUT, Episodes, Situation
 from model_3pc_run import COORDINATOR_POINTS, PARTICIPANT_POINTS
 from model_3pc_scripts import DOWN_MS, SONG_BYTES, SONGS
 
@@ -32,12 +32,18 @@ class CommitEpisodes(Episodes):
 
     CLUSTERS = ("4",)
     FAULTS = tuple(VICTIMS)
+    TIMINGS = (*Episodes.TIMINGS, INSTANT)
     COMMANDS = (NEW_SONG, OVERWRITE, REFUSED)
     SERVERS = (PARTICIPANT, COORDINATOR)
     SIZES = (SMALL, LARGE)
     SHORT_MS = (START_MS, START_MS + 500)
     LONGEST_MS: ClassVar = {"kill participant": DOWN_MS.high}
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 12, 3, 2, 6
+
+    @staticmethod
+    def is_possible(situation: Situation) -> bool:
+        """If a coordinator or its successor returned during the takeover, either could end up coordinating."""
+        return situation.timing != INSTANT or situation.fault == "kill participant"
 
     def begin(self) -> None:
         self._count = int(self.situation.cluster)

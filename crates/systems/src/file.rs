@@ -397,7 +397,7 @@ pub(crate) fn workload_args(flags: impl Iterator<Item = OsString>) -> anyhow::Re
     Ok(TestArgs::from_arg_matches(&command.try_get_matches_from(words)?)?)
 }
 
-const KEYS: [&str; 15] = [
+const KEYS: [&str; 18] = [
     "faults",
     "client",
     "setup",

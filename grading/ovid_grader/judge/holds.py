@@ -15,7 +15,7 @@ from ovid_master.system.text import encode, printable
 from ovid_master.trace import report
 
 # The longest hold, and the same in a lab whose servers must tolerate pauses.
-LONGEST_MS, LONGEST_WITH_PAUSES_MS = 20, 60
+LONGEST_MS, LONGEST_WITH_PAUSES_MS = 20, 40
 DEADLOCKS_MAX = 2
 
 Events = list[dict[str, Any]]

@@ -14,15 +14,20 @@ LEADER, FOLLOWER = "leader", "follower"
 # Legal words that a server may use for its own purposes.
 ODD_WORDS = ("noop", "NOOP", "null", "None", "nil", "0", "007", "msg", "ack", "crash", "chatLog")
 MID_MAX = 10**6
+STRANDED = 12
 
 
 class ChatLogEpisodes(Episodes):
-    """A partition can `stall` the data until it ends, `lose` that data then, or `cut` the connections at once."""
+    """A partition can `stall` the data until it ends, `lose` that data then, or `cut` the connections at once.
+
+    To `depose` the leader is to let the others commit without it, and then to elect it again. To `strand` it is
+    the same with a backlog, and with a restart before each of the two majorities that depend on it.
+    """
 
     CLUSTERS = ("3", "5")
     FAULTS = (
         *("stall leader", "lose leader", "lose follower", "cut all", "reset all", "pause leader"),
-        *("kill leader", "kill follower", "kill others", "kill all"),
+        *("kill leader", "kill follower", "kill others", "kill all", "depose leader", "strand leader"),
     )
     COMMANDS = (NEW, RESENT, SAME_WORD)
     SERVERS = (LEADER, FOLLOWER)
@@ -30,7 +35,8 @@ class ChatLogEpisodes(Episodes):
     LONGEST_MS: ClassVar = {"cut all": FAULT_MS.high}
     DELAY_MS = 40  # With `merge`, the servers must still count as connected.
     # The deadline for catching up grows with the log, so long scripts would mostly wait.
-    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 4, 2, 25
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 4, 2, 12
+    LULLS = 14
     # Whether servers have to catch up only after a new message.
     NEEDS_MESSAGE = False
 
@@ -45,13 +51,9 @@ class ChatLogEpisodes(Episodes):
         self._start(self._servers)
 
     def prepare(self) -> None:
-        """After two majorities with only one server in common, that server leads in most designs."""
         self.rng.shuffle(self._servers)
-        leader, *others = self._servers
         self.add("heal")
-        for near, far in ((others[::2], others[1::2]), (others[1::2], others[::2])):
-            self.add(f"partition {ids([leader, *near])} {ids(far)}", "reset * *")
-            self._commit(leader)
+        self._elect()
         self.add("heal", "sleep 500")
 
     def linked(self) -> list[int]:
@@ -83,16 +85,18 @@ class ChatLogEpisodes(Episodes):
         groups = {LEADER: servers[:minority], FOLLOWER: servers[-minority:], "others": servers[1:]}
         victims = self._victims = groups.get(who, servers[:])
         rest = [server for server in servers if server not in victims]
-        if kind in ("kill", "pause"):
-            self.add(*(f"{kind} {server}" for server in victims))
+        if kind == "kill":
+            self._kill(victims)
+        elif kind == "pause":
+            self.add(*(f"pause {server}" for server in victims))
             self.available = rest
         elif kind != "reset":
             sides = [victims, rest] if rest else [[server] for server in servers]
             self.add(f"partition {' '.join(map(ids, sides))}")
+        for server in {"depose": victims, "strand": victims[:1] * STRANDED}.get(kind, ()):
+            self._send(server, self._new())
         if kind in ("cut", "reset"):
             self.add(f"reset {ids(victims)} *")
-        for holders in self._open.values() if kind == "kill" else ():
-            holders.difference_update(victims)
 
     def endure(self, milliseconds: int) -> None:
         self.sleep(milliseconds)
@@ -111,6 +115,10 @@ class ChatLogEpisodes(Episodes):
             self.available += self._victims
         elif kind == "reset":
             self.add("reset * *")
+        elif kind in ("depose", "strand"):
+            self._commit_alone(self._servers[-1])
+            self._elect(restarts=kind == "strand")
+            self.set_links()
         else:
             self.add(*[f"reset {ids(self._victims)} *"] * (kind == "lose"))
             self.set_links()
@@ -136,6 +144,15 @@ class ChatLogEpisodes(Episodes):
             self._send(self.rng.choice(self.available), mid)
         self._await()
 
+    def lull(self) -> None:
+        """A server's second message meets its work on the first. The silence lasts until the acknowledgements."""
+        servers = self.rng.sample(self.available, 2)
+        for gap_ms in (self.rng.uniform(0, self.rng.choice((2, 8, 100))), 20):
+            for server in servers:
+                self._send(server, self._new())
+            self.sleep(gap_ms)
+        self._await()
+
     def finish(self) -> None:
         """After the rush, a bare majority restarts with what its threads have written to disk."""
         super().finish()
@@ -144,11 +161,31 @@ class ChatLogEpisodes(Episodes):
             for mid in self.rng.sample(list(self._words), 3):
                 self._send(self.rng.choice(self.available), mid)
             self.sleep(1000 * ANSWER_SECONDS + 10)
-        self.add(*(f"kill {server}" for server in self._servers))
-        self.available = []
+        self._kill(self._servers)
         self._start(self.rng.sample(self._servers, len(self._servers) // 2 + 1))
         self._commit(self.target())
         self._read_all()
+
+    def _elect(self, restarts: bool = False) -> None:
+        """After two majorities with only one server in common, that server leads in most designs."""
+        leader, *others = self._servers
+        for near, far in ((others[1::2], others[::2]), (others[::2], others[1::2])):
+            self.add(f"partition {ids([leader, *near])} {ids(far)}", "reset * *")
+            if restarts:
+                self._kill([leader])
+                self._start([leader])
+            self._commit_alone(leader)
+
+    def _commit_alone(self, server: int) -> None:
+        """Waits for a new message, but not for earlier ones."""
+        mid = self._new()
+        self.add(f"{server} msg {mid} {self._words[mid]}", f"-1 waitForAck {mid}")
+
+    def _kill(self, servers: list[int]) -> None:
+        self.add(*(f"kill {server}" for server in servers))
+        self.available = [server for server in self.available if server not in servers]
+        for holders in self._open.values():
+            holders.difference_update(servers)
 
     def _start(self, servers: list[int]) -> None:
         for server in servers:

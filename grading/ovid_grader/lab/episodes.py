@@ -2,7 +2,8 @@
 
 An *episode* plays one `Situation`: a load, a fault, the recovery, and then silence, so that no later command wakes a
 server that is stuck. Starting servers costs more than an episode does, so a script has several. It ends with a *rush*
-of simultaneous commands, which gives a server's threads conflicting work.
+of simultaneous commands, which gives a server's threads conflicting work, and with *lulls*: single moments, each
+followed by silence, because the next command often repairs what a race has left.
 """
 
 from __future__ import annotations
@@ -14,9 +15,13 @@ from typing import ClassVar, NamedTuple
 
 NONE = "none"
 BEFORE, DURING, THROUGHOUT = "before a short fault", "during a long fault", "throughout a short fault"
+# The recovery begins while the servers still react to the fault.
+INSTANT = "before an instant recovery"
 SEVERAL, BURST, ALONE = "several at once", "one in a burst", "one alone"
 PLAIN, SLOW, SPLIT = "plain", "slow", "split"
 SMALL, LARGE = "small", "large"
+# About how long servers are busy with a fault that they notice at once, apart from delays.
+REACTION_MS = 60
 
 
 class Situation(NamedTuple):
@@ -52,6 +57,8 @@ class Episodes(ABC):
     LONGEST_MS: ClassVar[Mapping[str, int]] = {}
     # The episodes of a script, the commands of a burst, and the moments of a load and of the rush.
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 7, 5, 4, 40
+    # The lulls of a script, and the commands that keep arriving while the servers react to a fault.
+    LULLS, STREAM_COMMANDS = 4, 0
 
     def __init__(self, rng: random.Random, situations: Sequence[Situation]) -> None:
         self.rng, self._situations = rng, situations
@@ -102,6 +109,14 @@ class Episodes(ABC):
     @abstractmethod
     def settle(self) -> None:
         """Waits for the assignment's deadlines without a new command, and reads from all servers."""
+
+    def lull(self) -> None:
+        """One moment without a fault, in which a read meets the last command, and then silence."""
+        for _ in range(self.rng.randint(1, 2)):
+            self.command(self.rng.choice(self.available))
+        self.sleep(self.rng.uniform(-1, 1))
+        self.read(self.rng.choice(self.available))
+        self.settle()
 
     def finish(self) -> None:
         """Ends the script with the rush. The situation has no fault."""
@@ -167,6 +182,8 @@ class Episodes(ABC):
         calm = (NONE, THROUGHOUT, PLAIN, self.COMMANDS[0], self.SERVERS[0], self.SENDERS[0], self.SIZES[0])
         self.situation = Situation(self.situation.cluster, *calm)
         self.heal()
+        for _ in range(self.LULLS):
+            self.lull()
         self.finish()
         return self.lines
 
@@ -181,10 +198,18 @@ class Episodes(ABC):
             self.sleep(self.rng.uniform(0, 4 * self.DELAY_MS))
         self._gap()
         self.fail()
-        if timing != BEFORE:
+        reaction_ms = REACTION_MS + 4 * self.DELAY_MS * (self.situation.links != PLAIN)
+        if timing in (DURING, THROUGHOUT):
+            for _ in range(self.STREAM_COMMANDS * bool(self.available)):
+                self.command(self.target())
+                self.sleep(reaction_ms / self.STREAM_COMMANDS)
             self._load()
-        long_ms = self.LONGEST_MS.get(self.situation.fault, self.rng.randint(*self.LONG_MS))
-        self.endure(long_ms if timing == DURING else self.rng.randint(*self.SHORT_MS))
+        if timing == INSTANT:
+            self.sleep(reaction_ms * self.rng.random() ** 3 / 2)
+        elif timing == DURING:
+            self.endure(self.LONGEST_MS.get(self.situation.fault, self.rng.randint(*self.LONG_MS)))
+        else:
+            self.endure(self.rng.randint(*self.SHORT_MS))
         if timing == THROUGHOUT and self.available:
             self.volley()
         self.recover()

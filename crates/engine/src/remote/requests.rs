@@ -247,6 +247,9 @@ impl<'a> Master<'a> {
         let result = match (name, arguments) {
             ("send", [text]) => {
                 let bytes = bytes_of(text)?;
+                if let Some(stepper) = self.engine.stepper(*host) {
+                    stepper.expect_requests();
+                }
                 let result = interface.send(id, &bytes, None);
                 *writes = result.map_or_else(|errno| errno == Errno::AGAIN, |count| count < bytes.len());
                 result.map(Value::from)

@@ -11,12 +11,15 @@
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
 //!   with the interpreter's lock (the GIL), and gives that up only where the interpreter chooses to.
 //! - Places change only at moments that do not depend on the guest or on the real clock.
-//! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus the longest hold.
+//! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold.
+
+mod description;
+mod gil;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::ops::Range;
 
+use self::gil::Handover;
 use super::places::Places;
 use super::threads::{State, Turn};
 use super::trace_error::TraceError;
@@ -37,6 +40,9 @@ pub(super) struct Holds {
     repaid_ns: u64,
     /// How often a connection has opened or closed.
     connection_events: u64,
+    /// Whether a request has arrived since the last step, and until when others are likely to follow it.
+    has_request: bool,
+    busy_until_ns: u64,
     /// By slot.
     held: BTreeMap<usize, Held>,
     ended: Vec<Hold>,
@@ -80,16 +86,6 @@ struct Held {
     sightings: BTreeMap<i32, String>,
 }
 
-/// How far a held thread has come in giving up the GIL.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Handover {
-    /// A rival asks for the GIL when its wait times out, and so many waits have yet to. They end at once, as
-    /// they would with a short switch interval.
-    Awaited(u8),
-    /// The thread runs on until the interpreter switches, and the hold continues there.
-    Requested,
-}
-
 impl Holds {
     pub(super) fn new(seed: u64) -> Self {
         let random = Random::new(seed);
@@ -99,6 +95,8 @@ impl Holds {
             random,
             repaid_ns: 0,
             connection_events: 0,
+            has_request: false,
+            busy_until_ns: 0,
             held: BTreeMap::new(),
             ended: Vec::new(),
         }
@@ -124,34 +122,37 @@ impl Holds {
         Some(settings.longest.as_nanos().min(LONGEST_NS_MAX) as u64)
     }
 
-    /// The time that holds may take now.
-    fn left_ns(&self, now_ns: u64) -> u64 {
-        self.longest_ns().unwrap_or(0).saturating_sub(self.repaid_ns.saturating_sub(now_ns) / TIME_SHARE)
+    /// The time that a hold may take now. Half of the budget is reserved for rare places and events, of which
+    /// several often follow each other.
+    fn left_ns(&self, now_ns: u64, is_rare: bool) -> u64 {
+        let longest_ns = self.longest_ns().unwrap_or(0);
+        let left_ns = (2 * longest_ns).saturating_sub(self.repaid_ns.saturating_sub(now_ns) / TIME_SHARE);
+        if is_rare { left_ns / 2 } else { left_ns.saturating_sub(longest_ns) }
     }
 
-    /// How long an ambush may wait. It leaves some time for the hold of its rival.
+    /// How long an ambush may wait.
     fn ambush_ns(&self, now_ns: u64) -> Option<u64> {
-        let duration_ns = (self.left_ns(now_ns) * 3 / 4).min(WAIT_NS_MAX);
+        let duration_ns = self.left_ns(now_ns, true).min(WAIT_NS_MAX);
         (duration_ns >= LONG_NS.start && self.held.is_empty()).then_some(duration_ns)
     }
 
     /// How long to hold a thread, if at all. `timer_ns` is when the next of its rivals can run.
     fn choose_duration(&self, now_ns: u64, timer_ns: u64, visit: &Visit) -> Option<u64> {
-        let longest_ns = self.longest_ns()?;
+        let is_rare = visit.is_own && visit.familiarity == 0;
         // The first place on a path must not always be the one, and a rival should mostly finish its work.
-        if !self.random.one_in(if self.held.is_empty() && visit.is_own { 2 } else { 6 }) {
+        if !self.random.one_in(if is_rare || self.held.is_empty() && visit.is_own { 2 } else { 6 }) {
             return None;
         }
-        let left_ns = self.left_ns(now_ns);
+        let left_ns = self.left_ns(now_ns, is_rare);
         let until_timer_ns = timer_ns.saturating_sub(now_ns);
-        // Half of the time is reserved for ambushes, and for the holds that are sure of a rival.
-        let is_long = left_ns > longest_ns / 2 && self.random.one_in(2 + visit.familiarity);
+        let odds = if now_ns < self.busy_until_ns { 2 } else { 4 + 2 * visit.familiarity };
+        let is_long = is_rare || left_ns > LONG_NS.end && self.random.one_in(odds);
         let duration_ns = if !is_long {
             (until_timer_ns == 0).then(|| self.random.spread(BRIEF_NS))?
         } else if (LONG_NS.start..left_ns.min(WAIT_NS_MAX)).contains(&until_timer_ns) {
             until_timer_ns + BRIEF_NS.end
-        } else if longest_ns > LONG_NS.end && self.random.one_in(16) {
-            self.random.spread(LONG_NS.end..longest_ns)
+        } else if left_ns > LONG_NS.end && self.random.one_in(if is_rare { 4 } else { 16 }) {
+            self.random.spread(LONG_NS.end..left_ns)
         } else {
             self.random.spread(LONG_NS)
         };
@@ -166,6 +167,11 @@ impl Stepper {
         if let Some(preemption) = preemption {
             self.holds.random = Random::new(self.holds.random.number() ^ preemption.seed);
         }
+    }
+
+    /// Makes holds more frequent for a moment. Otherwise most of them would go to a server's heartbeats.
+    pub fn expect_requests(&mut self) {
+        self.holds.has_request = true;
     }
 
     /// Sets the number of the latest hold, so that several programs can share one sequence.
@@ -188,8 +194,15 @@ impl Stepper {
         let mut threaded: Vec<_> = threads.map(|task| task.process).collect();
         threaded.sort_unstable();
         threaded.dedup();
+        let has_request = std::mem::take(&mut self.holds.has_request);
+        if has_request {
+            self.holds.busy_until_ns = self.shared.clock.now() + WAIT_NS_MAX;
+        }
         for process in threaded {
             self.tend_places(process);
+            if has_request {
+                self.provoke(process);
+            }
         }
     }
 
@@ -268,29 +281,6 @@ impl Stepper {
         true
     }
 
-    /// Advances the handover of a GIL before a thread is chosen.
-    pub(super) fn hand_over_gil(&mut self) {
-        let Some((&slot, held)) = self.holds.held.iter().find(|(_, held)| held.gil.is_some()) else { return };
-        let now_ns = self.shared.clock.now();
-        let thread = self.shared.slot(slot);
-        let next = match (held.gil, self.gil_waiter(slot, &held.visit)) {
-            _ if now_ns >= held.during_ns.end => return self.end_hold(slot),
-            (Some(Handover::Requested), _) => {
-                let has_switched = held.visit.gil.contains(&thread.futex.get().address);
-                if thread.phase.get() == Phase::RETURNING && has_switched {
-                    thread.due_ns.set(held.during_ns.end);
-                }
-                return;
-            }
-            (Some(Handover::Awaited(left)), Some(waiter)) if self.shared.next_due() > now_ns => {
-                self.shared.slot(if left == 0 { slot } else { waiter }).due_ns.set(0);
-                left.checked_sub(1).map_or(Handover::Requested, Handover::Awaited)
-            }
-            _ => return,
-        };
-        self.holds.held.get_mut(&slot).expect("it was just found").gil = Some(next);
-    }
-
     /// Reports the holds in a process that is about to lose its threads.
     pub(super) fn end_holds_of(&mut self, process: i32) {
         for slot in self.slots_of(process).collect::<Vec<_>>() {
@@ -304,37 +294,6 @@ impl Stepper {
         let hold = self.describe_hold(slot, &held);
         log::debug!("stepper: {} at_ns={}", hold.text, hold.during_ns.start);
         self.holds.ended.push(hold);
-    }
-
-    fn describe_hold(&self, slot: usize, held: &Held) -> Hold {
-        let mut others = Vec::new();
-        let mut times_ns = self.cpu_times_of_rivals(slot);
-        times_ns.retain(|id, ns| held.others_ns.get(id).unwrap_or(&0) != ns);
-        for (&id, place) in &held.sightings {
-            times_ns.remove(&id);
-            others.push(format!("{} ran {place}", self.name_thread(id)));
-        }
-        let exited = held.others_ns.keys().filter(|&&id| self.tasks.values().all(|task| task.id != id));
-        let unseen = times_ns.keys().chain(exited.filter(|id| !held.sightings.contains_key(id)));
-        match unseen.collect::<Vec<_>>()[..] {
-            [] => {}
-            [&id] => others.push(format!("{} ran", self.name_thread(id))),
-            ref ids => others.push(format!("{} other threads ran", ids.len())),
-        }
-        let duration_ns =
-            self.shared.clock.now().min(held.during_ns.end).saturating_sub(held.during_ns.start);
-        let mut text = format!(
-            "{} was held for {}.{:02} ms at {}",
-            self.name_thread(self.tasks[&slot].id),
-            duration_ns / 1_000_000,
-            duration_ns / 10_000 % 100,
-            held.visit.place
-        );
-        if !others.is_empty() {
-            let _ = write!(text, ". Meanwhile {}", others[..others.len().min(OTHERS_MAX)].join(", and "));
-        }
-        let during_ns = held.during_ns.start..held.during_ns.start + duration_ns;
-        Hold { number: held.number, during_ns, text }
     }
 
     fn tend_places(&mut self, id: i32) {
@@ -361,7 +320,7 @@ impl Stepper {
                 ambush = ambush.or((held.is_ambush && now_ns < held.during_ns.end).then_some(other));
             }
         }
-        if self.holds.left_ns(now_ns) < BRIEF_NS.start || self.holds.is_held(slot) {
+        if self.holds.left_ns(now_ns, true) < BRIEF_NS.start || self.holds.is_held(slot) {
             return false;
         }
         if let Some(ambush) = ambush {
@@ -371,7 +330,10 @@ impl Stepper {
             if strikes {
                 // More rivals may be caught meanwhile, unless this one has the GIL.
                 self.shorten_ambush(ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
-                self.begin_hold(visit, self.holds.random.spread(LONG_NS).min(self.holds.left_ns(now_ns)));
+                self.begin_hold(
+                    visit,
+                    self.holds.random.spread(LONG_NS).min(self.holds.left_ns(now_ns, true)),
+                );
             }
             return strikes;
         }
@@ -387,7 +349,8 @@ impl Stepper {
         };
         if let Some(duration_ns) = self.holds.ambush_ns(now_ns)
             && visit.is_own
-            && visit.familiarity == 0
+            // A request rarely meets the work of a timer.
+            && (visit.familiarity == 0 || now_ns < self.holds.busy_until_ns && timer_ns < now_ns + duration_ns)
             && self.holds.repaid_ns < now_ns + WAIT_NS_MAX
             && self.holds.random.one_in(3)
         {
@@ -423,11 +386,15 @@ impl Stepper {
 
     fn begin_ambush(&mut self, visit: Visit, duration_ns: u64) {
         self.begin_hold(visit, duration_ns).is_ambush = true;
-        let (id, tracee) = (self.task().process, self.task().tracee);
+        self.provoke(self.task().process);
+    }
+
+    fn provoke(&mut self, id: i32) {
         if !self.must_keep_places(id)
-            && let Some(places) = self.processes.get_mut(id).and_then(|process| process.places.as_mut())
+            && let Some(process) = self.processes.get_mut(id)
+            && let Some(places) = &mut process.places
         {
-            places.provoke(tracee, &self.holds.random);
+            places.provoke(process.tracee, &self.holds.random);
         }
     }
 
@@ -454,27 +421,6 @@ impl Stepper {
         let mut own = self.tasks.values().filter(|task| task.process == process);
         own.any(|task| matches!(task.state, State::Parked(_) | State::Vforked(_)))
     }
-
-    /// A thread that waits for the GIL of the one in `slot`.
-    fn gil_waiter(&self, slot: usize, visit: &Visit) -> Option<usize> {
-        self.slots_of(self.tasks[&slot].process).find(|&other| {
-            let thread = self.shared.slot(other);
-            thread.phase.get() == Phase::ON_FUTEX
-                && thread.due_ns.get() <= self.shared.clock.now() + GIL_WAIT_NS_MAX
-                && visit.gil.contains(&thread.futex.get().address)
-        })
-    }
-
-    fn cpu_times_of_rivals(&self, slot: usize) -> BTreeMap<i32, u64> {
-        self.shared.settle_cpu_time();
-        let rivals = self.slots_of(self.tasks[&slot].process).filter(|&other| other != slot);
-        rivals.map(|other| (self.tasks[&other].id, self.shared.slot(other).cpu_ns.get())).collect()
-    }
-
-    fn name_thread(&self, id: i32) -> String {
-        let name = self.tasks.values().find(|task| task.id == id).and_then(|task| task.name.as_ref());
-        name.map_or_else(|| format!("thread {id}"), |name| format!("thread {id} ({name})"))
-    }
 }
 
 /// Enough for the threads that can already run to finish their work.
@@ -483,8 +429,5 @@ const LONG_NS: Range<u64> = 500_000..4_000_000;
 /// How long a hold may wait for a rival.
 const WAIT_NS_MAX: u64 = 20_000_000;
 const LONGEST_NS_MAX: u128 = 3_600_000_000_000;
-const TIME_SHARE: u64 = 5;
-const OTHERS_MAX: usize = 4;
-/// The default switch interval with a late wake-up. A program that has chosen a longer one keeps it.
-const GIL_WAIT_NS_MAX: u64 = 8_100_000;
+const TIME_SHARE: u64 = 4;
 const HOLDS_PER_STEP_MAX: usize = 1000;

@@ -229,8 +229,8 @@ impl Counters {
     fn first_value(&self, index: u64) -> u16 {
         let random = Random::new(self.seed ^ index);
         // Much of the code for rare events runs only a few times.
-        if random.one_in(self.stride() / 2 + 2) {
-            random.below(4) as u16
+        if random.one_in(self.stride() / 2 + 1) {
+            random.below(3) as u16
         } else {
             countdown(0, self.stride(), &random)
         }

@@ -1,0 +1,53 @@
+//! Makes a held Python thread give up the interpreter's lock, by the interpreter's own protocol.
+
+use super::Visit;
+use crate::linux::Stepper;
+use crate::shared::Phase;
+
+/// How far a held thread has come in giving up the GIL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handover {
+    /// A rival asks for the GIL when its wait times out, and so many waits have yet to. They end at once, as
+    /// they would with a short switch interval.
+    Awaited(u8),
+    /// The thread runs on until the interpreter switches, and the hold continues there.
+    Requested,
+}
+
+impl Stepper {
+    /// Advances the handover of a GIL before a thread is chosen.
+    pub(in crate::linux) fn hand_over_gil(&mut self) {
+        let Some((&slot, held)) = self.holds.held.iter().find(|(_, held)| held.gil.is_some()) else { return };
+        let now_ns = self.shared.clock.now();
+        let thread = self.shared.slot(slot);
+        let next = match (held.gil, self.gil_waiter(slot, &held.visit)) {
+            _ if now_ns >= held.during_ns.end => return self.end_hold(slot),
+            (Some(Handover::Requested), _) => {
+                let has_switched = held.visit.gil.contains(&thread.futex.get().address);
+                if thread.phase.get() == Phase::RETURNING && has_switched {
+                    thread.due_ns.set(held.during_ns.end);
+                }
+                return;
+            }
+            (Some(Handover::Awaited(left)), Some(waiter)) if self.shared.next_due() > now_ns => {
+                self.shared.slot(if left == 0 { slot } else { waiter }).due_ns.set(0);
+                left.checked_sub(1).map_or(Handover::Requested, Handover::Awaited)
+            }
+            _ => return,
+        };
+        self.holds.held.get_mut(&slot).expect("it was just found").gil = Some(next);
+    }
+
+    /// A thread that waits for the GIL of the one in `slot`.
+    pub(super) fn gil_waiter(&self, slot: usize, visit: &Visit) -> Option<usize> {
+        self.slots_of(self.tasks[&slot].process).find(|&other| {
+            let thread = self.shared.slot(other);
+            thread.phase.get() == Phase::ON_FUTEX
+                && thread.due_ns.get() <= self.shared.clock.now() + GIL_WAIT_NS_MAX
+                && visit.gil.contains(&thread.futex.get().address)
+        })
+    }
+}
+
+/// The default switch interval with a late wake-up. A program that has chosen a longer one keeps it.
+const GIL_WAIT_NS_MAX: u64 = 8_100_000;

@@ -25,7 +25,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "grading"))
 sys.path.insert(0, str(Path(__file__).resolve().with_name("systems")))
 
 import findings
-from findings import ROOT, Failure, cpu_seconds
+from bench import cpu_seconds
+from findings import ROOT, Failure
 
 from ovid_grader import GRADER
 from ovid_grader.commands import lab_check, trial_grading

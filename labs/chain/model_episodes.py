@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from episodes import ALONE, LARGE, NONE, PLAIN, SLOW, SMALL, Episodes, Situation
+from episodes import ALONE, LARGE, NONE, PLAIN, REACTION_MS, SLOW, SMALL, Episodes, Situation
 from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
 from model_steps import MERGE_SECONDS, deadline_seconds
 
@@ -33,7 +33,7 @@ class ChainEpisodes(Episodes):
     SIZES = (SMALL, LARGE)
     LONGEST_MS: ClassVar = {NONE: 65_000}
     # Five episodes with two starts each use up the ids.
-    EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS = 5, 50, 40
+    EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS = 5, 40, 30
 
     @staticmethod
     def is_possible(situation: Situation) -> bool:
@@ -110,9 +110,20 @@ class ChainEpisodes(Episodes):
         self._wait()
 
     def finish(self) -> None:
-        """A snapshot shows only the history, so in the end each server answers from its playlist."""
+        """The chain shrinks to one server, which gives more repairs under load without a start.
+
+        A snapshot shows only the history, so each new tail also answers from its playlist.
+        """
         self.prepare()
         super().finish()
+        while len(self._living) > 2 and self.rng.random() < 0.9:
+            self.volley()
+            place = self.rng.randrange(1, len(self._living) - 1)
+            del self._living[place]
+            self.add(f"crash {place}")
+            self.stream(REACTION_MS)
+            self._wait()
+        self.settle()
         while len(self._living) > 1:
             self._living.pop()
             self.add(f"crash {len(self._living)}")

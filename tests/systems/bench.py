@@ -57,6 +57,8 @@ def seeds(ovid: str, system: Path, count: int, has_faults: bool = False) -> floa
     # 0.3.0 does not know the key.
     text = (system / "system.toml").read_text().replace('network = "10.0.0.0/16"', "")
     words = [ovid, "test", f"--seeds={count}", "--jobs=1"] + ["--only-faults=none"] * (not has_faults)
+    if b"--crash-points" in subprocess.check_output([ovid, "test", "--help"]):
+        words.append("--crash-points=0")  # Each point is a run of its own.
 
     def run(folder: Path) -> None:
         (folder / "system.toml").write_text(text)

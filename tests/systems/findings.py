@@ -9,7 +9,6 @@ import argparse
 import json
 import os
 import re
-import resource
 import shlex
 import shutil
 import signal
@@ -101,11 +100,6 @@ def install() -> None:
         if status != 0:
             raise Failure(f"`{script}` failed:\n{output}")
         stamp.write_text(script)
-
-
-def cpu_seconds() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
 
 
 def pinned(*command: object) -> list[object]:

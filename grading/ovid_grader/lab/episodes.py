@@ -161,6 +161,12 @@ class Episodes(ABC):
         for server in servers * (self.BURST_COMMANDS if senders == BURST else 1):
             self.command(server)
 
+    def stream(self, milliseconds: float) -> None:
+        """Commands at even intervals."""
+        for _ in range(self.STREAM_COMMANDS * bool(self.available)):
+            self.command(self.target())
+            self.sleep(milliseconds / self.STREAM_COMMANDS)
+
     def moments(self, count: int) -> None:
         """Volleys and reads, timed to meet the messages that earlier ones have caused."""
         rng = self.rng
@@ -200,9 +206,7 @@ class Episodes(ABC):
         self.fail()
         reaction_ms = REACTION_MS + 4 * self.DELAY_MS * (self.situation.links != PLAIN)
         if timing in (DURING, THROUGHOUT):
-            for _ in range(self.STREAM_COMMANDS * bool(self.available)):
-                self.command(self.target())
-                self.sleep(reaction_ms / self.STREAM_COMMANDS)
+            self.stream(reaction_ms)
             self._load()
         if timing == INSTANT:
             self.sleep(reaction_ms * self.rng.random() ** 3 / 2)

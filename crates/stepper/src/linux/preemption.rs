@@ -291,9 +291,9 @@ impl Stepper {
     /// Reports a thread's hold, if it has one.
     pub(super) fn end_hold(&mut self, slot: usize) {
         let Some(held) = self.holds.held.remove(&slot) else { return };
-        let hold = self.describe_hold(slot, &held);
-        log::debug!("stepper: {} at_ns={}", hold.text, hold.during_ns.start);
-        self.holds.ended.push(hold);
+        let report = self.describe_hold(slot, &held);
+        log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
+        self.holds.ended.push(report);
     }
 
     fn tend_places(&mut self, id: i32) {

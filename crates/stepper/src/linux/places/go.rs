@@ -58,7 +58,7 @@ impl Table {
         self.pairs().windows(2).filter_map(|pairs| {
             let (start, record) = self.decode(pairs[0]);
             let name = self.name(record)?;
-            let is_own = is_container(name) || !is_standard(name) && !name.ends_with(".init");
+            let is_own = is_container(name) || !is_standard(name) && name.rsplit('.').next() != Some("init");
             is_own.then(|| start..self.decode(pairs[1]).0)
         })
     }

@@ -41,6 +41,7 @@ class BayouEpisodes(Episodes):
     LONGEST_MS: ClassVar = {"cut newest": CUT_MS.high}
     # Many designs send their whole log to each peer, so a long one is expensive.
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 3, 2, 25
+    LULLS = 2
 
     def begin(self) -> None:
         self.available = [0, 1, 2]
@@ -78,9 +79,7 @@ class BayouEpisodes(Episodes):
         victim = self._victim = self.available[0 if who == OLDEST else -1]
         others = [server for server in self.available if server != victim]
         if kind == "retire":
-            # No request may be on its way to a server that retires.
-            self.add(*(f"{client} get {self._written[client][0]} {victim}" for client in CLIENTS))
-            self.add("sleep 200", f"{victim} printLog", f"{victim} retire")
+            self._retire(victim)
             self.available = others
         elif kind == "breakConn":
             self._switch(kind, victim)
@@ -115,6 +114,25 @@ class BayouEpisodes(Episodes):
         self.add(f"{self.rng.choice(self.available)} printLog")
         self.sleep(ROUND_MS)
         self._read_all()
+
+    def finish(self) -> None:
+        """After the rush, all kinds of faults hit one server together: a broken link, a partition, retirement."""
+        super().finish()
+        victim = self.available.pop(self.rng.choice((0, -1)))
+        former, remaining = self.rng.sample(self.available, 2)
+        self.add(f"{remaining} createConn {former} {victim}", f"{former} createConn {victim}")
+        self.add(f"sleep {ROUND_MS}", f"{victim} breakConn {former}", f"sleep {ROUND_MS}")
+        self.add(f"partition {victim} {ids(self.available)}", f"reset {victim} {remaining}")
+        self.command(victim)
+        self._retire(victim)
+        self.add(f"sleep {ROUND_MS}", "heal", f"sleep {ROUND_MS}")
+        self._victim = remaining
+        self.settle()
+
+    def _retire(self, server: int) -> None:
+        """No request may be on its way to a server that retires."""
+        self.add(*(f"{client} get {self._written[client][0]} {server}" for client in CLIENTS))
+        self.add("sleep 200", f"{server} printLog", f"{server} retire")
 
     def _switch(self, verb: str, server: int) -> None:
         """Connects or disconnects all neighbours of a server, from either end."""

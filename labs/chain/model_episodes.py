@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from episodes import ALONE, LARGE, NONE, PLAIN, REACTION_MS, SLOW, SMALL, Episodes, Situation
+from episodes import ALONE, LARGE, NONE, PLAIN, REACTION_MS, SLOW, SMALL, Episodes, Situation, ids
 from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
 from model_steps import MERGE_SECONDS, deadline_seconds
 
@@ -33,7 +33,7 @@ class ChainEpisodes(Episodes):
     SIZES = (SMALL, LARGE)
     LONGEST_MS: ClassVar = {NONE: 65_000}
     # Five episodes with two starts each use up the ids.
-    EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS = 5, 40, 30
+    EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS, LULLS = 5, 30, 30, 24
 
     @staticmethod
     def is_possible(situation: Situation) -> bool:
@@ -109,6 +109,13 @@ class ChainEpisodes(Episodes):
         self.add(f"get {self._song}", "snapshot")
         self._wait()
 
+    def lull(self) -> None:
+        """The answers show whether the chain is stuck, so no snapshot is needed."""
+        for _ in range(self.rng.randint(1, 2)):
+            self.command(self._living[0])
+        self.add(f"get {self._song}")
+        self._wait()
+
     def finish(self) -> None:
         """The chain shrinks to one server, which gives more repairs under load without a start.
 
@@ -116,13 +123,21 @@ class ChainEpisodes(Episodes):
         """
         self.prepare()
         super().finish()
+        self._may_snapshot = False
+        self.situation = self.situation._replace(links=SLOW)
         while len(self._living) > 2 and self.rng.random() < 0.9:
-            self.volley()
             place = self.rng.randrange(1, len(self._living) - 1)
+            # The repair is then quicker than the updates that have passed the victim.
+            below = self._living[place + 1 :]
+            self.add(*[f"delay {ids(below)} {ids(below)} {self.DELAY_MS}"] * (len(below) > 1))
+            self.volley()
+            self.sleep(10)
+            self.volley()
             del self._living[place]
             self.add(f"crash {place}")
             self.stream(REACTION_MS)
             self._wait()
+            self.add("heal")
         self.settle()
         while len(self._living) > 1:
             self._living.pop()

@@ -24,7 +24,7 @@ VICTIMS = {
 # A little more than the assignment's deadlines.
 CHANGE_MS, START_MS = 2100, 3100
 # Many designs log their whole playlist, so names are reused. The rush pauses for reads before that happens.
-SONGS_MAX, RUSHES = 24, 5
+SONGS_MAX, RUSHES = 24, 3
 
 
 class CommitEpisodes(Episodes):
@@ -121,12 +121,34 @@ class CommitEpisodes(Episodes):
         self._add(SONGS[0])
         self.add(f"await step {rng.randint(1, 12)} of {self.available[0]} within 100")
         self.add(*(f"kill {server}" for server in self.available), "pace normal")
-        for server in rng.sample(self.available, self._count):
+        rng.shuffle(self.available)
+        for server in self.available:
             self._start(server)
         self.add("sleep 2000", "pace none")
         self._add(SONGS[1])
         self._wait(CHANGE_MS)
         self._read_all([*self._songs[-5:], *rng.sample(self._songs, 10)])
+        self._migrate()
+
+    def _migrate(self) -> None:
+        """The playlist moves to a server that was down, and the others return first after a total failure."""
+        *others, last = self.rng.sample(self.available, self._count)
+        self.add("pace normal")
+        for server in (last, *others):
+            if server == others[-1]:
+                self._start(last)
+            self.add(f"{server} crash", f"sleep {START_MS}")
+            self._add(SONGS[0])
+        self.add(f"{last} get {SONGS[0]}", f"{last} crash")
+        for server in self.rng.sample(others, len(others)):
+            self._start(server)
+        self._add(SONGS[1])
+        self.sleep(START_MS)
+        self._start(last)
+        self.sleep(START_MS)
+        self.add("pace none")
+        self._wait(CHANGE_MS)
+        self._read_all(list(SONGS[:2]))
 
     def _add(self, song: str, url_bytes: int = 5) -> None:
         self._songs.append(song)

@@ -162,10 +162,12 @@ class Episodes(ABC):
             self.command(server)
 
     def stream(self, milliseconds: float) -> None:
-        """Commands at even intervals."""
-        for _ in range(self.STREAM_COMMANDS * bool(self.available)):
+        """Commands at even intervals, with some reads."""
+        for number in range(self.STREAM_COMMANDS * bool(self.available)):
             self.command(self.target())
             self.sleep(milliseconds / self.STREAM_COMMANDS)
+            if number % 4 == 1:
+                self.read(self.target())
 
     def moments(self, count: int) -> None:
         """Volleys and reads, timed to meet the messages that earlier ones have caused."""

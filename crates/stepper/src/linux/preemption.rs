@@ -139,13 +139,23 @@ impl Holds {
     /// How long to hold a thread, if at all. `timer_ns` is when the next of its rivals can run.
     fn choose_duration(&self, now_ns: u64, timer_ns: u64, visit: &Visit) -> Option<u64> {
         let is_rare = visit.is_own && visit.familiarity == 0;
+        let left_ns = self.left_ns(now_ns, is_rare);
+        let is_busy = now_ns < self.busy_until_ns;
+        // Without a rival to lose, a hold can only help: a reply or the next request may arrive meanwhile.
+        if is_busy
+            && visit.is_own
+            && timer_ns > now_ns + BRIEF_NS.end
+            && self.held.is_empty()
+            && left_ns > ROUND_TRIP_NS.end
+        {
+            return Some(self.random.spread(ROUND_TRIP_NS));
+        }
         // The first place on a path must not always be the one, and a rival should mostly finish its work.
         if !self.random.one_in(if is_rare || self.held.is_empty() && visit.is_own { 2 } else { 6 }) {
             return None;
         }
-        let left_ns = self.left_ns(now_ns, is_rare);
         let until_timer_ns = timer_ns.saturating_sub(now_ns);
-        let odds = if now_ns < self.busy_until_ns { 2 } else { 4 + 2 * visit.familiarity };
+        let odds = if is_busy { 2 } else { 4 + 2 * visit.familiarity };
         let is_long = is_rare || left_ns > LONG_NS.end && self.random.one_in(odds);
         let duration_ns = if !is_long {
             (until_timer_ns == 0).then(|| self.random.spread(BRIEF_NS))?
@@ -426,6 +436,7 @@ impl Stepper {
 /// Enough for the threads that can already run to finish their work.
 const BRIEF_NS: Range<u64> = 100_000..400_000;
 const LONG_NS: Range<u64> = 500_000..4_000_000;
+const ROUND_TRIP_NS: Range<u64> = 1_500_000..6_000_000;
 /// How long a hold may wait for a rival.
 const WAIT_NS_MAX: u64 = 20_000_000;
 const LONGEST_NS_MAX: u128 = 3_600_000_000_000;

@@ -116,12 +116,13 @@ class BayouEpisodes(Episodes):
         self._read_all()
 
     def finish(self) -> None:
-        """After the rush, all kinds of faults hit one server together: a broken link, a partition, retirement."""
+        """After the rush, all kinds of faults hit the oldest server: a broken link, a partition, retirement."""
         super().finish()
-        victim = self.available.pop(self.rng.choice((0, -1)))
+        victim = self.available.pop(0)
         former, remaining = self.rng.sample(self.available, 2)
         self.add(f"{remaining} createConn {former} {victim}", f"{former} createConn {victim}")
-        self.add(f"sleep {ROUND_MS}", f"{victim} breakConn {former}", f"sleep {ROUND_MS}")
+        one, other = self.rng.sample((victim, former), 2)
+        self.add(f"sleep {ROUND_MS}", f"{one} breakConn {other}", f"sleep {ROUND_MS}")
         self.add(f"partition {victim} {ids(self.available)}", f"reset {victim} {remaining}")
         self.command(victim)
         self._retire(victim)

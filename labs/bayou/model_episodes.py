@@ -14,7 +14,8 @@ LINE, RING = "line", "ring"
 CLIENTS = (13, 14, 15)
 SONGS = ("river", "hill")
 URL_BYTES_MAX = 100
-ROUND_MS = 4000
+# A little more than the deadline.
+ROUND_MS = 4010
 
 
 class BayouEpisodes(Episodes):
@@ -89,8 +90,7 @@ class BayouEpisodes(Episodes):
             self.add(f"reset {victim} {ids(others)}")
 
     def endure(self, milliseconds: int) -> None:
-        # Only these two take time to have their effect.
-        rounds = {"breakConn": 1, "retire": 2}.get(self.situation.fault.split()[0], 0)
+        rounds = 2 if self.situation.fault.startswith("retire") else 0
         self.sleep(max(milliseconds, rounds * ROUND_MS))
         self._read_all()
 
@@ -121,8 +121,8 @@ class BayouEpisodes(Episodes):
         victim = self.available.pop(0)
         former, remaining = self.rng.sample(self.available, 2)
         self.add(f"{remaining} createConn {former} {victim}", f"{former} createConn {victim}")
-        one, other = self.rng.sample((victim, former), 2)
-        self.add(f"sleep {ROUND_MS}", f"{one} breakConn {other}", f"sleep {ROUND_MS}")
+        self.sleep(ROUND_MS)
+        self._switch_link("breakConn", (victim, former))
         self.add(f"partition {victim} {ids(self.available)}", f"reset {victim} {remaining}")
         self.command(victim)
         self._retire(victim)
@@ -140,8 +140,13 @@ class BayouEpisodes(Episodes):
         servers = sorted({*self.available, server})
         links = combinations(servers, 2) if self.situation.cluster == RING else zip(servers, servers[1:])
         for link in [link for link in links if server in link]:
-            one, other = self.rng.sample(link, 2)
-            self.add(f"{one} {verb} {other}")
+            self._switch_link(verb, link)
+
+    def _switch_link(self, verb: str, link: tuple[int, ...]) -> None:
+        """The master cuts a link after the pause that follows `breakConn`, in which a server can tell its peer."""
+        one, other = self.rng.sample(link, 2)
+        line = f"{one} {verb} {other}"
+        self.add(*(["pace normal", line, "pace none"] if verb == "breakConn" else [line]))
 
     def _read_all(self) -> None:
         for client, server in zip(self.rng.sample(CLIENTS, len(CLIENTS)), self.available):

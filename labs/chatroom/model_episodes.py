@@ -21,6 +21,8 @@ VICTIMS = {
 QUIET_MS, START_MS = 1500, 3500
 # Every `get` repeats the whole log, so an episode has few large messages. Five huge ones exceed 4 MiB.
 LARGE_BYTES, HUGE_BYTES, LARGE_COUNT = (4100, 10_000), 900_000, 5
+# Beyond this size of a script, its episodes have even fewer.
+SCRIPT_BYTES = 30_000
 # How late the others hear of a server that restarts during the rush.
 JOIN_DELAY_MS = 30
 
@@ -52,7 +54,8 @@ class ChatEpisodes(Episodes):
         self._start(self.available)
 
     def prepare(self) -> None:
-        self._large_left = LARGE_COUNT * (self.situation.size != SMALL)
+        has_room = sum(map(len, self.lines)) < SCRIPT_BYTES
+        self._large_left = (LARGE_COUNT if has_room else 2) * (self.situation.size != SMALL)
 
     def target(self) -> int:
         return min(self.available) if self.situation.server == LOWEST else max(self.available)

@@ -45,7 +45,7 @@ def check(history: History) -> Violation | None:
         unprovoked_deaths(run),
         missing_entries(run, _is_due),
         _ignored_crash_verbs(run),
-        unanswered_requests(run),
+        unanswered_requests(run, acks_again=True),
         _slow_choices(run),
     )
     return next(violations, None)

@@ -43,7 +43,7 @@ def check(history: History) -> Violation | None:
         _overtaken_messages(run),
         unprovoked_deaths(run),
         missing_entries(run, _is_due),
-        unanswered_requests(run),
+        unanswered_requests(run, acks_again=True),
         _excess_traffic(run, history),
     )
     return next(violations, None)

@@ -67,7 +67,7 @@ fn run_until_failure(
                     summary.evidence.crash_points_tried += crashed.evidence.crash_points_tried;
                 }
                 // A shortened load can fail in ways that prove nothing, such as too few successes.
-                Ok(crashed) if crashed.symptom.is_none() && !session.is_stopped() => {}
+                Ok(crashed) if crashed.symptom.is_none() && crashed.is_complete && !crashed.is_aborted() => {}
                 ending => {
                     failures.lock().unwrap_or_else(PoisonError::into_inner).insert(offset, ending);
                     has_passed = false;

@@ -164,6 +164,8 @@ class ChatLogEpisodes(Episodes):
         self._kill(self._servers)
         self._start(self.rng.sample(self._servers, len(self._servers) // 2 + 1))
         self._commit(self.target())
+        self.read(self.target())
+        self.sleep(RECOVERY_MS * max(1, len(self._words) / CATCH_UP_ENTRIES))
         self._read_all()
 
     def _elect(self, restarts: bool = False) -> None:

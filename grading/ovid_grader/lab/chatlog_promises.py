@@ -40,10 +40,13 @@ def unsafe_answers(run: Timeline, traffic: dict[tuple[int, int], int] | None) ->
     yield from heapq.merge(*checks, key=lambda violation: max(event.at for event in violation.evidence))
 
 
-def unanswered_requests(run: Timeline) -> Iterator[Violation]:
-    """The reads and messages that were overdue at any moment, even if an answer came later."""
+def unanswered_requests(run: Timeline, acks_again: bool = False) -> Iterator[Violation]:
+    """The reads and messages that were overdue at any moment, even if an answer came later.
+
+    With `acks_again`, a server must acknowledge a resent message that only others have acknowledged.
+    """
     yield from _unanswered_reads(run)
-    yield from _unanswered_messages(run)
+    yield from _unanswered_messages(run, acks_again)
 
 
 # Safety
@@ -184,11 +187,15 @@ def _unanswered_reads(run: Timeline) -> Iterator[Violation]:
             yield Violation(MAJORITY, text, [*_cause(run, question), question], is_timing=True)
 
 
-def _unanswered_messages(run: Timeline) -> Iterator[Violation]:
+def _unanswered_messages(run: Timeline, acks_again: bool) -> Iterator[Violation]:
     for message in run.messages.values():
         for send in message.sends:
             # A server cannot know that the master has heard another one, so only its own earlier answer counts.
-            acks = (ack for ack in message.acks if ack.at >= send.at or ack.server == send.server)
+            acks = (
+                ack
+                for ack in message.acks
+                if not acks_again or ack.at >= send.at or ack.server == send.server
+            )
             until = next(acks, run.last)  # Shrinking ends a script at the last evidence.
             periods = _overdue_under(run, send, until.at)
             if any(_has_majority(run, conditions, send.server) for conditions in periods):

@@ -143,8 +143,8 @@ impl Kind {
     }
 }
 
-/// The calls in a compiled program's own code whose return addresses are near the top of a stack. The first is
-/// nearly always in progress, while a later one may be left over from an earlier call.
+/// The calls in a compiled program's own code whose return addresses are near the top of a stack. The first
+/// is nearly always in progress, while a later one may be left over from an earlier call.
 pub(super) fn callers(stepper: &Stepper, tracee: Tracee, stack: u64) -> Vec<String> {
     let Some(Kind::Compiled(code)) = Kind::of(stepper, tracee) else { return Vec::new() };
     let words = (0..STACK_WORDS).map_while(|index| read_word(tracee, stack, 8 * index));

@@ -4,8 +4,8 @@
 //! thread is held briefly if another one can run, and sometimes for longer, so that a message or a timer can
 //! give another one work. The others run meanwhile, and see whatever it has left half done.
 //!
-//! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may become
-//! an *ambush*: it waits until a rival traps, and then runs while that rival is held.
+//! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may
+//! become an *ambush*: it waits until a rival traps, and then runs while that rival is held.
 //!
 //! **Invariants.**
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
@@ -257,8 +257,8 @@ impl Stepper {
         Ok(Some(Turn::Continues))
     }
 
-    /// Decides whether the running thread becomes an ambush before its call returns. The guest answers none of
-    /// the calls that qualify.
+    /// Decides whether the running thread becomes an ambush before its call returns. The guest answers none
+    /// of the calls that qualify.
     pub(super) fn ambushes_after(&mut self, call: &Call, result: i64) -> bool {
         if self.holds.longest_ns().is_none() {
             return false;
@@ -425,8 +425,8 @@ impl Stepper {
         }
     }
 
-    /// A trap would make an idle loop look as if it made progress, and the child of a `vfork` may not know the
-    /// places.
+    /// A trap would make an idle loop look as if it made progress, and the child of a `vfork` may not know
+    /// the places.
     fn must_keep_places(&self, process: i32) -> bool {
         let mut own = self.tasks.values().filter(|task| task.process == process);
         own.any(|task| matches!(task.state, State::Parked(_) | State::Vforked(_)))

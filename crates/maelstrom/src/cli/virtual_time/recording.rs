@@ -218,6 +218,11 @@ impl<E: Evidence> Recording<E> {
         }
     }
 
+    /// Whether a failure has ended the run, even one that may not be the program's fault.
+    pub fn is_aborted(&self) -> bool {
+        self.tape.entries.iter().any(|(_, entry)| matches!(entry, Entry::Failed(_)))
+    }
+
     /// Tells the grader how to recognise a replay of this run, and what may prevent one.
     pub fn for_grader(&self) -> Value {
         let entries = &self.tape.entries;

@@ -1,8 +1,8 @@
 //! Breakpoints that wander through a compiled program.
 //!
-//! The code is divided into *zones*, each with at most one breakpoint. One that is reached disappears, and its
-//! zone rests. One that is not reached moves on, ever more rarely. So nothing has to be learned in advance, a
-//! trap costs one stop, and a path that runs for the first time finds breakpoints waiting.
+//! The code is divided into *zones*, each with at most one breakpoint. One that is reached disappears, and
+//! its zone rests. One that is not reached moves on, ever more rarely. So nothing has to be learned in
+//! advance, a trap costs one stop, and a path that runs for the first time finds breakpoints waiting.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

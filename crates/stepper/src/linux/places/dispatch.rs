@@ -245,8 +245,8 @@ impl Counters {
     }
 }
 
-/// How many visits to skip. The square root of their total advances by up to `stride`, so the chance of a trap
-/// falls with that root.
+/// How many visits to skip. The square root of their total advances by up to `stride`, so the chance of a
+/// trap falls with that root.
 fn countdown(visits: u64, stride: u64, random: &Random) -> u16 {
     // In 256ths.
     let root = ((visits + 4) << 16).isqrt() + random.below(stride << 8);

@@ -159,8 +159,8 @@ impl Function {
     }
 }
 
-/// Leaves out what the toolchains of C, C++ and Rust link into a program. Templates and generics stay, because
-/// they work on the program's data.
+/// Leaves out what the toolchains of C, C++ and Rust link into a program. Templates and generics stay,
+/// because they work on the program's data.
 fn is_own(symbol: &str) -> bool {
     let parts = ["__sanitizer", "__tsan", "__asan", "__lsan", "__ubsan", "gimli", "addr2line", "miniz_oxide"];
     let of_rust = ["rustc_demangle", "backtrace_rs", "4core3fmt", "core..fmt", "panicking", "drop_in_place"];

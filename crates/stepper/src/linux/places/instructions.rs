@@ -24,7 +24,8 @@ pub(super) enum Callee {
     Other,
 }
 
-/// The places in a function. None is a single byte, so no instruction begins where a breakpoint leaves a thread.
+/// The places in a function. None is a single byte, so no instruction begins where a breakpoint leaves a
+/// thread.
 pub(super) fn places(code: &[u8], start: u64, classify: impl Fn(u64) -> Callee) -> Vec<Place> {
     let mut places = Vec::new();
     let (mut starts, mut targets) = (Vec::new(), Vec::new());

@@ -142,7 +142,8 @@ fn find_table(tracee: Tracee, program: &Loaded) -> Option<Table> {
         let start = section.start.checked_next_multiple_of(32)?;
         let bytes = tracee.read(start, section.end.checked_sub(start)?.min(1 << 24) as usize).ok()?;
         let words = bytes.as_chunks().0;
-        // An array of this size is aligned to 16 bytes or more. Opcode 0 and the last ones are never executed.
+        // An array of this size is aligned to 16 bytes or more. Opcode 0 and the last ones are never
+        // executed.
         let candidates = (0..words.len()).step_by(2).filter_map(|at| {
             let entries: &[[u8; 8]; 256] = words[at..].first_chunk()?;
             entries.iter().all(|&it| text.contains(&u64::from_le_bytes(it))).then_some(())?;

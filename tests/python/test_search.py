@@ -378,7 +378,7 @@ class Search(InVirtualTime):
         lines = ["0 start 10000", "pause 0", "0 show 1", "0 show 2", "resume 0"]
         (self.lab / "model.py").write_text(f"{TIRED_MODEL}\nexplore = lambda rng: {lines}\n")
         shutil.copytree(self.submission, self.lab / "solution")
-        note = "the search's script 1 ran only to line 4 of 5: no answer to `show` of line 3"
+        note = "the search's script 1 ran only to line 5 of 6: no answer to `show` of line 4"
         self.assertIn(note, self.search(self.lab, self.submission, "--search", 1))
         said = grade("--lab", self.lab, "--check", "--virtual-time", "--search", 1).stdout
         self.assertIn(f"note: in generated/seed-1, {note}", said)

@@ -15,7 +15,7 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 import packages  # noqa: F401
 from grading_support import WithFolder, grade
 
-from ovid_grader.commands import lab_check
+from ovid_grader.commands import lab_check, lab_choice
 from ovid_grader.lab import lab_folder
 from ovid_grader.lab.cases import UsageError, find_cases
 from ovid_grader.lab.comparison import RuleMistake, difference, expected_lines
@@ -93,7 +93,7 @@ class OwnLabs(unittest.TestCase):
         for name in labs.names()[1:]:
             with self.subTest(name):
                 lab = lab_folder.find(name)
-                wrong = lab_check.wrong_ones(lab.folder, find_cases(lab.tests))
+                wrong = lab_check.wrong_ones(lab.folder, lab_choice.find_lab(name).cases(seeds=5))
                 self.assertGreaterEqual(len(wrong), 10)
                 build = ["build"] if Path(lab.solution, "build").exists() else []
                 for program in (*build, "stopall", *lab.programs):

@@ -71,7 +71,7 @@ class Included(WithFolder):
     def test_every_wrong_submission_names_its_tests_and_has_its_programs(self) -> None:
         for home in sorted(CHECKOUT.glob("labs/*/wrong")):
             lab = lab_choice.find_lab(home.parent.name)
-            rows = lab_check.wrong_ones(lab.home(), lab.cases())
+            rows = lab_check.wrong_ones(lab.home(), lab.cases(seeds=5))
             files = set(home.iterdir()) - {home / "survivors.json"}
             self.assertEqual([Path(row.path) for row in rows], sorted(files, key=lambda path: path.stem))
             for row in rows:

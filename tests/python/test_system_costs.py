@@ -20,7 +20,8 @@ class Costs(InFolder):
     def holds(self, script):
         self.put("script.py", PRELUDE + script)
         self.put("system.toml", '[test]\ntimeout = 100\nonce = "python3 -S script.py"\n')
-        return self.ovid("--seed", 1, status=0)
+        # Only the prices of calls may take time here.
+        return self.ovid("--seed", 1, "--holds", 0, status=0)
 
     def test_a_loop_without_pauses_does_about_as_much_work_as_on_linux(self):
         self.holds("""

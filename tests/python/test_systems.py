@@ -190,7 +190,8 @@ class Hosts(InFolder):
         (self.folder / "system.toml").write_text(f"{head}{top}\n[servers]\n{rest}\n")
 
     def log(self, seed=1):
-        self.ovid("--seed", seed, status=0)
+        # The servers measure the effects of single faults, to which a held thread would add.
+        self.ovid("--seed", seed, "--holds", 0, status=0)
         return (self.folder / "store/latest/log.txt").read_text()
 
     def test_each_server_has_its_own_address_and_a_private_localhost(self):
@@ -237,7 +238,9 @@ while True:
         self.write(
             server, 'faults = ["partition"]\nfault-interval = 0.2', 'count = 2\nrun = "python3 server.py"'
         )
-        outcomes = set(re.findall("saw (.+)", self.log().replace("saw timeout", "saw TimeoutError")))
+        # One partition in four refuses.
+        log = "".join(map(self.log, (1, 2, 3)))
+        outcomes = set(re.findall("saw (.+)", log.replace("saw timeout", "saw TimeoutError")))
         self.assertEqual(outcomes, {"TimeoutError True", "ConnectionRefusedError True"})
 
     def test_the_calendar_jumps_but_the_monotonic_clock_does_not(self):

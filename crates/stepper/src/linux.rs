@@ -52,7 +52,7 @@ mod logging;
 mod mailboxes;
 mod memory;
 mod open_files;
-#[cfg_attr(target_arch = "aarch64", path = "linux/places/absent.rs")]
+#[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "linux/places/absent.rs")]
 mod places;
 mod preemption;
 mod priorities;

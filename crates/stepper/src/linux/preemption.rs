@@ -49,7 +49,10 @@ pub(super) struct Holds {
 }
 
 /// What a stop for SIGTRAP means.
-#[cfg_attr(target_arch = "aarch64", expect(dead_code, reason = "there are no places"))]
+#[cfg_attr(
+    not(all(target_arch = "x86_64", feature = "preemption")),
+    expect(dead_code, reason = "there are no places")
+)]
 pub(super) enum Trap {
     /// It has nothing to do with the places.
     Other,

@@ -1,4 +1,4 @@
-//! Replaces `places.rs` on aarch64, where threads switch only at system calls. The user is told.
+//! Replaces `places.rs` on aarch64, and without the feature `preemption`. The user is told.
 
 use libc::user_regs_struct;
 
@@ -13,7 +13,7 @@ pub(super) struct Places {
     has_told: bool,
 }
 
-#[expect(clippy::unused_self, reason = "x86-64 needs it")]
+#[expect(clippy::unused_self, reason = "the real module needs it")]
 impl Places {
     pub(super) fn of(_: &Stepper, _: Tracee) -> Self {
         Self { has_told: false }
@@ -21,7 +21,12 @@ impl Places {
 
     pub(super) fn tend(&mut self, stepper: &mut Stepper, _: Tracee) {
         if !std::mem::replace(&mut self.has_told, true) {
-            stepper.notice(Notice::Unpreempted("runs on aarch64".to_owned()));
+            let place = if cfg!(target_arch = "aarch64") {
+                "on aarch64"
+            } else {
+                "in a build without the feature `preemption`"
+            };
+            stepper.notice(Notice::Unpreempted(format!("runs {place}")));
         }
     }
 

@@ -61,7 +61,7 @@ impl Breakpoints {
         for &index in &live {
             if random.below(live.len() as u64) < PROVOKED_ZONES {
                 self.zones[index].misses /= 2;
-                self.move_on(tracee, index, tick + LIVE_PATIENCE, random);
+                self.move_on(tracee, index, tick + LIVE_LIFETIME_TICKS, random);
             }
         }
     }
@@ -112,8 +112,8 @@ impl Breakpoints {
         let zone = &mut self.zones[index];
         zone.armed = new;
         zone.misses += 1;
-        let patience = zone.misses * if zone.hits > 0 { LIVE_PATIENCE } else { PATIENCE };
-        self.plan(index, tick + 1 + random.below(2 * patience));
+        let lifetime_ticks = zone.misses * if zone.hits > 0 { LIVE_LIFETIME_TICKS } else { LIFETIME_TICKS };
+        self.plan(index, tick + 1 + random.below(2 * lifetime_ticks));
     }
 
     /// `None` in a container that a library has called.
@@ -168,12 +168,12 @@ fn load_operand(tracee: Tracee, registers: &user_regs_struct) -> Option<(u64, Ve
 }
 
 const CALL: u8 = 0xe8;
-const INT3: u8 = 0xcc;
+const INT3: u8 = arch::BREAKPOINT.0[0];
 const ZONE_BYTES_MIN: u64 = 256;
 const ZONES_MAX: u64 = 128;
 const NEAR_BYTES: Range<u64> = 32..4096;
-/// The ticks for which a zone's first breakpoint stays, on average, before and after a hit.
-const PATIENCE: u64 = 6;
-const LIVE_PATIENCE: u64 = 2;
+/// The mean lifetime of a breakpoint grows by this much with each miss. A live zone is one that has been hit.
+const LIFETIME_TICKS: u64 = 6;
+const LIVE_LIFETIME_TICKS: u64 = 2;
 const CALLERS_MAX: usize = 2;
 const PROVOKED_ZONES: u64 = 24;

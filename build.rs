@@ -64,14 +64,17 @@ fn is_for_students(root: &Path, path: &str) -> bool {
         ["grading" | "master" | "docs", ..]
         | ["tests", "chatroom", _]
         | ["examples", "starters", ..]
-        | ["labs", _, "README.md" | "lab.json" | "challenges.json"]
-        | ["labs", _, "tests", ..] => true,
+        | ["labs", _, "README.md" | "lab.json" | "challenges.json" | "system.toml" | "faults.toml"]
+        | ["labs", _, "tests" | "starters", ..] => true,
         _ => false,
     }
 }
 
 /// Students need no part of such a lab, because its handout has all that they may see.
 fn has_hidden_tests(lab: &Path) -> bool {
+    if lab.join("hidden").exists() {
+        return true;
+    }
     ["lab.json", "tests/points.json", "tests/points.toml"].iter().any(|name| {
         // Without its NUL bytes, UTF-16 reads like UTF-8.
         let text = String::from_utf8_lossy(&fs::read(lab.join(name)).unwrap_or_default()).replace('\0', "");

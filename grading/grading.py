@@ -148,7 +148,7 @@ class Grading:
             return ClassRun(self.parser, options, lab, self.cases, self.progress).main(
                 self.lab.fault_tests(self.cases)
             )
-        with given_submission.opened(options.submission or lab.solution, lab.programs) as given:
+        with given_submission.opened(options.submission or lab.solution, lab.required()) as given:
             lab_choice.check_unpacked(options, self.choice, given.folder)
             self.upload_problem = given.problem
             for note in given.notes:
@@ -169,7 +169,9 @@ class Grading:
     def _check_stop(self) -> None:
         options = self.options
         if not self.lab.traits.uses_relay or options.runs == run_folder.NONE:
-            raise UsageError("--stop-at works with neither Gossip Glomers nor --runs none")
+            raise UsageError(
+                "--stop-at works with neither Gossip Glomers nor --runs none, nor with a system file"
+            )
         if len(self.cases) * options.repeat > 1 or self.cases[0].is_hidden:
             raise UsageError("--stop-at needs one run of one visible test; select it with -k")
 
@@ -262,6 +264,10 @@ class Grading:
                     *self.lab.shown_to(patch or folder),
                 ],
                 cache=BuildCache.of(folder, self.runs.parent) if self.runs else None,
+                sources=self.lab.sources,
+                supplied=self.lab.supplied(),
+                dropped=self.lab.dropped(),
+                commands=self.lab.commands(),
             )
             if is_virtual or not command_line.needs_virtual_time(options):
                 status = self._build_and_run(submission, summary, slots)

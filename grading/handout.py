@@ -97,6 +97,8 @@ def refresh(folder: Path, name: str | None) -> list[str]:
                 path.rename(backup / each)
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(data)
+            if each in contents.executables:
+                path.chmod(0o755)
         except OSError as error:
             raise UsageError(f"cannot write {path}: {error.strerror}") from error
     # A test that the lab has dropped or hidden looks like one that the student added.

@@ -89,7 +89,7 @@ fn the_program_for_students_grades_but_has_no_solutions() {
     let run = |arguments: &[&str]| scratch.in_folder("", Command::new(program)).args(arguments).run();
     run(&["lab", "init", "mine"]).ok();
     assert!(run(&["grade", "mine", "-k", "alive-single"]).ok().contains("1 of 1 correct"));
-    for lab in ["chatroom", "commit", "paxos", "raft", "chain", "bayou", "glomers"] {
+    for lab in ["chatroom", "commit", "paxos", "raft", "chain", "bayou", "glomers", "shards"] {
         let list = ["grade", "--lab", lab, "--list"];
         assert_eq!(run(&list).ok(), Scratch::new().run("", &list));
     }

@@ -379,7 +379,8 @@ class Files(unittest.TestCase):
     def test_every_language_and_lab_is_tested(self) -> None:
         self.assertEqual({tests.language for tests in StarterTests.__subclasses__()}, set(starters.LANGUAGES))
         labs = {path.parent.name for path in CHECKOUT.glob("labs/*/README.md")}
-        self.assertEqual(labs, {*SCRIPTS, "glomers"})
+        # test_system_labs.py has the starters of the last one.
+        self.assertEqual(labs, {*SCRIPTS, "glomers", "shards"})
 
     def test_a_handout_has_one_language_and_only_its_own_lab(self) -> None:
         sources = {name for name in starters.files("bayou", "go") if "." in name[1:]}

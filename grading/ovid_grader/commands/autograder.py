@@ -21,7 +21,9 @@ from ovid_grader.judge.tester import LAB_PACE
 from ovid_grader.lab import lab_model, tables
 from ovid_grader.lab.cases import ENDINGS, POINTS_FILES, Case, UsageError, points_file
 from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.lab.lab_files import HIDDEN, File, Files
 from ovid_grader.lab.lab_folder import ScriptLab
+from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.sandbox import container, detection
 from ovid_master import CHECKOUT
 from ovid_master.system import own_program
@@ -145,6 +147,8 @@ def create(
         raise UsageError(f"--autograder-zip: {NO_PROGRAM}")
 
     def needed(paces: list[str]) -> float:
+        if isinstance(lab, SystemLab):
+            return BUILD_SECONDS + len(cases) * options.limit
         if not isinstance(lab, ScriptLab):
             return BUILD_SECONDS + duration.of_challenges(cases)
         return BUILD_SECONDS + duration.of_tests(cases, lab.for_master, paces, options.limit)
@@ -157,12 +161,12 @@ def create(
     )
     words = command_line.same_options(parser, stored, LOCAL_OPTIONS)
     words += ["--jobs", str(options.jobs) if options.has_jobs else "auto"]
-    tests = os.path.abspath(options.tests or lab.tests)
-    replaced = {}
+    tests = "" if isinstance(lab, SystemLab) else os.path.abspath(options.tests or lab.tests)
+    replaced = _files_of(lab)
     if isinstance(lab, ScriptLab) and lab.folder is not None and options.tests is not None:
         # The zip's lab gets these tests in place of its own, so it also needs their points.
-        replaced["lab/lab.json"] = lab.for_master.encode()
-        replaced["lab/tests/points.json"] = points_file(lab.cases(tests, stored.seeds)) or b"{}"
+        replaced["lab/lab.json"] = File(lab.for_master.encode())
+        replaced["lab/tests/points.json"] = File(points_file(lab.cases(tests, stored.seeds)) or b"{}")
     languages = _languages(options.languages, lab)
     write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part, languages)
     installed = f"The zip's setup.sh installs {', '.join(languages)}; --languages selects others."
@@ -171,10 +175,23 @@ def create(
         if program
         else [f"warning: tests run in real time, and none that injects faults can run: {NO_PROGRAM}."]
     )
+    warnings += [
+        f'warning: the zip lacks {path} (--show). Move it into the lab, and list it under "files" in lab.json.'
+        for path in options.show
+    ]
     if program and not options.real_time:
         # The estimate counts waits, which then matter only if tests fall back to real time.
-        return [installed, _set_timeout(stored.run_limit)]
+        return [installed, _set_timeout(stored.run_limit), *warnings]
     return [installed, *advice(seconds, needed([LAB_PACE]), stored.run_limit), *warnings]
+
+
+def _files_of(lab: GradedLab) -> Files:
+    """The files that the lab brings, by their paths in the zip."""
+    files = {f"lab/{name}": file for name, file in lab.files.items()}
+    if isinstance(lab, SystemLab):
+        files |= {f"lab/{HIDDEN}/{name}": file for name, file in lab.hidden_files.items()}
+        files["lab/lab.json"] = File(lab.description(has_hidden_tests=True))
+    return files
 
 
 def _languages(named: str | None, lab: GradedLab) -> list[str]:
@@ -183,6 +200,8 @@ def _languages(named: str | None, lab: GradedLab) -> list[str]:
         known = [
             name.lower() for name in handout_contents.languages(lab) if name.lower() in toolchains.LANGUAGES
         ]
+        if known and isinstance(lab, SystemLab) and any(name.endswith("_test.go") for name in lab.files):
+            known = list(dict.fromkeys([*known, "go"]))
         return known or list(starters.LANGUAGES)
     names = list(dict.fromkeys(name.strip().lower() for name in named.split(",")))
     for name in names:
@@ -250,7 +269,7 @@ def write(
     tests: str,
     options: list[str],
     lab: str | None = None,
-    replaced: dict[str, bytes] | None = None,
+    replaced: Files | None = None,
     program: bytes | None = None,
     part: str = "",
     languages: Sequence[str] = (),
@@ -302,7 +321,7 @@ def write(
                 # As JSON, which every Python reads; this one has read the file already, so it has no mistakes.
                 points = tables.parse(plain(_read(file)), name.endswith(".toml"))
                 entries[f"{folder_of_tests}/points.json"] = (json.dumps(points, indent=4).encode(), 0o644)
-    entries.update({name: (data, 0o644) for name, data in (replaced or {}).items()})
+    entries.update({name: (file.data, file.mode) for name, file in (replaced or {}).items()})
     try:
         with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
             for name in sorted(entries):

@@ -115,7 +115,9 @@ class ClassRun:
             options.groups,
         )
         students = export.students
-        intake = Intake(options.out and self.results.folder, work, self.lab.programs, self._deadlines(export))
+        intake = Intake(
+            options.out and self.results.folder, work, self.lab.required(), self._deadlines(export)
+        )
         intake = replace(intake, solutions=class_copies.solutions_of(self.lab))
         intake.check_overrides(students)
         chosen = {find_student(students, name, "--student").key for name in options.student}

@@ -15,12 +15,13 @@ from ovid_grader.lab import lab_model, maelstrom_lab
 from ovid_grader.lab.cases import ENDINGS, Case, UsageError, find_cases, points_file
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.lab.lab_folder import ScriptLab
+from ovid_grader.lab.system_lab import SystemCase, SystemLab
 from ovid_master import CHECKOUT
 from ovid_master.script import handout_file, lab_file
 
 README, STARTERS = "README.md", "starters"
 CHATROOM_ASSIGNMENT = Path(CHECKOUT, "docs", "lab", "chatroom.md")
-SECRET_FOLDERS = ("solution", "reference", "wrong", "variants", "tests")
+SECRET_FOLDERS = ("solution", "reference", "wrong", "variants", "tests", "hidden")
 NEVER_COPIED = (".git", "__pycache__", ".DS_Store")
 # The target of an inline link or image, of a link definition, or of an HTML element.
 LINK = re.compile(
@@ -83,19 +84,40 @@ def handout(lab: GradedLab, language: str | None, has_starter: bool = True) -> C
             bool(lab.file.visibility) or any(case.is_hidden for case in cases) or _hides_generated_tests(lab)
         )
     )
+    if isinstance(lab, SystemLab):
+        is_withheld = "visibility" in lab.settings or any(case.is_hidden for case in cases)
     is_own = not is_included(lab) or is_withheld
     contents.add(handout_file.FILE, handout_file.contents(lab.name(), is_own))
     if isinstance(lab, ScriptLab):
         _add_tests(contents, lab, cases, is_own)
+    elif isinstance(lab, SystemLab):
+        if is_own:
+            contents.add(
+                f"{handout_file.LAB_FOLDER}/{lab_file.FILE}", lab.description(has_hidden_tests=False)
+            )
     elif is_own:
         contents.copy(f"{handout_file.LAB_FOLDER}/{maelstrom_lab.FILE}", Path(lab.home(), maelstrom_lab.FILE))
     if contents.language:
         _add_starter(contents, lab, contents.language, "")
+    _add_lab_files(contents, lab, is_own)
     _add_assignment(contents, lab)
     for case in cases:
         if case.is_hidden and case.path:
             _warn_of_mentions(contents, case.name)
+        elif case.is_hidden and isinstance(case, SystemCase):
+            _warn_of_mentions(contents, re.split("[.:]", case.test)[-1] if case.test else case.name)
     return contents
+
+
+def _add_lab_files(contents: Contents, lab: GradedLab, is_own: bool) -> None:
+    """Students work with the copies beside their code. As in a grade, those replace the starter's files."""
+    for prefix in ["", *[f"{handout_file.LAB_FOLDER}/"] * is_own]:
+        for name, file in lab.files.items():
+            contents.files[prefix + name] = file.data
+            if file.is_executable:
+                contents.executables.add(prefix + name)
+    if is_own and lab.files:
+        contents.notes.append(f"Included the lab's files: {', '.join(sorted(lab.files))}.")
 
 
 def _add_tests(contents: Contents, lab: ScriptLab, cases: list[Case], is_own: bool) -> None:
@@ -152,18 +174,22 @@ def _warn_of_mentions(contents: Contents, test: str) -> None:
 
 
 def starter_code(lab: GradedLab) -> list[bytes]:
-    """The files of the lab's starters in all languages."""
+    """The files of the lab's starters in all languages, and those that it brings."""
     contents = Contents()
     for language in languages(lab):
         _add_starter(contents, lab, language, f"{language}/")
-    return list(contents.files.values())
+    return [*contents.files.values(), *(file.data for file in lab.files.values())]
 
 
 def languages(lab: GradedLab) -> list[str]:
     """The languages in which the lab has starter code."""
-    if is_included(lab):
+    if _has_assembled_starters(lab):
         return [language for language in starters.LANGUAGES if starters.files(lab.name(), language)]
     return sorted(path.name for path in Path(lab.home(), STARTERS).glob("[!.]*") if path.is_dir())
+
+
+def _has_assembled_starters(lab: GradedLab) -> bool:
+    return is_included(lab) and not Path(lab.home(), STARTERS).is_dir()
 
 
 def _choose_language(lab: GradedLab, wanted: str | None) -> str | None:
@@ -180,7 +206,7 @@ def _choose_language(lab: GradedLab, wanted: str | None) -> str | None:
 
 
 def _add_starter(contents: Contents, lab: GradedLab, language: str, prefix: str) -> None:
-    if is_included(lab):
+    if _has_assembled_starters(lab):
         for name, data in starters.files(lab.name(), language).items():
             contents.add(prefix + name, data)
         return

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from ovid_grader.commands import handout_version
 from ovid_grader.commands.options import PROGRAM, SCRIPT, needs_virtual_time, seeds_of
-from ovid_grader.lab import lab_folder, lab_model, maelstrom_lab
+from ovid_grader.lab import lab_folder, lab_model, maelstrom_lab, system_lab
 from ovid_grader.lab.cases import Case, UsageError, find_cases
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.sandbox.order import MIB
@@ -67,6 +67,10 @@ def choose(options: argparse.Namespace) -> Choice:
         raise UsageError(str(mistake)) from mistake
     if isinstance(choice.lab, lab_folder.ScriptLab) and choice.lab.file is not None:
         _apply_pins(options, choice.lab.file)
+    if isinstance(choice.lab, system_lab.SystemLab):
+        if options.real_time:
+            raise UsageError("--real-time: a lab with a system file runs only in virtual time")
+        options.virtual_time = True
     if options.check:
         require_solution(choice.lab)
     return choice
@@ -115,14 +119,18 @@ def find_lab(name: str, is_in_submission: bool = False) -> GradedLab:
     """The lab that `--lab` names. `is_in_submission` says whether the current folder is a student's."""
     if name in labs.names():
         return lab_folder.find(name)
-    challenges = maelstrom_lab.find(name)
-    is_local = not is_included(challenges) if challenges else os.path.isdir(name)
+    other = _without_master(name)
+    is_local = not is_included(other) if other else os.path.isdir(name)
     if is_in_submission and is_local and os.sep not in name and not name.startswith("."):
         raise UsageError(
             f"--lab {name} would select a folder inside the submission; give the path of the lab, "
             f"or write ./{name} if you trust that folder"
         )
-    return challenges or lab_folder.find(name)
+    return other or lab_folder.find(name)
+
+
+def _without_master(name: str) -> GradedLab | None:
+    return maelstrom_lab.find(name) or system_lab.find(name)
 
 
 def is_included(lab: GradedLab) -> bool:
@@ -205,7 +213,7 @@ def _of_handout(
 
 def included_lab(handout: Handout) -> GradedLab:
     """The included lab that a handout names, or a UsageError."""
-    lab = lab_folder.find(handout.lab) if handout.lab in labs.names() else maelstrom_lab.find(handout.lab)
+    lab = lab_folder.find(handout.lab) if handout.lab in labs.names() else _without_master(handout.lab)
     if lab is None or not is_included(lab):
         raise UsageError(
             f"{handout.folder / handout_file.FILE}: this version of ovid has no lab {handout.lab}; "
@@ -269,9 +277,8 @@ def _own_lab(options: argparse.Namespace, handout: Handout, is_students: bool, h
     _check_files(Path(folder))
     if options.seeds:
         raise UsageError(f"--seeds: a handout of {handout.lab} generates no tests; they are in {tests}")
-    if os.path.isfile(os.path.join(folder, maelstrom_lab.FILE)):
-        challenges = find_lab(folder)
-        choice = Choice(challenges, challenges.cases(options.tests), os.path.relpath(folder))
+    if other := _without_master(folder):
+        choice = Choice(other, other.cases(options.tests), os.path.relpath(folder))
     else:
         lab = lab_folder.find(folder, loads_model=False)
         if options.tests is None:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ovid_grader.intake import scripts
+from ovid_grader.lab.lab_files import Files
 
 
 class Toolchain(NamedTuple):
@@ -45,6 +46,8 @@ PROGRAMS = {program for each in LANGUAGES.values() for program in each.programs}
         "swiftc",
     ),
 }
+# What suites run besides.
+TOOLS = {"pytest", "curl", "docker"}
 # How shells, rustc, env, make and Python report a program that is not on the PATH.
 NOT_FOUND = re.compile(
     r"(?:^|[ `])([\w+]+)`?:? (?:command )?not found|(?:env|make(?:\[\d+\])?): \W?([\w+]+)\W?: No such file"
@@ -59,6 +62,15 @@ EXEC = re.compile(rb"^exec +([\w+]+)\s", re.MULTILINE)
 def missing_in_output(output: str, is_installed: Callable[[str], bool]) -> str | None:
     """The program for want of which a build failed. A build can print anything, so the claim is checked."""
     return _missing(["".join(groups) for groups in NOT_FOUND.findall(output)], is_installed)
+
+
+def missing_in_suite(output: str, files: Files, is_installed: Callable[[str], bool]) -> str | None:
+    """The program for want of which a suite failed, if the lab's own files name it."""
+    for name in sorted({"".join(groups) for groups in NOT_FOUND.findall(output)} & (PROGRAMS | TOOLS)):
+        word = re.compile(rf"(?<!\w){re.escape(name)}(?!\w)")
+        if not is_installed(name) and any(word.search(file.text) for file in files.values()):
+            return name
+    return None
 
 
 def missing_for_script(path: str, is_installed: Callable[[str], bool]) -> str | None:

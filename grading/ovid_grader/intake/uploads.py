@@ -44,7 +44,7 @@ class Prepared:
 def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "submission") -> Prepared:
     """Create the folder `target` with the submission in its subfolder `name`, or raise Unusable and leave nothing.
 
-    `programs` are the executables that the lab starts. A `build` may create them.
+    `programs` are the files that the lab requires. A `build` may create them. If there are none, any files will do.
     """
     if attempt.problem is not None:
         raise Unusable(printable(attempt.problem))
@@ -199,6 +199,8 @@ class _Upload:
         os.unlink(aside)
 
     def _choose(self, found: list[str]) -> str:
+        if not found and not self.programs and any(_files(self.folder)):
+            return _unwrapped(self.folder)
         if not found:
             files = [self._shown(path) for path in _files(self.folder)]
             raise Unusable(
@@ -236,10 +238,19 @@ class _Upload:
         return "the loose files" if path == self.folder else os.path.relpath(path, self.folder)
 
 
+def _unwrapped(folder: str) -> str:
+    """The folder inside those that an archive has put around it."""
+    names = os.listdir(folder)
+    if len(names) == 1 and names != ["src"] and os.path.isdir(inner := os.path.join(folder, names[0])):
+        return _unwrapped(inner)
+    return folder
+
+
 def _restore_modes(folder: str, programs: list[str]) -> list[str]:
     scripts.restore_helper_modes(folder, programs)
     paths = {name: scripts.locate(folder, folder, name) for name in (*scripts.SCRIPTS, *programs)}
     lost = {name: path for name, path in paths.items() if path and not os.stat(path).st_mode & stat.S_IXUSR}
+    lost = {name: path for name, path in lost.items() if "." not in name or scripts.head(path, 2) == b"#!"}
     for path in lost.values():
         os.chmod(path, 0o755)
     return [f"made executable for this run: {scripts.listed(list(lost))}"] if lost else []

@@ -30,6 +30,7 @@ from ovid_grader.judge.maelstrom_run import MaelstromTester
 from ovid_grader.judge.marks import mark_failure
 from ovid_grader.judge.script_run import ScriptTester
 from ovid_grader.judge.system_calls import CallDiagnosis
+from ovid_grader.judge.system_run import SystemTester
 from ovid_grader.judge.tester import LAB_PACE, Attempt, Tester
 from ovid_grader.judge.traces import MASTER_TRACE
 from ovid_grader.judge.verdict import INTERRUPTION
@@ -37,11 +38,12 @@ from ovid_grader.lab.cases import Case
 from ovid_grader.lab.lab_folder import ScriptLab
 from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.lab.maelstrom_lab import MaelstromLab
+from ovid_grader.lab.system_lab import SystemLab
 
 __all__ = ["CORRECT", "NOT_RUN", "TESTERS", "WRONG", "Result", "Runner", "merge"]
 
 # The tester of each kind of lab.
-TESTERS = {ScriptLab: ScriptTester, MaelstromLab: MaelstromTester}
+TESTERS = {ScriptLab: ScriptTester, MaelstromLab: MaelstromTester, SystemLab: SystemTester}
 
 
 @dataclass
@@ -103,7 +105,7 @@ class Runner:
         In virtual time, a broken safety promise always counts. Any other failure counts only if it repeats exactly.
         """
         first = self.tester.attempt(case, pace, limit_seconds)
-        if first.virtual is None or first.interrupted or not first.did_run:
+        if first.virtual is None or first.interrupted or first.undecided or not first.did_run:
             return first
         why = first.virtual.obstacle(self.settings.has_power_loss or not first.correct)
         if why and first.is_unsafe:
@@ -189,6 +191,8 @@ class Runner:
             if first.interrupted or not first.did_run:
                 findings = [self._interruption()] if first.interrupted else first.findings + calls
                 return self._keep_files(Result(case, NOT_RUN, findings=findings, came=first.came), first)
+            if first.undecided:
+                return self._keep_files(self._undecided(case, first), first)
             checks, seeded = self._checks(case, first), case
             if first.virtual is None:
                 case = dataclasses.replace(case, seed=None)
@@ -244,6 +248,14 @@ class Runner:
             result.verdict = self.settings.unsearched
             result.remark += "; decided by --unsearched"
         return result
+
+    def _undecided(self, case: Case, attempt: Attempt) -> Result:
+        """The result of a test whose seeds have shown neither a failure nor a pass."""
+        checks = Checks([Check.SEARCH], cause=attempt.undecided, seed=case.seed)
+        findings = [Finding(UNSEARCHED, attempt.undecided), *attempt.findings]
+        return self._concluded(
+            Result(case, NOT_RUN, attempt.seconds, findings=findings, runs=1, checks=checks)
+        )
 
     def _search(self, passed: Result, seeded: Case, own: Attempt) -> Result | None:
         """Adds the search to a test that has passed. Returns another result if the test does not pass that."""

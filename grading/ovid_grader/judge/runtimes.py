@@ -92,7 +92,7 @@ def _which(word: str, folders: list[str]) -> str | None:
 
 def _words(submission: Submission) -> set[str]:
     """The words in the submission's scripts, and in those of the folders that it may run."""
-    words: set[str] = set()
+    words = {word.decode() for word in WORD.findall(COMMENT.sub(b"", submission.commands.encode()))}
     for root in map(Path, (submission.built, *submission.shown)):
         scripts = [root / name for name in (*submission.programs, "build", "stopall")]
         words.update(word for script in scripts for word in _words_of(script, is_script=True))

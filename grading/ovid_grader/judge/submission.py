@@ -21,10 +21,11 @@ from dataclasses import dataclass, field, replace
 
 from ovid_grader import MASTER
 from ovid_grader.intake import scripts, toolchains
-from ovid_grader.judge import build_cache, cargo
+from ovid_grader.judge import build_cache, cargo, overlay
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
 from ovid_grader.judge.verdict import limit_text
+from ovid_grader.lab.lab_files import Files
 from ovid_grader.sandbox import cgroups, concealment, container, environment, ovid_program
 from ovid_grader.sandbox.isolation import Isolation, readable_by_others
 from ovid_grader.sandbox.lines import Lines
@@ -88,6 +89,11 @@ class Submission:
     has_stepper: bool = False  # whether the sandbox gets ovid, for virtual time or in place of the master
     shown: list[str] = field(default_factory=list)  # seen even inside hidden folders
     cache: BuildCache | None = None
+    # See the methods of `GradedLab` with these names.
+    sources: list[str] = field(default_factory=list)
+    supplied: Files = field(default_factory=dict)
+    dropped: tuple[str, ...] = ()
+    commands: str = ""
     work: str = ""
     path: str | None = None  # the PATH of the tests, if it is not that of the build; see runtimes.py
     notes: list[str] = field(default_factory=list)
@@ -145,6 +151,7 @@ class Submission:
         self._timeout = (
             ("--run-limit", Blame.ENVIRONMENT) if is_cut_short else ("--build-limit", Blame.SUBMISSION)
         )
+        self._build_settings = limits, network, is_cut_short
         if trusted:
             self._check_script(self.folder, "build")
             self._build_here(limits.seconds, on_line)
@@ -160,6 +167,15 @@ class Submission:
         for name in self._programs():
             self._check_script(self.built, name)
 
+    @contextlib.contextmanager
+    def rebuilt(self, folder: str, supplied: Files) -> Iterator[Submission]:
+        """A folder that is built like this submission, but with other files of the lab; or BuildFailed."""
+        limits, network, is_cut_short = self._build_settings
+        other = replace(self, folder=folder, supplied=supplied, cache=None, path=None, notes=[], remarks=[])
+        with contextlib.closing(other):
+            other.build(limits, False, network, is_cut_short=is_cut_short)
+            yield other
+
     def _programs(self) -> list[str]:
         """What the submission must have after its build."""
         return [*self.programs, scripts.STOPALL] if self.has_stopall else self.programs
@@ -169,7 +185,8 @@ class Submission:
         build, *programs = (
             scripts.locate(self.folder, self.folder, name) for name in (scripts.BUILD, *self.programs)
         )
-        return build is None and all(program is not None for program in programs)
+        has_build = build is not None or scripts.BUILD in self.supplied
+        return not has_build and all(program is not None for program in programs)
 
     def _build_in_sandbox(self, limits: Limits, network: bool, on_line: Callable[[str], None]) -> None:
         source = os.path.join(self.work, "source")
@@ -192,6 +209,8 @@ class Submission:
         remove_tree(source)
         if self.cache:
             self.cache.keep(self.built)
+        # The build may have changed the lab's files.
+        self._supply(self.built)
 
     def run(
         self, limits: Limits, arguments: list[str], script: str, traces_to: str | None = None, relay: str = ""
@@ -233,9 +252,13 @@ class Submission:
         limits: Limits,
         arguments: Callable[[str, str, str | None], list[str]],
         traces_to: str | None,
+        tree: str | None = None,
     ) -> Finished:
-        """ovid in place of the master. `arguments` gets the folders for temporary files, servers' errors and traces."""
-        order = self._order(self.built, limits)
+        """ovid in place of the master. `arguments` gets the folders for temporary files, servers' errors and traces.
+
+        It starts in a copy of `tree`, or else of what was built.
+        """
+        order = self._order(tree or self.built, limits)
         order.stepper, order.traces, temporary = self.stepper, traces_to, order.environment["TMPDIR"]
         traces = traces_to and os.path.join(temporary, trace_files.FOLDER)
         order.command = [self.stepper, *arguments(temporary, order.output, traces)]
@@ -274,6 +297,7 @@ class Submission:
             left_out = [path for path in self.hidden if os.path.realpath(path) != source]
             copy_tree(source, target, self.isolation.uid, left_out, self.limits.disk_bytes)
             self.notes += scripts.repair(target, self.programs)
+            self._supply(target)
         except TooLarge as error:
             raise BuildFailed(
                 f"{self.folder}: {error}; the size limit for a submission is {self.limits.disk_bytes // MIB} MiB "
@@ -281,6 +305,15 @@ class Submission:
             ) from error
         except OSError as error:
             raise BuildFailed(f"the submission cannot be read: {error}", Blame.ENVIRONMENT) from error
+
+    def _supply(self, tree: str) -> None:
+        for name in self.sources:
+            if scripts.locate(tree, self.folder, name) is None:
+                raise BuildFailed(f"{name}: missing; a submission needs {', '.join(self.sources)}")
+        if dropped := overlay.drop(self.dropped, self.supplied, tree):
+            self.notes.append(printable(f"left out tests that are not the lab's: {scripts.listed(dropped)}"))
+        if replaced := overlay.write(self.supplied, tree, self.isolation.uid):
+            self.notes.append(printable(f"replaced by the lab's version: {scripts.listed(replaced)}"))
 
     def _check_script(self, tree: str, name: str) -> None:
         """The script is there and can start; otherwise its author is told why, and not what the kernel says."""
@@ -299,7 +332,7 @@ class Submission:
             self.notes.append(
                 f"{name} was not executable; the grader set the bit for this run (fix it with chmod +x {name})"
             )
-        if program := toolchains.missing_for_script(path, self._is_installed):
+        if program := toolchains.missing_for_script(path, self.is_installed):
             raise BuildFailed(f"{name}: {toolchains.explain(program)}", Blame.ENVIRONMENT)
         problem = scripts.problem(path, tree, self.folder, self._environment("", "", "")["PATH"])
         if problem is not None:
@@ -315,7 +348,7 @@ class Submission:
                 f"{name}: refers to ../, but files outside the submission are hidden (--show exposes them)"
             )
 
-    def _is_installed(self, program: str) -> bool:
+    def is_installed(self, program: str) -> bool:
         """Whether the submission's identity finds a program."""
         folders = self._environment("", "", "")["PATH"].split(os.pathsep)
         found = [path for folder in folders if (path := shutil.which(program, path=folder))]
@@ -364,7 +397,7 @@ class Submission:
             return f"build: {text}\n{output}", blame if outcome.limit == "time" else Blame.SUBMISSION
         if outcome.interrupted:
             return "build: interrupted", Blame.ENVIRONMENT
-        if outcome.status != 0 and (program := toolchains.missing_in_output(output, self._is_installed)):
+        if outcome.status != 0 and (program := toolchains.missing_in_output(output, self.is_installed)):
             return f"build: {toolchains.explain(program)}\n{output}", Blame.ENVIRONMENT
         if outcome.status != 0:
             is_cut_off = self.isolation.side_by_side() and not network

@@ -83,6 +83,7 @@ class Attempt:
     fallback: str = ""  # why this run in real time replaces one in virtual time
     published: Published | None = None
     is_unrepeatable: bool = False  # whether two runs of its test with the same seed have differed
+    undecided: str = ""  # why only the teacher can give this run a verdict
 
     @staticmethod
     def unavailable(reason: str) -> Attempt:

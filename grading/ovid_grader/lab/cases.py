@@ -87,7 +87,7 @@ def find_cases(
         cases.append(_read(stem, name))
     cases.sort(key=lambda case: case.name)
     cases += [case for case in generated or [] if case.name not in names]
-    _apply_points(cases, folder, lab_points)
+    apply_points(cases, folder, lab_points)
     return cases
 
 
@@ -193,7 +193,8 @@ def points_file(cases: list[Case]) -> bytes | None:
     return (json.dumps(used, indent=4) + "\n").encode() if used else None
 
 
-def _apply_points(cases: list[Case], folder: str, lab_points: tuple[str, dict] | None) -> None:
+def apply_points(cases: list[Case], folder: str, lab_points: tuple[str, dict] | None) -> None:
+    """Sets points and visibility from the lab's tables, or from a points file in the folder."""
     paths = [path for name in POINTS_FILES if os.path.exists(path := os.path.join(folder, name))]
     if lab_points is not None:
         paths.append(lab_points[0])

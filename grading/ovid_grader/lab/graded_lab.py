@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar
 
 from ovid_grader.lab import lab_model
 from ovid_grader.lab.cases import Case
+from ovid_grader.lab.lab_files import Files
 from ovid_master import CHECKOUT
 from ovid_master.script import labs
 from ovid_master.system import own_program
@@ -35,6 +36,8 @@ class GradedLab(ABC):
     programs: list[str]  # the executables that a submission must have
     part: str = ""  # only tests whose names begin so are run
     model: lab_model.Model | None = None
+    sources: list[str] = field(default_factory=list)  # the other files that a submission must have
+    files: Files = field(default_factory=dict)  # that the lab brings, and that students may see
     traits: ClassVar[Traits]
 
     @abstractmethod
@@ -56,6 +59,22 @@ class GradedLab(ABC):
     def name(self) -> str:
         """What users call the lab."""
         return os.path.basename(self.home())
+
+    def required(self) -> list[str]:
+        """The files by which a submission is found in an upload."""
+        return [*self.programs, *self.sources]
+
+    def supplied(self) -> Files:
+        """The files that are written over a submission before its build."""
+        return self.files
+
+    def dropped(self) -> tuple[str, ...]:
+        """Patterns for the names of a submission's files that are left out."""
+        return ()
+
+    def commands(self) -> str:
+        """Text that names the programs which a test runs, besides those in the submission's scripts."""
+        return ""
 
     def home(self) -> str:
         """The folder with the lab's model, its reference solution and its wrong submissions."""

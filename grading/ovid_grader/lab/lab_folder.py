@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import glob
 import json
 import os
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from ovid_grader import MASTER
-from ovid_grader.lab import comparison, lab_model
+from ovid_grader.lab import comparison, lab_files, lab_model
 from ovid_grader.lab.cases import Case, UsageError, find_cases
 from ovid_grader.lab.graded_lab import GradedLab, Traits
 from ovid_master import CHECKOUT
@@ -48,7 +50,14 @@ class ScriptLab(GradedLab):
     def rules(self) -> object:
         """The lab's description without its title and points."""
         description = json.loads(self.for_master) if self.file else {}
+        if self.files:
+            description["files"] = lab_files.digests(self.files)
         return {key: value for key, value in description.items() if key != "title"}
+
+    def supplied(self) -> lab_files.Files:
+        """A student whose servers are all started by the lab's programs need not know about `stopall`."""
+        stopall = {"stopall": lab_files.File(b"#!/bin/sh\n", is_executable=True)}
+        return stopall | self.files if self.files and not self.programs else self.files
 
     def survey(self, case: Case) -> survey.Survey:
         """The servers and faults of a test's script."""
@@ -104,18 +113,29 @@ def find(name: str, loads_model: bool = True) -> ScriptLab:
         lab = lab_file.read(found)
     except lab_file.LabMistake as mistake:
         raise UsageError(str(mistake)) from mistake
-    folder = str(found)
+    folder, files = str(found), _own_files(found, lab)
     return ScriptLab(
         folder,
         os.path.join(folder, "tests"),
         os.path.join(folder, "solution"),
-        lab.programs(),
+        [name for name in lab.programs() if name not in files],
+        files=files,
         for_master=public_description(lab),
         compare=lab.compare,
         framing=lab.framing,
         file=lab,
         model=lab_model.load(folder) if loads_model else None,
     )
+
+
+def _own_files(home: Path, lab: lab_file.LabFile) -> lab_files.Files:
+    """Those that lab.json lists, and the programs beside it. `process` and a solution's programs are the student's."""
+    programs = [
+        glob.escape(name)
+        for name in lab.programs()
+        if name != "process" and (home / name).is_file() and not (home / "solution" / name).exists()
+    ]
+    return lab_files.read(home, [*filter(lab_files.is_inside, programs), *lab.files])
 
 
 def _identity(case: Case) -> str:

@@ -89,9 +89,9 @@ def _read(path: str) -> list[Case]:
     check_encoding(path, text)
     try:
         found: list[Case] = []
-        for name, challenge in _entries(tables.parse(text, is_toml=False), None, "challenges").items():
-            values = _entries(challenge, ENTRIES_OF_CHALLENGE, name)
-            tests = _entries(values.get("tests", {"valid": {}}), None, f"{name}.tests")
+        for name, challenge in tables.entries(tables.parse(text, is_toml=False), None, "challenges").items():
+            values = tables.entries(challenge, ENTRIES_OF_CHALLENGE, name)
+            tests = tables.entries(values.get("tests", {"valid": {}}), None, f"{name}.tests")
             found += [_case(f"{name}/{test}", values, each) for test, each in tests.items()]
         return found
     except ValueError as error:
@@ -99,23 +99,14 @@ def _read(path: str) -> list[Case]:
 
 
 def _case(name: str, challenge: dict[str, Any], test: object) -> MaelstromCase:
-    values = _entries(test, ENTRIES_OF_TEST, name)
+    values = tables.entries(test, ENTRIES_OF_TEST, name)
     words = [challenge.get("run"), values.get("more", "")]
     if not all(isinstance(part, str) for part in words):
         raise ValueError(f"{name}: `run` and `more` must be arguments of `ovid maelstrom test`")
-    below = _entries(values.get("below", {}), set(FIGURES), f"{name}.below")
+    below = tables.entries(values.get("below", {}), set(FIGURES), f"{name}.below")
     points = values.get("points", 1)
     for number in (points, *below.values()):
         if number is not None and (isinstance(number, bool) or not isinstance(number, (int, float))):
             raise ValueError(f"{name}: {number!r} must be a number")
     script = shlex.join(shlex.split(" ".join(words)))
     return MaelstromCase(name, "", script, "", float(points or 0), below=below)
-
-
-def _entries(value: object, known: set[str] | None, place: str) -> dict[str, Any]:
-    if not isinstance(value, dict):
-        raise ValueError(f"{place}: must be an object")
-    unknown = set(value) - known if known is not None else set()
-    if unknown:
-        raise ValueError(f"{place}: unknown key {min(unknown)!r}; expected {', '.join(sorted(known or ()))}")
-    return value

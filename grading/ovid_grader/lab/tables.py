@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from typing import Any
 
 from ovid_master.system.text import described, look_alike
 
@@ -26,6 +27,16 @@ def parse(text: str, is_toml: bool) -> object:
         raise ValueError(
             f"{error.msg} at line {error.lineno}, column {error.colno}{_hint(text, error.lineno)}"
         ) from None
+
+
+def entries(value: object, known: set[str] | None, place: str) -> dict[str, Any]:
+    """A table with only `known` keys, or with any for None. A ValueError names the place."""
+    if not isinstance(value, dict):
+        raise ValueError(f"{place}: must be an object")
+    unknown = set(value) - known if known is not None else set()
+    if unknown:
+        raise ValueError(f"{place}: unknown key {min(unknown)!r}; expected {', '.join(sorted(known or ()))}")
+    return value
 
 
 def _parse_toml(text: str) -> object:

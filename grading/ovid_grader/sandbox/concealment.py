@@ -34,7 +34,15 @@ INSTALLED = (
     "registry/*/*/ovid-*",
 )
 # A folder with one of these is a lab, a checkout, a repository's history or an unpacked autograder.
-MARKERS = {"lab.json", "challenges.json", "run_autograder", "killall.sh", "packed-refs", "HEAD"}
+MARKERS = {
+    "lab.json",
+    "challenges.json",
+    "system.toml",
+    "run_autograder",
+    "killall.sh",
+    "packed-refs",
+    "HEAD",
+}
 PACKAGES = (".whl", ".deb", ".crate", ".tar.gz", ".zip")
 ENTRIES_MAX, FINDS_MAX = 20_000, 200
 

@@ -20,7 +20,7 @@ import time
 sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__)))))
 
 from ovid_grader import MASTER
-from ovid_grader.sandbox import census, cgroups, forkserver, sanitizers
+from ovid_grader.sandbox import census, cgroups, forkserver, sanitizers, system_results
 from ovid_grader.sandbox.census import size_of
 from ovid_grader.sandbox.inside import exit_status, read_logs, run_as_init, start_payload
 from ovid_grader.sandbox.order import Order, Outcome
@@ -86,6 +86,8 @@ class Supervisor:
             if "--syscall-log" in (*self.order.arguments, *self.order.command):
                 trace_files.collect(root + folder, self.order.traces, (trace_files.CALL_LOG,))
             trace_files.collect(root + outputs, self.order.traces, trace_files.OUTPUTS)
+            if self.order.command[1:2] == ["test"]:
+                system_results.collect(root + self.order.environment["TMPDIR"], self.order.traces)
             if any(word.startswith("--stop-at") for word in self.order.arguments):
                 trace_files.collect(
                     root + folder, self.order.traces, trace_files.DUMPS, trace_files.DUMP_BYTES_MAX

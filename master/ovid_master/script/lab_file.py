@@ -146,6 +146,8 @@ class LabFile:
     # How the grader runs the tests, if the lab does not leave that to the grader's defaults.
     clock: str | None = None
     search: int | None = None
+    # Patterns for the lab's files that the grader writes over a submission.
+    files: tuple[str, ...] = ()
 
     def usage(self, verb: LabVerb) -> str:
         """Deprecated: use `LabVerb.usage`."""
@@ -222,6 +224,7 @@ class _Reader:
             fault_model=self._fault_model(table),
             clock=self._choice(table.pop("clock"), (REAL, VIRTUAL), ("clock",)) if "clock" in table else None,
             search=self._count(table.pop("search"), ("search",)) if "search" in table else None,
+            files=self._words(table.pop("files", []), ("files",)),
         )
         if lab.clock == REAL and lab.search:
             self._fail(("search",), f'the search needs virtual time, but the clock is "{REAL}"')

@@ -13,6 +13,7 @@ from pathlib import Path
 from ovid_master import CHECKOUT
 from ovid_master.script import faults, lab_file
 from ovid_master.script.lab_file import CRASH, SEND, START, LabFile, LabMistake, LabVerb
+from ovid_master.system.text import plain
 
 Verb = LabVerb  # Deprecated.
 
@@ -84,12 +85,24 @@ CHATROOM = Lab(
 )
 
 # The labs that come with the master.
+SYSTEM_FILE = "system.toml"
 FOLDER = Path(CHECKOUT, "labs")
 
 
 def names() -> list[str]:
     """The labs that need no folder to be named."""
-    return [CHATROOM.name, *sorted(path.parent.name for path in FOLDER.glob(f"*/{lab_file.FILE}"))]
+    folders = [path.parent for path in FOLDER.glob(f"*/{lab_file.FILE}")]
+    return [CHATROOM.name, *sorted(folder.name for folder in folders if not is_system(folder))]
+
+
+def is_system(folder: Path) -> bool:
+    """Whether a folder is a lab that `ovid test` runs. A lab with verbs is the master's, whatever else it has."""
+    if not (folder / SYSTEM_FILE).is_file():
+        return False
+    try:
+        return '"verbs"' not in plain((folder / lab_file.FILE).read_bytes())
+    except OSError:
+        return True
 
 
 def folder_of(name: str) -> Path | None:
@@ -97,10 +110,12 @@ def folder_of(name: str) -> Path | None:
     if name == CHATROOM.name:
         return None
     for folder in (FOLDER / name, Path(name)):
+        if is_system(folder):
+            raise LabMistake(f"the lab {name} has no scripts for the master; use `ovid grade` or `ovid test`")
         if (folder / lab_file.FILE).is_file():
             return folder.resolve()
     if Path(name).is_dir():
-        raise LabMistake(f"the folder {name} has no {lab_file.FILE}")
+        raise LabMistake(f"the folder {name} has no {lab_file.FILE} and no {SYSTEM_FILE}")
     raise LabMistake(
         f"unknown lab {name!r}: use a folder with a {lab_file.FILE}, or one of {', '.join(names())}"
     )

@@ -1,0 +1,104 @@
+"""Judges a test by the JSON report of `ovid test`.
+
+A test passes only if every planned seed is valid and reports that this test has passed. A run that virtual time may
+have spoiled is undecided, because these labs cannot fall back to real time.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from ovid_grader.judge import replay, verdict
+from ovid_grader.judge.findings import INTERNAL, INVALID, Blame, Finding, notes
+from ovid_grader.judge.tester import Attempt
+from ovid_grader.lab.system_lab import SystemCase
+from ovid_grader.sandbox import logs
+from ovid_grader.sandbox.order import Finished, Limits, Outcome
+from ovid_grader.sandbox.system_results import REPORT
+from ovid_master.system import trace_files
+from ovid_master.system.text import printable
+
+LINES_MAX = 30
+VALID, VIOLATED = 0, 1  # exit statuses
+
+
+def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits) -> Attempt:
+    """The attempt whose report and logs are in `results`."""
+    outcome = finished.outcome
+    cause = verdict.stopped(outcome, limits)
+    attempt = Attempt(False, finished.seconds, [], cause, interrupted=outcome.interrupted)
+    if outcome.limit == "time":
+        return replace(attempt, undecided=f"{replay.TOO_SLOW} (--limit {limits.seconds:g})")
+    if cause is not None:
+        return replace(attempt, findings=[cause])
+    try:
+        report = json.loads((results / REPORT).read_bytes())
+    except (OSError, ValueError):
+        said = _shown(finished.stderr.decode(errors="replace"))
+        return replace(attempt, findings=[Finding(INTERNAL, f"`ovid test` failed:\n{said}", Blame.LAB)])
+    seeds, shown = report["seeds"], report["shown"] or {}
+    attempt.seconds = sum(seed["virtual_seconds"] for seed in seeds)
+    fingerprint = hashlib.sha256(" ".join(seed["hash"] for seed in seeds).encode()).hexdigest()[:16]
+    leak = next((printable(leak) for seed in seeds for leak in seed.get("leaks", [])), None)
+    attempt.virtual = replay.Replay(attempt.seconds, fingerprint, leak=leak)
+    lack = next(filter(None, (_lack(case, seed) for seed in seeds)), None)
+    if outcome.status == VALID and lack is None and len(seeds) == case.seeds:
+        return replace(attempt, correct=True)
+    texts = [_shown(text) for text in shown.get("findings") or filter(None, [lack])]
+    if outcome.status != VIOLATED and (why := _obstacle(report, lack, finished)):
+        return replace(attempt, findings=notes(*texts), undecided=_shown(why))
+    attempt.findings = [Finding(INVALID, text, Blame.SUBMISSION) for text in texts]
+    if shown.get("faults"):
+        attempt.findings += notes(_shown("\n  ".join(["faults:", *shown["faults"]])))
+    attempt.findings += verdict.logs(Outcome(logs=_excerpts(results)))
+    # As in `ovid test`, a failure counts even if it does not repeat.
+    return replace(attempt, came="\n".join(texts), is_unsafe=True)
+
+
+def _lack(case: SystemCase, seed: dict[str, Any]) -> str | None:
+    """Why one seed is no evidence that the test has passed."""
+    if case.test is None:
+        return None
+    # pytest reports a test once for each set of parameters.
+    own = [it for it in seed.get("tests", []) if case.test in (it["name"], it["name"].partition("[")[0])]
+    outcomes = {test["outcome"] for test in own}
+    if "passed" in outcomes and "failed" not in outcomes:
+        return None
+    return f"the suite has not reported that {case.test} passed"
+
+
+def _obstacle(report: dict[str, Any], lack: str | None, finished: Finished) -> str | None:
+    """Why a run without a verdict may not be the submission's fault. A server that does not start is."""
+    run = report["shown"]["run"] if report["shown"] else {}
+    if why := run.get("abandoned") or run.get("refused"):
+        return str(why)
+    if lack is None and all(seed["valid"] is True or seed.get("gap") for seed in report["seeds"]):
+        gaps = [
+            line for line in finished.stdout.decode(errors="replace").splitlines() if line.startswith("- ")
+        ]
+        return "\n".join(["nothing failed, but the run has tested too little", *gaps])
+    return None
+
+
+def _excerpts(results: Path) -> dict[str, str]:
+    folder = os.open(results, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        return {
+            name: logs.excerpt(descriptor, size)
+            for name, descriptor, size in logs.outputs(folder)
+            if name.endswith(trace_files.OUTPUTS) and name != trace_files.CALL_LOG
+        }
+    finally:
+        os.close(folder)
+
+
+def _shown(text: str) -> str:
+    lines = [printable(line) for line in text.splitlines() if line.strip()]
+    if len(lines) > LINES_MAX:
+        lines[1 : 1 - LINES_MAX] = [f"  [{len(lines) - LINES_MAX} more lines]"]
+    return "\n".join(lines)

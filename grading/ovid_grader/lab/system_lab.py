@@ -1,0 +1,248 @@
+"""Labs whose tests are runs of `ovid test`: a folder with a `system.toml`, such as labs/shards.
+
+docs/lab/suites.md describes the folder and its optional `lab.json`.
+"""
+
+from __future__ import annotations
+
+import glob
+import json
+import os
+import re
+import shlex
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from ovid_grader.lab import lab_files, suite_names, tables
+from ovid_grader.lab.cases import Case, UsageError, apply_points, check_encoding, points_file
+from ovid_grader.lab.graded_lab import GradedLab, Traits
+from ovid_grader.lab.lab_files import HIDDEN, Files
+from ovid_master.script import lab_file, labs
+from ovid_master.system.text import plain, printable
+
+FILE = labs.SYSTEM_FILE
+TESTS = "tests"
+# The only test of a lab whose suite has no known names.
+WHOLE = "system"
+KEYS = {"name", "files", "programs", "sources", "tests", "seeds", "shared", "points", "visibility"}
+KEYS_OF_TEST = {"system", "test", "seeds", "crash points"}
+# A teacher also keeps exports and grades in the folder, so by default only source files count.
+SOURCE = re.compile(r".*\.(toml|py|go|mod|sum|sh|js|java|rs|c|h|cpp|ini|cfg)|Makefile")
+
+
+@dataclass
+class SystemCase(Case):
+    """One test. Its script is the command that runs it."""
+
+    system: str = FILE
+    test: str | None = None  # in the suite; None for the verdict on the whole file
+    seeds: int = 1
+    crash_points: int = 0
+    has_hidden_files: bool = False  # even if --show-hidden makes it visible
+
+    @property
+    def wants_real_time(self) -> bool:
+        """Never, whatever its name."""
+        return False
+
+    def arguments(self) -> list[str]:
+        """The flags of `ovid test` that define this test."""
+        selection = [] if self.test is None else [f"--test={self.test}"]
+        return [*selection, f"--seeds={self.seeds}", f"--crash-points={self.crash_points}"]
+
+    def entry(self) -> dict[str, object]:
+        """The test as lab.json has it."""
+        return {
+            "system": self.system,
+            "test": self.test,
+            "seeds": self.seeds,
+            "crash points": self.crash_points,
+        }
+
+
+@dataclass
+class SystemLab(GradedLab):
+    """A suite, with the files that it needs."""
+
+    settings: dict[str, Any] = field(default_factory=dict)  # of lab.json
+    hidden_files: Files = field(default_factory=dict)  # laid over `files` for the hidden tests
+    is_shared: bool = False  # whether the suite runs among the student's files
+    listed: list[SystemCase] = field(default_factory=list)
+    traits = Traits(
+        uses_relay=False, needs_ovid=True, needs_stopall=False, has_power_loss=False, check_jobs=1
+    )
+
+    def cases(self, tests: str | None = None, seeds: int = 0) -> list[Case]:
+        """The tests of the lab."""
+        if tests:
+            raise UsageError(f"--tests does not apply to this lab; its tests are those of {FILE}")
+        return [replace(case) for case in self.listed]
+
+    def name(self) -> str:
+        """What users call the lab."""
+        return str(self.settings.get("name", super().name()))
+
+    def rules(self) -> object:
+        """All files that a run can depend on."""
+        files = [lab_files.digests(each) for each in (self.files, self.hidden_files)]
+        return [self.is_shared, self.required(), *files]
+
+    def fault_tests(self, cases: list[Case]) -> list[str]:
+        """None, because `ovid test` has its own network."""
+        return []
+
+    def check_faults(self, cases: list[Case]) -> None:
+        """Accepts all tests, because the system file is the fault model."""
+
+    def shown_to(self, submission: str) -> list[str]:
+        """Nothing, because each host gets a copy of one folder."""
+        return []
+
+    def hidden(self) -> list[str]:
+        """What no submission may see."""
+        return [*super().hidden(), os.path.join(self.home(), HIDDEN)]
+
+    def supplied(self) -> Files:
+        """Servers on hosts of their own do not get the tests."""
+        return {
+            name: file
+            for name, file in self.files.items()
+            if self.is_shared or not (name in self.systems() or _belongs_to_suite(name))
+        }
+
+    def dropped(self) -> tuple[str, ...]:
+        """A runner would load these into the lab's suite."""
+        return ("*_test.go", "conftest.py") if self.is_shared else ()
+
+    def has_servers(self, case: SystemCase) -> bool:
+        """Whether the system file of a test starts servers."""
+        files = self.files | self.hidden_files if case.has_hidden_files else self.files
+        return suite_names.has_servers(files[case.system].text)
+
+    def systems(self) -> set[str]:
+        """The system files of all tests."""
+        return {FILE, *(case.system for case in self.listed)}
+
+    def commands(self) -> str:
+        """The text of the system files."""
+        files = [*self.files.items(), *self.hidden_files.items()]
+        return "\n".join(file.text for name, file in files if name in self.systems())
+
+    def description(self, has_hidden_tests: bool) -> bytes:
+        """lab.json for a folder that has only the lab's files, as in a handout or an autograder."""
+        cases = [case for case in self.listed if has_hidden_tests or not case.is_hidden]
+        values = {
+            "name": self.name(),
+            "files": ["*"],
+            "programs": self.programs,
+            "sources": self.sources,
+            "shared": self.is_shared,
+            "tests": {case.name: case.entry() for case in cases},
+            **json.loads(points_file([*cases]) or "{}"),
+        }
+        return (json.dumps(values, indent=4) + "\n").encode()
+
+
+def find(name: str) -> SystemLab | None:
+    """The lab of this name or in this folder, if it is one of these. A mistake in it is a UsageError."""
+    for folder in (labs.FOLDER / name, Path(name)):
+        if name and labs.is_system(folder):
+            try:
+                return _read(folder.resolve())
+            except (OSError, ValueError) as error:
+                raise UsageError(printable(f"{folder / lab_file.FILE}: {error}")) from error
+    return None
+
+
+def _read(home: Path) -> SystemLab:
+    path = home / lab_file.FILE
+    text = plain(path.read_bytes()) if path.exists() else "{}"
+    check_encoding(str(path), text)
+    settings = tables.entries(tables.parse(text, is_toml=False), KEYS, "the lab")
+    lab = SystemLab(str(home), str(home), str(home / "solution"), _paths(settings, "programs"))
+    lab.settings, lab.sources = settings, _paths(settings, "sources")
+    patterns = _paths(settings, "files") if "files" in settings else _default_files(home, lab.required())
+    lab.files = lab_files.read(home, [FILE, *["build"] * (home / "build").is_file(), *patterns])
+    if both := [name for name in lab.required() if name in lab.files]:
+        raise ValueError(f'{both[0]} is the student\'s work, but the lab would replace it; narrow "files"')
+    lab.hidden_files = lab_files.read(home / HIDDEN, ["*"]) if any(home.glob(f"{HIDDEN}/*")) else {}
+    lab.is_shared = settings.get("shared", not suite_names.has_servers(lab.files[FILE].text))
+    if not isinstance(lab.is_shared, bool):
+        raise ValueError("shared: must be true or false")
+    lab.listed = _cases(lab)
+    points = {key: settings[key] for key in ("points", "visibility") if key in settings}
+    apply_points([*lab.listed], str(home), (str(path), points) if points else None)
+    for case in lab.listed:
+        case.has_hidden_files = case.is_hidden and bool(lab.hidden_files)
+        if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
+            raise ValueError(f"{case.name}: {case.system} is not among the lab's files")
+    if lab.hidden_files and not any(case.is_hidden for case in lab.listed):
+        raise ValueError(
+            f'no test uses the files in {HIDDEN}/; name its tests in "tests" and in "visibility"'
+        )
+    return lab
+
+
+def _default_files(home: Path, required: list[str]) -> list[str]:
+    def is_source(path: Path) -> bool:
+        with path.open("rb") as file:
+            return SOURCE.fullmatch(path.name) is not None or file.read(2) == b"#!"
+
+    names = [path.name for path in sorted(home.glob("[!.]*")) if path.is_file() and is_source(path)]
+    names += [TESTS] * any(home.glob(f"{TESTS}/*"))
+    return [glob.escape(name) for name in names if name not in (*required, *lab_files.PRIVATE)]
+
+
+def _cases(lab: SystemLab) -> list[SystemCase]:
+    entries, seeds = lab.settings.get("tests"), _count(lab.settings, "seeds", 1, 1)
+    try:
+        public, every = (
+            suite_names.find(files[FILE].text, files) for files in (lab.files, lab.files | lab.hidden_files)
+        )
+    except ValueError:
+        if entries is None:
+            raise
+        public = every = []
+    if entries is None:
+        entries = [*public, *every] or {WHOLE: {}}
+    if isinstance(entries, list):
+        entries = {str(name): name for name in entries}
+    cases = [_case(name, entry, seeds) for name, entry in tables.entries(entries, None, "tests").items()]
+    for case in cases:
+        if case.system not in lab.files or (case.test in every and case.test not in public):
+            case.visibility = "hidden"
+    return cases
+
+
+def _case(name: str, entry: object, seeds: int) -> SystemCase:
+    # The name becomes a folder for the files of a run.
+    if not lab_files.is_inside(name) or name != printable(name):
+        raise ValueError(f"{name!r} cannot be the name of a test")
+    values = tables.entries({"test": entry} if isinstance(entry, str) else entry, KEYS_OF_TEST, name)
+    case = SystemCase(name, "", "", "", system=values.get("system", FILE), test=values.get("test"))
+    if not isinstance(case.system, str) or not isinstance(case.test, (str, type(None))):
+        raise ValueError(f'{name}: "system" and "test" must be strings')
+    case.seeds, case.crash_points = _count(values, "seeds", seeds, 1), _count(values, "crash points", 0, 0)
+    case.script = shlex.join(["ovid", "test", case.system, *case.arguments()])
+    return case
+
+
+def _count(values: dict[str, Any], key: str, default: int, least: int) -> int:
+    value = values.get(key, default)
+    if type(value) is not int or value < least:
+        raise ValueError(f"{key}: must be a whole number of at least {least}, not {value!r}")
+    return value
+
+
+def _paths(settings: dict[str, Any], key: str) -> list[str]:
+    paths = settings.get(key, [])
+    if not isinstance(paths, list) or not all(
+        isinstance(it, str) and lab_files.is_inside(it) for it in paths
+    ):
+        raise ValueError(f"{key}: must be a list of relative paths without `..`")
+    return [os.path.normpath(path) for path in paths]
+
+
+def _belongs_to_suite(name: str) -> bool:
+    return name.startswith(f"{TESTS}/") or suite_names.is_test_file(name)

@@ -104,8 +104,9 @@ class Description(WithFolder):
 
     def test_private_files_are_never_the_labs(self):
         home = write(self.folder / "lab", {**LAB, "grades.csv": "", "upload/x.py": "", "app.py": APP})
-        (home / "link.py").symlink_to("solution/app.py")
         self.assertEqual(system_lab.find(str(home)).files.keys(), BARE.keys())
+        (home / "link.py").symlink_to("solution/app.py")
+        self.assertRaisesRegex(UsageError, "link.py", system_lab.find, str(home))
 
     def test_mistakes_are_named(self):
         for settings, words in [

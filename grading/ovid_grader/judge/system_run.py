@@ -75,7 +75,7 @@ class SystemTester(Tester):
         def command(temporary: str, _output: str, _traces: str | None) -> list[str]:
             store = os.path.join(temporary, STORE)
             words = ["test", f"{SUITE}/{case.system}", *_arguments(case), "--for-grader", "--jobs=1"]
-            words += ["--shrink-limit=0", f"--store={store}", f"--json={store}/{REPORT}"]
+            words += ["--fail-fast", "--shrink-limit=0", f"--store={store}", f"--json={store}/{REPORT}"]
             words += [f"--server-folder={SERVERS}"] * self._lab.has_servers(case)
             return words + ["--syscall-log"] * logs_calls
 

@@ -21,7 +21,7 @@ from ovid_grader.lab.lab_files import File
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
 ENVIRONMENT = {**os.environ, "OVID_BIN": OVID}
 # Both servers listen on the same port.
-SYSTEM = '[servers]\ncount = 2\nrun = "python3 -S app.py"\n[test]\nsuite = "python3 -S -m unittest"\n'
+SYSTEM = '[servers]\ncount = 2\nrun = "python3 -S app.py"\n[test]\nsuite = "python3 -m unittest"\n'
 SUITE = """import socket, unittest
 class Echo(unittest.TestCase):
     def test_{name}(self):
@@ -58,7 +58,7 @@ found = [
 print("found", found)
 """
 SHARED = {
-    "system.toml": '[test]\nsuite = "python3 -S -m unittest"\n',
+    "system.toml": '[test]\nsuite = "python3 -m unittest"\n',
     "lab.json": '{"sources": ["work.py"]}',
     "test_work.py": "import unittest\nclass T(unittest.TestCase):\n"
     "    def test_it(self):\n        import work\n        self.assertEqual(work.answer, 42)\n",
@@ -255,6 +255,19 @@ class SharedProcess(WithLab):
         ]:
             with self.subTest(upload):
                 self.expect(upload, ["wrong"])
+
+    @unittest.skipUnless(shutil.which("go") or os.environ.get("CI"), "needs Go")
+    def test_go_test_compiles_the_upload_without_its_own_tests(self):
+        files = {
+            "system.toml": '[test]\nsuite = "go test -vet=off"\n',
+            "lab.json": '{"sources": ["work.go"]}',
+            "go.mod": "module work\n",
+            "work_test.go": 'package work\nimport "testing"\nfunc TestIt(t *testing.T) { if !ok { t.Fail() } }\n',
+        }
+        write(self.lab, files)
+        self.expect({"work.go": "package work\nconst ok = true\n", "own_test.go": "broken"}, ["correct"])
+        self.expect({"work.go": "package work\n"}, ["wrong"])
+        self.assertIn("undefined: ok", self.said)
 
     def test_only_the_build_for_hidden_tests_has_their_files(self):
         cases = '[test.cases]\npublic = "grep -q work.py built && ! grep -q extra built && ! test -e extra"\n'

@@ -343,7 +343,7 @@ class Submission:
         if not self.may_use_ovid and scripts.calls_ovid(path) and OVID_REMARK not in self.remarks:
             self.remarks.append(OVID_REMARK)
         is_alone = self.view.hidden and not self.shown and self.view.hides(os.path.dirname(self.folder))
-        if is_alone and scripts.leaves_its_folder(path):
+        if is_alone and name not in self.supplied and scripts.leaves_its_folder(path):
             self.remarks.append(
                 f"{name}: refers to ../, but files outside the submission are hidden (--show exposes them)"
             )

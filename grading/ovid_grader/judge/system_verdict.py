@@ -25,9 +25,11 @@ from ovid_master.system.text import printable
 
 LINES_MAX = 30
 VALID, VIOLATED = 0, 1  # exit statuses
+# `ovid test` compiles `go test` and `cargo test` itself, and writes no report if that fails.
+COMPILER_FAILED = b"the build has failed"
 
 
-def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits) -> Attempt:
+def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, is_shared: bool) -> Attempt:
     """The attempt whose report and logs are in `results`."""
     outcome = finished.outcome
     cause = verdict.stopped(outcome, limits)
@@ -40,6 +42,8 @@ def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits) -
         report = json.loads((results / REPORT).read_bytes())
     except (OSError, ValueError):
         said = _shown(finished.stderr.decode(errors="replace"))
+        if is_shared and COMPILER_FAILED in finished.stderr:
+            return replace(attempt, findings=[Finding(INVALID, said, Blame.SUBMISSION)])
         return replace(attempt, findings=[Finding(INTERNAL, f"`ovid test` failed:\n{said}", Blame.LAB)])
     seeds, shown = report["seeds"], report["shown"] or {}
     attempt.seconds = sum(seed["virtual_seconds"] for seed in seeds)
@@ -55,7 +59,10 @@ def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits) -
     attempt.findings = [Finding(INVALID, text, Blame.SUBMISSION) for text in texts]
     if shown.get("faults"):
         attempt.findings += notes(_shown("\n  ".join(["faults:", *shown["faults"]])))
-    attempt.findings += verdict.logs(Outcome(logs=_excerpts(results)))
+    # The finding about a failed test quotes the suite's output.
+    is_quoted = any(test["outcome"] == "failed" for seed in seeds for test in seed.get("tests", []))
+    printed = {name: text for name, text in _excerpts(results).items() if not (is_quoted and name.startswith("test-"))}
+    attempt.findings += verdict.logs(Outcome(logs=printed))
     # As in `ovid test`, a failure counts even if it does not repeat.
     return replace(attempt, came="\n".join(texts), is_unsafe=True)
 

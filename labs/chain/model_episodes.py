@@ -6,7 +6,7 @@ from typing import ClassVar
 
 from episodes import ALONE, LARGE, NONE, PLAIN, REACTION_MS, SLOW, SMALL, Episodes, Situation, ids
 from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
-from model_steps import MERGE_SECONDS, deadline_seconds
+from model_steps import MERGE_SECONDS, SERVERS_MAX, deadline_seconds
 
 OVERWRITE, NEW_SONG, REPEAT = "overwrite", "add a song", "repeat and delete"
 HEAD, POINT = "crash head", "crash point"
@@ -22,6 +22,8 @@ CRASHES = {
 }
 # For a server to read a command, before the master sends the next one to another server.
 READING_MS = 100
+# In a chain of this length, an update can be in flight for longer than a JVM takes to exit.
+LONGEST = 9
 
 
 class ChainEpisodes(Episodes):
@@ -111,7 +113,9 @@ class ChainEpisodes(Episodes):
 
     def lull(self) -> None:
         """The answers show whether the chain is stuck, so no snapshot is needed."""
-        for _ in range(self.rng.randint(1, 2)):
+        self.command(self._living[0])
+        self.await_hold(self.rng.choice([self._living[0], *self._living]))
+        if self.rng.random() < 0.5:
             self.command(self._living[0])
         self.add(f"get {self._song}")
         self._wait()
@@ -124,18 +128,24 @@ class ChainEpisodes(Episodes):
         self.prepare()
         super().finish()
         self._may_snapshot = False
+        while self.situation.cluster == "6" and len(self._living) < LONGEST and self._started < SERVERS_MAX:
+            self._start()
+            self._wait()
         self.situation = self.situation._replace(links=SLOW)
-        while len(self._living) > 2 and self.rng.random() < 0.9:
-            place = self.rng.randrange(1, len(self._living) - 1)
+        while len(self._living) > 2:
+            place = self.rng.randrange(1, max(2, len(self._living) // 3))
+            # After a crash, only an update with its own acknowledgement makes the next ones countable.
+            self.command(self._living[0])
+            self._wait()
             # The repair is then quicker than the updates that have passed the victim.
             below = self._living[place + 1 :]
             self.add(*[f"delay {ids(below)} {ids(below)} {self.DELAY_MS}"] * (len(below) > 1))
             self.volley()
-            self.sleep(10)
+            self.sleep(REACTION_MS)
             self.volley()
             del self._living[place]
             self.add(f"crash {place}")
-            self.stream(REACTION_MS)
+            self.stream(max(REACTION_MS, self.DELAY_MS * (len(below) - 1)))
             self._wait()
             self.add("heal")
         self.settle()
@@ -154,4 +164,5 @@ class ChainEpisodes(Episodes):
 
     def _wait(self) -> None:
         slowest = 0 if self.situation.links == PLAIN else self.DELAY_MS / 1000 + MERGE_SECONDS
-        self.sleep(1000 * deadline_seconds(int(self.situation.cluster), slowest) + 10)
+        servers = max(int(self.situation.cluster), len(self._living) + 1)
+        self.sleep(1000 * deadline_seconds(servers, slowest) + 10)

@@ -83,6 +83,8 @@ class Stream:
         self._counted_from: int | None = 0
         # So many updates of a voided count may still get their acknowledgement together with a later one.
         self._voided = self._idle_count = 0
+        # The first update since the chain was idle, while the same servers are its head and its tail.
+        self._first_open: int | None = 0
         self._armed: dict[int, Event] = {}
         self._dying: dict[int, Event] = {}
         # By server and answer word: the questions since none was open, and how many of them have an answer.
@@ -145,7 +147,7 @@ class Stream:
         if self._commanded_at < limit:
             if recent := len(self._updates) - self._idle_count:
                 self._voided = self._voided + recent if self._counted_from is None else 0
-            self._idle_count = len(self._updates)
+            self._idle_count = self._first_open = len(self._updates)
             self._acks, self._counted_from, self._seconds = Counter(), len(self._updates), 0.0
         return None
 
@@ -206,6 +208,7 @@ class Stream:
 
     def _change(self, promise: str, cause: Event) -> None:
         self._counted_from = None
+        self._first_open = self._first_open if promise == MIDDLE else None
         self._repairs.add(promise)
         self._changed_at, self._suspect, self._causes = cause.at, promise if self._updates else ORDER, [cause]
 
@@ -225,6 +228,9 @@ class Stream:
 
     def _check_ack(self, ack: Event) -> Violation | None:
         if self._counted_from is None:
+            # A resent update may be acknowledged twice, so any number of acknowledgements proves only the first.
+            if self._first_open is not None and self._first_open < len(self._updates) and not self._voided:
+                self._at_tail = max(self._at_tail, self._first_open + 1)
             return None
         self._acks[ack.server] += 1
         if len(self._living) == 1:

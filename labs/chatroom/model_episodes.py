@@ -110,9 +110,15 @@ class ChatEpisodes(Episodes):
         if self._count > 2:
             sender, reader = self.rng.sample(self.available, 2)
             self._large_left = 0
-            for server in (reader, sender)[self.rng.random() < 0.3 :]:
-                self.command(server)
-            self.add(f"{reader} get", f"sleep {QUIET_MS}", f"{reader} get")
+            actions = [reader, sender, None]
+            for number, server in enumerate(self.rng.sample(actions, len(actions))):
+                if number == 1:
+                    self.await_hold(reader, 5)
+                if server is None:
+                    self.add(f"{reader} get")
+                else:
+                    self.command(server)
+            self.add(f"sleep {QUIET_MS}", f"{reader} get")
 
     def finish(self) -> None:
         """In the rush, a server also leaves and joins."""

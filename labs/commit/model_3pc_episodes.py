@@ -11,10 +11,12 @@ from model_3pc_scripts import DOWN_MS, SONG_BYTES, SONGS
 NEW_SONG, OVERWRITE, REFUSED = "add a song", "overwrite and delete", "add a refused URL"
 COORDINATOR, PARTICIPANT = "coordinator", "participant"
 PARTICIPANT_POINT, COORDINATOR_POINT = "participant's crash point", "coordinator's crash point"
+RELAY = "kill participant, and another as it returns"
 # The victims in the order of their deaths, by their places in the succession. The coordinator has place 0.
 VICTIMS = {
     NONE: (),
     "kill participant": (-1,),
+    RELAY: (-1,),
     "kill coordinator": (0,),
     "kill coordinator, then successor": (0, 1),
     "kill successor, then coordinator": (1, 0),
@@ -25,6 +27,7 @@ VICTIMS = {
 CHANGE_MS, START_MS = 2100, 3100
 # Many designs log their whole playlist, so names are reused. The rush pauses for reads before that happens.
 SONGS_MAX, RUSHES = 24, 3
+RELAYS = 2
 
 
 class CommitEpisodes(Episodes):
@@ -43,7 +46,7 @@ class CommitEpisodes(Episodes):
     @staticmethod
     def is_possible(situation: Situation) -> bool:
         """If a coordinator or its successor returned during the takeover, either could end up coordinating."""
-        return situation.timing != INSTANT or situation.fault == "kill participant"
+        return situation.timing != INSTANT or situation.fault in ("kill participant", RELAY)
 
     def begin(self) -> None:
         self._count = int(self.situation.cluster)
@@ -101,6 +104,8 @@ class CommitEpisodes(Episodes):
         self._read_all(self._songs[self._checked :])
 
     def recover(self) -> None:
+        if self.situation.fault == RELAY:
+            self._relay()
         for number, server in enumerate(self.rng.sample(self._victims, len(self._victims))):
             self.sleep(START_MS * number)
             self._start(server)
@@ -129,6 +134,19 @@ class CommitEpisodes(Episodes):
         self._wait(CHANGE_MS)
         self._read_all([*self._songs[-5:], *rng.sample(self._songs, 10)])
         self._migrate()
+
+    def _relay(self) -> None:
+        """Each change of the group arrives while the servers react to the one before."""
+        for _ in range(RELAYS):
+            returning, leaving = self._victims[0], self.available.pop()
+            self.add(f"kill {leaving}")
+            self.sleep(self.reaction_ms() * self.rng.random() ** 3 / 2)
+            self._start(returning)
+            self._wait(START_MS)
+            self.read(returning)
+            self._wait(0)
+            self.available.append(returning)
+            self._victims = [leaving]
 
     def _migrate(self) -> None:
         """The playlist moves to a server that was down, and the others return first after a total failure."""

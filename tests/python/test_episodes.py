@@ -130,6 +130,15 @@ class Overlaps(unittest.TestCase):
         }
         self.judge("chain", "0 addReplica 1; +2; 1 addReplica 1; +2; heal; 1 add a x; 1 add a y", cases)
 
+    def test_an_acknowledgement_during_a_repair_proves_only_the_first_update(self):
+        start = "0 addReplica 1; +2; 1 addReplica 1; +2; 2 addReplica 1; +2; 2 add a x; 2 add a y; 1 crash"
+        cases = {
+            "0 get a; 0> resp NONE": None,
+            "2> ack commit; 0 get a; 0> resp NONE": "A dead server in the middle",
+            "2> ack commit; 2> ack commit; 0 get a; 0> resp x": None,
+        }
+        self.judge("chain", start, cases)
+
     def test_a_commit_server_may_be_joining_or_newly_dead(self):
         join = "+3; 1 start 2 1; 0 add a x"
         cases = {

@@ -14,9 +14,11 @@ from systems import OVID, InFolder
 
 @unittest.skipUnless(platform.machine() == "x86_64", "threads are held only on x86-64")
 class Races(InFolder):
-    def wrong(self, solution, bug):
+    def wrong(self, solution, bug, language="go"):
         self.require("go")
-        folder = shutil.copytree(CHECKOUT / "tests/python/solutions/go" / solution, self.folder / "wrong")
+        folder = shutil.copytree(
+            CHECKOUT / "tests/python/solutions" / language / solution, self.folder / "wrong"
+        )
         subprocess.run(["patch", "-sp1", "-i", f"wrong/{bug}.patch"], cwd=folder, check=True)
         return folder
 
@@ -57,6 +59,13 @@ class Races(InFolder):
                 text, r"last hold: on server \d, at [\d.]+ s, thread \d+ was held for .* at main\.go"
             )
             self.assertRegex(text, r"perhaps in a deadlock:\n +goroutine .*\n +main\.go:\d+ in main\.")
+
+    def test_a_command_meets_a_timers_thread_just_after_its_unlock(self):
+        folder = self.wrong("raft-threads", "race-lost-wakeup", "python")
+        found = self.grade(
+            folder, "--lab=raft", "-k=generated", "--fail-fast", "--shrink-seconds=0", "--jobs=1"
+        )
+        self.assertIn("A majority is enough", found)
 
     def test_a_glomers_node_gets_two_requests_for_one_key(self):
         folder = self.wrong("glomers-5a-threads", "lock-released-early")

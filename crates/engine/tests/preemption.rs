@@ -58,6 +58,29 @@ impl Subject {
         format!("{}:{}", self.source.file_name().unwrap().display(), line.unwrap() + 1)
     }
 
+    fn check_unlock(&self) {
+        let mut runs = SEEDS.map(|seed| (seed, self.run("correct", seed, u64::MAX)));
+        let found = runs.find(|(_, (_, holds))| holds.iter().any(|it| it.1.text.contains("at an unlock")));
+        let (seed, run) = found.expect("a thread is followed to its unlock");
+        assert_eq!(run.0, CORRECT);
+        assert_eq!(finish(&mut self.start("correct", seed, u64::MAX, false)), run);
+    }
+
+    fn check_awaited_hold(&self) {
+        let (mut engine, end) = (self.start("correct", 1, u64::MAX, true), Time::ZERO + Duration::from_secs(3));
+        assert!(!engine.await_hold(0, true), "the program has no threads yet");
+        while !engine.await_hold(0, true) {
+            assert!(engine.advance(end));
+        }
+        while engine.take_awaited_hold().is_none() {
+            assert!(engine.advance(end));
+        }
+        let later_ns = engine.now().as_nanos() + 2_000_000;
+        let (count, holds) = finish(&mut engine);
+        assert_eq!(count, CORRECT);
+        assert!(holds.iter().any(|it| it.1.during_ns.contains(&later_ns)), "{holds:?}");
+    }
+
     fn check(&self) {
         for seed in 1..=3 {
             let (count, holds) = self.run("correct", seed, u64::MAX);
@@ -65,6 +88,8 @@ impl Subject {
             assert!(holds.len() > 3, "{holds:?}");
             assert_eq!(self.run("racy", seed, 0), (CORRECT.to_owned(), Vec::new()));
         }
+        self.check_unlock();
+        self.check_awaited_hold();
         let line = self.line_with("RACE");
         let runs = SEEDS.map(|seed| (seed, self.run("racy", seed, u64::MAX)));
         let names_line =

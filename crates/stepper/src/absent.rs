@@ -70,6 +70,16 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn await_hold(&mut self, _: bool) -> bool {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn is_hold_awaited(&self) -> bool {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn expect_requests(&mut self) {
         match self.0 {}
     }

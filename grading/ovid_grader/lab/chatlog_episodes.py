@@ -15,6 +15,8 @@ LEADER, FOLLOWER = "leader", "follower"
 ODD_WORDS = ("noop", "NOOP", "null", "None", "nil", "0", "007", "msg", "ack", "crash", "chatLog")
 MID_MAX = 10**6
 STRANDED = 12
+# Most timers that a message sets have expired after this time.
+TIMER_MS = 400
 
 
 class ChatLogEpisodes(Episodes):
@@ -145,12 +147,13 @@ class ChatLogEpisodes(Episodes):
         self._await()
 
     def lull(self) -> None:
-        """A server's second message meets its work on the first. The silence lasts until the acknowledgements."""
-        servers = self.rng.sample(self.available, 2)
-        for gap_ms in (self.rng.uniform(0, self.rng.choice((2, 8, 100))), 20):
-            for server in servers:
-                self._send(server, self._new())
-            self.sleep(gap_ms)
+        """A server's second message meets its work on the first, or a timer. Silence follows until the answers."""
+        for server in self.rng.sample(self.available, 2):
+            self._send(server, self._new())
+            self.sleep(self.rng.choice((0, self.rng.uniform(0, 8), 30, 30)))
+            self.await_hold(server, TIMER_MS)
+            self._send(server, self._new())
+        self.sleep(20)
         self._await()
 
     def finish(self) -> None:

@@ -112,10 +112,12 @@ class Episodes(ABC):
 
     def lull(self) -> None:
         """One moment without a fault, in which a read meets the last command, and then silence."""
-        for _ in range(self.rng.randint(1, 2)):
-            self.command(self.rng.choice(self.available))
+        server = self.rng.choice(self.available)
+        self.command(self.rng.choice([server, *self.available]))
+        self.await_hold(server)
+        self.command(server)
         self.sleep(self.rng.uniform(-1, 1))
-        self.read(self.rng.choice(self.available))
+        self.read(self.rng.choice([server, *self.available]))
         self.settle()
 
     def finish(self) -> None:
@@ -132,6 +134,14 @@ class Episodes(ABC):
     def sleep(self, milliseconds: float) -> None:
         """Appends a `sleep`, unless it would take no time."""
         self.add(*[f"sleep {round(milliseconds, 1):g}"] * (milliseconds >= 0.1))
+
+    def await_hold(self, server: int, limit_ms: int = 20) -> None:
+        """Lets the next line arrive while one of the server's threads is held, if it has several."""
+        self.add(f"await a hold of {server} within {limit_ms}")
+
+    def reaction_ms(self) -> int:
+        """About how long the servers are busy with a fault on the situation's links."""
+        return REACTION_MS + 4 * self.DELAY_MS * (self.situation.links != PLAIN)
 
     def linked(self) -> list[int]:
         """The servers whose links get the faults."""
@@ -206,12 +216,11 @@ class Episodes(ABC):
             self.sleep(self.rng.uniform(0, 4 * self.DELAY_MS))
         self._gap()
         self.fail()
-        reaction_ms = REACTION_MS + 4 * self.DELAY_MS * (self.situation.links != PLAIN)
         if timing in (DURING, THROUGHOUT):
-            self.stream(reaction_ms)
+            self.stream(self.reaction_ms())
             self._load()
         if timing == INSTANT:
-            self.sleep(reaction_ms * self.rng.random() ** 3 / 2)
+            self.sleep(self.reaction_ms() * self.rng.random() ** 3 / 2)
         elif timing == DURING:
             self.endure(self.LONGEST_MS.get(self.situation.fault, self.rng.randint(*self.LONG_MS)))
         else:
@@ -237,6 +246,8 @@ class Episodes(ABC):
             self.sleep(rng.uniform(-1, 1.5))
         else:
             self.sleep(rng.uniform(0, rng.choice((1.5, 4, 15))))
+            if self.available and rng.random() < 0.3:
+                self.await_hold(rng.choice([self.target(), *self.available]), 100)
 
 
 def ids(servers: Iterable[int]) -> str:

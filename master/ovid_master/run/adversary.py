@@ -75,6 +75,9 @@ class Adversary:
         if self._grid.network.virtual is None:
             raise Mistake(f"Invalid command: {command.text}", "it needs --virtual-time")
         self._grid.check_fault(fault, command.text)
+        if fault.kind == faults.AWAIT and not fault.after:
+            self._await_hold(fault.ids()[0], fault.limit_ms / 1000)
+            return True
         if fault.disruption is None:
             server, left = fault.ids()[0], iter(range(fault.after - 1, -1, -1))
             self._wait(fault.limit_ms / 1000, lambda activity: activity.server == server and not next(left))
@@ -85,6 +88,14 @@ class Adversary:
         finally:
             self._record_wait(None)
             self._grid.out.event("expanded", lines=self._lines)
+
+    def _await_hold(self, server: int, seconds: float) -> None:
+        virtual = self._grid.network.virtual
+        assert virtual is not None
+        virtual.await_hold(server, True)
+        self._grid.wait(lambda: not virtual.is_hold_awaited, seconds)
+        if virtual.is_hold_awaited:
+            virtual.await_hold(server, False)
 
     def _disrupt(self, disruption: Disruption) -> bool:
         rng = random.Random(disruption.seed)

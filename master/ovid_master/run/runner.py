@@ -104,7 +104,7 @@ class BaseRun:
             if self.grid.network.virtual:
                 self.grid.network.virtual.preempt(*map(int, command.words))
             return True
-        if command.fault is not None and (command.fault.disruption or command.fault.after):
+        if command.fault is not None and command.fault.is_reactive():
             return self._adversary.run(command, command.fault)
         self._adversary.note(command)
         return self._execute(command)

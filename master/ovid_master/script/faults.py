@@ -43,8 +43,8 @@ COMMANDS = {
         "inject faults, such as `partition,reset`, in reaction to the servers' messages",
     ),
     AWAIT: (
-        "await step <n> of <id> within <milliseconds>",
-        "wait for a server's n-th message or disk access, so that the next line follows it at once",
+        "await <step n | a hold> of <id> within <milliseconds>",
+        "wait for a server's n-th message or disk access, or a held thread, so that the next line meets it",
     ),
 }
 AWAIT_ID_PLACE = 4
@@ -77,10 +77,14 @@ class Fault:
     # The groups of a partition, or the senders and the receivers. An empty group stands for all servers.
     groups: tuple[tuple[int, ...], ...] = ()
     delay_ms: float = 0.0
-    after: int = 0  # for `kill` and `await`, the number of events to wait for
+    after: int = 0  # for `kill` and `await`, the number of steps to wait for; 0 in `await a hold`
     disruption: Disruption | None = None
     limit_ms: float = 0.0  # how long to wait for those events
     percent: int = 0  # the share of the datagrams that `drop` or `duplicate` hits
+
+    def is_reactive(self) -> bool:
+        """Whether it depends on what the servers do."""
+        return self.kind in (DISRUPT, AWAIT) or self.after > 0
 
     def ids(self) -> list[int]:
         """All servers that the command names."""
@@ -143,10 +147,12 @@ def _kill(arguments: list[str]) -> Fault | None:
 
 
 def _await(arguments: list[str]) -> Fault | None:
-    found = re.fullmatch(rf"step ({ID.pattern}) of ({ID.pattern}) within (\S+)", " ".join(arguments))
-    if found is None or not int(found[1]):
+    found = re.fullmatch(
+        rf"(?:step ({ID.pattern})|a hold) of ({ID.pattern}) within (\S+)", " ".join(arguments)
+    )
+    if found is None or (found[1] and not int(found[1])):
         return None
-    return Fault(AWAIT, ((int(found[2]),),), after=int(found[1]), limit_ms=_milliseconds(found[3]))
+    return Fault(AWAIT, ((int(found[2]),),), after=int(found[1] or 0), limit_ms=_milliseconds(found[3]))
 
 
 def _disrupt(arguments: list[str]) -> Fault | None:

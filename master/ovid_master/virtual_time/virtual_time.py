@@ -84,6 +84,7 @@ class VirtualTime(Clock):
         self.logs_calls = False
         self.is_preempted = False
         self.holds_max: int | None = None
+        self.is_hold_awaited = False
         # Whether a power loss takes all that it can.
         self.is_loss_total = False
         self._is_interrupted = False
@@ -121,6 +122,10 @@ class VirtualTime(Clock):
         """From now on, holds the servers' threads between their system calls."""
         self.is_preempted, self.holds_max = True, holds_max
         self.engine.tell("preempt", 0, longest_ms * 1000, seed, holds_max)
+
+    def await_hold(self, server: int, is_awaited: bool) -> None:
+        """Sets `is_hold_awaited` until one of the server's threads is held, unless none can be."""
+        self.is_hold_awaited = bool(self.engine.ask("await_hold", server, is_awaited))
 
     def now(self) -> float:
         return self.engine.now_us / SECOND_US
@@ -175,6 +180,8 @@ class VirtualTime(Clock):
             process.take_output(name, value.encode("latin-1"))
         elif name == "activity" and self.watcher is not None:
             self._is_interrupted |= self.watcher(Activity(server, *value))
+        elif name == "held":
+            self.is_hold_awaited, self._is_interrupted = False, True
         elif name == "exited":
             process.exit_code = value
         elif name == "ended":

@@ -13,6 +13,8 @@ use super::Engine;
 pub(super) struct Holds {
     hosts: Range<u32>,
     preemption: Option<Preemption>,
+    /// The host whose next hold the caller waits for.
+    awaited: Option<u32>,
     /// How many have begun.
     pub(super) count: u64,
     /// The latest that have ended, with their hosts.
@@ -38,6 +40,20 @@ impl Engine {
         for (&host, process) in &mut self.running {
             process.stepper.set_preemption(self.holds.preemption_of(host));
         }
+    }
+
+    /// Asks a host for a hold that a request can meet, or withdraws that. Returns false if none can be expected.
+    pub fn await_hold(&mut self, host: u32, is_awaited: bool) -> bool {
+        let is_expected = self.running.get_mut(&host).is_some_and(|it| it.stepper.await_hold(is_awaited));
+        self.holds.awaited = is_expected.then_some(host);
+        is_expected
+    }
+
+    /// Returns that host once its hold has begun, or its program has ended.
+    pub fn take_awaited_hold(&mut self) -> Option<u32> {
+        self.holds
+            .awaited
+            .take_if(|host| self.running.get(host).is_none_or(|it| !it.stepper.is_hold_awaited()))
     }
 
     /// The latest holds with their hosts, in the order of their numbers.

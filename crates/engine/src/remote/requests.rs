@@ -104,6 +104,9 @@ impl<'a> Master<'a> {
                     Preemption::new(seed.as_u64()?, longest, count_max.as_u64().unwrap_or(u64::MAX));
                 engine.set_preemption(0..u32::MAX, (!longest.is_zero()).then_some(preemption));
             }
+            ("await_hold", [is_awaited]) => {
+                return Some(engine.await_hold(host, is_awaited.as_bool()?).into());
+            }
             ("cores", [prefix]) => {
                 let written = engine
                     .stepper(host)
@@ -223,6 +226,10 @@ impl<'a> Master<'a> {
                 Event::Cancelled => ("failed", Error::Cancelled.to_string().into()),
             };
             self.events.push(json!([micros(at), host, name, value]));
+        }
+        if let Some(host) = self.engine.take_awaited_hold() {
+            self.events.push(json!([micros(self.engine.now()), host, "held", null]));
+            return usize::MAX;
         }
         weight
     }

@@ -5,7 +5,8 @@
 //! give another one work. The others run meanwhile, and see whatever it has left half done.
 //!
 //! A rare event, such as a new connection, would hardly ever meet a hold in that way. So its thread may
-//! become an *ambush*: it waits until a rival traps, and then runs while that rival is held.
+//! become an *ambush*: it waits until a rival traps, and then runs while that rival is held. In turn, the
+//! caller can *await* a hold, and time its next request or fault by it.
 //!
 //! **Invariants.**
 //! - A hold only delays a thread, so its outcome is possible on Linux. In particular, a Python thread is held
@@ -15,11 +16,13 @@
 
 mod description;
 mod gil;
+mod unlock;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use self::gil::Handover;
+use self::unlock::Contended;
 use super::places::Places;
 use super::threads::{State, Turn};
 use super::trace_error::TraceError;
@@ -43,6 +46,10 @@ pub(super) struct Holds {
     /// Whether a request has arrived since the last step, and until when others are likely to follow it.
     has_request: bool,
     busy_until_ns: u64,
+    /// Whether the caller waits for the next hold.
+    is_awaited: bool,
+    /// By thread id.
+    contended: BTreeMap<i32, Contended>,
     /// By slot.
     held: BTreeMap<usize, Held>,
     ended: Vec<Hold>,
@@ -62,7 +69,7 @@ pub(super) enum Trap {
 }
 
 /// A thread at a place where it can be held.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Visit {
     /// The source line, if it is known.
     pub(super) place: String,
@@ -74,6 +81,8 @@ pub(super) struct Visit {
     pub(super) update: Option<(u64, Vec<u8>)>,
     /// The memory that contains the GIL, if the thread has one.
     pub(super) gil: Range<u64>,
+    /// How often the thread has woken another one since it was at the place.
+    pub(super) wakes: u8,
 }
 
 #[derive(Clone)]
@@ -100,6 +109,8 @@ impl Holds {
             connection_events: 0,
             has_request: false,
             busy_until_ns: 0,
+            is_awaited: false,
+            contended: BTreeMap::new(),
             held: BTreeMap::new(),
             ended: Vec::new(),
         }
@@ -187,6 +198,22 @@ impl Stepper {
         self.holds.has_request = true;
     }
 
+    /// Asks for a hold that is long enough for a request to meet it, or withdraws that. Returns false if none
+    /// can be expected.
+    pub fn await_hold(&mut self, is_awaited: bool) -> bool {
+        let has_places =
+            |id| self.processes.get(id).and_then(|it| it.places.as_ref()).is_some_and(|it| it.exist());
+        self.holds.is_awaited = is_awaited
+            && self.holds.longest_ns().is_some()
+            && self.tasks.values().any(|task| has_places(task.process));
+        self.holds.is_awaited
+    }
+
+    /// Whether that hold has yet to begin.
+    pub fn is_hold_awaited(&self) -> bool {
+        self.holds.is_awaited
+    }
+
     /// Sets the number of the latest hold, so that several programs can share one sequence.
     pub fn set_hold_count(&mut self, count: u64) {
         self.holds.count = count;
@@ -203,17 +230,19 @@ impl Stepper {
         if self.holds.longest_ns().is_none() {
             return;
         }
-        let threads = self.tasks.values().filter(|task| task.id != task.process);
-        let mut threaded: Vec<_> = threads.map(|task| task.process).collect();
-        threaded.sort_unstable();
-        threaded.dedup();
+        let mut threaded = Vec::new();
+        for task in self.tasks.values().filter(|task| task.id != task.process) {
+            if !threaded.contains(&task.process) {
+                threaded.push(task.process);
+            }
+        }
         let has_request = std::mem::take(&mut self.holds.has_request);
         if has_request {
             self.holds.busy_until_ns = self.shared.clock.now() + WAIT_NS_MAX;
         }
         for process in threaded {
             self.tend_places(process);
-            if has_request {
+            if has_request || self.holds.is_awaited {
                 self.provoke(process);
             }
         }
@@ -260,12 +289,19 @@ impl Stepper {
         Ok(Some(Turn::Continues))
     }
 
-    /// Decides whether the running thread becomes an ambush before its call returns. The guest answers none
-    /// of the calls that qualify.
-    pub(super) fn ambushes_after(&mut self, call: &Call, result: i64) -> bool {
-        if self.holds.longest_ns().is_none() {
-            return false;
+    /// Decides whether the running thread is held before its call returns. The guest answers none of the calls
+    /// that qualify.
+    pub(super) fn holds_after(&mut self, call: &Call, result: i64) -> bool {
+        let is_held = self.holds.longest_ns().is_some()
+            && (self.holds_at_unlock(call, result) || self.ambushes_after(call, result));
+        if is_held {
+            self.shared.end_turn(Phase::RETURNING, result, self.shared.thread().due_ns.get());
+            self.save_registers(self.current, &call.registers);
         }
+        is_held
+    }
+
+    fn ambushes_after(&mut self, call: &Call, result: i64) -> bool {
         let is_end = result == 0 || result == -i64::from(libc::ECONNRESET);
         let place = match call.number() {
             libc::SYS_accept | libc::SYS_accept4 if result >= 0 => "a new connection",
@@ -286,11 +322,9 @@ impl Stepper {
             return false;
         };
         self.begin_ambush(
-            Visit { place: place.to_owned(), is_own: true, familiarity, update: None, gil: 0..0 },
+            Visit { place: place.to_owned(), is_own: true, familiarity, ..Visit::default() },
             duration_ns,
         );
-        self.shared.end_turn(Phase::RETURNING, result, self.shared.thread().due_ns.get());
-        self.save_registers(self.current, &call.registers);
         true
     }
 
@@ -307,6 +341,7 @@ impl Stepper {
         let report = self.describe_hold(slot, &held);
         log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
         self.holds.ended.push(report);
+        self.await_unlock(slot, held);
     }
 
     fn tend_places(&mut self, id: i32) {
@@ -353,6 +388,9 @@ impl Stepper {
         if self.holds.is_handing_over() {
             return false;
         }
+        if self.holds.is_awaited {
+            return self.consider_awaited_hold(visit);
+        }
         // Whether a rival is known to be ready must not depend on how many stops the guest has saved.
         self.progress.is_kernel_due = false;
         self.update_waits();
@@ -376,11 +414,25 @@ impl Stepper {
         true
     }
 
+    /// No other hold begins meanwhile, so the budget recovers.
+    fn consider_awaited_hold(&mut self, visit: Visit) -> bool {
+        let duration_ns = AWAITED_NS.min(self.holds.longest_ns().unwrap_or(0) / 2);
+        let is_chosen = visit.is_own
+            && self.holds.left_ns(self.shared.clock.now(), true) >= duration_ns
+            && self.holds.random.one_in(3 + visit.familiarity.min(20) / 2);
+        if is_chosen {
+            self.holds.is_awaited = false;
+            self.begin_hold(visit, duration_ns);
+        }
+        is_chosen
+    }
+
     /// Ends the running thread's turn.
     fn begin_hold(&mut self, visit: Visit, duration_ns: u64) -> &mut Held {
         let (slot, now_ns) = (self.current, self.shared.clock.now());
         assert!(!self.holds.is_held(slot), "a thread has one hold at a time");
         self.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
+        self.holds.contended.remove(&self.tasks[&slot].id);
         self.holds.count += 1;
         self.holds.repaid_ns = self.holds.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
         // A wait that began before the latest switch leads to no request.
@@ -440,6 +492,8 @@ impl Stepper {
 const BRIEF_NS: Range<u64> = 100_000..400_000;
 const LONG_NS: Range<u64> = 500_000..4_000_000;
 const ROUND_TRIP_NS: Range<u64> = 1_500_000..6_000_000;
+/// Enough for a request to arrive by way of another server.
+const AWAITED_NS: u64 = 4_000_000;
 /// How long a hold may wait for a rival.
 const WAIT_NS_MAX: u64 = 20_000_000;
 const LONGEST_NS_MAX: u128 = 3_600_000_000_000;

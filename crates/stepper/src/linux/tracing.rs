@@ -218,12 +218,13 @@ impl Stepper {
         match action {
             Ok(Action::Pass) => self.pass(call),
             Ok(Action::Resume) => {}
-            Ok(Action::Return(value)) if self.ambushes_after(call, value) => return Ok(Turn::Ends),
-            Err(Errno(errno)) if self.ambushes_after(call, -i64::from(errno)) => return Ok(Turn::Ends),
+            Ok(Action::Return(value)) if self.holds_after(call, value) => return Ok(Turn::Ends),
+            Err(Errno(errno)) if self.holds_after(call, -i64::from(errno)) => return Ok(Turn::Ends),
             Ok(Action::Return(value)) => return self.return_from(call, value),
             Err(Errno(errno)) => return self.return_from(call, -i64::from(errno)),
             Ok(Action::Jump(registers)) => return self.continue_at(call.tracee, *registers),
             Ok(Action::Yield) => {
+                self.note_wait();
                 self.save_registers(self.current, &call.registers);
                 return Ok(Turn::Ends);
             }

@@ -92,7 +92,7 @@ impl Breakpoints {
         let update = place.is_divisible.then(|| load_operand(tracee, registers)).flatten();
         // A container's many instructions stand for one line of the program.
         let is_own = !self.code.is_container(place.address) || random.one_in(3);
-        Trap::Place(Visit { place: text, is_own, familiarity: hits / 4, update, gil: 0..0 })
+        Trap::Place(Visit { place: text, is_own, familiarity: hits / 4, update, ..Visit::default() })
     }
 
     /// Describes the direct call that returns to an address.

@@ -202,7 +202,7 @@ impl Counters {
             self.recent.push_front(index);
             self.recent.truncate(RECENT_COUNTERS);
         }
-        Trap::Place(Visit { place, is_own, familiarity: visits.isqrt() / 2, update: None, gil })
+        Trap::Place(Visit { place, is_own, familiarity: visits.isqrt() / 2, gil, ..Visit::default() })
     }
 
     /// Sets the counters of a method that runs for the first time.

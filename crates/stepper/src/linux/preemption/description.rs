@@ -26,10 +26,11 @@ impl Stepper {
         let duration_ns =
             self.shared.clock.now().min(held.during_ns.end).saturating_sub(held.during_ns.start);
         let mut text = format!(
-            "{} was held for {}.{:02} ms at {}",
+            "{} was held for {}.{:02} ms at {}{}",
             self.name_thread(self.tasks[&slot].id),
             duration_ns / 1_000_000,
             duration_ns / 10_000 % 100,
+            if held.visit.wakes > 0 { "an unlock or a wake-up after " } else { "" },
             held.visit.place
         );
         if !others.is_empty() {

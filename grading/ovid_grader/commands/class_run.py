@@ -22,6 +22,7 @@ from ovid_grader.course import (
     class_listing,
     class_merge,
     class_queue,
+    class_runtimes,
     deadlines,
     filled_roster,
 )
@@ -406,6 +407,7 @@ class ClassRun:
             for outcome in grade.outcomes.values():
                 outcome.trace = ""  # All traces of a class would not fit in memory.
             grades.append(grade)
+        class_runtimes.mark(grades)
         if self.options.shard:
             return grades, None
         return grades, self.results.write_class(grades, export, target, time.time())

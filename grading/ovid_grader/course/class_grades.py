@@ -31,6 +31,7 @@ class Grade:
     version: str = ""
     other_setup: str = ""
     failed_regrade: str = ""  # why the latest record gives no score, so that an earlier one counts
+    other_runtimes: list[str] = field(default_factory=list)  # how they differed from those of the class
 
     @property
     def score(self) -> float | None:
@@ -68,7 +69,7 @@ class Grade:
         if self.changes and NEW_UPLOAD not in (last := self.changes[-1]).differences:
             is_changed = last.old_score not in (None, last.new_score)
             found += [f"a regrade changed the score {changed_scores(last)}"] * is_changed
-        return found + self.entry.warnings
+        return found + self.other_runtimes + self.entry.warnings
 
 
 def changed_scores(change: Change) -> str:

@@ -6,7 +6,7 @@ import os
 from collections import Counter
 from dataclasses import dataclass
 
-from ovid_grader.course import class_changes
+from ovid_grader.course import class_changes, class_runtimes
 from ovid_grader.course.class_entries import Entry
 from ovid_grader.course.class_grades import BUILD_FAILED, NOT_GRADED
 from ovid_grader.course.class_ledger import Ledger
@@ -28,6 +28,7 @@ class Choice:
     setup: Setup | None
     lacking: frozenset[Check]  # the checks that its machine did not have
     is_mixed: bool  # whether some of its verdicts come from another setup
+    runtimes: class_runtimes.Runtimes
 
     @property
     def has_score(self) -> bool:
@@ -76,7 +77,10 @@ def _candidates(entry: Entry, ledger: Ledger, sources: list[Records]) -> list[Ch
         is_current = record.setup_hash == ledger.setup_hash and not is_mixed
         status = grade.status
         rank = (status != NOT_GRADED, status != BUILD_FAILED, is_current, -len(lacking), record.graded_at)
-        found.append(Choice(entry, source, rank, record.setup_hash, record.setup, lacking, is_mixed))
+        runtimes = class_runtimes.of(grade)
+        found.append(
+            Choice(entry, source, rank, record.setup_hash, record.setup, lacking, is_mixed, runtimes)
+        )
     return found
 
 
@@ -95,11 +99,12 @@ def _check_alike(scored: list[Choice], held: list[Choice], ledger: Ledger) -> No
     # A failed build has no checks to compare.
     built = [each.lacking for each in [*scored, *held] if each.rank[1]]
     common = frozenset.intersection(*built) if built else frozenset()
-    lines = []
+    lines, checked = [], []
     for each in scored:
         is_own = each.source == ledger.records
         if is_own and each.setup_hash in old:
             continue
+        checked.append(each)
         texts = [f"its tests {GAPS[check]}" for check in Check if check in each.lacking - common]
         if each.setup_hash not in {usual, *old}:
             texts += class_changes.setup_differences(each.setup, usual_setup) or ["it has another setup"]
@@ -108,13 +113,25 @@ def _check_alike(scored: list[Choice], held: list[Choice], ledger: Ledger) -> No
         lines += [f"    {each.entry.student.key} in {each.source.results}: {'; '.join(texts)}"] * bool(texts)
     if lines:
         more = [f"    and {len(lines) - STUDENTS_SHOWN_MAX} more"] * (len(lines) > STUDENTS_SHOWN_MAX)
-        raise UsageError(
-            "\n".join(
-                [
-                    "--merge: nothing was merged, because these records were not graded like the others:",
-                    *lines[:STUDENTS_SHOWN_MAX],
-                    *more,
-                    "Grade their shards again on a machine like the others, or pass --accept-weaker.",
-                ]
-            )
-        )
+        remedy = "Grade their shards again on a machine like the others, or pass --accept-weaker."
+        lines = [*lines[:STUDENTS_SHOWN_MAX], *more, remedy]
+    lines += _runtime_lines(scored, checked)
+    if lines:
+        head = "--merge: nothing was merged, because these records were not graded like the others:"
+        raise UsageError("\n".join([head, *lines]))
+
+
+def _runtime_lines(scored: list[Choice], checked: list[Choice]) -> list[str]:
+    """Names the versions of each runtime that has several, if one of the `checked` records has used it."""
+    used = {name for each in checked for name, _ in each.runtimes}
+    differing = class_runtimes.differing({each.entry.student.key: each.runtimes for each in scored})
+    lines = []
+    for name in sorted(used & differing.keys()):
+        for version, keys in differing[name].items():
+            more = f" and {len(keys) - STUDENTS_SHOWN_MAX} more" * (len(keys) > STUDENTS_SHOWN_MAX)
+            lines.append(f"    {name} was {version} for {', '.join(keys[:STUDENTS_SHOWN_MAX])}{more}")
+    remedy = (
+        "Equal uploads can get different points with different runtimes. Grade again with one version, "
+        "either with --student or into a new --out folder, or pass --accept-weaker."
+    )
+    return [*lines, remedy] if lines else []

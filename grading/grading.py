@@ -23,6 +23,7 @@ from ovid_grader.judge.findings import (
     NO_RELAY,
     NO_VIRTUAL_TIME,
     SELF_CHECK,
+    SILENCE,
     UNAVAILABLE,
     Blame,
     Finding,
@@ -45,12 +46,14 @@ from ovid_grader.judge.run import CORRECT, NOT_RUN, TESTERS, WRONG, Result, Runn
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
 from ovid_grader.judge.traces import Traces
 from ovid_grader.lab.cases import Case, UsageError, select
-from ovid_grader.report import hidden_tests, report_files, reports
+from ovid_grader.report import hidden_tests, report_files, reports, stages
+from ovid_grader.report.failed_tests import FailedTests
 from ovid_grader.report.progress import Progress
 from ovid_grader.sandbox import container, isolation
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master import CHECKOUT
 from ovid_master.run.trials import PTRACE
+from ovid_master.script import handout_file
 from ovid_master.system import groups, own_program
 from ovid_master.system.calling import quiet_on_closed_pipe
 from ovid_master.system.text import printable
@@ -81,6 +84,9 @@ class Grading:
         self.cases: list[Case] = []
         self.results: dict[str, Result] = {}
         self.left_out: list[Result] = []
+        self.failed: FailedTests | None = None
+        self.skipped: set[str] = set()  # by --failed
+        self.is_brief = False  # whether only one failure is explained
         self.printed = 0
         self.replay = replay_file.read(self.options.replay) if self.options.replay else None
         self.runs: run_folder.RunFolder | None = None
@@ -154,6 +160,7 @@ class Grading:
             for note in given.notes:
                 self.progress.note(note)
             self._open_run_folder()
+            self._plan_local_run(given.folder)
             return self.grade(given.folder, self.hidden(tests, given.folder), given.patch)
 
     def _open_run_folder(self) -> None:
@@ -162,9 +169,42 @@ class Grading:
             self.runs = run_folder.RunFolder(runs) if runs else None
         except OSError as error:
             text = f"cannot keep the files of this run in {runs}: {error.strerror} (--runs)"
-            if self.options.runs or self.options.stop_at or self.options.syscall_log:
+            if self.options.runs or self.options.stop_at or self.options.syscall_log or self.options.failed:
                 raise UsageError(text) from error
             self.progress.note(text)
+
+    def _plan_local_run(self, folder: str) -> None:
+        """Applies `--failed`, and decides on the brief output. Both rely on the files of the runs."""
+        options = self.options
+        if self.runs is None or self.replay:
+            return
+        self.failed = FailedTests(self.runs.parent, self.choice.name(), options.submission or folder)
+        if options.failed:
+            failed = {case.name: case for case in self.failed.among(self.cases, options.seed is None)}
+            if failed:
+                self.skipped = {case.name for case in self.cases} - failed.keys()
+                self.cases = [failed.get(case.name, case) for case in self.cases]
+            else:
+                self.progress.note("--failed: none of these tests is known to fail, so all of them run")
+        is_plain = not (options.has_lab or options.pattern or options.report or options.repeat > 1)
+        if is_plain and os.path.isfile(os.path.join(folder, handout_file.FILE)):
+            self.is_brief = not options.explain_all
+            if options.fail_fast:
+                self.cases = stages.simplest_first(self.cases)
+
+    def _remember_failures(self, results: list[Result]) -> None:
+        try:
+            if self.failed:
+                self.failed.update(results)
+        except OSError as error:
+            self.progress.note(f"cannot save the list of tests for --failed: {error.strerror} (--runs)")
+
+    def _due(self) -> list[Case]:
+        """The tests to run. The skipped ones stay in the totals and the reports, as not run."""
+        return [case for case in self.cases if case.name not in self.skipped]
+
+    def _with_skipped(self, results: list[Result]) -> list[Result]:
+        return results + [Result(case, NOT_RUN) for case in self.cases if case.name in self.skipped]
 
     def _check_stop(self) -> None:
         options = self.options
@@ -226,6 +266,9 @@ class Grading:
         summary = reports.Summary(
             [], 0.0, self.started_at, problem=options.autolab_problem or self.lab.name()
         )
+        summary.skipped_by = " and ".join(
+            ["--failed"] * bool(self.skipped) + ["--fail-fast"] * options.fail_fast
+        )
         if self.choice.caveat:
             summary.findings.append(Finding(SELF_CHECK, self.choice.caveat))
         limits = command_line.limits_of(options)
@@ -281,6 +324,7 @@ class Grading:
         summary.results = [self.results.get(case.name, Result(case, NOT_RUN)) for case in self.cases]
         summary.results += self.left_out
         summary.seconds = time.time() - self.started_at
+        self._remember_failures(summary.results)
         self._print_rest(summary)
         last, failed = self.files.finish(summary)
         if last:
@@ -412,14 +456,14 @@ class Grading:
         )
         runner = Runner(TESTERS[type(self.lab)](self.lab, submission, settings))
         try:
-            runner.grade_all(self.cases, lambda *values: self._on_result(runner, summary, *values))
+            runner.grade_all(self._due(), lambda *values: self._on_result(runner, summary, *values))
         finally:
-            for result in runner.results(self.cases):
+            for result in runner.results(self._due()):
                 self.results[result.case.name] = result
         if runner.is_out_of_time:
             summary.findings.append(runner.over)
         done = list(self.results.values())
-        return ALL_CORRECT if all(result.verdict == CORRECT for result in done) else SOME_WRONG
+        return ALL_CORRECT if done and all(result.verdict == CORRECT for result in done) else SOME_WRONG
 
     def _failures(self, submission: Submission) -> failures.Failures:
         options = self.options
@@ -484,7 +528,9 @@ class Grading:
             self._print_ready()
         names = self._public_names(sorted(runner.running))
         self.progress.show(f"{done} of {total}  {names}")
-        self._keep_reports(summary, done, f"running {names}", lambda: runner.results(self.cases))
+        self._keep_reports(
+            summary, done, f"running {names}", lambda: self._with_skipped(runner.results(self._due()))
+        )
 
     def _print_ready(self) -> None:
         """The lines that are due, in the order of names, whatever finished first."""
@@ -496,7 +542,7 @@ class Grading:
 
     def _unprinted(self) -> list[Case]:
         """Hidden tests run last, so they are printed last."""
-        return sorted(self.cases, key=lambda case: case.is_hidden)[self.printed :]
+        return sorted(self._due(), key=lambda case: case.is_hidden)[self.printed :]
 
     def _print_result(self, result: Result) -> None:
         if self.options.fail_fast and result.verdict == NOT_RUN and not result.findings:
@@ -505,9 +551,31 @@ class Grading:
         if self.files.shows_output():
             result = hidden_tests.without_operator(result)
         self.progress.say(result.line(), result.verdict)
-        if result.findings:
-            for line in reports.render(result.findings).split("\n"):
-                self.progress.say(f"    {line}")
+        if result.findings and not self._is_abridged(result):
+            self._explain(result.findings)
+
+    def _is_abridged(self, result: Result) -> bool:
+        """A hidden test has no file with its explanation."""
+        return self.is_brief and result.verdict == WRONG and not result.case.is_hidden
+
+    def _explain(self, findings: list[Finding]) -> None:
+        for line in reports.render(findings).split("\n"):
+            self.progress.say(f"    {line}")
+
+    def _print_overview(self, results: list[Result]) -> None:
+        say = self.progress.say
+        if failed := list(filter(self._is_abridged, results)):
+            first = stages.first_to_fix(failed)
+            silence = [each for result in failed for each in result.findings if each.kind == SILENCE]
+            say(f"\nBegin with {first.case.name}:")
+            self._explain(first.findings)
+            if silence:
+                say(silence[0].text)
+            if len(failed) > 1:
+                say("-k NAME explains another failure, and --explain-all each one.")
+                say("--failed repeats only the failed tests, and --fail-fast stops at the first.")
+        if lines := stages.table(results):
+            say("\n".join(["", *lines]))
 
     def _print_rest(self, summary: reports.Summary) -> None:
         if summary.build_failed:
@@ -531,6 +599,7 @@ class Grading:
             ]
             if ran and all(each.checks.hash != self.options.hash for each in ran):
                 self.progress.say(replay_file.other_run(self.options.hash))
+        self._print_overview(summary.results)
         if summary.message:
             self.progress.say(summary.message)
         parts = [f"{summary.count(CORRECT)} of {len(summary.results)} correct"]

@@ -185,8 +185,9 @@ def _next_for_student(folder: Path, lab: GradedLab, contents: Contents) -> list[
         ]
     if not contents.language:
         lines.append("  # write your server, then run its tests")
-    lines.append("  ovid grade --list  # lists the tests")
-    lines.append("  ovid grade         # builds your server and runs them; -k NAME runs one")
+    lines.append("  ovid grade --list       # lists the tests")
+    lines.append("  ovid grade --fail-fast  # builds your server, and runs them up to the first failure")
+    lines.append("  ovid grade              # runs all of them; -k NAME runs one")
     return lines
 
 

@@ -49,6 +49,8 @@ SINGLE = {
     "runs": "the feedback pages include the traces",
     "stop_at": "it stops one test of one submission",
     "fail_fast": "a grade needs all tests",
+    "failed": "a grade needs all tests",
+    "explain_all": "the feedback pages explain every failure",
     "syscall_log": "it is for debugging one submission",
     "replay": "it repeats one test of one submission",
     "list": "it grades nothing",
@@ -171,7 +173,7 @@ def add_to(parser: argparse.ArgumentParser) -> None:
     group.add_argument(
         "--accept-weaker",
         action="store_true",
-        help="with --merge: also take results that had fewer checks or other options than the rest",
+        help="with --merge: also take results that had fewer checks, other options or other runtimes than the rest",
     )
     group.add_argument(
         "--keep-verdicts",

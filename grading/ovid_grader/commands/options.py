@@ -18,7 +18,7 @@ from ovid_grader.judge.failures import SHRINK_SECONDS
 from ovid_grader.judge.tester import LAB_PACE, READY_PACE
 from ovid_grader.lab import lab_model, patches
 from ovid_grader.lab.cases import Case, UsageError
-from ovid_grader.report.reports import KINDS
+from ovid_grader.report.reports import HOSTED, KINDS
 from ovid_grader.sandbox import container, detection
 from ovid_grader.sandbox.isolation import MODES, Isolation
 from ovid_grader.sandbox.order import MIB, Limits
@@ -49,6 +49,8 @@ NOT_REPEATED = {
     "check",
     "stop_at",
     "fail_fast",
+    "failed",
+    "explain_all",
 }
 
 
@@ -171,7 +173,12 @@ def make_parser() -> argparse.ArgumentParser:
     how.add_argument(
         "--fail-fast",
         action="store_true",
-        help="run the tests in the order of -k, and start none after a wrong one",
+        help="start no test after a wrong one; tests run in the order of -k, or in a handout the simplest first",
+    )
+    how.add_argument(
+        "--failed",
+        action="store_true",
+        help="run only the tests that failed when they last ran, with the same seeds; all tests if there are none",
     )
     how.add_argument(
         "--pace",
@@ -312,6 +319,11 @@ def make_parser() -> argparse.ArgumentParser:
     limits.add_argument("--build-network", action="store_true", help="let the build use the network")
     results = parser.add_argument_group("results")
     results.add_argument(
+        "--explain-all",
+        action="store_true",
+        help="explain every failure of a handout (default: only the one to begin with, unless -k selects tests)",
+    )
+    results.add_argument(
         "--report",
         action="append",
         default=[],
@@ -377,10 +389,7 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     _check_virtual_time(options)
     if options.mutants and not options.check:
         raise UsageError("--mutants needs --check")
-    if options.fail_fast and (options.check or options.autograder_zip):
-        raise UsageError(
-            "--fail-fast gives no complete grade, so it works with neither --check nor --autograder-zip"
-        )
+    _check_partial_run(options)
     if options.languages is not None and not options.autograder_zip:
         raise UsageError("--languages needs --autograder-zip")
     options.is_handout = False  # whether lab_choice.py took the tests from the current folder
@@ -413,6 +422,18 @@ def needs_virtual_time(options: argparse.Namespace) -> str | None:
         "--search": options.has_search and options.search not in (0, search.SCRIPTS),
     }
     return next((name for name, is_given in given.items() if is_given), None)
+
+
+def _check_partial_run(options: argparse.Namespace) -> None:
+    option = "--failed" if options.failed else "--fail-fast" if options.fail_fast else None
+    graded = ["--check"] * options.check + ["--autograder-zip"] * bool(options.autograder_zip)
+    graded += [f"--report {text}" for text in options.report if text.partition("=")[0] in HOSTED]
+    if option and graded:
+        raise UsageError(f"{option} gives no complete grade, so it cannot be used with {graded[0]}")
+    if options.failed and (options.replay or options.list):
+        raise UsageError("--failed works with neither --replay nor --list")
+    if options.failed and options.runs == run_folder.NONE:
+        raise UsageError("--failed needs the folder of the runs, which --runs none turns off")
 
 
 def _check_virtual_time(options: argparse.Namespace) -> None:
@@ -468,7 +489,10 @@ def isolation_of(options: argparse.Namespace, uses_relay: bool, sandboxes: Sandb
 def runs_of(options: argparse.Namespace) -> str | None:
     """The folder of the local runs. Reports are for teachers and for hosted graders, which need none."""
     is_local = (
-        options.stop_at or options.syscall_log or (options.submission is not None and not options.report)
+        options.stop_at
+        or options.syscall_log
+        or options.failed
+        or (options.submission is not None and not options.report)
     )
     runs: str = options.runs or (run_folder.DEFAULT if is_local else run_folder.NONE)
     return None if runs == run_folder.NONE else runs

@@ -56,10 +56,10 @@ class Settings:
     logs_calls: bool = False  # whether the files of a test include its system calls
 
     def seed_of(self, case: Case, repetition: int) -> int | None:
-        """The seed of one run of a test, or None for real time."""
+        """The seed of one run of a test, or None for real time. `--failed` gives tests their own seeds."""
         if self.seed is None or (self.has_real_time_tests and case.wants_real_time):
             return None
-        return self.seed + repetition
+        return (self.seed if case.seed is None else case.seed) + repetition
 
 
 @dataclass

@@ -67,6 +67,7 @@ class Summary:
     is_build_cut_short: bool = False  # by --run-limit
     # The sandbox's mode, the versions of the runtimes and the servers' variables.
     conditions: dict[str, str] = field(default_factory=dict)
+    skipped_by: str = ""  # the options that let this run skip tests
 
     @property
     def build_failed(self) -> bool:
@@ -115,11 +116,17 @@ class Summary:
         if self.is_incomplete:
             is_undecided = all(result.checks.is_withheld for result in self._missing())
             text = text or "only the teacher can decide a test whose search did not finish" * is_undecided
+            advice = "If you are a student, tell your teacher."
+            if self.skipped_by and not text and not any(result.findings for result in self._missing()):
+                text, advice = (
+                    f"tests were skipped by {self.skipped_by}",
+                    f"For a grade, omit {self.skipped_by}.",
+                )
             missing = number(sum(result.case.points for result in self._missing()))
             text = (
                 f"INCOMPLETE: {text or 'some tests could not run'}. Tests without a verdict: {len(self._missing())} of "
                 f"{len(self.results)}, worth {missing} of {number(self.points)} points. The score is a lower bound, "
-                "not a final grade. If you are a student, tell your teacher."
+                f"not a final grade. {advice}"
             )
         caveats = [finding for finding in self.findings if finding.kind in CAVEATS and not self.build_failed]
         return "\n".join(filter(None, [text, render(caveats), self._gaps()]))
@@ -141,7 +148,9 @@ class Summary:
         """What a report says under a test."""
         if result.verdict == NOT_RUN:
             reason = "the build failed" if self.build_failed else render(result.findings)
-            return clean(f"not run: {reason or 'grading was interrupted'}")
+            is_skipped = self.skipped_by and all(each.kind != INTERRUPTED for each in self.findings)
+            default = f"skipped by {self.skipped_by}" if is_skipped else "grading was interrupted"
+            return clean(f"not run: {reason or default}")
         return clean(f"{result.line()}\n{render(result.findings)}".strip())
 
 

@@ -14,7 +14,10 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use super::Cli;
 
 const GROUPS: [(&str, &[&str]); 4] = [
-    ("Students and teachers", &["lab", "grade", "master", "maelstrom", "trace", "killall", "server"]),
+    (
+        "Students and teachers",
+        &["lab", "grade", "slurm", "master", "maelstrom", "trace", "killall", "server"],
+    ),
     ("Building and testing services", &["new", "grid", "test", "sim", "chaos", "bench"]),
     ("Running services", &["gossip", "chat", "herd", "backup", "log", "cert"]),
     ("Help", &["help", "man", "completions"]),
@@ -27,7 +30,7 @@ const START: &str =
   ovid test                  run it in virtual time, inject faults and check the results
   ovid sim raft --runs 10    test Raft in a deterministic simulation with fault injection";
 
-/// The flags of `grading.py` and `master.py`, one per line: command, heading, flag, value name and help,
+/// The flags of the Python scripts, one per line: command, heading, flag, value name and help,
 /// separated by tabs. `tests/python/test_script_flags.py` generates the file from the scripts and checks that
 /// it is current.
 const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
@@ -56,6 +59,7 @@ pub(super) fn documented() -> Command {
     Cli::command()
         .help_template(overview())
         .mut_subcommand("grade", with_script_flags)
+        .mut_subcommand("slurm", with_script_flags)
         .mut_subcommand("master", with_script_flags)
 }
 
@@ -114,7 +118,7 @@ fn with_script_flags(original: Command) -> Command {
         .lines()
         .filter_map(|line| <[&str; 5]>::try_from(line.split('\t').collect::<Vec<_>>()).ok());
     let mut rows = rows.filter(|[name, ..]| *name == original.get_name()).peekable();
-    let name = rows.peek().expect("the file has the flags of both scripts")[0];
+    let name = rows.peek().expect("the file has the flags of each script")[0];
     let mut command = Command::new(name)
         .disable_version_flag(true)
         .about(original.get_about().cloned().unwrap_or_default());

@@ -12,7 +12,7 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 import packages  # noqa: F401
 
 import master
-from ovid_grader.commands import options
+from ovid_grader.commands import options, slurm_run
 
 FILE = CHECKOUT / "src" / "cli" / "script_flags.tsv"
 WRITE = "OVID_WRITE_REFERENCE"
@@ -48,6 +48,7 @@ def rows(command, parser):
 class ScriptFlags(unittest.TestCase):
     def test_the_file_has_the_flags_of_both_scripts(self):
         current = "".join([*rows("grade", options.make_parser()), *rows("master", parser_of_master())])
+        current += "".join(rows("slurm", slurm_run.make_parser()))
         if WRITE in os.environ:
             FILE.write_text(current)
         self.assertEqual(FILE.read_text(), current, f"to update it, run this test with {WRITE}=1")

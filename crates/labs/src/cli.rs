@@ -1,5 +1,5 @@
-//! The commands for running a course: `ovid master`, `ovid grade`, `ovid killall` and `ovid lab`. They work
-//! without a checkout of the repository.
+//! The commands for running a course: `ovid master`, `ovid grade`, `ovid slurm`, `ovid killall` and
+//! `ovid lab`. They work without a checkout of the repository.
 //!
 //! The master (the test driver) and the grader are Python scripts that are embedded in the executable. They
 //! are unpacked into the user's cache folder, with the same paths as in the repository, and run from there.
@@ -27,6 +27,8 @@ pub enum CourseCommand {
     Master(ScriptArgs),
     /// Build a submission and run a lab's tests on it in a sandbox.
     Grade(ScriptArgs),
+    /// Run a class, or the seeds of a test, as a Slurm job array.
+    Slurm(ScriptArgs),
     /// Stop what `ovid master` and `ovid grade` have left running.
     Killall(KillallArgs),
     /// List the labs, set up a folder for one, or check your own lab.
@@ -55,6 +57,7 @@ impl CourseCommand {
         match self {
             Self::Master(args) => become_script("master/master.py", &args.arguments, "ovid master", files),
             Self::Grade(args) => become_script("grading/grading.py", &args.arguments, "ovid grade", files),
+            Self::Slurm(args) => become_script("grading/slurm.py", &args.arguments, "ovid slurm", files),
             Self::Killall(args) => {
                 let arguments: &[&str] = if args.dry_run { &["stop", "--dry-run"] } else { &["stop"] };
                 become_script("master/groups.py", arguments, "ovid killall", files)

@@ -1,40 +1,33 @@
 //! `ovid maelstrom`: tests programs that speak the protocol of Maelstrom, Jepsen's workbench for toy
 //! distributed systems. It takes the same arguments as Maelstrom.
 
-pub mod args;
+mod args;
 mod check;
-pub mod host;
-pub mod html;
-mod plot;
-pub mod process;
-pub mod report;
-mod results_edn;
-pub mod sanitizers;
+mod host;
+mod process;
 mod serve;
-pub mod store;
-mod timeline;
-pub mod virtual_time;
+mod virtual_time;
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
 use clap::Subcommand;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use self::args::TestArgs;
 use self::check::CheckArgs;
 use self::host::Host;
 use self::process::Launch;
-use self::report::Report;
-use self::sanitizers::Reports;
 use self::serve::ServeArgs;
 pub use self::serve::ServePages;
-use self::store::Store;
-use self::virtual_time::recording::Evidence as _;
 use crate::history::Validity;
+use crate::results::report::Report;
+use crate::results::sanitizers::Reports;
+use crate::results::store::Store;
+use crate::results::{exit_code, processor_time};
 use crate::run::Run;
+use crate::session::recording::Evidence as _;
+use crate::session::stop_on_signals;
 
 #[derive(Debug, Subcommand)]
 pub enum MaelstromCommand {
@@ -74,31 +67,13 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
     Ok(exit_code(worst))
 }
 
-/// The first signal sets the flag, which stops the nodes. A second one exits this process, in case the
-/// checker takes too long.
-pub fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
-        signal_hook::flag::register(signal, Arc::clone(&stop))?;
-    }
-    Ok(stop)
-}
-
-pub fn exit_code(validity: Validity) -> ExitCode {
-    ExitCode::from(match validity {
-        Validity::Valid => 0,
-        Validity::Invalid => 1,
-        Validity::Unknown => 2,
-    })
-}
-
 fn test(args: &TestArgs, seed: u64, is_last: bool, stop: &AtomicBool) -> anyhow::Result<Validity> {
     let program = process::find(&args.bin)?;
-    let settings = args.settings(seed)?;
-    let load = args.load(&settings);
+    let options = args.options()?;
+    let settings = options.settings(seed);
+    let load = options.workload.load(&settings);
     let mut run = Run::new(settings, load);
-    let mut store = Store::create(args)?;
+    let mut store = Store::create(&options)?;
     let launch = Launch {
         program,
         arguments: args.arguments.clone(),
@@ -108,7 +83,7 @@ fn test(args: &TestArgs, seed: u64, is_last: bool, stop: &AtomicBool) -> anyhow:
     };
     let mut host = Host::new(&launch);
     let ended = host.run(&mut run, &mut store, stop);
-    let work = host::processor_time();
+    let work = processor_time();
     store.end_progress();
     // Dropping `host`, which owns the processes, kills the nodes.
     drop(host);
@@ -116,7 +91,7 @@ fn test(args: &TestArgs, seed: u64, is_last: bool, stop: &AtomicBool) -> anyhow:
     if stop.load(Ordering::Relaxed) {
         run.interrupt();
     }
-    let mut report = Report::of(&run, args, work);
+    let mut report = Report::of(&run, &options, work);
     if args.for_grader.is_none() {
         let reports =
             Reports::in_logs(store.logs(), args.sanitizers).context("cannot read the nodes' logs")?;

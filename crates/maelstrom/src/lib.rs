@@ -6,12 +6,14 @@
 //! [`checkers`] verify the [`history`]. [`jepsen`] reads and writes histories in Jepsen's format.
 //!
 //! `ovid test` runs the same workloads against servers that speak any protocol, with clients as the nodes.
+//! Both commands give their [`options`] to a [`session`], and write the same [`results`].
 //!
 //! The `ovid` package at the root of the workspace has scenarios for `ovid sim` in which ovid's own agents
 //! serve these workloads.
 //!
-//! **Invariants.** Only [`cli`] starts processes, opens files or reads a clock. A run is deterministic, given
-//! the seed and the content and timing of the nodes' output.
+//! **Invariants.** Only [`cli`], [`session`] and [`results`] start processes, open files or read a clock, and
+//! nothing depends on [`cli`]. A run is deterministic, given the seed and the content and timing of the
+//! nodes' output.
 
 pub mod checkers;
 pub mod cli;
@@ -21,6 +23,9 @@ mod jepsen;
 pub mod message;
 pub mod nemesis;
 pub mod network;
+pub mod options;
+pub mod results;
 pub mod run;
 pub mod services;
+pub mod session;
 pub mod workload;

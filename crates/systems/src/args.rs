@@ -1,14 +1,14 @@
 //! The command line of `ovid test`.
 
-use std::ffi::OsString;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::Args;
-use ovid_maelstrom::cli::args::{TestArgs, VirtualTimeArgs};
-use ovid_maelstrom::cli::virtual_time::replay::RunHash;
-use ovid_maelstrom::run::Numbers;
+use ovid_maelstrom::options::{Options, Search};
+use ovid_maelstrom::run::{Numbers, Selection};
+use ovid_maelstrom::session::replay::RunHash;
 use serde::{Deserialize, Serialize};
 
 use crate::file::{self, System};
@@ -95,22 +95,22 @@ impl SystemArgs {
         self.seeds.unwrap_or(if self.seed.is_some() { 1 } else { 10 })
     }
 
-    /// The arguments of the Maelstrom test whose nodes are the system's clients.
-    pub(crate) fn for_workload(&self, system: &System) -> anyhow::Result<TestArgs> {
-        let mut args = file::workload_args(system.flags.iter().map(OsString::from))?;
-        (args.is_system, args.is_idle, args.no_trace) = (true, !system.has_workload(), true);
-        args.store.clone_from(&self.store);
-        args.time_limit = self.time_limit.unwrap_or(args.time_limit);
-        args.stepping = VirtualTimeArgs {
+    /// The file's options, with those of the command line.
+    pub(crate) fn options(&self, system: &System) -> Options {
+        let mut options = system.options.clone();
+        options.output.store.clone_from(&self.store);
+        options.output.logs_calls = self.syscall_log;
+        options.run.time_limit = self.time_limit.map_or(options.run.time_limit, Duration::from_secs);
+        let has_several_seeds = self.seed_count() > 1;
+        let shrink_limit_s = self.shrink_limit.unwrap_or(if has_several_seeds { 60 } else { 0 });
+        options.search = Search {
             jobs: self.jobs,
-            shrink_limit: self.shrink_limit.or(Some(if self.seed_count() == 1 { 0 } else { 60 })),
-            only_requests: self.only_requests.clone(),
-            only_faults: self.only_faults.clone(),
+            has_several_seeds,
+            shrink_limit: Duration::from_secs(shrink_limit_s.into()),
+            selection: Selection { requests: self.only_requests.clone(), faults: self.only_faults.clone() },
             holds: self.holds,
-            syscall_log: self.syscall_log,
-            ..args.stepping
         };
-        Ok(args)
+        options
     }
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_engine::{Files, Journal, PowerLoss, Record, links};
-use ovid_maelstrom::cli::sanitizers::{Reports, Scanner};
+use ovid_maelstrom::results::sanitizers::{Reports, Scanner};
 use serde_json::{Value, json};
 
 pub(crate) use self::events::{News, describe_exit};

@@ -228,7 +228,7 @@ impl Cluster<'_> {
         self.on_disk(CHECKER, (), |machine, files| files.remove(&machine.temporary_folder().join(HISTORY)))?;
         let folder = self.folder.join("history");
         fs::create_dir(&folder)?;
-        ovid_maelstrom::cli::store::write_history(&folder, run, &[])?;
+        ovid_maelstrom::results::store::write_history(&folder, run, &[])?;
         let names = fs::read_dir(&folder)?.map(|entry| Ok(entry?.file_name()));
         for name in names.collect::<io::Result<BTreeSet<_>>>()? {
             self.share(name.clone(), fs::read(folder.join(name))?)?;

@@ -8,10 +8,10 @@ use std::fmt;
 
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
-use ovid_maelstrom::cli::report::Report;
-use ovid_maelstrom::cli::sanitizers::Reports;
-use ovid_maelstrom::cli::virtual_time::recording;
 use ovid_maelstrom::history::{Finding, Validity};
+use ovid_maelstrom::results::report::Report;
+use ovid_maelstrom::results::sanitizers::Reports;
+use ovid_maelstrom::session::recording;
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Kind, Role, System};

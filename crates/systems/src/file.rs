@@ -4,9 +4,9 @@ mod command;
 mod fault_kinds;
 mod limits;
 mod test;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::hash::Hasher as _;
 use std::io::Read as _;
 use std::net::Ipv4Addr;
@@ -16,12 +16,12 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use clap::{Args as _, FromArgMatches as _, ValueEnum as _};
+use clap::ValueEnum as _;
 use ovid_agent::text::printable;
 use ovid_engine::{FixedHasher, Image};
-use ovid_maelstrom::cli::args::TestArgs;
-use ovid_maelstrom::cli::sanitizers::Policy;
-use ovid_maelstrom::cli::virtual_time::threads::LONGEST_HOLD;
+use ovid_maelstrom::options::Options;
+use ovid_maelstrom::results::sanitizers::Policy;
+use ovid_maelstrom::session::threads::LONGEST_HOLD;
 
 pub(crate) use self::command::Command;
 use self::command::{Scope, expand};
@@ -46,8 +46,8 @@ pub(crate) struct System {
     /// How long the servers may take to get ready, and to serve requests again after the faults.
     pub(crate) progress_timeout: Duration,
     pub(crate) request_timeout: Option<Duration>,
-    /// The flags of `ovid maelstrom test` that describe the workload.
-    pub(crate) flags: Vec<String>,
+    /// Those of a Maelstrom test whose nodes are the system's clients.
+    pub(crate) options: Options,
     /// The usual duration of a fault, and the mean time until the next one of its kind.
     pub(crate) fault_interval: Duration,
     pub(crate) longest_fault: Duration,
@@ -185,8 +185,7 @@ impl System {
                 servers.push(Server::new(id, &role.table, &top, &scope)?);
             }
         }
-        let clients: Vec<_> =
-            servers.iter().filter(|it| it.client.is_some()).map(|it| format!("n{}", it.id)).collect();
+        let clients: Vec<_> = servers.iter().filter(|it| it.client.is_some()).map(|it| it.id).collect();
         let fault_interval =
             seconds(&top, "fault-interval", 0.05..=3600.0)?.unwrap_or(Duration::from_secs(3));
         let mut test_faults = Kind::list(top.get("faults"), servers.first().map_or(&[], |it| &it.custom))?;
@@ -207,7 +206,7 @@ impl System {
             test_faults,
             progress_timeout: Duration::from_secs(number("progress-timeout", 1..=SECONDS_MAX, 60)?),
             request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
-            flags: flags(&top, &clients)?,
+            options: workload::options(&top, clients)?,
             fault_interval,
             longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
             longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
@@ -348,55 +347,6 @@ fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     })
 }
 
-/// Turns the keys of the workload into flags, and has the command that owns them check each.
-fn flags(top: &Table<'_>, clients: &[String]) -> Result<Vec<String>, Mistake> {
-    let time_limit = top.get("time-limit").map_or(Ok(20), |item| item.integer(1..=SECONDS_MAX))?;
-    if top.get("test").is_some() && top.get("workload").is_none() && clients.is_empty() {
-        let mut keys = WORKLOAD_KEYS.iter().chain(&["request-timeout"]).filter(|&&key| key != "time-limit");
-        return match keys.find_map(|key| top.get(key)) {
-            Some(item) => Err(item.mistake(format!("`{}` has no effect without a `workload`", item.key))),
-            None => Ok(vec![format!("--time-limit={time_limit}")]),
-        };
-    }
-    let example =
-        if clients.is_empty() { "[test], with run = \"./my-test n1\"" } else { "workload = \"lin-kv\"" };
-    let workload = top.require("workload", example)?;
-    if clients.is_empty() {
-        let client = top.require("client", "client = \"./client.py {address}:8000\"")?;
-        return Err(client.mistake("no server has a client"));
-    }
-    top.get("recovery").map(|item| item.integer(0..=SECONDS_MAX)).transpose()?;
-    let mut flags = vec![format!("--nodes={}", clients.join(","))];
-    flags.extend(["--time-limit=20", "--rate=10"].map(str::to_owned));
-    // A linearizable store has nothing left to converge once it serves requests again.
-    flags.push(format!("--recovery={}", if workload.word()? == "lin-kv" { 1 } else { 5 }));
-    // Requests can race only if each client has several at a time.
-    flags.push(format!("--concurrency={}", (3 * clients.len()).max(4)));
-    for item in WORKLOAD_KEYS.iter().filter_map(|key| top.get(key)) {
-        flags.push(format!("--{}={}", item.key, item.word()?));
-        let checked = workload_args(flags.iter().map(OsString::from)).and_then(|args| {
-            ensure!(args.rate > 0.0, "`rate` must be more than 0");
-            let is_enough = args.settings(0)?.concurrency as usize >= clients.len();
-            ensure!(is_enough, "`concurrency` must be at least 1n, so that each client gets requests");
-            Ok(())
-        });
-        checked.map_err(|error| {
-            let text = error.to_string().replace("--", "");
-            let lines =
-                text.trim_start_matches("error: ").lines().map(str::trim).take_while(|it| !it.is_empty());
-            item.mistake(lines.collect::<Vec<_>>().join(" "))
-        })?;
-    }
-    Ok(flags)
-}
-
-/// Parses flags of `ovid maelstrom test`, of which a later one overrides an earlier one.
-pub(crate) fn workload_args(flags: impl Iterator<Item = OsString>) -> anyhow::Result<TestArgs> {
-    let command = TestArgs::augment_args(clap::Command::new("test").args_override_self(true));
-    let words = ["test", "--bin=client", "--virtual-time"].map(OsString::from).into_iter().chain(flags);
-    Ok(TestArgs::from_arg_matches(&command.try_get_matches_from(words)?)?)
-}
-
 const KEYS: [&str; 18] = [
     "faults",
     "client",
@@ -417,7 +367,6 @@ const KEYS: [&str; 18] = [
     Limit::Memory.key(),
     Limit::Disk.key(),
 ];
-/// The workload comes first, because it decides which values the other keys may have.
 const WORKLOAD_KEYS: [&str; 12] = [
     "workload",
     "time-limit",
@@ -473,13 +422,13 @@ mod tests {
             each.all = '{index}'
             others.lines = '{address} '
             run = ['b {lines}', 'c {n1.address} {count}']";
-        let System { servers, flags, .. } = System::parse(&format!("{TOP}{roles}"), Path::new("")).unwrap();
+        let System { servers, options, .. } = System::parse(&format!("{TOP}{roles}"), Path::new("")).unwrap();
         let words = |command: &Command| command.text.split_whitespace().collect::<Vec<_>>().join(" ");
         let commands: Vec<_> = servers.iter().flat_map(|server| &server.run).map(words).collect();
         let last = "c 127.0.10.1 3";
         assert_eq!(commands, ["a n1,1,2 127.0.10.2 127.0.10.3", "b 127.0.10.3", last, "b 127.0.10.2", last]);
         assert_eq!((&servers[0].faults[..], &servers[2].faults[..]), (&[][..], &[Kind::Kill][..]));
-        assert_eq!(flags[0], "--nodes=n2,n3");
+        assert_eq!(options.run.nodes, [2, 3]);
     }
 
     #[test]

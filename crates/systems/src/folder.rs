@@ -10,7 +10,7 @@ use ovid_engine::Image;
 
 use crate::args::SystemArgs;
 use crate::document::unknown;
-use ovid_maelstrom::cli::virtual_time::command::quoted;
+use ovid_maelstrom::session::replay::quoted;
 
 /// Writes the example `name`. Its `system.toml` becomes `file`, and no existing file is replaced.
 pub(crate) fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) -> anyhow::Result<()> {

@@ -38,8 +38,8 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use ovid_engine::FixedHasher;
-use ovid_maelstrom::cli::virtual_time::recording::Case;
 use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::session::recording::Case;
 
 use self::args::Shard;
 pub use self::args::SystemArgs;
@@ -60,8 +60,8 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
         })
     };
     // Status 1 must mean that the system is wrong.
-    Ok(ovid_maelstrom::cli::exit_code(result.unwrap_or_else(|error| {
-        ovid_maelstrom::cli::process::show(&format!("ovid: {error:#}"));
+    Ok(ovid_maelstrom::results::exit_code(result.unwrap_or_else(|error| {
+        ovid_agent::text::print_note(&format!("ovid: {error:#}"));
         Validity::Unknown
     })))
 }
@@ -74,8 +74,8 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     let seed =
         |place| args.seed.unwrap_or(1).wrapping_add(u64::from(index) + place as u64 * u64::from(count));
 
-    let (test_args, stop) = (args.for_workload(&system)?, ovid_maelstrom::cli::stop_on_signals()?);
-    let session = Session::new(&test_args, &system, &stop)?;
+    let (options, stop) = (args.options(&system), ovid_maelstrom::session::stop_on_signals()?);
+    let session = Session::new(&options, &system, &stop)?;
     system.project.set(folder::image(args, &session.scratch)?).expect("a system has one session");
 
     let mut difference = None;

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use ovid_maelstrom::cli::virtual_time::command::quoted;
-use ovid_maelstrom::cli::virtual_time::recording::{Case, earlier_transcript};
-use ovid_maelstrom::cli::virtual_time::replay::{RunHash, digest_of_files};
+use ovid_maelstrom::session::recording::{Case, earlier_transcript};
+use ovid_maelstrom::session::replay::{RunHash, digest_of_files, quoted};
 
 use crate::args::SystemArgs;
 use crate::file::System;
@@ -13,16 +12,16 @@ use crate::machine::inherited_variables;
 use crate::run::Recording;
 
 /// The command without its hash.
-pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> anyhow::Result<String> {
+pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String {
     let mut words = vec![format!("ovid test {} --seed {}", quoted(&args.file.to_string_lossy()), case.seed)];
-    let in_file = crate::file::workload_args(system.flags.iter().map(Into::into))?.time_limit;
+    let in_file = system.options.time_limit_s();
     words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
     let point = case.crash_point.filter(|_| case.selection.keeps_fault(crate::faults::CHOSEN_CRASH));
     words.extend(point.map(|point| format!("--crash-point {point}")));
     words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
     words.extend(case.holds.map(|count| format!("--holds {count}")));
     words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
-    Ok(words.join(" "))
+    words.join(" ")
 }
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use ovid_agent::text::{listed, print_result, printable};
-use ovid_maelstrom::cli::html::escape;
-use ovid_maelstrom::cli::report::{plural, table, verdict_word};
-use ovid_maelstrom::cli::virtual_time::recording::leak_notes;
 use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::results::html::escape;
+use ovid_maelstrom::results::report::{plural, table, verdict_word};
+use ovid_maelstrom::session::recording::leak_notes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -14,12 +14,12 @@ use crate::args::SystemArgs;
 use crate::commands::COMMANDS;
 use crate::replay;
 use crate::run::{Recording, Session};
-use ovid_maelstrom::cli::host::Observer as _;
-use ovid_maelstrom::cli::report::{Report, plural, total};
-use ovid_maelstrom::cli::store::Store;
-use ovid_maelstrom::cli::virtual_time::recording::repeatability;
 use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::results::report::{Report, plural, total};
+use ovid_maelstrom::results::store::Observer as _;
+use ovid_maelstrom::results::store::Store;
 use ovid_maelstrom::run::{FinalReads, Run};
+use ovid_maelstrom::session::recording::repeatability;
 use ovid_maelstrom::workload::Tally;
 
 /// The run that is shown: the failure, or the only seed.
@@ -46,7 +46,7 @@ pub(crate) fn write(
     remarks: impl Iterator<Item = String>,
     gaps: &[String],
 ) -> anyhow::Result<Shown> {
-    let mut run = session.new_run(&recording.case, false)?;
+    let mut run = session.new_run(&recording.case, false);
     let describe = |(at, text): (Time, &str)| {
         Some(format!("{:7.3} s  {}", at.since(Time::ZERO).as_secs_f64(), text.strip_prefix("fault ")?))
     };
@@ -58,9 +58,9 @@ pub(crate) fn write(
     let different_call = session.first_different_call(recording, repeated)?;
     let explanation = lines.join("\n");
 
-    let mut store = Store::create(session.args)?;
+    let mut store = Store::create(session.options)?;
     let (results, command) =
-        (store.folder().to_owned(), replay::command(args, session.subject, &recording.case)?);
+        (store.folder().to_owned(), replay::command(args, session.subject, &recording.case));
     let replay = if recording.is_complete {
         format!("{command} --hash {}", replay::hash_of(session.subject, recording))
     } else {
@@ -86,7 +86,7 @@ pub(crate) fn write(
     lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
     let (Tally { ok, asked, .. }, seconds) = (total(&run), recording.seconds());
     let counts = [
-        (!session.args.is_idle).then(|| format!("{ok} of {asked} requests succeeded")),
+        session.subject.has_workload().then(|| format!("{ok} of {asked} requests succeeded")),
         session.subject.has_test().then(|| format!("{} ran", plural(recording.evidence.commands, "command"))),
     ];
     let counts: Vec<_> = counts.into_iter().flatten().collect();
@@ -133,7 +133,8 @@ fn report(
         }
     }
     let servers = plural(session.subject.servers.len(), "server");
-    let subject = if session.args.is_idle { "the test".to_owned() } else { session.args.workload_name() };
+    let subject =
+        if session.subject.has_workload() { session.options.workload.title() } else { "the test".to_owned() };
     let place = if session.subject.servers.is_empty() { String::new() } else { format!(" on {servers}") };
     report.title = format!("{subject}{place} of {}", args.file.display());
     // The run names a client after its server.
@@ -155,7 +156,7 @@ fn failed_calls(session: &Session<'_>, recording: &Recording) -> anyhow::Result<
     if recording.evidence.has_started || !recording.is_complete {
         return Ok(None);
     }
-    if session.args.stepping.syscall_log {
+    if session.options.output.logs_calls {
         return Ok(recording.evidence.failed_calls.clone());
     }
     let logged = session.repeat_with_log(&recording.case)?;

@@ -8,9 +8,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Once;
 
+use ovid_agent::text::print_note;
 use ovid_engine::{CallLog, Engine, Journal, Settings};
-use ovid_maelstrom::cli::process::show;
-use ovid_maelstrom::cli::virtual_time::subject::Trial;
+use ovid_maelstrom::session::subject::Trial;
 
 use crate::cluster::{CAPTURE, Cluster, Hosts};
 use crate::faults::Fault;
@@ -74,7 +74,7 @@ pub(crate) fn save(journal: &Journal) {
     if let Err(error) = journal.save() {
         REFUSED.set(KEPT.with_borrow(|kept| kept.as_ref().map(|kept| kept.start.seed)));
         TOLD.call_once(|| {
-            show(&format!("The ready cluster cannot be saved, so seeds start it again: {error}"));
+            print_note(&format!("The ready cluster cannot be saved, so seeds start it again: {error}"));
         });
     }
 }

@@ -10,13 +10,13 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_engine::Notice;
-use ovid_maelstrom::cli::report::total;
-use ovid_maelstrom::cli::virtual_time::recording::{self, Case, Entry, Symptom, Tape};
-use ovid_maelstrom::cli::virtual_time::session;
-use ovid_maelstrom::cli::virtual_time::subject::{Subject, Trial};
-use ovid_maelstrom::cli::virtual_time::threads::{LONGEST_HOLD, Threads};
 use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::results::report::total;
 use ovid_maelstrom::run::{Output, Phase, Run, Selection};
+use ovid_maelstrom::session;
+use ovid_maelstrom::session::recording::{self, Case, Entry, Symptom, Tape};
+use ovid_maelstrom::session::subject::{Subject, Trial};
+use ovid_maelstrom::session::threads::{LONGEST_HOLD, Threads};
 
 use crate::cluster::News;
 use crate::commands::{COMMANDS, Drivers};
@@ -94,7 +94,7 @@ impl Subject for &System {
         let skews: Vec<_> = faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).cloned().collect();
         let cluster = reuse::cluster(self, &trial, &skews).context("cannot prepare the servers' hosts")?;
         let is_restored = cluster.engine.is_repeating();
-        let Trial { args, case, run, folder, has_successors, .. } = trial;
+        let Trial { options, case, run, folder, has_successors, .. } = trial;
         let executor = Executor::new(cluster, case.seed);
         executor.context.skew_clocks(&skews);
         executor.context.spawn(executor.context.clone().boot());
@@ -140,7 +140,7 @@ impl Subject for &System {
         let mut evidence = host.evidence(&mut seen);
         host.add_crash_points(&case, &mut evidence);
         let Host { executor, tape, notes, run, began, symptom, now, .. } = host;
-        let mut recording = Recording::new(case, tape, notes, evidence, folder.to_owned(), &run, args);
+        let mut recording = Recording::new(case, tape, notes, evidence, folder.to_owned(), &run, options);
         // Of many seeds, only one that fails is shown.
         if !has_successors || recording.validity != Validity::Valid {
             executor.context.cluster().export_files().context("cannot save the hosts' files")?;

@@ -6,10 +6,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
-use ovid_maelstrom::cli::process::show;
-use ovid_maelstrom::cli::virtual_time::recording::Case;
-use ovid_maelstrom::cli::virtual_time::session::{progress_bar, real_now};
+use ovid_agent::text::print_note;
 use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::session::recording::Case;
+use ovid_maelstrom::session::{progress_bar, real_now};
 
 use crate::args::SystemArgs;
 use crate::reports::Summary;
@@ -30,7 +30,7 @@ pub(crate) fn search(
         summaries.extend(passed);
         let has_failed = last.validity != Validity::Valid && (last.is_complete || last.is_restored);
         // With a log of system calls, even a valid run is shown.
-        let is_repeated = has_failed || last.is_complete && session.args.stepping.syscall_log;
+        let is_repeated = has_failed || last.is_complete && session.options.output.logs_calls;
         let repeated = if is_repeated { session.repeat(&last.case)? } else { None };
         if !session.blame_snapshot(&last, repeated.as_ref())? {
             summaries.push(Summary::of(&last));
@@ -48,7 +48,7 @@ fn run_until_failure(
     seed: &(impl Fn(usize) -> u64 + Sync),
 ) -> anyhow::Result<(Vec<Summary>, Recording)> {
     let count = places.len();
-    let bar = progress_bar("running seeds", count, session.args.time_limit);
+    let bar = progress_bar("running seeds", count, session.options.time_limit_s());
     let summaries = Mutex::new(SortedMap::new());
     // What has ended the search among the crash points of a seed.
     let failures = Mutex::new(SortedMap::new());
@@ -82,7 +82,7 @@ fn run_until_failure(
         // The log of a CI job has no progress bar.
         if bar.is_hidden() && has_passed {
             let done = places.start + summaries.len();
-            show(&format!("seed {} shows no violation ({done} of {})", run.case.seed, places.end));
+            print_note(&format!("seed {} shows no violation ({done} of {})", run.case.seed, places.end));
         }
         !has_passed || offset == count - 1 || is_late()
     };

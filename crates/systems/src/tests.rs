@@ -6,9 +6,9 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use serde_json::{Map, Value, json};
 
-use crate::file::{System, workload_args};
-use ovid_maelstrom::cli::report::Report;
+use crate::file::System;
 use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::results::report::Report;
 use ovid_maelstrom::run::{Input, Output, Phase, Run, Selection};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -140,11 +140,9 @@ fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
     let system =
         System::parse(&format!("client = 'c'\n{settings}\n[servers]\nrun = 's'\ncount = 2"), "".as_ref())
             .unwrap();
-    let mut args = workload_args(system.flags.iter().map(Into::into)).unwrap();
-    (args.is_system, args.no_trace) = (true, true);
     let has_registers = settings.contains("rw-register");
-    let settings = args.settings(seed).unwrap();
-    let mut run = Run::new(settings.clone(), args.load(&settings));
+    let settings = system.options.settings(seed);
+    let mut run = Run::new(settings.clone(), system.options.workload.load(&settings));
     run.select(Selection::default());
     run.make_thorough(system.progress_timeout, None);
     let (lists, writes) = (Lists::new(), Vec::new());
@@ -185,7 +183,7 @@ fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
         let due = [run.deadline(), requests.front().map(|it| it.0), faults.front().map(|it| it.0)];
         now = due.into_iter().flatten().fold(now + Duration::from_secs(1), Time::min).max(now);
     }
-    (Report::of(&run, &args, Duration::ZERO), run.final_reads().map_or(0, |reads| reads.rounds))
+    (Report::of(&run, &system.options, Duration::ZERO), run.final_reads().map_or(0, |reads| reads.rounds))
 }
 
 /// Checks that at least `count` of five seeds give this result.

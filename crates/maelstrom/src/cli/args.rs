@@ -7,21 +7,18 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{anyhow, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::rng::Probability;
-use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 
 use crate::checkers::SEARCH_LIMIT;
-use crate::history::{Model, TransactionKind};
+use crate::history::Model;
 use crate::message::Party;
 use crate::nemesis::Fault;
 use crate::network::{Conditions, Distribution, Latency};
-use crate::run::{Numbers, Settings};
-use crate::workload::{
-    Counter, Echo, Idle, Kafka, Limits, LinKv, Load, Recorder, Sets, Topology, Transactions, UniqueIds,
-};
+use crate::options::{self, Options, Output, Search, TopologyName, Workload, WorkloadName};
+use crate::run::{Numbers, Selection, Settings};
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
@@ -43,10 +40,10 @@ pub struct TestArgs {
     pub(super) nodes: Vec<String>,
     /// How long clients send requests, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    pub time_limit: u64,
+    pub(super) time_limit: u64,
     /// The average number of requests per second, across all clients
     #[arg(long, default_value_t = 5.0)]
-    pub rate: f64,
+    pub(super) rate: f64,
     /// The number of concurrent clients: a total, or a number per node such as 2n [default: 1n, or 2n for
     /// lin-kv]
     #[arg(long, value_name = "COUNT")]
@@ -84,13 +81,16 @@ pub struct TestArgs {
     #[arg(long, alias = "consistency-model", value_name = "MODEL", default_value = "strict-serializable")]
     pub(super) consistency_models: Model,
     /// The number of keys in use at a time, for transactions and kafka
-    #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::default().key_count)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) key_count: u16,
     /// The maximum number of steps per transaction
-    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::default().max_txn_length)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub(super) max_txn_length: u64,
     /// The number of writes to a key before a new key replaces it, for transactions and kafka
-    #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::default().max_writes_per_key)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) max_writes_per_key: u64,
     /// The number of steps after which the search for a valid order gives up, for lin-kv (per key) and
     /// txn-rw-register
@@ -98,7 +98,7 @@ pub struct TestArgs {
     pub(super) search_limit: u64,
     /// Whether a report of Go's race detector or of a sanitizer fails the run, or is only noted
     #[arg(long, value_name = "EFFECT", default_value = "fail")]
-    pub(super) sanitizers: super::sanitizers::Policy,
+    pub(super) sanitizers: crate::results::sanitizers::Policy,
     /// Print the standard error of the nodes
     #[arg(long)]
     pub(super) log_stderr: bool,
@@ -117,10 +117,10 @@ pub struct TestArgs {
     pub(super) seed: Option<u64>,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
-    pub store: PathBuf,
+    pub(super) store: PathBuf,
     /// Do not record messages
     #[arg(long)]
-    pub no_trace: bool,
+    pub(super) no_trace: bool,
     /// For the grader: write the nodes' logs to this folder, and print the result as JSON instead of writing
     /// result files
     #[arg(long, value_name = "DIR", hide = true)]
@@ -128,63 +128,43 @@ pub struct TestArgs {
     /// For the grader: write the trace to this file
     #[arg(long, value_name = "FILE", hide = true, requires = "for_grader")]
     pub(super) trace_file: Option<PathBuf>,
-    /// Whether the nodes are only the clients of a system, whose messages the run does not see.
-    #[arg(skip)]
-    pub is_system: bool,
-    /// Whether that system has no clients and no workload.
-    #[arg(skip)]
-    pub is_idle: bool,
     #[command(flatten)]
-    pub stepping: VirtualTimeArgs,
+    pub(super) stepping: VirtualTimeArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Virtual time")]
-pub struct VirtualTimeArgs {
+pub(super) struct VirtualTimeArgs {
     /// Run the nodes in virtual time: waiting costs nothing, and a seed repeats a run message for message.
     /// Needs Linux
     #[arg(long)]
-    pub virtual_time: bool,
+    pub(super) virtual_time: bool,
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT", requires = "virtual_time")]
-    pub jobs: Option<NonZeroUsize>,
+    pub(super) jobs: Option<NonZeroUsize>,
     /// The real time to spend on shrinking a failure, in seconds [default: 30, or 0 for one run with --seed]
     #[arg(long, value_name = "SECONDS", requires = "virtual_time")]
-    pub shrink_limit: Option<u32>,
+    pub(super) shrink_limit: Option<u32>,
     /// Send only the requests with these numbers, such as 3,7-9 or none. Shrinking prints this flag
     #[arg(long, value_name = "NUMBERS", requires = "virtual_time")]
-    pub only_requests: Option<Numbers>,
+    pub(super) only_requests: Option<Numbers>,
     /// Inject only the faults with these numbers. Shrinking prints this flag
     #[arg(long, value_name = "NUMBERS", requires = "virtual_time")]
-    pub only_faults: Option<Numbers>,
+    pub(super) only_faults: Option<Numbers>,
     /// Hold threads between their system calls only this many times, or never with 0. Shrinking prints this
     /// flag
     #[arg(long, value_name = "COUNT", requires = "virtual_time")]
-    pub holds: Option<u64>,
+    pub(super) holds: Option<u64>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "virtual_time", requires = "seed", conflicts_with = "test_count")]
-    pub hash: Option<super::virtual_time::replay::RunHash>,
+    pub(super) hash: Option<crate::session::replay::RunHash>,
     /// Preempt a thread by the real clock when it has computed for this many seconds without a system call
     #[arg(long, value_name = "SECONDS", default_value_t = 10, requires = "virtual_time")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    pub spin_limit: u32,
+    pub(super) spin_limit: u32,
     /// Write every system call of the nodes to syscalls.log in the results folder, up to 64 MiB
     #[arg(long, requires = "virtual_time")]
-    pub syscall_log: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum WorkloadName {
-    Echo,
-    UniqueIds,
-    Broadcast,
-    GSet,
-    GCounter,
-    PnCounter,
-    Kafka,
-    TxnRwRegister,
-    TxnListAppend,
-    LinKv,
+    pub(super) syscall_log: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -196,17 +176,6 @@ pub(super) enum FaultName {
     Membership,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(super) enum TopologyName {
-    Grid,
-    Line,
-    Total,
-    Tree,
-    Tree2,
-    Tree3,
-    Tree4,
-}
-
 impl TestArgs {
     /// The seed of each run. Without `--seed`, each call starts from a new random seed.
     pub(super) fn seeds(&self) -> impl Iterator<Item = u64> + use<> {
@@ -214,15 +183,59 @@ impl TestArgs {
         (0..u64::from(self.test_count)).map(move |run| first.wrapping_add(run))
     }
 
-    pub fn settings(&self, seed: u64) -> anyhow::Result<Settings> {
+    pub(super) fn options(&self) -> anyhow::Result<Options> {
+        let availability = self
+            .availability
+            .as_ref()
+            .map(|text| options::availability(text).map_err(|why| anyhow!("--availability {text}: {why}")));
+        let stepping = &self.stepping;
+        let is_replay = self.seed.is_some() && self.test_count == 1;
+        let shrink_limit_s = stepping.shrink_limit.unwrap_or(if is_replay { 0 } else { 30 });
+        Ok(Options {
+            run: self.settings(0)?,
+            workload: Workload {
+                name: Some(self.workload),
+                topology: self.topology,
+                model: self.consistency_models,
+                key_count: self.key_count,
+                max_txn_length: self.max_txn_length,
+                max_writes_per_key: self.max_writes_per_key,
+                search_limit: self.search_limit,
+                availability: availability.transpose()?,
+                is_system: false,
+            },
+            search: Search {
+                jobs: stepping.jobs,
+                has_several_seeds: self.test_count > 1,
+                shrink_limit: Duration::from_secs(shrink_limit_s.into()),
+                selection: Selection {
+                    requests: stepping.only_requests.clone(),
+                    faults: stepping.only_faults.clone(),
+                },
+                holds: stepping.holds,
+            },
+            output: Output {
+                store: self.store.clone(),
+                logs: self.for_grader.clone(),
+                has_trace: !self.no_trace,
+                trace_file: self.trace_file.clone(),
+                logs_calls: stepping.syscall_log,
+                shows_errors: self.log_stderr,
+                shows_sends: self.log_net_send,
+                shows_receives: self.log_net_recv,
+                remarks: self.typographic_dash_warnings().collect(),
+            },
+        })
+    }
+
+    pub(super) fn settings(&self, seed: u64) -> anyhow::Result<Settings> {
         ensure!(self.rate >= 0.0 && self.rate <= 1e6, "--rate {}: expected 0 to 1000000", self.rate);
-        self.min_availability()?;
-        let nodes = if self.is_idle { Vec::new() } else { self.nodes()? };
+        let nodes = self.nodes()?;
         let latency = Latency { mean: Duration::from_millis(self.latency), distribution: self.latency_dist };
         Ok(Settings {
-            concurrency: if self.is_idle { 0 } else { self.concurrency(nodes.len())? },
+            concurrency: self.concurrency(nodes.len())?,
             nodes,
-            rate: if self.is_idle { 0.0 } else { self.rate },
+            rate: self.rate,
             time_limit: Duration::from_secs(self.time_limit),
             quiet: Duration::from_secs(self.recovery),
             conditions: Conditions { latency, loss: self.loss, duplicate: self.duplicate },
@@ -252,7 +265,7 @@ impl TestArgs {
         }
         let number = |name: &String| match name.parse() {
             Ok(Party::Node(number)) => Ok(number),
-            _ => Err(anyhow::anyhow!("--nodes {name}: expected names such as n1,n2,n3")),
+            _ => Err(anyhow!("--nodes {name}: expected names such as n1,n2,n3")),
         };
         let nodes: SortedSet<u32> = self.nodes.iter().map(number).collect::<Result<_, _>>()?;
         Ok(nodes.into_iter().collect())
@@ -261,20 +274,7 @@ impl TestArgs {
     fn concurrency(&self, nodes: usize) -> anyhow::Result<u32> {
         let is_lin_kv = self.workload == WorkloadName::LinKv;
         let text = self.concurrency.as_deref().unwrap_or(if is_lin_kv { "2n" } else { "1n" });
-        let count = match text.strip_suffix('n') {
-            Some(each) => {
-                each.parse().ok().and_then(|each: u32| each.checked_mul(u32::try_from(nodes).ok()?))
-            }
-            None => text.parse().ok(),
-        };
-        let count = count.filter(|count| (1..=10_000).contains(count));
-        let count =
-            count.with_context(|| format!("--concurrency {text}: expected a number such as 10, or 2n"))?;
-        ensure!(
-            !is_lin_kv || count as usize >= 2 * nodes,
-            "--concurrency {text}: lin-kv needs 2n or more, since half of the clients of a key only read"
-        );
-        Ok(count)
+        self.workload.concurrency(text, nodes).map_err(|why| anyhow!("--concurrency {text}: {why}"))
     }
 
     fn faults(&self) -> BTreeSet<Fault> {
@@ -288,70 +288,9 @@ impl TestArgs {
         self.nemesis.iter().filter_map(fault).collect()
     }
 
-    /// The fraction of requests that must succeed.
-    pub(super) fn min_availability(&self) -> anyhow::Result<Option<f64>> {
-        let Some(text) = &self.availability else { return Ok(None) };
-        let share = if text == "total" { Some(1.0) } else { text.parse().ok() };
-        let share = share.filter(|share| (0.0..=1.0).contains(share));
-        share
-            .map(Some)
-            .with_context(|| format!("--availability {text}: expected total, or a number from 0 to 1"))
-    }
-
-    pub fn load(&self, settings: &Settings) -> Box<dyn Load> {
-        let (keys, is_thorough) = (usize::from(self.key_count), self.is_system);
-        // The run and the faults have the streams of the seed and of its complement.
-        let rng = is_thorough.then(|| Rng::new(settings.seed ^ (1 << 63)));
-        match self.workload {
-            _ if self.is_idle => Box::new(Recorder::new(Idle)),
-            WorkloadName::Echo => Box::new(Recorder::new(Echo)),
-            WorkloadName::UniqueIds => Box::new(Recorder::new(UniqueIds)),
-            WorkloadName::Broadcast => Box::new(Recorder::new(Sets::broadcast(self.topology()))),
-            WorkloadName::GSet => Box::new(Recorder::new(Sets::g_set())),
-            WorkloadName::GCounter => Box::new(Recorder::new(Counter::growing().thorough(rng))),
-            WorkloadName::PnCounter => Box::new(Recorder::new(Counter::any().thorough(rng))),
-            WorkloadName::Kafka => {
-                Box::new(Recorder::new(Kafka::new(keys, self.max_writes_per_key).thorough(is_thorough)))
-            }
-            WorkloadName::TxnRwRegister => {
-                Box::new(Recorder::new(self.transactions(TransactionKind::Register)))
-            }
-            WorkloadName::TxnListAppend => {
-                Box::new(Recorder::new(self.transactions(TransactionKind::ListAppend)))
-            }
-            WorkloadName::LinKv => {
-                let nodes = u32::try_from(settings.nodes.len()).expect("the node count fits in a u32");
-                let workload = LinKv::new(nodes, settings.conditions.latency.mean);
-                Box::new(Recorder::new(workload.with_search_limit(self.search_limit).thorough(rng)))
-            }
-        }
-    }
-
-    fn transactions(&self, kind: TransactionKind) -> Transactions {
-        let limits = Limits {
-            keys: usize::from(self.key_count),
-            steps_max: self.max_txn_length,
-            writes_per_key: self.max_writes_per_key,
-        };
-        Transactions::new(kind, self.consistency_models, limits)
-            .with_search_limit(self.search_limit)
-            .thorough(self.is_system)
-    }
-
-    fn topology(&self) -> Topology {
-        match self.topology {
-            TopologyName::Grid => Topology::Grid,
-            TopologyName::Line => Topology::Line,
-            TopologyName::Total => Topology::Total,
-            TopologyName::Tree | TopologyName::Tree2 => Topology::Tree(2),
-            TopologyName::Tree3 => Topology::Tree(3),
-            TopologyName::Tree4 => Topology::Tree(4),
-        }
-    }
-
     /// Returns warnings about flags that were pasted with typographic dashes instead of hyphens. As in
     /// Maelstrom, such flags are not recognized and are passed to the nodes as arguments.
-    pub(super) fn typographic_dash_warnings(&self) -> impl Iterator<Item = String> {
+    fn typographic_dash_warnings(&self) -> impl Iterator<Item = String> {
         let words = self.arguments.iter().map(|word| word.to_string_lossy());
         let odd = words.filter(|word| word.starts_with(['–', '—']));
         odd.map(|word| {
@@ -359,11 +298,6 @@ impl TestArgs {
                 "{word} starts with a typographic dash instead of a hyphen, so it was passed to the nodes."
             )
         })
-    }
-
-    pub fn workload_name(&self) -> String {
-        let workload = self.workload.to_possible_value().filter(|_| !self.is_idle);
-        workload.as_ref().map_or("test", |value| value.get_name()).to_owned()
     }
 }
 

@@ -8,12 +8,12 @@ use anyhow::{Context, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::text::{print_result, printable};
 
-use super::args::WorkloadName;
-use super::report::{describe_findings, figure_rows, plural, table, verdict_word};
 use crate::checkers::SEARCH_LIMIT;
 use crate::history::{Model, TransactionKind, Validity};
 use crate::jepsen::check::{Check, Checker, NO_KAFKA};
 use crate::jepsen::events;
+use crate::options::WorkloadName;
+use crate::results::report::{describe_findings, figure_rows, plural, table, verdict_word};
 
 #[derive(Debug, Args)]
 pub struct CheckArgs {

@@ -7,21 +7,13 @@ use std::time::{Duration, Instant};
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
-use ovid_trace::Event;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::Signal;
-use rustix::time::{ClockId, clock_gettime};
 
 use super::process::{Launch, Lines, Process};
+use crate::results::store::Observer;
 use crate::run::{Input, Output, Phase, Run};
-
-/// Receives events and progress reports from the host.
-pub trait Observer {
-    fn event(&mut self, event: &Event);
-    /// Called a few times per second.
-    fn progress(&mut self, now: Time, run: &Run);
-}
 
 pub(super) struct Host<'a> {
     launch: &'a Launch,
@@ -157,11 +149,6 @@ impl<'a> Host<'a> {
             process.signal(signal);
         }
     }
-}
-
-/// The CPU time used by this process, excluding the nodes.
-pub(super) fn processor_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 /// An output stream of a node.

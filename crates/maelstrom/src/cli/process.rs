@@ -2,14 +2,17 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::Context;
+use ovid_agent::text::print_note;
 use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::results::last_lines;
 
 /// The settings for starting nodes.
 #[derive(Debug)]
@@ -167,7 +170,7 @@ impl Process {
         self.log.write_all(&buffer[..count])?;
         for line in buffer[..count].split_inclusive(|&byte| byte == b'\n') {
             let line = line.strip_suffix(b"\n").unwrap_or(line);
-            show(&format!("n{}: {}", self.node, ovid_agent::text::printable_bytes(line, "")));
+            print_note(&format!("n{}: {}", self.node, ovid_agent::text::printable_bytes(line, "")));
         }
         Ok(())
     }
@@ -217,21 +220,6 @@ fn wait_briefly_for_exit(child: &mut Child) -> Option<String> {
     None
 }
 
-pub(super) fn last_lines(log: &mut File) -> io::Result<String> {
-    let length = log.metadata()?.len();
-    log.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_SHOWN)))?;
-    let mut end = Vec::new();
-    log.read_to_end(&mut end)?;
-    let text = ovid_agent::text::printable_bytes(&end, "\n");
-    let lines: Vec<&str> = text.trim_end().lines().collect();
-    // Some languages print the error above a long stack trace, and others print it below. So start at the
-    // last line that looks like an error above a trace. If there is no such line, show the end of the log.
-    let is_head =
-        |line: &&str| ["panic:", "fatal error:", "thread '"].iter().any(|head| line.starts_with(head));
-    let first = lines.iter().rposition(is_head).unwrap_or(lines.len().saturating_sub(LOG_LINES_SHOWN));
-    Ok(lines[first..].iter().take(LOG_LINES_SHOWN).copied().collect::<Vec<_>>().join("\n"))
-}
-
 /// Resolves a program to an absolute path. A bare name that is not a local file is returned unchanged, to be
 /// looked up in `PATH`.
 pub(super) fn find(program: &Path) -> anyhow::Result<PathBuf> {
@@ -242,11 +230,5 @@ pub(super) fn find(program: &Path) -> anyhow::Result<PathBuf> {
     }
 }
 
-pub fn show(line: &str) {
-    ovid_agent::text::print_note(line);
-}
-
 const UNREAD_BYTES_MAX: usize = 256 << 20;
 const LINE_BYTES_MAX: usize = 64 << 20;
-const LOG_BYTES_SHOWN: u64 = 16 * 1024;
-const LOG_LINES_SHOWN: usize = 10;

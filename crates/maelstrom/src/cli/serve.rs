@@ -15,7 +15,7 @@ use ovid_agent::{HttpRequest, HttpResponse};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::html::{self, escape};
+use crate::results::html::{self, escape};
 
 #[derive(Debug, Args)]
 pub struct ServeArgs {

@@ -1,23 +1,8 @@
 //! `ovid maelstrom test --virtual-time`: runs the [`nodes`] in the engine, so that a seed decides the whole
 //! run.
-//!
-//! A [`subject`] executes a case and returns a [`recording`] of everything that the nodes wrote. A run is a
-//! deterministic function of those inputs, so the results folder is written from the recording, without
-//! starting the nodes again. A [`session`] runs cases in parallel, and a failing one is reduced by
-//! [`shrinking`]. If two runs of a case differ, [`divergence`] looks for the cause. `ovid test` uses these
-//! modules with a subject of its own.
-//!
-//! **Invariant.** A run is reported as repeatable only after a second run has produced the same transcript.
 
-pub mod command;
-mod divergence;
+mod command;
 mod nodes;
-pub mod recording;
-pub mod replay;
-pub mod session;
-mod shrinking;
-pub mod subject;
-pub mod threads;
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -30,18 +15,20 @@ use ovid_agent::text::{print_result, printable};
 use ovid_trace::History;
 
 use self::nodes::Nodes;
-use self::recording::repeatability;
-use self::replay::RunHash;
-use self::session::Session;
 use super::args::TestArgs;
-use super::report::plural;
-use super::store::Store;
 use crate::history::Validity;
+use crate::results::report::plural;
+use crate::results::store::Store;
+use crate::session::recording::{self, repeatability};
+use crate::session::replay::{self, RunHash};
+use crate::session::{self, Session};
 
-type Recording = recording::Recording<super::sanitizers::Reports>;
+type Recording = recording::Recording<crate::results::sanitizers::Reports>;
 
 pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Validity> {
-    let session = Session::new(args, Nodes(super::process::find(&args.bin)?), stop)?;
+    let nodes = Nodes { path: super::process::find(&args.bin)?, args };
+    let options = args.options()?;
+    let session = Session::new(&options, nodes, stop)?;
     let (mut recording, mut repeated, mut lines) = session.search()?;
     let expected = args.stepping.hash.as_ref().filter(|_| recording.is_complete);
     let difference = expected.and_then(|expected| session.hash_of(&recording).difference_from(expected));
@@ -49,19 +36,19 @@ pub(super) fn test(args: &TestArgs, stop: &Arc<AtomicBool>) -> anyhow::Result<Va
     session.present(&recording, repeated.as_ref(), difference, lines)
 }
 
-impl Session<'_, Nodes> {
+impl Session<'_, Nodes<'_>> {
     /// Runs the seeds. Returns the first run that is not valid (or the last run, if all are valid), a rerun
     /// of it, and a summary.
     fn search(&self) -> anyhow::Result<(Recording, Option<Recording>, Vec<String>)> {
-        let count = self.args.test_count as usize;
-        let first = self.args.seeds().next().unwrap_or_default();
+        let count = self.subject.args.test_count as usize;
+        let first = self.subject.args.seeds().next().unwrap_or_default();
         let case = |place: usize| self.case(first.wrapping_add(place as u64));
         // The grader repeats only the runs that fail.
-        if count == 1 && self.args.for_grader.is_none() {
+        if count == 1 && self.subject.args.for_grader.is_none() {
             let (recording, repeated) = self.run_twice(&case(0))?;
             return Ok((recording, repeated, Vec::new()));
         }
-        let bar = session::progress_bar("running seeds", count, self.args.time_limit);
+        let bar = session::progress_bar("running seeds", count, self.subject.args.time_limit);
         let leaks = Mutex::new(Vec::new());
         let ends_search = |place, run: &Recording| {
             leaks
@@ -80,7 +67,7 @@ impl Session<'_, Nodes> {
             (_, 0) => "The search stopped at its first seed.".to_owned(),
             _ => format!("Before this seed, {} passed.", plural(place, "seed")),
         };
-        let is_repeated = recording.is_complete && self.args.for_grader.is_none();
+        let is_repeated = recording.is_complete && self.subject.args.for_grader.is_none();
         let repeated = if is_repeated { self.repeat(&recording.case)? } else { None };
         // The run that is shown has its own notes.
         let leaks = leaks.into_inner().unwrap_or_else(PoisonError::into_inner);
@@ -90,7 +77,7 @@ impl Session<'_, Nodes> {
     }
 
     fn hash_of(&self, recording: &Recording) -> RunHash {
-        let files = self.args.arguments.iter().map(Path::new).chain([self.subject.0.as_path()]);
+        let files = self.subject.args.arguments.iter().map(Path::new).chain([self.subject.path.as_path()]);
         // Nodes get their own values of these two.
         let given = std::env::vars_os().filter(|(name, _)| name != "PWD" && name != "TMPDIR");
         let variables: Vec<_> = ovid_engine::without_session(given).into_iter().collect();
@@ -107,28 +94,29 @@ impl Session<'_, Nodes> {
         mut lines: Vec<String>,
     ) -> anyhow::Result<Validity> {
         let different_call = self.first_different_call(recording, repeated)?;
-        let mut run = self.new_run(&recording.case, true)?;
-        let mut store = Store::create(self.args)?;
-        if self.args.stepping.syscall_log {
+        let mut run = self.new_run(&recording.case, true);
+        let mut store = Store::create(self.options)?;
+        if self.subject.args.stepping.syscall_log {
             // The grader keeps only the folder of the trace.
-            let for_grader = self.args.trace_file.as_ref().and_then(|file| file.parent());
+            let for_grader = self.subject.args.trace_file.as_ref().and_then(|file| file.parent());
             lines.push(recording.move_call_log(for_grader.unwrap_or(store.folder()))?);
         }
-        let trace = recording.play(&mut run, &mut store, self.args)?;
+        let trace = recording.play(&mut run, &mut store, self.options)?;
         let mut report = self.report(&run, recording);
         match difference {
             Some(difference) if report.validity == Validity::Valid => report.doubt(difference),
             difference => lines.extend(difference),
         }
-        if self.args.for_grader.is_some() {
+        if self.subject.args.for_grader.is_some() {
             store.end_trace()?;
             report.print_for_grader(&run, Some(&recording.for_grader()))?;
             return Ok(report.validity);
         }
         store.write(&run, &report)?;
-        let command = command::repeating(std::env::args_os(), self.args, &recording.case, None)?;
+        let command = command::repeating(std::env::args_os(), self.subject.args, &recording.case, None)?;
         let hash = self.hash_of(recording);
-        let replay = command::repeating(std::env::args_os(), self.args, &recording.case, Some(&hash))?;
+        let replay =
+            command::repeating(std::env::args_os(), self.subject.args, &recording.case, Some(&hash))?;
         let earlier = recording::earlier_transcript(store.folder(), &command);
         recording.write_transcript(store.folder(), &command)?;
         report.print(&run, store.folder())?;
@@ -144,7 +132,7 @@ impl Session<'_, Nodes> {
                 ),
             }));
         }
-        if report.validity != Validity::Valid && !self.args.no_trace {
+        if report.validity != Validity::Valid && !self.subject.args.no_trace {
             let page = store.folder().join("failure.html");
             let file = BufWriter::new(File::create(&page).context("cannot create failure.html")?);
             ovid_trace::page::write(&History::of(trace), &report.title, file)

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ovid_maelstrom::cli::virtual_time::command::quoted;
+use ovid_maelstrom::session::replay::quoted;
 
 use super::SECONDS_MAX;
 use super::command::{Command, Scope};

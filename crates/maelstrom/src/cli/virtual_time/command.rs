@@ -2,9 +2,9 @@
 
 use std::ffi::OsString;
 
-use super::recording::Case;
-use super::replay::RunHash;
 use crate::cli::args::TestArgs;
+use crate::session::recording::Case;
+use crate::session::replay::{RunHash, quoted};
 
 /// Rewrites the user's command line, `words`, so that it runs only `case`.
 pub(super) fn repeating(
@@ -42,11 +42,6 @@ fn with_flags(mut words: impl Iterator<Item = String>, flags: Vec<String>) -> St
     }
     kept.extend(flags);
     kept.join(" ")
-}
-
-/// A text as one word for a shell.
-pub fn quoted(word: &str) -> String {
-    shlex::try_quote(word).map_or_else(|_| word.to_owned(), Into::into)
 }
 
 /// The flags that choose cases. Each takes a value.

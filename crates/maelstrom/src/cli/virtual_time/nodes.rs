@@ -14,18 +14,22 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_engine::{CallLog, Engine, Error, Event, Notice, Program, Settings, Stream};
 
-use super::recording::{Entry, Recording, Tape};
-use super::subject::{Subject, Trial};
-use super::threads::{LONGEST_HOLD, Threads};
-use crate::cli::sanitizers::{Reports, Scanner};
+use crate::cli::args::TestArgs;
 use crate::history::Validity;
+use crate::results::sanitizers::{Reports, Scanner};
 use crate::run::{Output, Phase};
+use crate::session::recording::{Entry, Recording, Tape};
+use crate::session::subject::{Subject, Trial};
+use crate::session::threads::{LONGEST_HOLD, Threads};
 
 /// The program of a node.
-pub(super) struct Nodes(pub(super) PathBuf);
+pub(super) struct Nodes<'a> {
+    pub(super) path: PathBuf,
+    pub(super) args: &'a TestArgs,
+}
 
 struct Host<'a> {
-    program: &'a Nodes,
+    program: &'a Nodes<'a>,
     trial: Trial<'a>,
     engine: Engine,
     /// The time of the last input. It may be a little ahead of the engine.
@@ -48,7 +52,7 @@ struct Node {
     scanner: Scanner,
 }
 
-impl Subject for Nodes {
+impl Subject for Nodes<'_> {
     type Evidence = Reports;
 
     fn record(
@@ -68,7 +72,7 @@ impl Subject for Nodes {
         }
         engine.set_preemption(0..u32::MAX, trial.case.preemption(LONGEST_HOLD));
         let (nodes, folders, tape, notices) = Default::default();
-        let reports = Reports::new(trial.args.sanitizers);
+        let reports = Reports::new(self.args.sanitizers);
         let mut host =
             Host { program: self, trial, engine, now: Time::ZERO, nodes, folders, tape, reports, notices };
         host.apply(Entry::Timeout)?;
@@ -87,9 +91,16 @@ impl Subject for Nodes {
                 if nodes.len() > 1 { format!(" (and {} more)", nodes.len() - 1) } else { String::new() };
             (notice.clone(), format!("n{}{others} {notice}.", nodes.first().copied().unwrap_or_default()))
         });
-        let Trial { args, case, run, folder, .. } = host.trial;
-        let mut recording =
-            Recording::new(case, host.tape, remarks.collect(), host.reports, folder.to_owned(), &run, args);
+        let Trial { options, case, run, folder, .. } = host.trial;
+        let mut recording = Recording::new(
+            case,
+            host.tape,
+            remarks.collect(),
+            host.reports,
+            folder.to_owned(),
+            &run,
+            options,
+        );
         if recording.validity != Validity::Valid {
             recording.threads =
                 Threads::of(&mut host.engine, recording.is_complete, |node| format!("n{node}"));
@@ -125,7 +136,7 @@ impl Host<'_> {
         match event {
             Event::Output(stream, bytes) => {
                 // The grader reads the logs itself.
-                if stream == Stream::Error && self.trial.args.for_grader.is_none() {
+                if stream == Stream::Error && self.program.args.for_grader.is_none() {
                     self.reports.scan(&format!("n{number}"), &mut node.scanner, &bytes);
                 }
                 let partial = &mut node.partial[usize::from(stream == Stream::Error)];
@@ -197,12 +208,13 @@ impl Host<'_> {
     }
 
     fn start(&mut self, number: u32) -> anyhow::Result<()> {
-        let Trial { args, folder, stop, .. } = self.trial;
+        let Trial { folder, stop, .. } = self.trial;
+        let args = self.program.args;
         let folder = folder.join(format!("n{number}"));
         fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let folder = folder.canonicalize()?;
         self.folders.insert(folder.clone());
-        let mut program = Program::new(&self.program.0, folder, 0);
+        let mut program = Program::new(&self.program.path, folder, 0);
         program.arguments.clone_from(&args.arguments);
         program.stall_limit = Duration::from_secs(args.stepping.spin_limit.into());
         program.cancel = Arc::clone(stop);

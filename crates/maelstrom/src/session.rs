@@ -1,4 +1,18 @@
 //! Runs cases on several threads, with a progress bar. The result never depends on the number of threads.
+//!
+//! A [`subject`] executes a case in the engine and returns a [`recording`] of everything that the nodes
+//! wrote. A run is a deterministic function of those inputs, so the results folder is written from the
+//! recording, without starting the nodes again. A failing case is reduced by [`shrinking`]. If two runs of a
+//! case differ, [`divergence`] looks for the cause.
+//!
+//! **Invariant.** A run is reported as repeatable only after a second run has produced the same transcript.
+
+mod divergence;
+pub mod recording;
+pub mod replay;
+mod shrinking;
+pub mod subject;
+pub mod threads;
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -9,28 +23,29 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_engine::RewindError;
 use rayon_core::{ThreadPool, ThreadPoolBuilder};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::recording::{Case, Evidence as _, Recording, Symptom};
-use super::subject::{Subject, Trial};
-use crate::cli::args::{TestArgs, VirtualTimeArgs};
-use crate::cli::process::show;
-use crate::cli::report::Report;
+use self::recording::{Case, Evidence as _, Recording, Symptom};
+use self::subject::{Subject, Trial};
 use crate::history::Validity;
-use crate::run::{Run, Selection};
+use crate::options::Options;
+use crate::results::report::Report;
+use crate::run::Run;
 
 /// A finished run of the subject `S`.
 pub type Recorded<S> = Recording<<S as Subject>::Evidence>;
 
 /// The state shared by all runs of one command.
 pub struct Session<'a, S: Subject> {
-    pub args: &'a TestArgs,
+    pub options: &'a Options,
     pub subject: S,
     /// Holds the nodes' working directories, and is removed at the end.
     pub scratch: PathBuf,
-    pub(super) jobs: usize,
+    jobs: usize,
     /// They last as long as the session, because a snapshot belongs to the thread that has made it.
     workers: ThreadPool,
     stop: &'a Arc<AtomicBool>,
@@ -69,7 +84,7 @@ impl ProgressLog {
         let (reached, took) = (now.since(Time::ZERO), real - began);
         let is_slow = took >= LOG_INTERVAL && reached * 4 < took;
         let why = if is_slow { ". Computing, and waiting in loops, are slow in virtual time" } else { "" };
-        show(&format!(
+        print_note(&format!(
             "{}: seed {seed} is at {:.1} virtual seconds after {} s{why}",
             bar.message(),
             reached.as_secs_f64(),
@@ -79,18 +94,17 @@ impl ProgressLog {
 }
 
 impl<'a, S: Subject> Session<'a, S> {
-    pub fn new(args: &'a TestArgs, subject: S, stop: &'a Arc<AtomicBool>) -> anyhow::Result<Self> {
-        args.settings(0)?;
-        let scratch = args.store.join(format!(".running-{}", std::process::id()));
+    pub fn new(options: &'a Options, subject: S, stop: &'a Arc<AtomicBool>) -> anyhow::Result<Self> {
+        let scratch = options.output.store.join(format!(".running-{}", std::process::id()));
         // A process with the same id may have been killed before it could remove its folder.
         let _ = fs::remove_dir_all(&scratch);
         fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
-        let jobs = args.stepping.jobs.or_else(|| std::thread::available_parallelism().ok());
+        let jobs = options.search.jobs.or_else(|| std::thread::available_parallelism().ok());
         let jobs = jobs.map_or(1, NonZeroUsize::get);
         let workers =
             ThreadPoolBuilder::new().num_threads(jobs).start_handler(ovid_engine::pin_thread).build()?;
         Ok(Self {
-            args,
+            options,
             subject,
             scratch,
             jobs,
@@ -105,47 +119,40 @@ impl<'a, S: Subject> Session<'a, S> {
         self.stop.load(Ordering::Relaxed)
     }
 
-    pub(super) fn stop_using_snapshots(&self) {
+    fn stop_using_snapshots(&self) {
         self.can_rewind.store(false, Ordering::Relaxed);
     }
 
-    pub(super) fn shrink_limit(&self) -> Duration {
-        let is_replay = self.args.seed.is_some() && self.args.test_count == 1;
-        Duration::from_secs(self.args.stepping.shrink_limit.unwrap_or(if is_replay { 0 } else { 30 }).into())
-    }
-
-    /// The case of a seed, with the other parameters from the command line.
+    /// The case of a seed, with the other parameters from the options.
     pub fn case(&self, seed: u64) -> Case {
-        let VirtualTimeArgs { only_requests, only_faults, .. } = &self.args.stepping;
-        let selection = Selection { requests: only_requests.clone(), faults: only_faults.clone() };
         Case {
             seed,
-            time_limit_s: self.args.time_limit,
-            selection,
-            holds: self.args.stepping.holds,
+            time_limit_s: self.options.time_limit_s(),
+            selection: self.options.search.selection.clone(),
+            holds: self.options.search.holds,
             crash_point: None,
         }
     }
 
-    pub fn new_run(&self, case: &Case, traces_messages: bool) -> anyhow::Result<Run> {
-        let mut settings = self.args.settings(case.seed)?;
+    pub fn new_run(&self, case: &Case, traces_messages: bool) -> Run {
+        let mut settings = self.options.settings(case.seed);
         settings.time_limit = Duration::from_secs(case.time_limit_s);
         if self.subject.progress_timeout().is_some() {
             // The host ends the load when the system has recovered from the faults, or has failed to.
             settings.time_limit = Duration::from_secs(u32::MAX.into());
         }
         settings.traces_messages &= traces_messages;
-        let load = self.args.load(&settings);
+        let load = self.options.workload.load(&settings);
         let mut run = Run::new(settings, load);
         run.select(case.selection.clone());
         if let Some(timeout) = self.subject.progress_timeout() {
             run.make_thorough(timeout, self.subject.request_timeout());
         }
-        Ok(run)
+        run
     }
 
     pub fn report(&self, run: &Run, recording: &Recorded<S>) -> Report {
-        let mut report = Report::of(run, self.args, crate::cli::host::processor_time());
+        let mut report = Report::of(run, self.options, crate::results::processor_time());
         recording.evidence.assign_blame(&mut report);
         if recording.case.selection.requests.is_some() && recording.symptom == Some(Symptom::Violation) {
             // Drop findings such as too few successful requests. Shrinking causes them, and they would
@@ -260,7 +267,7 @@ impl<'a, S: Subject> Session<'a, S> {
         // `loaded` counts from the start of the load.
         let mut goes_on = |now: Time, loaded: Duration| {
             let seconds = loaded.as_secs().min(length_s);
-            if self.args.is_system && bar.is_hidden() {
+            if self.options.workload.is_system && bar.is_hidden() {
                 self.log.write(bar, seed, now, began);
             }
             if seconds > shown_s {
@@ -268,12 +275,12 @@ impl<'a, S: Subject> Session<'a, S> {
             }
             !self.is_stopped() && is_needed()
         };
-        let logs_calls = mode == Mode::Logged || self.args.stepping.syscall_log;
+        let logs_calls = mode == Mode::Logged || self.options.output.logs_calls;
         let has_successors = mode == Mode::Shared && !logs_calls;
         let mut attempt = |has_successors| {
-            let (run, case, scratch) = (self.new_run(case, false)?, case.clone(), &self.scratch);
+            let (run, case, scratch) = (self.new_run(case, false), case.clone(), &self.scratch);
             let trial = Trial {
-                args: self.args,
+                options: self.options,
                 case,
                 run,
                 folder: &folder,
@@ -287,7 +294,7 @@ impl<'a, S: Subject> Session<'a, S> {
         let recording = attempt(has_successors && self.can_rewind.load(Ordering::Relaxed)).or_else(|error| {
             let Some(why) = error.downcast_ref::<RewindError>() else { return Err(error) };
             if self.can_rewind.swap(false, Ordering::Relaxed) && !self.is_stopped() {
-                show(&format!("A snapshot cannot be restored, so all runs begin at the start: {why}"));
+                print_note(&format!("A snapshot cannot be restored, so all runs begin at the start: {why}"));
             }
             fs::remove_dir_all(&folder)?;
             attempt(false)
@@ -302,6 +309,17 @@ impl<S: Subject> Drop for Session<'_, S> {
         self.workers.broadcast(|_| self.subject.forget());
         let _ = fs::remove_dir_all(&self.scratch);
     }
+}
+
+/// The first signal sets the flag, which stops the nodes. A second one exits this process, in case the
+/// checker takes too long.
+pub fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
+    let stop = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
+        signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+    Ok(stop)
 }
 
 /// A bar that counts the virtual seconds of `runs` runs. It disappears when it is dropped.
@@ -319,7 +337,7 @@ pub fn progress_bar(task: &'static str, runs: usize, time_limit_s: u64) -> Progr
     bar
 }
 
-pub(super) fn is_past(deadline: Option<Instant>) -> bool {
+fn is_past(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| deadline <= real_now())
 }
 

@@ -4,7 +4,7 @@
 use ovid_agent::web;
 
 /// Returns a whole page. `title` is text, and `body` is HTML.
-pub(super) fn page(title: &str, body: &str) -> String {
+pub(crate) fn page(title: &str, body: &str) -> String {
     let title = escape(title);
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\

@@ -11,8 +11,8 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::time::Time;
 
 use super::recording::{Case, Recording};
-use super::session::{Recorded, Session, is_past, progress_bar, real_now};
 use super::subject::Subject;
+use super::{Recorded, Session, is_past, progress_bar, real_now};
 use crate::history::Validity;
 use crate::run::Numbers;
 
@@ -32,7 +32,7 @@ impl<S: Subject> Session<'_, S> {
         recording: &mut Recorded<S>,
         repeated: &mut Option<Recorded<S>>,
     ) -> anyhow::Result<Option<String>> {
-        let limit = self.shrink_limit();
+        let limit = self.options.search.shrink_limit;
         if recording.validity == Validity::Invalid
             && !limit.is_zero()
             && repeated.as_ref().is_some_and(|repeated| repeated.hash == recording.hash)

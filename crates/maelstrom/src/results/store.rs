@@ -9,16 +9,22 @@ use std::time::Duration;
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use ovid_agent::sorted::SortedSet;
+use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_trace::{Event, History, Trace, What, Writer};
 
-use super::args::TestArgs;
-use super::host::Observer;
-use super::process::show;
 use super::report::Report;
 use super::{plot, results_edn, timeline};
 use crate::jepsen;
+use crate::options::Options;
 use crate::run::{Phase, Run};
+
+/// Receives events and progress reports from the host.
+pub trait Observer {
+    fn event(&mut self, event: &Event);
+    /// Called a few times per second.
+    fn progress(&mut self, now: Time, run: &Run);
+}
 
 pub struct Store {
     folder: PathBuf,
@@ -43,37 +49,37 @@ struct Faults {
 }
 
 impl Store {
-    pub fn create(args: &TestArgs) -> anyhow::Result<Self> {
-        let runs = args.store.join(args.workload_name());
+    pub fn create(options: &Options) -> anyhow::Result<Self> {
+        let runs = options.output.store.join(options.workload.title());
         let folder = new_folder(&runs)?;
         fs::create_dir(folder.join("node-logs"))?;
-        let latest = args.store.join("latest");
+        let latest = options.output.store.join("latest");
         // Replace the `latest` symlink of a previous run. If `latest` is not a symlink, it is left alone and
         // this run gets no link.
         if latest.is_symlink() {
             fs::remove_file(&latest)?;
         }
-        if let Ok(target) = folder.strip_prefix(&args.store) {
+        if let Ok(target) = folder.strip_prefix(&options.output.store) {
             let _ = std::os::unix::fs::symlink(target, &latest);
         }
         // The path must be absolute, because nodes run in their own working directories.
         let folder = fs::canonicalize(folder)?;
-        let trace_path = args.trace_file.clone().unwrap_or_else(|| folder.join("trace.jsonl"));
+        let trace_path = options.output.trace_file.clone().unwrap_or_else(|| folder.join("trace.jsonl"));
         if let Some(parent) = trace_path.parent() {
             fs::create_dir_all(parent)?;
         }
-        let trace = (!args.no_trace).then(|| File::create(trace_path)).transpose()?;
+        let trace = options.output.has_trace.then(|| File::create(trace_path)).transpose()?;
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(4));
         bar.set_style(ProgressStyle::with_template("{spinner} {msg}").context("a progress bar")?);
         Ok(Self {
-            logs: args.for_grader.clone().unwrap_or_else(|| folder.join("node-logs")),
+            logs: options.output.logs.clone().unwrap_or_else(|| folder.join("node-logs")),
             folder,
             trace: trace.map(|file| Writer::new(file, TRACE_BYTES_MAX)),
             drawn: Vec::new(),
-            shows_sends: args.log_net_send,
-            shows_receives: args.log_net_recv,
+            shows_sends: options.output.shows_sends,
+            shows_receives: options.output.shows_receives,
             bar,
-            time_limit: Duration::from_secs(args.time_limit),
+            time_limit: options.run.time_limit,
             faults: Faults::default(),
         })
     }
@@ -83,18 +89,18 @@ impl Store {
     }
 
     /// The folder for the nodes' standard error.
-    pub(super) fn logs(&self) -> &Path {
+    pub(crate) fn logs(&self) -> &Path {
         &self.logs
     }
 
     /// Completes the trace file. Returns whether there is one.
-    pub(super) fn end_trace(&mut self) -> anyhow::Result<bool> {
+    pub(crate) fn end_trace(&mut self) -> anyhow::Result<bool> {
         let Some(mut trace) = self.trace.take() else { return Ok(false) };
         trace.end_turn().context("cannot write trace.jsonl")?;
         Ok(true)
     }
 
-    pub(super) fn end_progress(&self) {
+    pub(crate) fn end_progress(&self) {
         self.bar.finish_and_clear();
     }
 
@@ -144,10 +150,10 @@ impl Observer for Store {
         self.faults.note(event);
         match &event.what {
             What::Send { to, text, .. } if self.shows_sends => {
-                show(&format!("{} sends {to} {text}", event.server));
+                print_note(&format!("{} sends {to} {text}", event.server));
             }
             What::Receive { from, text, .. } if self.shows_receives => {
-                show(&format!("{} receives from {from} {text}", event.server));
+                print_note(&format!("{} receives from {from} {text}", event.server));
             }
             _ => {}
         }

@@ -9,7 +9,7 @@ use std::path::Path;
 use clap::ValueEnum;
 
 use super::report::{Report, plural};
-use super::virtual_time::recording::Evidence;
+use crate::session::recording::Evidence;
 
 /// What a report means for its run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -52,7 +52,7 @@ impl Reports {
     }
 
     /// Scans the nodes' logs of a run in real time.
-    pub(super) fn in_logs(folder: &Path, policy: Policy) -> io::Result<Self> {
+    pub(crate) fn in_logs(folder: &Path, policy: Policy) -> io::Result<Self> {
         let mut paths = fs::read_dir(folder)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
         paths.sort();
         let (mut reports, mut buffer) = (Self::new(policy), vec![0; 1 << 16]);

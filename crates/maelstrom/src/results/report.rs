@@ -6,9 +6,9 @@ use std::time::Duration;
 use ovid_agent::text::{print_result, printable};
 use serde_json::{Map, Value, json};
 
-use super::args::TestArgs;
 use crate::checkers::quantiles;
 use crate::history::{Finding, Validity, Verdict};
+use crate::options::Options;
 use crate::run::Run;
 use crate::workload::{Tally, Timed};
 
@@ -28,13 +28,13 @@ pub struct Report {
 
 impl Report {
     /// Builds the report of a run. `work` is the CPU time that this process used for the run.
-    pub fn of(run: &Run, args: &TestArgs, work: Duration) -> Self {
+    pub fn of(run: &Run, options: &Options, work: Duration) -> Self {
         let present = run.present();
         let verdict = run.load().check(&present);
         let is_final = !verdict.allows_waiting(&["lost", "unseen", "wrong", "no commit"]);
         let Verdict { validity, findings, figures } = verdict;
         let mut report = Self {
-            title: format!("{} with {}", args.workload_name(), plural(present.len(), "node")),
+            title: format!("{} with {}", options.workload.title(), plural(present.len(), "node")),
             validity,
             has_violation: validity == Validity::Invalid,
             seed: run.seed(),
@@ -47,7 +47,7 @@ impl Report {
             },
             figures,
             measured: Map::new(),
-            remarks: run.remarks().iter().cloned().chain(args.typographic_dash_warnings()).collect(),
+            remarks: run.remarks().iter().chain(&options.output.remarks).cloned().collect(),
         };
         if run.is_interrupted() {
             // A violation counts however the run ends, unless the remaining requests could have withdrawn it.
@@ -60,13 +60,13 @@ impl Report {
             report.add(trouble.to_owned());
         }
         report.measure(run, work);
-        if args.is_system {
+        if options.workload.is_system {
             report.measured.remove("messages");
         }
-        report.check_successes(run, args);
-        report.check_availability(run, args);
+        report.check_successes(run, options);
+        report.check_availability(run, options);
         // Among several seeds, some may miss the faults by chance.
-        if run.has_missed_faults() && args.test_count == 1 {
+        if run.has_missed_faults() && !options.search.has_several_seeds {
             report.doubt("No fault was injected.".to_owned());
         }
         if let Some(first) = run.first_unanswered().filter(|_| report.validity == Validity::Unknown) {
@@ -76,7 +76,7 @@ impl Report {
     }
 
     /// Adds a violation that is not visible in the history.
-    pub(super) fn add(&mut self, what: String) {
+    pub(crate) fn add(&mut self, what: String) {
         self.validity = Validity::Invalid;
         self.findings.insert(0, Finding { what, operations: Vec::new() });
     }
@@ -91,7 +91,7 @@ impl Report {
 
     /// Requires at least one success per request type. Otherwise a program that rejects every request would
     /// be judged valid.
-    fn check_successes(&mut self, run: &Run, args: &TestArgs) {
+    fn check_successes(&mut self, run: &Run, options: &Options) {
         if run.trouble().is_some() || run.is_interrupted() {
             return;
         }
@@ -103,7 +103,8 @@ impl Report {
             if kind != "cas" || tally.refused == 0 || tally.refused >= CAS_REFUSALS_MAX {
                 let has_kind =
                     |index: &usize| run.load().to_jepsen(*index).is_some_and(|it| it.call.f == *kind);
-                let last = (0..run.load().times().len()).rfind(has_kind).filter(|_| args.is_system);
+                let last =
+                    (0..run.load().times().len()).rfind(has_kind).filter(|_| options.workload.is_system);
                 let last = last.map(|index| format!("\n  The last was {}", run.load().describe(index)));
                 self.add(what + &last.unwrap_or_default());
             } else {
@@ -114,8 +115,8 @@ impl Report {
         }
     }
 
-    fn check_availability(&mut self, run: &Run, args: &TestArgs) {
-        let Ok(Some(least)) = args.min_availability() else { return };
+    fn check_availability(&mut self, run: &Run, options: &Options) {
+        let Some(least) = options.workload.availability else { return };
         let Tally { asked, ok, .. } = total(run);
         let share = share(ok, asked);
         if share < least && run.trouble().is_none() {
@@ -149,7 +150,7 @@ impl Report {
         }
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         json!({
             "valid": self.validity,
             "seed": self.seed,
@@ -160,13 +161,13 @@ impl Report {
         })
     }
 
-    pub(super) fn print(&self, run: &Run, folder: &Path) -> std::io::Result<()> {
+    pub(crate) fn print(&self, run: &Run, folder: &Path) -> std::io::Result<()> {
         let text = [self.verdict(run), self.details(run).join("\n")].join("\n");
         print_result(&format!("{}\nResults: {}", printable(&text, "\n"), folder.display()))
     }
 
     /// Prints one line of JSON, which the grader's `maelstrom_run.py` reads.
-    pub(super) fn print_for_grader(&self, run: &Run, replay: Option<&Value>) -> std::io::Result<()> {
+    pub(crate) fn print_for_grader(&self, run: &Run, replay: Option<&Value>) -> std::io::Result<()> {
         let shown = self.findings.chunks(1).take(FINDINGS_SHOWN);
         let describe = |finding| describe_findings(finding, |operation| run.load().describe(operation));
         let value = json!({
@@ -235,7 +236,7 @@ pub fn verdict_word(validity: Validity) -> &'static str {
 }
 
 /// Formats findings, each followed by its operations.
-pub(super) fn describe_findings(findings: &[Finding], describe: impl Fn(usize) -> String) -> Vec<String> {
+pub(crate) fn describe_findings(findings: &[Finding], describe: impl Fn(usize) -> String) -> Vec<String> {
     let mut lines = Vec::new();
     for finding in findings {
         lines.push(format!("\n- {}", finding.what.replace('\n', "\n  ")));
@@ -248,7 +249,7 @@ pub(super) fn describe_findings(findings: &[Finding], describe: impl Fn(usize) -
     lines
 }
 
-pub(super) fn figure_rows(figures: &Map<String, Value>) -> Vec<(String, String)> {
+pub(crate) fn figure_rows(figures: &Map<String, Value>) -> Vec<(String, String)> {
     figures.iter().map(|(name, value)| (name.replace('_', " "), format_statistic(value))).collect()
 }
 
@@ -276,7 +277,7 @@ fn share(part: u64, whole: u64) -> f64 {
     if whole == 0 { 1.0 } else { part as f64 / whole as f64 }
 }
 
-pub(super) fn milliseconds(duration: Duration) -> f64 {
+pub(crate) fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 

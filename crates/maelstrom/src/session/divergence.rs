@@ -1,12 +1,12 @@
 //! Finds out why two runs of one case differ: because of a snapshot, or from which system call on.
 
 use anyhow::Context as _;
+use ovid_agent::text::print_note;
 use ovid_engine::{CallLog, Comparison};
 
 use super::recording::Recording;
-use super::session::{Recorded, Session};
 use super::subject::Subject;
-use crate::cli::process::show;
+use super::{Recorded, Session};
 
 impl<S: Subject> Session<'_, S> {
     /// Whether a failed run has continued from a snapshot, and differs from two runs from the start that
@@ -25,7 +25,7 @@ impl<S: Subject> Session<'_, S> {
             return Ok(false);
         }
         self.stop_using_snapshots();
-        show(&format!(
+        print_note(&format!(
             "Seed {} failed when it continued from a snapshot, in a way that two identical runs from the \
              start do not show. That is a defect in ovid's snapshots, not in your program, so the run does \
              not count. All further runs begin at the start.",
@@ -45,7 +45,7 @@ impl<S: Subject> Session<'_, S> {
         if !recording.is_complete || !repeated.is_complete || recording.hash == repeated.hash {
             return Ok(None);
         }
-        if self.args.stepping.syscall_log {
+        if self.options.output.logs_calls {
             return describe("the two runs", recording, repeated).map(Some);
         }
         let Some(one) = self.repeat_with_log(&recording.case)? else { return Ok(None) };

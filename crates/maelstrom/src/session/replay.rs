@@ -91,6 +91,11 @@ impl FromStr for RunHash {
     }
 }
 
+/// A text as one word for a shell.
+pub fn quoted(word: &str) -> String {
+    shlex::try_quote(word).map_or_else(|_| word.to_owned(), Into::into)
+}
+
 /// Covers the length and the beginning of each regular file. An executable has the id of its build there.
 pub fn digest_of_files<'a>(paths: impl Iterator<Item = &'a Path>) -> u64 {
     let of_file = |path: &Path| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 
 use super::recording::{Case, Evidence, Recording};
-use crate::cli::args::TestArgs;
+use crate::options::Options;
 use crate::run::Run;
 
 /// Runs cases in the engine: the nodes of a Maelstrom test, or the system of `ovid test`.
@@ -39,7 +39,7 @@ pub trait Subject: Sync {
 
 /// One execution of a case.
 pub struct Trial<'a> {
-    pub args: &'a TestArgs,
+    pub options: &'a Options,
     pub case: Case,
     /// It has not started yet.
     pub run: Run,

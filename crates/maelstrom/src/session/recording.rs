@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_engine::{CallLog, Notice};
 use ovid_sim::Digest;
@@ -14,12 +15,12 @@ use ovid_trace::{Event, Trace, What};
 use serde_json::{Value, json};
 
 use super::threads::Threads;
-use crate::cli::args::TestArgs;
-use crate::cli::host::Observer as _;
-use crate::cli::process::{last_lines, show};
-use crate::cli::report::{Report, plural};
-use crate::cli::store::Store;
 use crate::history::Validity;
+use crate::options::Options;
+use crate::results::last_lines;
+use crate::results::report::{Report, plural};
+use crate::results::store::Observer as _;
+use crate::results::store::Store;
 use crate::run::{Happened, Input, Output, Run, Selection};
 
 /// The parameters that differ between the runs of one command.
@@ -180,7 +181,7 @@ impl<E: Evidence> Recording<E> {
         evidence: E,
         folder: PathBuf,
         run: &Run,
-        args: &TestArgs,
+        options: &Options,
     ) -> Self {
         let mut digest = Digest::default();
         for (at_ns, (node, stream, text)) in tape.transcribed() {
@@ -189,7 +190,7 @@ impl<E: Evidence> Recording<E> {
             digest.bytes(stream.as_bytes());
             digest.bytes(text);
         }
-        let mut report = Report::of(run, args, Duration::ZERO);
+        let mut report = Report::of(run, options, Duration::ZERO);
         evidence.assign_blame(&mut report);
         let Report { validity, findings, .. } = report;
         let finding = findings.iter().find(|finding| !finding.operations.is_empty());
@@ -276,7 +277,7 @@ impl<E: Evidence> Recording<E> {
 
     /// Replays the inputs into a new run, and writes its events, the nodes' logs and their files to the
     /// store. Returns the end of the trace, which is where a shrunk run fails.
-    pub fn play(&self, run: &mut Run, store: &mut Store, args: &TestArgs) -> anyhow::Result<Trace> {
+    pub fn play(&self, run: &mut Run, store: &mut Store, options: &Options) -> anyhow::Result<Trace> {
         let logs = store.logs().to_owned();
         let path = |node: u32| logs.join(format!("n{node}.log"));
         let mut files: BTreeMap<u32, BufWriter<File>> = BTreeMap::new();
@@ -297,8 +298,8 @@ impl<E: Evidence> Recording<E> {
                 };
                 file.write_all(line).and_then(|()| file.write_all(b"\n"))?;
                 let text = String::from_utf8_lossy(line).into_owned();
-                if args.log_stderr {
-                    show(&format!("n{node}: {text}"));
+                if options.output.shows_errors {
+                    print_note(&format!("n{node}: {text}"));
                 }
                 observe(Event {
                     at_ns: at.as_nanos(),

@@ -63,7 +63,7 @@ fn is_for_students(root: &Path, path: &str) -> bool {
         ["labs", _, name] if name.starts_with("model") => Path::new(name).extension() == Some("py".as_ref()),
         ["grading" | "master" | "docs", ..]
         | ["tests", "chatroom", _]
-        | ["examples", "starters", ..]
+        | ["examples", "starters" | "systems", ..]
         | ["labs", _, "README.md" | "lab.json" | "challenges.json"]
         | ["labs", _, "tests", ..] => true,
         _ => false,

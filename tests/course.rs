@@ -93,6 +93,11 @@ fn the_program_for_students_grades_but_has_no_solutions() {
         let list = ["grade", "--lab", lab, "--list"];
         assert_eq!(run(&list).ok(), Scratch::new().run("", &list));
     }
+    assert!(run(&["test", "--init", "system/system.toml"]).ok().contains("server.py"));
+    fs::write(scratch.path().join("system/cases.toml"), "test.cases.trivial = 'true'").expect("written");
+    if cfg!(target_os = "linux") {
+        assert!(run(&["test", "system/cases.toml"]).ok().contains("Tests: 1 passed"));
+    }
     run(&["server", "0", "1", "10000"]).fails(2, &["ovid for students has no command `server`"]);
     run(&["lab", "init", "copy", "--lab", "raft", "--whole"]).fails(2, &["has no solution of raft"]);
     run(&["lab", "check", "chatroom"]).fails(2, &["has no solution of chatroom"]);

@@ -25,6 +25,10 @@ enum Command {
     /// Test a Gossip Glomers (Maelstrom) node, without a JVM.
     #[command(subcommand, alias = "glomers")]
     Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
+    /// Test any distributed system or test suite in virtual time, with fault injection.
+    ///
+    /// The exit status is 0 if all seeds are valid, 1 at a failure, and 2 if the test could not decide.
+    Test(Box<ovid_systems::SystemArgs>),
     /// Draw the trace of a run as a web page, or convert it.
     #[command(subcommand)]
     Trace(trace::TraceCommand),
@@ -46,6 +50,7 @@ pub fn run(files: &'static [File]) -> ExitCode {
     exit_code(match cli.command {
         Command::Course(command) => command.run(files),
         Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
+        Command::Test(args) => ovid_systems::test(&args, files),
         Command::Trace(command) => trace::run(&command),
         Command::Host(args) => host::run(args),
         Command::Engine(args) => host::run_engine(&args),

@@ -84,6 +84,8 @@ struct Host {
     /// Selects the next ephemeral port.
     ports_used: u64,
     wakes: Vec<(SocketId, i16)>,
+    last_dialled: Option<std::net::SocketAddr>,
+    has_reached_peer: bool,
 }
 
 #[derive(Clone)]
@@ -145,12 +147,19 @@ impl Network {
             private_ports: SortedSet::new(),
             ports_used,
             wakes: Vec::new(),
+            last_dialled: None,
+            has_reached_peer: false,
         });
     }
 
     /// Records the traffic from now on.
     pub fn set_record(&mut self, record: Record) {
         self.record.0 = Some(record);
+    }
+
+    /// The address of a host's latest TCP `connect`, and whether another host has ever accepted one.
+    pub fn dials(&self, host: u32) -> (Option<std::net::SocketAddr>, bool) {
+        self.hosts.get(&host).map_or((None, false), |it| (it.last_dialled, it.has_reached_peer))
     }
 
     pub fn record(&mut self) -> Option<&mut Record> {

@@ -1,23 +1,36 @@
 //! The command line of `ovid test`.
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use anyhow::{bail, ensure};
 use clap::Args;
+use clap::builder::ArgPredicate;
 use ovid_maelstrom::options::{Options, Search};
 use ovid_maelstrom::run::{Numbers, Selection};
-use ovid_maelstrom::session::replay::RunHash;
+use ovid_maelstrom::session::replay::{RunHash, quoted};
 use serde::{Deserialize, Serialize};
 
 use crate::file::{self, System};
+use crate::shell;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct SystemArgs {
     /// The description of the system
     #[arg(default_value = "system.toml")]
     pub(crate) file: PathBuf,
+    /// Instead of a file, a suite in which to look for flaky tests, such as `go test ./...`, `pytest`,
+    /// `python3 -m unittest` or `cargo test`
+    #[arg(last = true, value_name = "COMMAND", conflicts_with_all = ["file", "init", "merge"])]
+    pub(crate) command: Vec<String>,
+    /// Run only this test of the suite, as named in the report. Can be repeated
+    #[arg(long = "test", value_name = "NAME", conflicts_with_all = ["init", "merge"])]
+    pub(crate) tests: Vec<String>,
+    /// Stop at the first seed in which a suite fails, instead of measuring how often each test fails
+    #[arg(long)]
+    pub(crate) fail_fast: bool,
     /// Write a working example to FILE, with its programs beside it, instead of testing
     #[arg(long)]
     pub(crate) init: bool,
@@ -42,7 +55,7 @@ pub struct SystemArgs {
     /// The number of runs at a time [default: the number of CPUs]
     #[arg(long, value_name = "COUNT")]
     pub(crate) jobs: Option<NonZeroUsize>,
-    /// Write a JUnit XML report, with one test case per seed
+    /// Write a JUnit XML report, with one test case per seed and per test of a suite
     #[expect(clippy::doc_markdown, reason = "this is help text")]
     #[arg(long, value_name = "FILE")]
     pub(crate) junit: Option<PathBuf>,
@@ -51,6 +64,7 @@ pub struct SystemArgs {
     pub(crate) json: Option<PathBuf>,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
+    #[arg(default_value_if("command", ArgPredicate::IsPresent, SUITE_STORE))]
     pub(crate) store: PathBuf,
     /// The real time to spend on shrinking a failure, in seconds [default: 60, or 0 for one seed]
     #[arg(long, value_name = "SECONDS")]
@@ -95,6 +109,51 @@ impl SystemArgs {
         self.seeds.unwrap_or(if self.seed.is_some() { 1 } else { 10 })
     }
 
+    /// `ovid test -- FILE` names a file, as in other commands.
+    pub(crate) fn resolved(&self) -> Self {
+        match &self.command[..] {
+            [word]
+                if Path::new(word).is_file()
+                    && (!shell::is_executable(word.as_ref())
+                        || Path::new(word).extension().is_some_and(|it| it == "toml")) =>
+            {
+                let store =
+                    if self.store == Path::new(SUITE_STORE) { "store".into() } else { self.store.clone() };
+                Self { file: word.into(), command: Vec::new(), store, ..self.clone() }
+            }
+            _ => self.clone(),
+        }
+    }
+
+    /// The command after `--`, for a shell.
+    pub(crate) fn command_line(&self) -> Option<String> {
+        let words: Vec<_> = self.command.iter().map(|word| quoted(word)).collect();
+        (!words.is_empty()).then(|| words.join(" "))
+    }
+
+    /// What reports call the test.
+    pub(crate) fn title(&self) -> String {
+        self.command_line().map_or_else(|| self.file.display().to_string(), |line| format!("`{line}`"))
+    }
+
+    pub(crate) fn system(&self) -> anyhow::Result<System> {
+        if let Some(program) = self.command.first() {
+            let is_found = shell::in_path(program).is_some()
+                || program.contains('/') && shell::is_executable(program.as_ref());
+            ensure!(is_found, "cannot find the program `{program}`");
+        }
+        let mut system = match self.command_line() {
+            Some(line) => System::of_suite(&line),
+            None => System::read(&self.file)?,
+        };
+        match &mut system.test.suite {
+            Some(suite) => suite.chosen.clone_from(&self.tests),
+            None if self.tests.is_empty() => {}
+            None => bail!("--test needs `suite` or `cases` under [test] in {}", self.file.display()),
+        }
+        Ok(system)
+    }
+
     /// The file's options, with those of the command line.
     pub(crate) fn options(&self, system: &System) -> Options {
         let mut options = system.options.clone();
@@ -125,3 +184,6 @@ impl FromStr for Shard {
             .ok_or("expected K/N with K from 1 to N, such as 2/4")
     }
 }
+
+/// The store of a suite without a file. Many projects have a package named `store`.
+const SUITE_STORE: &str = ".ovid-store";

@@ -469,7 +469,7 @@ impl<'a> Cluster<'a> {
 
 impl Node {
     /// The files with the standard output and the standard error of its latest process.
-    fn logs(&self, folder: &Path) -> [PathBuf; 2] {
+    pub(crate) fn logs(&self, folder: &Path) -> [PathBuf; 2] {
         ["out", "err"].map(|ending| folder.join(format!("logs/{}-{}.{ending}", self.name, self.starts)))
     }
 }

@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use std::{fs, io};
@@ -17,7 +18,8 @@ use serde_json::json;
 
 use crate::boot::POLL_INTERVAL;
 use crate::cluster::{Cluster, FOREVER, News, describe_exit};
-use crate::file::{self, Command, Driver, Role};
+use crate::evidence::{FailedTries, exchanged};
+use crate::file::{self, CHECKS, Command, Driver, Phase, Role, Test};
 use crate::hosts::{self, CHECKER, CONTROL};
 use crate::properties::{self, Kind};
 use crate::tasks::Context;
@@ -38,11 +40,41 @@ pub(crate) struct Drivers {
     is_reserved: Cell<bool>,
 }
 
+/// When a command runs, relative to the faults.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    Preparation,
+    Request(u64),
+    Check,
+}
+
+/// How a command has ended.
+#[derive(Default)]
+pub(crate) struct Ending {
+    /// `None` unless it has exited.
+    pub(crate) code: Option<i32>,
+    /// Whether a fault has killed it.
+    pub(crate) is_killed: bool,
+    /// Such as "exit status 1".
+    pub(crate) how: String,
+    /// Its last lines, to append to a message.
+    pub(crate) output: String,
+    pub(crate) last_line: String,
+}
+
+pub(crate) struct Failure {
+    pub(crate) text: String,
+    /// What a shrunk run must have in common with it.
+    pub(crate) symptom: String,
+}
+
 impl<'a> Context<'a> {
     /// Runs the commands that come before the faults.
     pub(crate) async fn prepare_test(&self) -> anyhow::Result<()> {
         let (system, seed) = (self.system(), self.seed());
-        for (role, command) in system.test.commands.iter().filter(|(role, _)| *role != Role::Setup) {
+        for (role, command) in
+            system.test.commands.iter().filter(|(role, _)| is_property(&system.test, *role))
+        {
             let kind = if CHECKS.contains(role) { Kind::Check } else { Kind::Command };
             properties::observe(&mut self.cluster().seen.properties, &command.text, kind, None);
         }
@@ -51,6 +83,10 @@ impl<'a> Context<'a> {
             if *role == Role::First {
                 self.cluster().note_result(CONTROL, command, true);
             }
+        }
+        if system.test.has_phase(Phase::Before) {
+            self.cluster().seen.has_run_suite = true;
+            self.run_phase(Phase::Before, Turn::Preparation).await?;
         }
         Ok(())
     }
@@ -79,30 +115,88 @@ impl<'a> Context<'a> {
     /// Waits for the drivers, and then runs the final checks one after the other.
     pub(crate) async fn check_test(self, drivers: Rc<Drivers>) -> anyhow::Result<()> {
         self.wait(FOREVER, |_| drivers.left.get() == 0).await;
-        let system = self.system();
-        let checks = system.test.with(&CHECKS);
-        if !checks.is_empty() {
-            let cluster = self.cluster();
-            cluster.engine.leave()?;
-            cluster.share(COMMANDS.into(), cluster.seen.commands.clone().into())?;
+        let test = &self.system().test;
+        if test.has_checks() {
+            self.cluster().engine.leave()?;
         }
-        for (role, command) in checks {
-            // The commands of a folder retry by themselves.
-            let limit = if *role == Role::Check { system.progress_timeout } else { Duration::ZERO };
-            let began = self.now();
-            while let Some((text, symptom)) = self.execute(CHECKER, command, None).await? {
-                let took = self.now().since(began);
-                if took >= limit {
-                    let tries = format!("\nIt did not pass in {} s (`progress-timeout`).", took.as_secs());
-                    let text = if limit.is_zero() { text } else { text + &tries };
-                    self.cluster().refute(CHECKER, command, text, symptom);
-                    return Ok(());
-                }
-                self.sleep_until((self.now() + POLL_INTERVAL.max(took / 2)).min(began + limit)).await;
+        let probes = if test.unavailable.is_empty() { Vec::new() } else { test.with(&[Role::Run]) };
+        let mut number = AFTER_HEALING;
+        for (role, command) in probes.into_iter().chain(test.with(&CHECKS)) {
+            self.cluster().share_commands()?;
+            let failure = self.try_until_passed(*role, command, &mut number).await?;
+            self.cluster().note_result(CHECKER, command, failure.is_none());
+            if let Some(failure) = failure {
+                self.cluster().refute(failure);
+                return Ok(());
             }
+        }
+        if test.has_phase(Phase::After) {
+            self.cluster().share_commands()?;
+            self.run_phase(Phase::After, Turn::Check).await?;
         }
         self.cluster().tell(News::Checked);
         Ok(())
+    }
+
+    /// Runs the suite without faults. Returns only if it passes.
+    async fn run_phase(&self, phase: Phase, turn: Turn) -> anyhow::Result<()> {
+        if let Some(failure) = self.run_suite(CHECKER, Some(phase), turn).await? {
+            self.cluster().note_isolation();
+            self.cluster().refute(failure);
+            self.sleep_until(FOREVER).await;
+        }
+        Ok(())
+    }
+
+    /// Runs a check, or a `run` command that must be served again. `number` is that of the latest request.
+    async fn try_until_passed(
+        &self,
+        role: Role,
+        command: &'a Command,
+        number: &mut u64,
+    ) -> anyhow::Result<Option<Failure>> {
+        let (began, limit) = (self.now(), self.system().progress_timeout);
+        let mut tries = FailedTries { command: command.text.clone(), count: 0, first: String::new() };
+        loop {
+            *number += 1;
+            let turn = if role == Role::Run { Turn::Request(*number) } else { Turn::Check };
+            let ending = self.launch(CHECKER, command, turn).await?;
+            let Some(mut failure) = ending.failure(command, None) else {
+                self.cluster().seen.failed_tries.extend((tries.count > 0).then_some(tries));
+                return Ok(None);
+            };
+            // The commands of a folder retry by themselves.
+            if role != Role::Check && !self.is_unavailable(role, &ending) {
+                return Ok(Some(failure));
+            }
+            let quotation = format!("{}{}", ending.how, ending.output);
+            tries.count += 1;
+            if tries.count == 1 {
+                tries.first.clone_from(&quotation);
+            }
+            let took = self.now().since(began);
+            if took >= limit {
+                let what = if role == Role::Run {
+                    "After healing, it stayed unavailable for"
+                } else {
+                    "It did not pass in"
+                };
+                let mut lines =
+                    vec![failure.text, format!("{what} {} s (`progress-timeout`).", took.as_secs())];
+                let first = if tries.first == quotation { "the same." } else { &tries.first };
+                lines.extend(
+                    (tries.count > 1).then(|| format!("The first of {} tries gave {first}", tries.count)),
+                );
+                failure.text = lines.join("\n");
+                return Ok(Some(failure));
+            }
+            self.sleep_until((self.now() + POLL_INTERVAL.max(took / 2)).min(began + limit)).await;
+        }
+    }
+
+    fn is_unavailable(&self, role: Role, ending: &Ending) -> bool {
+        let code = ending.code.and_then(|code| u64::try_from(code).ok());
+        role == Role::Run && code.is_some_and(|code| self.system().test.unavailable.contains(&code))
     }
 
     async fn drive(
@@ -139,15 +233,15 @@ impl<'a> Context<'a> {
             }
             drivers.running.update(|running| running + u32::from(is_counted));
             let hits = self.cluster().seen.hits.len();
-            let failure = self.execute(host, command, Some(number)).await?;
+            let failure = self.request(host, *role, command, number).await?;
             if driver.is_suite() && drivers.has_faults {
                 let (name, seen) =
                     (format!("a fault hits during `{}`", command.text), &mut self.cluster().seen);
                 let held = (seen.hits.len() > hits).then_some(true);
                 properties::observe(&mut seen.properties, &name, Kind::Sometimes, held);
             }
-            if let Some((text, symptom)) = failure {
-                self.cluster().refute(host, command, text, symptom);
+            if let Some(failure) = failure {
+                self.cluster().refute(failure);
                 return Ok(());
             }
             drivers.running.update(|running| running - u32::from(is_counted));
@@ -163,20 +257,50 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Runs a request or a check to its end. If it fails, returns the message and the symptom.
-    async fn execute(
+    /// Runs one start of a driver.
+    async fn request(
         &self,
         host: u32,
+        role: Role,
         command: &'a Command,
-        number: Option<u64>,
-    ) -> anyhow::Result<Option<(String, String)>> {
+        number: u64,
+    ) -> anyhow::Result<Option<Failure>> {
+        let (test, now) = (&self.system().test, self.now());
+        self.cluster().seen.requests.push((number, now));
+        let failure = if role == Role::Suite {
+            let phase = test.has_phase(Phase::During).then_some(Phase::During);
+            self.run_suite(host, phase, Turn::Request(number)).await?
+        } else {
+            let ending = self.launch(host, command, Turn::Request(number)).await?;
+            if ending.is_killed {
+                return Ok(None);
+            } else if self.is_unavailable(role, &ending) {
+                self.cluster().seen.unavailable += 1;
+                return Ok(None);
+            }
+            ending.failure(command, Some(number))
+        };
+        if is_property(test, role) {
+            self.cluster().note_result(host, command, failure.is_none());
+        }
+        if failure.is_some() && matches!(role, Role::Suite | Role::Once) {
+            self.cluster().note_isolation();
+        }
+        Ok(failure)
+    }
+
+    /// Runs a command to its end.
+    pub(crate) async fn launch(&self, host: u32, command: &'a Command, turn: Turn) -> anyhow::Result<Ending> {
         let (began, timeout) = (self.now(), self.system().test.timeout);
-        let variable =
-            number.map_or(("OVID_HISTORY", format!("/tmp/{HISTORY}")), |it| ("OVID_REQUEST", it.to_string()));
-        self.cluster().start_command(host, command, Some(variable))?;
+        let variable = match turn {
+            Turn::Preparation => None,
+            Turn::Request(number) => Some(("OVID_REQUEST", number.to_string())),
+            Turn::Check => Some(("OVID_HISTORY", format!("/tmp/{HISTORY}"))),
+        };
+        self.cluster().start_command(host, command, variable)?;
         self.cluster().record("sent", &json!({"server": host, "text": command.text}));
-        self.cluster().seen.requests.extend(number.map(|number| (number, began)));
-        self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed).await;
+        let has_faults = turn != Turn::Preparation;
+        self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed || !has_faults).await;
         self.wait(self.now() + timeout, |cluster| !cluster.is_running(host)).await;
 
         let mut cluster = self.cluster();
@@ -185,12 +309,17 @@ impl<'a> Context<'a> {
         cluster.stop(host);
         let how = match exit {
             None => "killed by a fault".to_owned(),
+            Some(None)
+                if !has_faults || self.system().faults().is_empty() && self.system().test.suite.is_some() =>
+            {
+                format!("no end within {} s (`timeout`)", cluster.engine.now().since(began).as_secs())
+            }
             Some(None) => format!("no end within {} s after the faults (`timeout`)", timeout.as_secs()),
             Some(Some(status)) => describe_exit(status),
         };
         cluster.record("heard", &json!({"server": host, "text": how}));
         cluster.tell(News::Observed(format!("{}: {how}", hosts::name(host))));
-        if let Some(number) = number {
+        if let Turn::Request(number) = turn {
             let line = json!({
                 "request": number,
                 "command": command.text,
@@ -201,23 +330,38 @@ impl<'a> Context<'a> {
             });
             cluster.seen.commands.extend([&line.to_string(), "\n"]);
         }
-        match exit {
-            None => return Ok(None),
-            Some(Some(status)) if status.success() => {
-                cluster.note_result(host, command, true);
-                return Ok(None);
-            }
-            Some(_) => {}
+        let last_line = tails.iter().rev().find_map(|tail| tail.trim().lines().next_back());
+        Ok(Ending {
+            code: exit.flatten().and_then(|status| status.code()),
+            is_killed: exit.is_none(),
+            how,
+            output,
+            last_line: last_line.unwrap_or_default().to_owned(),
+        })
+    }
+}
+
+impl Ending {
+    pub(crate) fn unquoted_output(&self) -> String {
+        self.output.replace("\n    | ", "\n")
+    }
+
+    /// With fewer requests, a command may fail for another reason, for example because it finds no data.
+    pub(crate) fn symptom(&self, command: &Command) -> String {
+        let words =
+            self.last_line.split_whitespace().filter(|word| !word.contains(|it: char| it.is_ascii_digit()));
+        [&command.text, &*self.how].into_iter().chain(words.take(SYMPTOM_WORDS)).collect()
+    }
+
+    fn failure(&self, command: &Command, number: Option<u64>) -> Option<Failure> {
+        if self.code == Some(0) {
+            return None;
         }
+        let Self { how, output, .. } = self;
         let request = number.map(|number| format!(" in request {number}")).unwrap_or_default();
         let text =
             format!("The command `{}` (line {}) gave {how}{request}{output}", command.text, command.line);
-        // With fewer requests, a command may fail for another reason, for example because it finds no data.
-        let last_line =
-            tails.iter().rev().find_map(|tail| tail.trim().lines().next_back()).unwrap_or_default();
-        let words =
-            last_line.split_whitespace().filter(|word| !word.contains(|it: char| it.is_ascii_digit()));
-        Ok(Some((text, [&command.text, &*how].into_iter().chain(words.take(SYMPTOM_WORDS)).collect())))
+        Some(Failure { text, symptom: self.symptom(command) })
     }
 }
 
@@ -236,6 +380,10 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    fn share_commands(&self) -> io::Result<()> {
+        self.share(COMMANDS.into(), self.seen.commands.clone().into())
+    }
+
     fn share(&self, name: OsString, bytes: Vec<u8>) -> io::Result<()> {
         self.on_disk(CHECKER, (), move |machine, files| {
             files.write(&machine.temporary_folder().join(HISTORY).join(&name), &bytes, 0o644)
@@ -247,17 +395,58 @@ impl Cluster<'_> {
         properties::observe(&mut self.seen.properties, &command.text, kind, Some(has_passed));
     }
 
-    fn refute(&mut self, host: u32, command: &Command, text: String, symptom: String) {
-        self.note_result(host, command, false);
+    fn refute(&mut self, Failure { text, symptom }: Failure) {
         self.tell(News::Refuted { text, symptom });
+    }
+
+    /// Call this when a suite has failed. If it has never reached a server, the servers are not to blame.
+    fn note_isolation(&mut self) {
+        let system = self.system;
+        let hosts: Vec<_> = self.hosts().into_iter().filter(|&host| host >= CHECKER).collect();
+        let (dials, traffic) = self.engine.call((), move |engine| {
+            let dials: Vec<_> = hosts.iter().map(|&host| engine.network().dials(host)).collect();
+            (dials, engine.network().traffic())
+        });
+        let has_reached = dials.iter().any(|&(_, is_accepted)| is_accepted)
+            || exchanged(&traffic, |host| host >= CHECKER) != [0, 0];
+        if has_reached || system.servers.is_empty() {
+            return;
+        }
+        let is_server =
+            |to: IpAddr| system.servers.iter().any(|it| system.address(it.id) == to.to_canonical());
+        let has_runner = system.test.suite.as_ref().is_some_and(|suite| suite.command.is_some());
+        let why = match dials.iter().find_map(|&(address, _)| address) {
+            // A fault may have been in the way.
+            Some(to) if is_server(to.ip()) && !self.seen.hits.is_empty() => return,
+            Some(to) if is_server(to.ip()) => {
+                format!("It last tried {to}, where the server accepted no connection.")
+            }
+            Some(to) => format!(
+                "It last tried {to}. The test has a host of its own: give it a server's name, or `publish` \
+                 the server's port on the test's localhost."
+            ),
+            None if has_runner => "It opened no connection. Check the host names that it uses.".to_owned(),
+            None => return,
+        };
+        self.seen.isolation = Some(format!("The suite reached no server, so nothing was tested. {why}"));
+    }
+}
+
+/// Whether the table of properties lists a command. A `suite` has the table of its tests instead.
+fn is_property(test: &Test, role: Role) -> bool {
+    match role {
+        Role::Setup => false,
+        Role::Suite => test.suite.as_ref().is_some_and(|suite| suite.is_implied),
+        _ => true,
     }
 }
 
 /// The requests of `[test]`, in a run's folder.
 pub(crate) const COMMANDS: &str = "commands.jsonl";
-pub(crate) const CHECKS: [Role; 3] = [Role::Check, Role::Eventually, Role::Finally];
 /// The name of a folder in the test's /tmp.
 const HISTORY: &str = ".ovid-history";
 /// Beside a workload, whose requests count from 1, the numbers of the commands follow this one.
 const AFTER_WORKLOAD: u64 = 1_000_000_000;
+/// The numbers of the requests that show whether the system serves again follow this one.
+const AFTER_HEALING: u64 = 2_000_000_000;
 const SYMPTOM_WORDS: usize = 6;

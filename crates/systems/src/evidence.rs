@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::file::{Kind, Role, System};
 use crate::hosts::{self, CHECKER, CLIENTS};
 use crate::properties::{self, Properties};
+use crate::suite::TestResult;
+use crate::suite::execution::Progress;
 
 /// What the cluster collects during a run.
 #[derive(Default)]
@@ -31,6 +33,12 @@ pub(crate) struct Observations {
     pub(crate) properties: Properties,
     pub(crate) has_false_assertion: bool,
     pub(crate) has_asserting_server: bool,
+    pub(crate) suite: Progress,
+    /// Whether the suite has begun its phase before the faults.
+    pub(crate) has_run_suite: bool,
+    pub(crate) isolation: Option<String>,
+    pub(crate) unavailable: usize,
+    pub(crate) failed_tries: Vec<FailedTries>,
     /// The host of the first record that could not be read, and what was wrong.
     pub(crate) malformed: Option<(String, String)>,
     pub(crate) restarts: usize,
@@ -48,6 +56,19 @@ pub(crate) struct Evidence {
     /// The number of requests of `[test]`.
     pub(crate) commands: usize,
     pub(crate) properties: Properties,
+    /// The results of the suite.
+    #[serde(default)]
+    pub(crate) tests: Vec<TestResult>,
+    /// The numbers of tests that have failed, and of requests that were unavailable, while that was allowed.
+    #[serde(default)]
+    pub(crate) allowed_failures: usize,
+    #[serde(default)]
+    pub(crate) unavailable: usize,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failed_tries: Vec<FailedTries>,
+    /// Says that a suite has failed without reaching a server, if it has.
+    #[serde(skip)]
+    pub(crate) isolation: Option<String>,
     /// The traffic of all clients and test commands since the load began.
     pub(crate) bytes_to_servers: u64,
     pub(crate) bytes_from_servers: u64,
@@ -82,6 +103,15 @@ pub(crate) struct Evidence {
     pub(crate) failed_calls: Option<String>,
 }
 
+/// The tries of a check before the one that has passed.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct FailedTries {
+    pub(crate) command: String,
+    pub(crate) count: usize,
+    /// The status and the last output of the first.
+    pub(crate) first: String,
+}
+
 /// A reason why a history without violations proves nothing. The numbers are those of the clients' servers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -95,6 +125,8 @@ pub(crate) enum Gap {
     },
     /// Why the run is not that of `--hash`.
     OtherRun(String),
+    /// Why the results of the suite are incomplete.
+    MissingTests(String),
 }
 
 /// The sender, the receiver and the delivered bytes of each link, at one moment.
@@ -139,6 +171,7 @@ impl Evidence {
             && system.servers.iter().any(|server| system.address(server.id).is_loopback());
         let malformed = seen.malformed.take().map(|(host, what)| Gap::MalformedRecord { host, what });
         self.gap = self.gap.take().or(malformed);
+        self.add_tests(system, seen);
         let Some(last) = marks.last().filter(|_| system.has_test() && !system.servers.is_empty()) else {
             return;
         };
@@ -147,7 +180,7 @@ impl Evidence {
             (self.bytes_to_servers + sent, self.bytes_from_servers + received);
         // A check may judge the history alone, and servers may test themselves.
         let drivers = [Role::Run, Role::Once, Role::Parallel, Role::Serial, Role::Singleton, Role::Anytime];
-        let (name, is_heard) = if !system.test.with(&drivers).is_empty() {
+        let (name, is_heard) = if !system.test.with(&drivers).is_empty() || system.test.drives_suite() {
             (
                 "a command gets data from a server before the checks",
                 exchanged(last, |host| host > CHECKER)[1] > 0,
@@ -166,6 +199,19 @@ impl Evidence {
             properties::Kind::Sometimes,
             is_heard.then_some(true),
         );
+    }
+
+    fn add_tests(&mut self, system: &System, seen: &mut Observations) {
+        self.has_started |= seen.has_run_suite;
+        self.isolation = seen.isolation.take();
+        self.unavailable = seen.unavailable;
+        self.allowed_failures = seen.suite.allowed_failures;
+        self.failed_tries = std::mem::take(&mut seen.failed_tries);
+        let Some(suite) = &system.test.suite else { return };
+        self.suspects_addresses &= !seen.suite.has_results();
+        let (tests, gap) = std::mem::take(&mut seen.suite).finish(suite);
+        self.tests = tests;
+        self.gap = self.gap.take().or(gap.map(Gap::MissingTests));
     }
 }
 
@@ -202,6 +248,8 @@ impl Evidence {
             "The system did not start, so nothing was tested. If it starts without ovid, it may need something \
              that a host in virtual time lacks: see \"Differences from a real host\" in docs/build/systems.md."
                 .to_owned()
+        } else if let Some(isolation) = &self.isolation {
+            isolation.clone()
         } else {
             return;
         };
@@ -212,7 +260,7 @@ impl Evidence {
 }
 
 /// The bytes that some hosts have sent to servers, and received from them.
-fn exchanged(traffic: &Traffic, is_counted: impl Fn(u32) -> bool) -> [u64; 2] {
+pub(crate) fn exchanged(traffic: &Traffic, is_counted: impl Fn(u32) -> bool) -> [u64; 2] {
     let sum = |ends: fn(u32, u32) -> (u32, u32)| {
         let is_wanted = |(own, other)| is_counted(own) && hosts::is_server(other);
         traffic.iter().filter(|&&(from, to, _)| is_wanted(ends(from, to))).map(|&(.., bytes)| bytes).sum()
@@ -227,7 +275,7 @@ impl fmt::Display for Gap {
             format!("The client{plural} of {}", listed(nodes.iter().map(|node| format!("n{node}"))))
         };
         match self {
-            Self::OtherRun(why) => f.write_str(why),
+            Self::OtherRun(why) | Self::MissingTests(why) => f.write_str(why),
             Self::NoFault => f.write_str(
                 "No fault hit a running server. Raise `time-limit` or --seeds, or lower `fault-interval`.",
             ),

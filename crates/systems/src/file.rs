@@ -3,6 +3,7 @@
 mod command;
 mod fault_kinds;
 mod limits;
+mod suite;
 mod test;
 mod workload;
 
@@ -27,7 +28,8 @@ pub(crate) use self::command::Command;
 use self::command::{Scope, expand};
 pub(crate) use self::fault_kinds::{Custom, Kind};
 pub(crate) use self::limits::{Limit, Limits};
-pub(crate) use self::test::{Driver, Role, Test};
+pub(crate) use self::suite::{Phase, Suite};
+pub(crate) use self::test::{CHECKS, Driver, Role, Test};
 use crate::document::{self, Item, Mistake, Table};
 use crate::hosts;
 use crate::template::{self, Variables};
@@ -99,6 +101,21 @@ impl System {
             .map_err(|Mistake { line, what }| anyhow!("{name}:{line}: {}", printable(&what, "")))
     }
 
+    /// A system that has only a suite.
+    pub(crate) fn of_suite(line: &str) -> Self {
+        // This leaves time for the ten minutes after which Go reports a test that hangs.
+        let source = "test = { suite = 'true', timeout = 900 }";
+        let mut system = Self::parse(source, Path::new("")).expect("the text is valid");
+        let own = system.test.suite.iter_mut().flat_map(|suite| &mut suite.command);
+        // The line has no placeholders, so it bypasses the parser.
+        for command in own.chain(system.test.commands.iter_mut().map(|(_, command)| command)) {
+            line.clone_into(&mut command.text);
+        }
+        let mut digest = FixedHasher::default();
+        digest.write(line.as_bytes());
+        Self { digest: digest.finish(), ..system }
+    }
+
     pub(crate) fn server(&self, id: u32) -> &Server {
         &self.servers[id as usize - 1]
     }
@@ -126,7 +143,7 @@ impl System {
 
     /// Whether a run is judged at its end too, and not only by its commands as they run.
     pub(crate) fn has_final_checks(&self) -> bool {
-        self.has_workload() || !self.test.with(&crate::commands::CHECKS).is_empty()
+        self.has_workload() || self.test.has_checks()
     }
 
     /// Whether the whole load of a seed is over when its suites have ended.
@@ -157,8 +174,10 @@ impl System {
             it.run.iter().chain(optional).chain(it.custom.iter().flat_map(Custom::commands))
         });
         let commands = own.chain(&self.setup).chain(self.test.commands.iter().map(|(_, command)| command));
+        let cases = self.test.suite.iter().flat_map(|suite| &suite.cases).map(|(_, command)| command);
         let files = self.servers.iter().flat_map(|server| server.files.values());
         commands
+            .chain(cases)
             .flat_map(|command| command.env.values().chain([&command.text]))
             .chain(files)
             .map(String::as_str)
@@ -180,6 +199,7 @@ impl System {
         };
         let mut servers = Vec::new();
         for role in &roles {
+            command::check_lines(role.table.get("ready"), base)?;
             for &id in &role.ids {
                 let scope = scope(id)?.with_env(role.table.entries("env")?, true)?;
                 servers.push(Server::new(id, &role.table, &top, &scope)?);

@@ -65,7 +65,7 @@ fn is_store(path: &Path) -> bool {
     path.join("latest").is_symlink() && path.join("latest/results.json").exists()
 }
 
-fn parent(path: &Path) -> &Path {
+pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

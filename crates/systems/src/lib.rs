@@ -6,6 +6,7 @@
 //! planned [`faults`]. Beside or instead of a workload, they run the user's own [`commands`], and programs
 //! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`]. The runs
 //! of a [`search`] [`reuse`] the snapshots of earlier ones, which makes it cheap to try [`crash_points`].
+//! The tests of a [`suite`] are judged one by one.
 
 mod aim;
 mod args;
@@ -30,6 +31,8 @@ mod results;
 mod reuse;
 mod run;
 mod search;
+mod shell;
+mod suite;
 mod tasks;
 mod template;
 
@@ -44,13 +47,13 @@ use ovid_maelstrom::session::recording::Case;
 use self::args::Shard;
 pub use self::args::SystemArgs;
 use self::evidence::Gap;
-use self::file::System;
 use self::reports::{Outcome, Plan, Summary};
 use self::run::Session;
 
 /// `files` are the embedded files with their paths in the repository.
 pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
     env_logger::try_init().ok();
+    let args = &args.resolved();
     let result = if args.init {
         folder::write_example(files, &args.example, &args.file).map(|()| Validity::Valid)
     } else {
@@ -67,7 +70,7 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
 }
 
 fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
-    let system = System::read(&args.file)?;
+    let system = args.system()?;
     let Shard { index, count } = args.shard;
     let seed_count = args.seed_count().saturating_sub(index).div_ceil(count) as usize;
     ensure!(seed_count > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
@@ -76,6 +79,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
 
     let (options, stop) = (args.options(&system), ovid_maelstrom::session::stop_on_signals()?);
     let session = Session::new(&options, &system, &stop)?;
+    suite::prepare(&system.test, &folder::parent(&args.file).canonicalize()?, &session.scratch)?;
     system.project.set(folder::image(args, &session.scratch)?).expect("a system has one session");
 
     let mut difference = None;
@@ -91,7 +95,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
         if let Some(why) = difference.take_if(|_| recording.validity == Validity::Valid) {
             recording.evidence.gap = Some(Gap::OtherRun(why));
         }
-        (vec![Summary::of(&recording)], recording, repeated)
+        (vec![Summary::of(args, &system, &recording)], recording, repeated)
     } else {
         search::search(&session, args, seed_count, seed)?
     };
@@ -101,6 +105,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     case.holds.inspect(|count| count.hash(&mut hasher));
     let plan = Plan {
         hash: format!("{:016x}", hasher.finish()),
+        tests: args.tests.clone(),
         first_seed: args.seed.unwrap_or(1),
         seed_count: args.seed_count(),
         faults: kinds

@@ -11,9 +11,20 @@ use crate::file::System;
 use crate::machine::inherited_variables;
 use crate::run::Recording;
 
-/// The command without its hash.
+/// The whole command.
+pub(crate) fn of(args: &SystemArgs, system: &System, recording: &Recording) -> String {
+    let mut words = vec![command(args, system, &recording.case)];
+    words.extend(recording.is_complete.then(|| format!("--hash {}", hash_of(system, recording))));
+    words.extend(args.command_line().map(|line| format!("-- {line}")));
+    words.join(" ")
+}
+
+/// The command up to its hash.
 pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String {
-    let mut words = vec![format!("ovid test {} --seed {}", quoted(&args.file.to_string_lossy()), case.seed)];
+    let mut words = vec!["ovid test".to_owned()];
+    words.extend(args.command.is_empty().then(|| quoted(&args.file.to_string_lossy())));
+    words.push(format!("--seed {}", case.seed));
+    words.extend(args.tests.iter().map(|name| format!("--test {}", quoted(name))));
     let in_file = system.options.time_limit_s();
     words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
     let point = case.crash_point.filter(|_| case.selection.keeps_fault(crate::faults::CHOSEN_CRASH));
@@ -26,11 +37,9 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
     let files = system.project.get().expect("the session has begun").1.first_files();
-    let folders: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     let words: BTreeSet<_> =
         system.texts().flat_map(|text| text.split([' ', '\n', '\'', '"', ';'])).collect();
-    let find = |word: &str| folders.iter().map(|folder| folder.join(word)).find(|path| is_executable(path));
-    let programs: Vec<_> = words.into_iter().filter_map(find).collect();
+    let programs: Vec<_> = words.into_iter().filter_map(crate::shell::in_path).collect();
     let files = digest_of_files(files.iter().map(PathBuf::as_path)) ^ system.digest;
     RunHash::new(recording.hash, files, &programs, &inherited_variables())
 }
@@ -55,8 +64,4 @@ pub(crate) fn first_different_line(
 ) -> Option<String> {
     let (folder, transcript) = earlier_transcript(results, &header(command, args.hash.as_ref()?.run()))?;
     Some(format!("The other run is in {}. {}", folder.display(), recording.difference_from(&transcript)?))
-}
-
-fn is_executable(path: &Path) -> bool {
-    path.metadata().is_ok_and(|it| it.is_file() && std::os::unix::fs::MetadataExt::mode(&it) & 0o111 != 0)
 }

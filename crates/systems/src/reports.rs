@@ -1,7 +1,7 @@
 //! The outcome of all seeds: on the terminal, as JSON and as `JUnit` XML. The JSON reports of shards can be
 //! merged.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::mem::discriminant;
@@ -18,9 +18,11 @@ use serde_json::json;
 
 use crate::args::{Shard, SystemArgs};
 use crate::evidence::{Evidence, Gap};
+use crate::file::System;
 use crate::properties::{self, Total};
 use crate::results::Shown;
 use crate::run::Recording;
+use crate::suite::totals::{self, Sample, Verdict};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Outcome {
@@ -41,6 +43,9 @@ pub(crate) struct Plan {
     pub(crate) seed_count: u32,
     /// The kinds of faults that the user has asked for.
     pub(crate) faults: Vec<String>,
+    /// The names after `--test`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tests: Vec<String>,
 }
 
 /// One seed, before any shrinking.
@@ -49,6 +54,9 @@ pub(crate) struct Summary {
     seed: u64,
     valid: Validity,
     hash: String,
+    /// The command that repeats it, unless it has passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replay: Option<String>,
     virtual_seconds: f64,
     requests: usize,
     faults: usize,
@@ -63,7 +71,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn of(run: &Recording) -> Self {
+    pub(crate) fn of(args: &SystemArgs, system: &System, run: &Recording) -> Self {
         let mut evidence = run.evidence.clone();
         evidence.crash_points = Vec::new();
         evidence.gap.take_if(|_| run.validity != Validity::Valid);
@@ -71,6 +79,7 @@ impl Summary {
             seed: run.case.seed,
             valid: run.validity,
             hash: format!("{:016x}", run.hash),
+            replay: (run.validity != Validity::Valid).then(|| crate::replay::of(args, system, run)),
             virtual_seconds: run.seconds(),
             requests: run.happened.requests.len(),
             faults: run.happened.faults.len(),
@@ -113,7 +122,7 @@ impl Outcome {
                 summary.valid = Validity::Unknown;
             }
         }
-        Self { file: args.file.display().to_string(), plan, shard: args.shard, summaries, shown: None }
+        Self { file: args.title(), plan, shard: args.shard, summaries, shown: None }
     }
 
     /// Reads the JSON reports of all shards of one test.
@@ -184,13 +193,48 @@ impl Outcome {
     pub(crate) fn publish(&self, args: &SystemArgs) -> anyhow::Result<()> {
         let mut json = json!(self);
         (json["valid"], json["properties"]) = (json!(self.validity()), json!(self.totals()));
+        json["tests"] = json!(self.tests());
         for (path, text) in [(&args.json, format!("{json:#}\n")), (&args.junit, self.junit())] {
             if let Some(path) = path {
                 fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
             }
         }
-        let lines = [self.verdict(), self.property_table()].concat();
+        let lines =
+            [self.verdict(), self.property_table(), self.failed_tries(), totals::table(&self.tests())]
+                .concat();
         Ok(print_result(&printable(&lines.join("\n"), "\n"))?)
+    }
+
+    fn tests(&self) -> Vec<totals::Total<'_>> {
+        let samples = self.summaries.iter().map(|it| Sample {
+            seed: it.seed,
+            validity: it.valid,
+            replay: it.replay.as_deref(),
+            tests: &it.evidence.tests,
+        });
+        totals::totals(samples, &self.plan.tests)
+    }
+
+    /// A note on each check that has passed only when it was repeated.
+    fn failed_tries(&self) -> Vec<String> {
+        let mut checks = BTreeMap::<_, Vec<_>>::new();
+        for summary in &self.summaries {
+            for tries in &summary.evidence.failed_tries {
+                checks.entry(&tries.command).or_default().push((summary.seed, tries));
+            }
+        }
+        let mut notes = Vec::new();
+        for (command, all) in checks {
+            let times = plural(all.iter().map(|(_, tries)| tries.count).sum(), "time");
+            let seeds = plural(all.iter().map(|(seed, _)| seed).collect::<BTreeSet<_>>().len(), "seed");
+            let (seed, tries) = all[0];
+            notes.push(format!(
+                "Note: `{command}` failed {times} in {seeds} before it passed (`check-once` allows no second \
+                 try). In seed {seed}, it first gave {}",
+                tries.first
+            ));
+        }
+        notes
     }
 
     fn totals(&self) -> Vec<Total> {
@@ -279,6 +323,10 @@ impl Outcome {
         rows.extend((points > 0).then(|| ("crash points tried", points.to_string())));
         let restarts = all().map(|it| it.restarts).sum::<usize>();
         rows.extend((restarts > 0).then(|| ("restarts after an exit", restarts.to_string())));
+        let allowed = all().map(|it| it.allowed_failures).sum::<usize>();
+        rows.extend((allowed > 0).then(|| ("allowed failures of tests", allowed.to_string())));
+        let unavailable = all().map(|it| it.unavailable).sum::<usize>();
+        rows.extend((unavailable > 0).then(|| ("unavailable requests", unavailable.to_string())));
         let slowest = all().filter(|it| it.final_rounds > 0).map(|it| it.final_seconds).reduce(f64::max);
         let slowest = slowest.filter(|_| self.shown.is_none() && self.validity() == Validity::Valid);
         rows.extend(slowest.map(|seconds| ("final reads", format!("passed within {seconds:.2} s"))));
@@ -287,46 +335,77 @@ impl Outcome {
     }
 
     fn junit(&self) -> String {
-        // XML 1.0 has no way to write control characters, or these two.
-        let text = |text: &str| escape(&printable(text, "\n").replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}"));
         let count = |valid| self.summaries.iter().filter(|summary| summary.valid == valid).count();
         // A property that is false is the failure of its seed.
         let gaps: Vec<_> =
             self.totals().into_iter().filter_map(|it| Some((self.gap_of(&it)?, it.name))).collect();
         let gaps = if self.validity() == Validity::Invalid { Vec::new() } else { gaps };
-        let (name, tests) = (text(&self.file), self.summaries.len() + gaps.len());
+        let (name, tests) = (xml_text(&self.file), self.summaries.len() + gaps.len());
         let (failures, errors) = (count(Validity::Invalid), count(Validity::Unknown) + gaps.len());
         let mut xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
              <testsuite name=\"{name}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"{errors}\">\n"
         );
-        for Summary { seed, valid, evidence, .. } in &self.summaries {
+        for Summary { seed, valid, evidence, replay, .. } in &self.summaries {
             let _ = write!(xml, "<testcase classname=\"{name}\" name=\"seed {seed}\">");
             if let Some(gap) = &evidence.gap {
-                let _ = write!(xml, "<error message=\"{}\"/>", text(&gap.to_string()));
+                let _ = write!(xml, "<error message=\"{}\"/>", xml_text(&gap.to_string()));
             } else if *valid != Validity::Valid {
                 let shown = self.shown.as_ref().filter(|shown| shown.seed == *seed);
                 let tag = if *valid == Validity::Invalid { "failure" } else { "error" };
                 let finding =
                     shown.map(|it| it.findings.first().map_or("the run is inconclusive", String::as_str));
-                let message = text(finding.unwrap_or("see the report of its shard"));
+                let message = xml_text(finding.unwrap_or("replay the seed for its report"));
                 let _ = write!(
                     xml,
                     "<{tag} message=\"{message}\">{}</{tag}>",
-                    text(shown.map_or("", |it| &it.text))
+                    xml_text(shown.map(|it| &it.text).or(replay.as_ref()).map_or("", String::as_str))
                 );
             }
             xml += "</testcase>\n";
         }
         for (gap, property) in &gaps {
-            let (gap, property) = (text(gap), text(property));
+            let (gap, property) = (xml_text(gap), xml_text(property));
             let _ = writeln!(
                 xml,
                 "<testcase classname=\"{name}\" name=\"{property}\"><error message=\"{gap}\"/></testcase>"
             );
         }
-        xml + "</testsuite>\n</testsuites>\n"
+        xml + "</testsuite>\n" + &self.junit_of_tests() + "</testsuites>\n"
     }
+
+    /// A second `testsuite`, if there are tests.
+    fn junit_of_tests(&self) -> String {
+        let (tests, file) = (self.tests(), xml_text(&self.file));
+        if tests.is_empty() {
+            return String::new();
+        }
+        let [failures, errors, skipped] = [Verdict::Failed, Verdict::Unknown, Verdict::Skipped]
+            .map(|verdict| tests.iter().filter(|test| test.verdict == verdict).count());
+        let mut xml = format!(
+            "<testsuite name=\"tests of {file}\" tests=\"{}\" failures=\"{failures}\" errors=\"{errors}\" \
+             skipped=\"{skipped}\">\n",
+            tests.len()
+        );
+        for test in &tests {
+            let tag = match test.verdict {
+                Verdict::Passed => None,
+                Verdict::Failed => Some("failure"),
+                Verdict::Unknown => Some("error"),
+                Verdict::Skipped => Some("skipped"),
+            };
+            let details = xml_text(format!("{}\n{}", test.message, test.replay.unwrap_or_default()).trim());
+            let result = tag.map(|tag| format!("<{tag} message=\"{}\">{details}</{tag}>", test.rate()));
+            let (name, result) = (xml_text(test.name), result.unwrap_or_default());
+            let _ = writeln!(xml, "<testcase classname=\"{file}\" name=\"{name}\">{result}</testcase>");
+        }
+        xml + "</testsuite>\n"
+    }
+}
+
+/// XML 1.0 has no way to write control characters, or these two.
+fn xml_text(text: &str) -> String {
+    escape(&printable(text, "\n").replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}"))
 }
 
 const SHARDS_MAX: u32 = 100_000;

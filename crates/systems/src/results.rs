@@ -61,11 +61,7 @@ pub(crate) fn write(
     let mut store = Store::create(session.options)?;
     let (results, command) =
         (store.folder().to_owned(), replay::command(args, session.subject, &recording.case));
-    let replay = if recording.is_complete {
-        format!("{command} --hash {}", replay::hash_of(session.subject, recording))
-    } else {
-        command.clone()
-    };
+    let replay = replay::of(args, session.subject, recording);
     let mut events = collect_files(&recording.folder, &results)?;
     for event in &events {
         store.event(event);
@@ -136,7 +132,7 @@ fn report(
     let subject =
         if session.subject.has_workload() { session.options.workload.title() } else { "the test".to_owned() };
     let place = if session.subject.servers.is_empty() { String::new() } else { format!(" on {servers}") };
-    report.title = format!("{subject}{place} of {}", args.file.display());
+    report.title = format!("{subject}{place} of {}", args.title());
     // The run names a client after its server.
     for finding in
         report.findings.iter_mut().filter(|it| it.what.starts_with('n') && Some(&*it.what) == run.trouble())

@@ -131,6 +131,7 @@ impl Subject for &System {
         }
         host.count_traffic();
         let threads = host.inspect_threads()?;
+        host.abort_suite().context("cannot read the results of the suite")?;
         host.executor.context.cluster().finish().context("cannot save the run's files")?;
         host.take_news()?;
         let mut seen = std::mem::take(&mut host.executor.context.cluster().seen);
@@ -293,6 +294,10 @@ impl Host<'_> {
             }
         }
         Ok(())
+    }
+
+    fn abort_suite(&self) -> std::io::Result<()> {
+        self.run.trouble().map_or(Ok(()), |why| self.executor.context.cluster().abort_suite(why))
     }
 
     /// Without servers, the test's own programs are what is tested.

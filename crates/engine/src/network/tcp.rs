@@ -58,6 +58,10 @@ impl Network {
             }
             (_, Phase::Connecting, _) => socket.phase = Phase::Connected,
             (Some(address), Phase::Unconnected, Closed) => {
+                let host = socket.host;
+                if let Some(dialler) = self.hosts.get_mut(&host) {
+                    dialler.last_dialled = Some(address);
+                }
                 let route = self.route(id, address)?;
                 let socket = self.socket(id);
                 (socket.local, socket.peer, socket.peer_host) =
@@ -298,6 +302,9 @@ impl Network {
         let (is_local, it) = (self.has_local_handshake(ends), &self.sockets[&listener]);
         if it.acceptable.len() > if is_local && host != peer_host { BACKLOG_MAX } else { it.backlog } {
             return;
+        }
+        if let Some(dialler) = self.hosts.get_mut(&host) {
+            dialler.has_reached_peer |= host != peer_host;
         }
         self.last_recorded += u64::from(host != peer_host);
         let recorded = self.last_recorded;

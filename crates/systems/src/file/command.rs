@@ -1,6 +1,7 @@
 //! The commands in a system file.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use crate::document::{Item, Mistake, unknown};
 use crate::template::{self, Variables};
@@ -73,6 +74,21 @@ impl Scope {
         }
         Ok(commands)
     }
+}
+
+/// Refuses a command whose result would ignore one of its lines. `base` is the folder of the file.
+pub(super) fn check_lines<'a>(items: impl IntoIterator<Item = Item<'a>>, base: &Path) -> Result<(), Mistake> {
+    for item in items.into_iter().flat_map(Item::list) {
+        if let Some(line) = crate::shell::second_command(item.text()?, base) {
+            let what = format!(
+                "`{line}` looks like a second command, but the lines of `{}` are joined, so it would become \
+                 arguments. Put && between two commands, or indent a line that continues one",
+                item.key
+            );
+            return Err(item.mistake_at(line, what));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn expand(item: Item<'_>, variables: &Variables) -> Result<String, Mistake> {

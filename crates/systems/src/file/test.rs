@@ -7,12 +7,19 @@ use std::time::Duration;
 use ovid_maelstrom::session::replay::quoted;
 
 use super::SECONDS_MAX;
-use super::command::{Command, Scope};
+use super::command::{Command, Scope, check_lines};
+use super::suite::{Phase, Suite};
 use crate::document::{Item, Mistake};
+use crate::suite::runner::ends_with_runner;
 
 #[derive(Debug, Default)]
 pub(crate) struct Test {
     pub(crate) commands: Vec<(Role, Command)>,
+    pub(crate) suite: Option<Suite>,
+    /// Runs once before all seeds, outside virtual time.
+    pub(crate) build: Option<Command>,
+    /// The exit statuses by which a `run` command says that the system has not served it.
+    pub(crate) unavailable: Vec<u64>,
     /// The folder of the commands, as the file names it.
     pub(crate) folder: Option<PathBuf>,
     /// The mean time between two starts on one host.
@@ -21,13 +28,16 @@ pub(crate) struct Test {
     pub(crate) timeout: Duration,
 }
 
-/// When a command runs. The first four are the keys of the table, and the others the prefixes in a folder.
+/// When a command runs. The first six are the keys of the table, and the others the prefixes in a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Role {
     Setup,
     Run,
     Once,
+    /// Its command only names the [`Suite`].
+    Suite,
     Check,
+    CheckOnce,
     First,
     Parallel,
     Serial,
@@ -46,13 +56,18 @@ pub(crate) struct Driver<'a> {
 impl Test {
     /// `base` is the folder of the file.
     pub(super) fn new(item: Item<'_>, scope: Scope, base: &Path) -> Result<Self, Mistake> {
-        let keys = ["setup", "run", "once", "check", "folder", "env", "rate", "timeout"];
-        let table = item.table(&keys, |key| super::is_general(key).then_some("belongs above the tables"))?;
+        let table = item.table(&KEYS, |key| super::is_general(key).then_some("belongs above the tables"))?;
         let scope = scope.with_env(table.entries("env")?, true)?;
         let mut commands = Vec::new();
         commands
             .extend(table.get("setup").map(|it| scope.script(it)).transpose()?.map(|it| (Role::Setup, it)));
-        for (key, role) in [("run", Role::Run), ("once", Role::Once), ("check", Role::Check)] {
+        for (key, role) in [
+            ("run", Role::Run),
+            ("once", Role::Once),
+            ("check", Role::Check),
+            ("check-once", Role::CheckOnce),
+        ] {
+            check_lines(table.get(key), base)?;
             let listed = table.get(key).map(|item| scope.lines(item)).transpose()?;
             commands.extend(listed.into_iter().flatten().map(|command| (role, command)));
         }
@@ -62,13 +77,29 @@ impl Test {
         commands.extend(
             table.get("folder").map(|it| read_folder(it, &scope, base)).transpose()?.into_iter().flatten(),
         );
+        check_lines(table.entries("cases")?.into_iter().chain(table.get("suite")), base)?;
+        let mut suite = Suite::new(&table, &scope)?;
+        if let Some(suite) = &suite {
+            let cases = || scope.command("[test.cases]".to_owned(), item.line());
+            commands.push((Role::Suite, suite.command.clone().unwrap_or_else(cases)));
+        } else {
+            suite = implied_suite(&mut commands, base);
+        }
+        let unavailable = table.get("unavailable");
+        if let Some(item) = unavailable.filter(|_| table.get("run").is_none()) {
+            return Err(item.mistake("`unavailable` has no effect without `run`"));
+        }
+        let unavailable = unavailable.into_iter().flat_map(Item::list).map(|item| item.integer(1..=255));
         if commands.iter().all(|(role, _)| *role == Role::Setup) {
-            return Err(item.mistake("[test] needs `run`, `once`, `check` or `folder`"));
+            return Err(item.mistake("[test] needs `run`, `once`, `suite`, `cases`, `check` or `folder`"));
         }
         let rate = table.get("rate").map_or(Ok(2.0), |item| item.number(0.01..=1000.0))?;
         let timeout = table.get("timeout").map_or(Ok(300), |item| item.integer(1..=SECONDS_MAX))?;
         Ok(Self {
             commands,
+            suite,
+            build: table.get("build").map(|item| scope.script(item)).transpose()?,
+            unavailable: unavailable.collect::<Result<_, _>>()?,
             folder: table.get("folder").map(Item::text).transpose()?.map(PathBuf::from),
             interval: Duration::from_secs_f64(1.0 / rate),
             timeout: Duration::from_secs(timeout),
@@ -77,6 +108,20 @@ impl Test {
 
     pub(crate) fn with(&self, roles: &[Role]) -> Vec<&(Role, Command)> {
         self.commands.iter().filter(|(role, _)| roles.contains(role)).collect()
+    }
+
+    pub(crate) fn has_phase(&self, phase: Phase) -> bool {
+        self.suite.as_ref().is_some_and(|suite| suite.phases.contains(&phase))
+    }
+
+    /// Whether the suite, if there is one, runs while the faults last.
+    pub(crate) fn drives_suite(&self) -> bool {
+        self.suite.as_ref().is_some_and(|suite| suite.phases.is_empty()) || self.has_phase(Phase::During)
+    }
+
+    /// Whether anything runs after the faults.
+    pub(crate) fn has_checks(&self) -> bool {
+        !self.with(&CHECKS).is_empty() || !self.unavailable.is_empty() || self.has_phase(Phase::After)
     }
 
     /// The commands that run before the faults. Consecutive seeds take turns with the `first_` commands.
@@ -102,8 +147,12 @@ impl Test {
         let period = (self.with(&[Role::First]).len() * choices.len()).max(1) as u64;
         let shift = if self.with(&[Role::First]).is_empty() { 0 } else { seed / period };
         let chosen = turn(&choices, seed.wrapping_add(shift)).unwrap_or_default();
-        let all =
-            alone(Role::Once).chain(chosen).chain(alone(Role::Run)).chain([self.with(&[Role::Anytime])]);
+        let suite = alone(Role::Suite).filter(|_| self.drives_suite());
+        let all = suite
+            .chain(alone(Role::Once))
+            .chain(chosen)
+            .chain(alone(Role::Run))
+            .chain([self.with(&[Role::Anytime])]);
         all.filter(|commands| !commands.is_empty()).map(|commands| Driver { commands }).collect()
     }
 }
@@ -111,13 +160,24 @@ impl Test {
 impl Driver<'_> {
     /// Whether it runs its command only once.
     pub(crate) fn is_suite(&self) -> bool {
-        matches!(self.commands[0].0, Role::Once | Role::Singleton)
+        matches!(self.commands[0].0, Role::Once | Role::Suite | Role::Singleton)
     }
 
     /// Whether it is a reason to go on until the time limit.
     pub(crate) fn is_endless(&self) -> bool {
         !self.is_suite() && self.commands[0].0 != Role::Anytime
     }
+}
+
+/// Makes the only `once` command a suite, if its status is that of a known runner.
+fn implied_suite(commands: &mut [(Role, Command)], base: &Path) -> Option<Suite> {
+    let mut once = commands.iter_mut().filter(|(role, _)| *role == Role::Once);
+    let (role, command) = once.next()?;
+    if once.next().is_some() || !ends_with_runner(&command.text, base) {
+        return None;
+    }
+    *role = Role::Suite;
+    Some(Suite { command: Some(command.clone()), is_implied: true, ..Suite::default() })
 }
 
 fn turn<T: Clone>(choices: &[T], seed: u64) -> Option<T> {
@@ -157,6 +217,25 @@ fn read_folder(item: Item<'_>, scope: &Scope, base: &Path) -> Result<Vec<(Role, 
     Ok(commands)
 }
 
+pub(crate) const CHECKS: [Role; 4] = [Role::Check, Role::CheckOnce, Role::Eventually, Role::Finally];
+const KEYS: [&str; 16] = [
+    "setup",
+    "run",
+    "once",
+    "check",
+    "check-once",
+    "unavailable",
+    "folder",
+    "env",
+    "rate",
+    "timeout",
+    "build",
+    "suite",
+    "results",
+    "cases",
+    "pass",
+    "phases",
+];
 const PREFIXES: [(&str, Role); 7] = [
     ("first_", Role::First),
     ("parallel_driver_", Role::Parallel),

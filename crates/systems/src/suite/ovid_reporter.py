@@ -1,0 +1,180 @@
+"""Reports each test of unittest and pytest to `ovid test`, and leaves out those that were not chosen.
+
+Only the outermost runner reports, since a test may start another one. PYTEST_DONT_REWRITE
+"""
+
+# The runners are not imported here, and their private classes have no types.
+# ruff: noqa: ANN401
+
+from __future__ import annotations
+
+import os
+import sys
+from json import dumps, load
+from os import getpid, write  # Tests may replace these in their module.
+from traceback import format_exception
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+VARIABLE = "OVID_REPORTER"
+
+
+class Run:
+    """One run of a runner. python.rs reads its events."""
+
+    def __init__(self) -> None:
+        self.folder = os.environ.pop(VARIABLE)
+        with open(f"{self.folder}/chosen.json", encoding="utf-8") as file:
+            self.chosen = set(load(file))
+        self.process = getpid()
+        self.events = os.open(f"{self.folder}/events.jsonl", os.O_WRONLY | os.O_APPEND)
+        self.reported: set[str] = set()
+        self.has_failure = False
+        self.emit("begin")
+
+    def includes(self, name: str) -> bool:
+        return not self.chosen or name in self.chosen
+
+    def emit(self, event: str, **fields: str) -> None:
+        if getpid() == self.process:
+            line = dumps({"event": event, **fields}, ensure_ascii=False)
+            write(self.events, line.encode(errors="replace") + b"\n")
+
+    def result(self, name: str, outcome: str, message: str = "") -> None:
+        self.reported.add(name)
+        self.has_failure |= outcome == "failed"
+        self.emit("result", name=name, outcome=outcome, message=message[-10_000:])
+
+    def end(self, planned: int) -> None:
+        if 0 < len(self.reported) < planned and not self.has_failure:
+            self.emit("error", message=f"The runner stopped after {len(self.reported)} of {planned} tests.")
+        self.emit("end")
+        os.close(self.events)
+        os.environ[VARIABLE] = self.folder
+
+
+class UnittestRun(Run):
+    def __init__(self, suite: Any) -> None:
+        super().__init__()
+        self.planned: dict[str, None] = {}
+        self.select(suite)
+
+    def select(self, test: Any) -> bool:
+        """Removes the tests that were not chosen from a suite. Returns whether `test` itself stays."""
+        if hasattr(test, "_tests"):
+            test._tests = [child for child in test._tests if self.select(child)]
+        elif type(test).__name__ == "_FailedTest":
+            self.emit("error", message=f"{test._testMethodName} cannot be loaded.")
+        elif hasattr(test, "id"):
+            if not self.includes(name_of(test)):
+                return False
+            self.planned[name_of(test)] = None
+        return True
+
+    def listeners(self) -> dict[str, Callable[..., None]]:
+        """What to do before each method of a `TestResult`."""
+        return {
+            "startTest": lambda test: self.emit("start", name=name_of(test)),
+            "addSuccess": lambda test: self.note(test, "passed"),
+            "addFailure": self.fail,
+            "addError": self.fail,
+            "addSubTest": lambda test, _, error: self.fail(test, error) if error else None,
+            "addSkip": lambda test, reason: self.note(test, "skipped", str(reason)),
+            "addExpectedFailure": lambda test, _: self.note(test, "skipped", "expected failure"),
+            "addUnexpectedSuccess": lambda test: self.note(test, "failed", "unexpected success"),
+        }
+
+    def fail(self, test: Any, error: Any) -> None:
+        frames = (frame for frame in format_exception(*error) if '/unittest/case.py"' not in frame)
+        self.note(test, "failed", "".join(frames))
+
+    def note(self, test: Any, outcome: str, message: str = "") -> None:
+        names = []
+        if type(test).__name__ == "_ErrorHolder":
+            # A fixture such as "setUpClass (module.Class)" stands for its tests.
+            owner = name_of(test).partition("(")[2].rstrip(")")
+            names = [name for name in self.planned if name.startswith(owner + ".")]
+        for name in names or [name_of(test.test_case if type(test).__name__ == "_SubTest" else test)]:
+            self.result(name, outcome, message)
+
+
+class PytestRun(Run):
+    def __init__(self) -> None:
+        super().__init__()
+        self.passed: set[str] = set()
+
+    def pytest_collection_modifyitems(self, items: list[Any]) -> None:
+        items[:] = [item for item in items if self.includes(item.nodeid)]
+
+    def pytest_collectreport(self, report: Any) -> None:
+        if report.failed:
+            self.emit("error", message=f"{report.nodeid} cannot be collected.")
+        elif report.skipped:
+            self.emit("result", name=report.nodeid, outcome="skipped", message=reason_of(report))
+
+    def pytest_runtest_logstart(self, nodeid: str) -> None:
+        self.emit("start", name=nodeid)
+
+    def pytest_runtest_logreport(self, report: Any) -> None:
+        if report.skipped:
+            self.result(report.nodeid, "skipped", reason_of(report))
+        elif not report.passed:
+            self.result(report.nodeid, "failed", report.longreprtext)
+        elif report.when == "call":
+            self.passed.add(report.nodeid)
+        elif report.when == "teardown" and report.nodeid in self.passed:
+            self.result(report.nodeid, "passed")
+
+    def pytest_sessionfinish(self, session: Any) -> None:
+        self.end(len({item.nodeid for item in getattr(session, "items", [])}))
+
+
+def attach(package: str) -> None:
+    if package == "_pytest":
+        config: Any = sys.modules["_pytest.config"]
+        config.default_plugins += (__name__,)
+        return
+    suite_class = sys.modules["unittest.suite"].TestSuite
+    run_suite = suite_class.run
+
+    def run_and_report(suite: Any, result: Any, debug: bool = False) -> Any:
+        if debug or VARIABLE not in os.environ:
+            return run_suite(suite, result, debug)
+        run = UnittestRun(suite)
+        methods = {name: getattr(result, name) for name in run.listeners() if hasattr(result, name)}
+        for name, method in methods.items():
+            setattr(result, name, preceded(method, run.listeners()[name]))
+        run_suite(suite, result)
+        vars(result).update(methods)
+        run.end(len(run.planned))
+        return result
+
+    suite_class.run = run_and_report
+
+
+def pytest_sessionstart(session: Any) -> None:
+    if VARIABLE in os.environ:
+        session.config.pluginmanager.register(PytestRun())
+
+
+def preceded(method: Callable[..., Any], listener: Callable[..., None]) -> Callable[..., Any]:
+    def both(*arguments: Any, **options: Any) -> Any:
+        listener(*arguments, *options.values())
+        return method(*arguments, **options)
+
+    return both
+
+
+def name_of(test: Any) -> str:
+    """A test has the same name whether its module is imported or run."""
+    script = os.path.basename(getattr(sys.modules["__main__"], "__file__", "__main__"))
+    # A test may keep data of its own in `self.id`.
+    name: str = type(test).id(test)
+    return name.replace("__main__", os.path.splitext(script)[0], 1)
+
+
+def reason_of(report: Any) -> str:
+    return str(report.longrepr[2]) if isinstance(report.longrepr, tuple) else "expected failure"

@@ -122,6 +122,8 @@ class Python(WithSuite):
         self.put("test_dice.py", DICE.replace("random.randrange(2)", "1"))
         self.put("system.toml", f"[test]\nonce = '{shlex.join(UNITTEST)} || true'")
         self.search(status=0)
+        self.edit("system.toml", "|| true", f"; {shlex.join(UNITTEST)} -k noisy")
+        self.search(status=0)
         self.put("system.toml", f"[test]\nonce = 'sleep 1; {shlex.join(UNITTEST)} -k later'")
         self.search(status=2)
         self.assertIn("no dice", self.text)
@@ -202,8 +204,9 @@ class Compiled(WithSuite):
     def test_a_go_binary_cannot_pass_by_printing_or_crashing(self):
         self.put_go()
         subprocess.run(["go", "test", "-c", "-o", "checks"], cwd=self.folder / "store", check=True)
+        (self.folder / "store").rename(self.folder / "a")
         for end in "lie", "exit", "panic":
-            self.put("system.toml", f"[test]\nsuite = 'cd store && END={end} ./checks'")
+            self.put("system.toml", f"[test]\nsuite = 'cd a && END={end} ./checks'")
             found = verdicts(self.search("--holds", 0, "--fail-fast", status=1))
             self.assertEqual([name for name in found if found[name] == "failed"], ["TestEnd"], end)
         self.assertEqual(verdicts(self.search("--test", "TestData", status=0)), {"TestData": "passed"})
@@ -261,6 +264,10 @@ class Formats(WithSuite):
             "[test]\nsuite = 'mv new r.xml; :'\nresults = 'r.xml'\nphases = ['before', 'after']",
         )
         self.search(status=2)
+
+    def test_shrinking_does_not_turn_a_failure_into_a_timeout(self):
+        self.put("system.toml", "[test]\ntimeout = 1\ncases.late = 'sleep 10; exit 3'")
+        self.assertIn("exit status 3", self.report("--seeds", 2, status=1)["shown"]["findings"][0])
 
     def test_cases_are_built_once_and_shards_merge(self):
         text = """[test]
@@ -323,6 +330,16 @@ class WithServers(WithSuite):
             self.put_system(f"{key} = '{shlex.join(UNITTEST)}'", target=target)
             self.assertEqual(verdicts(self.search(status=2))["test_calls.Calls.test_answers"], "unknown")
             self.assertIn(text, self.text)
+
+        self.put(
+            "test_calls.py",
+            CALLER.replace(
+                "class Calls",
+                "@unittest.skipIf(socket.socket().connect_ex(('localhost', 81)), '')\nclass Calls",
+            ),
+        )
+        self.search(status=2)
+        self.assertIn("127.0.0.1:81", self.text)
 
     def test_the_test_that_runs_when_a_server_exits_has_failed(self):
         servers = "[servers]\nrun = 'sleep 5'\nready = 'true'\n"

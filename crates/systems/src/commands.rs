@@ -348,9 +348,7 @@ impl Ending {
 
     /// With fewer requests, a command may fail for another reason, for example because it finds no data.
     pub(crate) fn symptom(&self, command: &Command) -> String {
-        let words =
-            self.last_line.split_whitespace().filter(|word| !word.contains(|it: char| it.is_ascii_digit()));
-        [&command.text, &*self.how].into_iter().chain(words.take(SYMPTOM_WORDS)).collect()
+        [&command.text, &*self.how].into_iter().chain(symptom_words(&self.last_line)).collect()
     }
 
     fn failure(&self, command: &Command, number: Option<u64>) -> Option<Failure> {
@@ -401,6 +399,11 @@ impl Cluster<'_> {
 
     /// Call this when a suite has failed. If it has never reached a server, the servers are not to blame.
     fn note_isolation(&mut self) {
+        self.seen.isolation = self.isolation();
+    }
+
+    /// Says where the test has tried to connect, if it has never reached a server.
+    pub(crate) fn isolation(&self) -> Option<String> {
         let system = self.system;
         let hosts: Vec<_> = self.hosts().into_iter().filter(|&host| host >= CHECKER).collect();
         let (dials, traffic) = self.engine.call((), move |engine| {
@@ -410,14 +413,14 @@ impl Cluster<'_> {
         let has_reached = dials.iter().any(|&(_, is_accepted)| is_accepted)
             || exchanged(&traffic, |host| host >= CHECKER) != [0, 0];
         if has_reached || system.servers.is_empty() {
-            return;
+            return None;
         }
         let is_server =
             |to: IpAddr| system.servers.iter().any(|it| system.address(it.id) == to.to_canonical());
         let has_runner = system.test.suite.as_ref().is_some_and(|suite| suite.command.is_some());
         let why = match dials.iter().find_map(|&(address, _)| address) {
             // A fault may have been in the way.
-            Some(to) if is_server(to.ip()) && !self.seen.hits.is_empty() => return,
+            Some(to) if is_server(to.ip()) && !self.seen.hits.is_empty() => return None,
             Some(to) if is_server(to.ip()) => {
                 format!("It last tried {to}, where the server accepted no connection.")
             }
@@ -426,10 +429,15 @@ impl Cluster<'_> {
                  the server's port on the test's localhost."
             ),
             None if has_runner => "It opened no connection. Check the host names that it uses.".to_owned(),
-            None => return,
+            None => return None,
         };
-        self.seen.isolation = Some(format!("The suite reached no server, so nothing was tested. {why}"));
+        Some(format!("The suite reached no server, so nothing was tested. {why}"))
     }
+}
+
+/// The words of a line that a shrunk run would print too.
+pub(crate) fn symptom_words(line: &str) -> impl Iterator<Item = &str> {
+    line.split_whitespace().filter(|word| !word.contains(|it: char| it.is_ascii_digit())).take(SYMPTOM_WORDS)
 }
 
 /// Whether the table of properties lists a command. A `suite` has the table of its tests instead.

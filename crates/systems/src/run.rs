@@ -131,9 +131,7 @@ impl Subject for &System {
         }
         host.count_traffic();
         let threads = host.inspect_threads()?;
-        host.abort_suite().context("cannot read the results of the suite")?;
-        host.executor.context.cluster().finish().context("cannot save the run's files")?;
-        host.take_news()?;
+        host.finish()?;
         let mut seen = std::mem::take(&mut host.executor.context.cluster().seen);
         if self.has_test() {
             std::fs::write(folder.join(COMMANDS), &seen.commands).context("cannot write the history")?;
@@ -296,8 +294,16 @@ impl Host<'_> {
         Ok(())
     }
 
-    fn abort_suite(&self) -> std::io::Result<()> {
-        self.run.trouble().map_or(Ok(()), |why| self.executor.context.cluster().abort_suite(why))
+    fn finish(&mut self) -> anyhow::Result<()> {
+        if let Some(why) = self.run.trouble() {
+            self.executor
+                .context
+                .cluster()
+                .abort_suite(why)
+                .context("cannot read the results of the suite")?;
+        }
+        self.executor.context.cluster().finish().context("cannot save the run's files")?;
+        self.take_news()
     }
 
     /// Without servers, the test's own programs are what is tested.

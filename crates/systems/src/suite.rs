@@ -91,7 +91,11 @@ pub(crate) fn prepare(test: &Test, base: &Path, scratch: &Path) -> anyhow::Resul
             let old_reports = junit::existing(base, path);
             parts.push(Part { old_reports, ..Part::new(command, Source::Junit(path.clone())) });
         } else if let Some(compiled) = compilation::parts(suite, command, base, scratch)? {
-            ensure!(!compiled.is_empty(), "`{}` has no tests to run", command.text);
+            ensure!(
+                !compiled.is_empty() || !suite.chosen.is_empty(),
+                "`{}` has no tests to run",
+                command.text
+            );
             parts = compiled;
         } else {
             parts.push(runner::part(command, &suite.chosen, base));

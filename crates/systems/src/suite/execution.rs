@@ -1,5 +1,6 @@
 //! Runs the parts of a suite one after the other, and judges what they report.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use super::{
     FOLDER, Outcome, Part, Reading, Source, TestResult, distinct, go, junit, libtest, python, quotation,
 };
 use crate::cluster::{Cluster, News};
-use crate::commands::{Ending, Failure, Turn};
+use crate::commands::{Ending, Failure, Turn, symptom_words};
 use crate::file::{Phase, Suite};
 use crate::tasks::Context;
 
@@ -28,6 +29,8 @@ pub(crate) struct Progress {
     running: Option<(u32, usize)>,
     /// Why some results are missing.
     doubt: Option<String>,
+    /// Says that it has reached no server, which may explain why tests were skipped.
+    isolation: Option<String>,
     /// Whether a runner has reported anything.
     is_reported: bool,
     /// The number of tests that have failed while errors were allowed.
@@ -66,6 +69,7 @@ impl Context<'_> {
         let outcomes: Vec<_> = cluster.seen.suite.tests.iter().map(|it| (&it.name, it.outcome)).collect();
         let observation = format!("tests {}", json!(outcomes));
         cluster.tell(News::Observed(observation));
+        cluster.seen.suite.isolation = cluster.isolation();
         let progress = &mut cluster.seen.suite;
         let mut failure = failure_of_tests(&progress.tests).or(failure);
         match (&mut failure, phase) {
@@ -86,9 +90,10 @@ impl Cluster<'_> {
     pub(crate) fn abort_suite(&mut self, why: &str) -> io::Result<()> {
         let Some((host, place)) = self.seen.suite.running.take() else { return Ok(()) };
         let suite = self.system.test.suite.as_ref().expect("it was running");
-        let how = format!("no end before this failure: {why}");
+        let how = "no end before the run failed".to_owned();
+        let output = quotation(why);
         let (reading, _) =
-            self.read_part(host, suite, &suite.parts()[place], &Ending { how, ..Ending::default() })?;
+            self.read_part(host, suite, &suite.parts()[place], &Ending { how, output, ..Ending::default() })?;
         self.seen.suite.add(suite, reading);
         Ok(())
     }
@@ -170,9 +175,16 @@ impl Cluster<'_> {
                 reading.tests.push(judge_case(name, suite, ending, &outputs));
             }
         }
+        if suite.is_implied && ending.code == Some(0) {
+            // A `once` command may repeat a failed test, and its status says whether that was enough.
+            reading.tests.retain(|test| test.outcome != Outcome::Failed);
+        }
         for name in reading.unfinished.clone() {
-            let message =
-                format!("It did not finish. The suite gave {}{}", ending.how, ending.unquoted_output());
+            let message = format!(
+                "The suite gave {}, so the test did not finish.{}",
+                ending.how,
+                ending.unquoted_output()
+            );
             reading.tests.push(TestResult { name, outcome: Outcome::Failed, message });
         }
         reading.tests = distinct(reading.tests);
@@ -215,7 +227,7 @@ impl Progress {
             return (Vec::new(), None);
         }
         let passed = self.tests.iter().filter(|test| test.outcome == Outcome::Passed);
-        let passed: std::collections::BTreeSet<_> = passed.map(|test| &test.name).collect();
+        let passed: BTreeSet<_> = passed.map(|test| &test.name).collect();
         let missing = |names: &[String]| {
             let missing: Vec<_> =
                 names.iter().filter(|name| !passed.contains(name)).take(NAMES_MAX).collect();
@@ -237,6 +249,8 @@ impl Progress {
         } else {
             Some("The suite ran no tests.".to_owned())
         };
+        let cause = self.isolation.map(|text| format!("\n{text}")).unwrap_or_default();
+        let gap = gap.map(|gap| gap + &cause);
         (self.tests, self.doubt.or(gap))
     }
 
@@ -267,7 +281,10 @@ fn failure_of_tests(tests: &[TestResult]) -> Option<Failure> {
     let mut lines = vec![format!("The test {name} has failed.{}", quotation(message))];
     let others = failed.count();
     lines.extend((others > 0).then(|| format!("Of the other tests, {others} failed too.")));
-    Some(Failure { text: lines.join("\n"), symptom: name.clone() })
+    // A shrunk run must not fail the same test in another way, such as by an earlier timeout.
+    let ends = message.lines().next().into_iter().chain(message.lines().next_back());
+    let symptom = [name.as_str()].into_iter().chain(ends.flat_map(symptom_words)).collect();
+    Some(Failure { text: lines.join("\n"), symptom })
 }
 
 fn failure_outside_tests(part: &Part, reading: &Reading, ending: &Ending, suite: &Suite) -> Option<Failure> {

@@ -296,4 +296,5 @@ class Examples(InFolder):
             self.program = shutil.copy(self.program, self.folder / "store")
         self.ovid("--seeds", 2, status=0, **options)
         self.edit("system.toml", "-h 0.0.0.0", "-h 0.0.0.0 -c synchronous_commit=off")
-        self.assertRegex(self.failure(**options), "(?s)(FAILED|ERROR) test_bank.py.*power-loss n1")
+        text = self.failure("--fail-fast", **options)
+        self.assertRegex(text, r"(?s)The test test_bank.py::\S+ has failed.*power-loss n1")

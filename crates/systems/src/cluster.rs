@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_engine::{Files, Journal, PowerLoss, Record, links};
-use ovid_maelstrom::cli::sanitizers::{Reports, Scanner};
+use ovid_maelstrom::results::sanitizers::{Reports, Scanner};
 use serde_json::{Value, json};
 
 pub(crate) use self::events::{News, describe_exit};
@@ -469,7 +469,7 @@ impl<'a> Cluster<'a> {
 
 impl Node {
     /// The files with the standard output and the standard error of its latest process.
-    fn logs(&self, folder: &Path) -> [PathBuf; 2] {
+    pub(crate) fn logs(&self, folder: &Path) -> [PathBuf; 2] {
         ["out", "err"].map(|ending| folder.join(format!("logs/{}-{}.{ending}", self.name, self.starts)))
     }
 }

@@ -10,7 +10,7 @@ use ovid_engine::Image;
 
 use crate::args::SystemArgs;
 use crate::document::unknown;
-use ovid_maelstrom::cli::virtual_time::command::quoted;
+use ovid_maelstrom::session::replay::quoted;
 
 /// Writes the example `name`. Its `system.toml` becomes `file`, and no existing file is replaced.
 pub(crate) fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) -> anyhow::Result<()> {
@@ -65,7 +65,7 @@ fn is_store(path: &Path) -> bool {
     path.join("latest").is_symlink() && path.join("latest/results.json").exists()
 }
 
-fn parent(path: &Path) -> &Path {
+pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

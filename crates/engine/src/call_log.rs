@@ -15,7 +15,7 @@ use crate::numbers::hash;
 /// A log that is being written. It has no buffer, so it is complete however the run ends.
 pub struct CallLog {
     file: File,
-    host_name: fn(u32) -> String,
+    host_name: Box<dyn Fn(u32) -> String>,
     /// The bytes that are left for calls, or `None` once the log has been truncated.
     room: Option<usize>,
 }
@@ -40,10 +40,14 @@ impl CallLog {
     pub const LAB_BYTES_MAX: usize = 64 << 20;
 
     /// Starts a log of at most `bytes_max` in an existing folder.
-    pub fn create(folder: &Path, bytes_max: usize, host_name: fn(u32) -> String) -> io::Result<Self> {
+    pub fn create(
+        folder: &Path,
+        bytes_max: usize,
+        host_name: impl Fn(u32) -> String + 'static,
+    ) -> io::Result<Self> {
         let file = File::create(folder.join(Self::FILE))?;
         let room = bytes_max.saturating_sub(TRUNCATED.len() + 1);
-        Ok(Self { file, host_name, room: Some(room) })
+        Ok(Self { file, host_name: Box::new(host_name), room: Some(room) })
     }
 
     /// Compares the logs in two folders.

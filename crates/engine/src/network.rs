@@ -1,7 +1,7 @@
 //! The sockets of all hosts, and the packets between them. It does no I/O except for the record.
 //!
 //! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and
-//! [`timeouts`] has its timers. [`udp`] carries datagrams.
+//! [`timeouts`] has its timers. [`udp`] carries datagrams, and [`dns`] answers those that ask for a name.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -10,6 +10,7 @@
 //! real time those are connected by the master's relay, and the network imitates it: the handshake is local,
 //! the backlog has no practical limit, and connections are accepted in the order in which they were made.
 
+mod dns;
 mod interface;
 mod pipe;
 mod ports;
@@ -21,13 +22,15 @@ mod timeouts;
 mod udp;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_stepper::net::{Protocol, SocketId, State};
 use serde_json::json;
 
+pub use self::dns::NAME_SERVER;
+use self::dns::Zone;
 pub(crate) use self::interface::Interface;
 use self::socket::{Owner, Socket};
 use self::timeouts::Alarm;
@@ -42,6 +45,8 @@ pub struct Network {
     seed: u64,
     now: Time,
     hosts: SortedMap<u32, Host>,
+    /// Without it, there is no name server.
+    zone: Option<Zone>,
     unpowered: SortedSet<u32>,
     links: SortedMap<(u32, u32), Link>,
     sockets: BTreeMap<SocketId, Socket>,
@@ -81,6 +86,8 @@ struct Host {
     address: Option<Ipv4Addr>,
     /// The TCP ports that other hosts cannot reach.
     private_ports: SortedSet<u16>,
+    /// The host and the address to which each of these TCP ports of `localhost` leads.
+    forwarded_ports: SortedMap<u16, (u32, SocketAddr)>,
     /// Selects the next ephemeral port.
     ports_used: u64,
     wakes: Vec<(SocketId, i16)>,
@@ -117,6 +124,7 @@ impl Network {
             seed,
             now: Time::ZERO,
             hosts: SortedMap::new(),
+            zone: None,
             unpowered: SortedSet::new(),
             links: SortedMap::new(),
             sockets: BTreeMap::new(),
@@ -143,9 +151,22 @@ impl Network {
         self.hosts.entry(host).or_insert(Host {
             address,
             private_ports: SortedSet::new(),
+            forwarded_ports: SortedMap::new(),
             ports_used,
             wakes: Vec::new(),
         });
+    }
+
+    /// Lets [`NAME_SERVER`] answer for these names. A reverse lookup gives the first name of an address.
+    pub fn set_names(&mut self, names: Vec<(String, Ipv4Addr)>) {
+        self.zone = Some(Zone(names));
+    }
+
+    /// Makes a TCP port of a host's `localhost` lead to a port of another host, over the link between them.
+    pub fn forward_port(&mut self, (host, port): (u32, u16), (target, target_port): (u32, u16)) {
+        assert!(host != target && self.host(host).address.is_some());
+        let address = self.host(target).address.expect("only hosts with addresses publish ports");
+        self.host(host).forwarded_ports.insert(port, (target, (address, target_port).into()));
     }
 
     /// Records the traffic from now on.

@@ -80,6 +80,8 @@ pub struct Program {
     pub seed: u64,
     /// The program's process id, from 2 to 32,000. Its threads and children get the following ids.
     pub pid: u32,
+    /// The calendar time at virtual time 0, which is [`EPOCH_NS`] by default.
+    pub epoch_ns: u64,
     /// The variables of the environment, or `None` for those of this process.
     pub environment: Option<Vec<(OsString, OsString)>>,
     /// How long a thread may compute before the real clock preempts it, and how long it may block in the
@@ -115,6 +117,7 @@ impl Program {
             folder: folder.into(),
             seed,
             pid: 1000,
+            epoch_ns: EPOCH_NS,
             environment: None,
             stall_limit: Duration::from_secs(10),
             cancel: Arc::default(),
@@ -204,7 +207,8 @@ pub struct Host {
     pub mounts: Vec<Mount>,
     /// In real time, the server's loopback network, or `None` for the machine's.
     pub network: Option<NetworkPlan>,
-    /// In virtual time, the address of the interface `eth0`, if the host has one.
+    /// In virtual time, the address of the interface `eth0`, if the host has one. Any user may then bind
+    /// ports below 1024, as in a container.
     pub address: Option<Ipv4Addr>,
     /// The host name, or `None` for the machine's.
     pub name: Option<String>,

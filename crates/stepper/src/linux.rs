@@ -117,7 +117,7 @@ use crate::host::{affinity, sys};
 use crate::net::Network;
 use crate::shared::NEVER;
 use crate::shared::random::Random;
-use crate::{EPOCH_NS, Error, Files, Notice, Program, Resource, Step};
+use crate::{Error, Files, Notice, Program, Resource, Step};
 
 /// A program in virtual time. Dropping it kills all its processes.
 ///
@@ -126,6 +126,7 @@ use crate::{EPOCH_NS, Error, Files, Notice, Program, Resource, Step};
 pub struct Stepper {
     settings: Settings,
     is_server: bool,
+    epoch_ns: u64,
     host: Interceptor,
     private: Rc<Private>,
     watchdog: Rc<Watchdog>,
@@ -216,6 +217,7 @@ impl Stepper {
             ids: Ids::new(program.pid.clamp(2, 32_000) as i32),
             descriptors: Descriptors::default(),
             is_server: network.is_some(),
+            epoch_ns: program.epoch_ns,
             stack: Rc::new(Stack::new(network, files, storage.program, shared)),
             storage,
             interfaces: interfaces::of_host(program.host.as_ref().and_then(|host| host.address)),
@@ -325,7 +327,7 @@ impl Stepper {
     /// Sets the calendar this far ahead of the true time. Monotonic clocks, and waits that have begun, are
     /// not affected.
     pub fn set_calendar_offset(&mut self, offset_ns: i64) {
-        self.shared.clock.epoch_ns.set(EPOCH_NS.saturating_add_signed(offset_ns));
+        self.shared.clock.epoch_ns.set(self.epoch_ns.saturating_add_signed(offset_ns));
     }
 
     /// While the disk is full, a write that would lengthen a file fails.

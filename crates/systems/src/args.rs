@@ -49,6 +49,9 @@ pub struct SystemArgs {
     /// Write a JSON report
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
+    /// Start the servers in a copy of this folder, and hide the folder of FILE and the results from them
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["init", "merge"])]
+    pub(crate) server_folder: Option<PathBuf>,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
     pub(crate) store: PathBuf,

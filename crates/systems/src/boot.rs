@@ -1,4 +1,4 @@
-//! The tasks that install, start and restart the servers, and check whether they are ready.
+//! The tasks that start and restart the servers, and check whether they are ready.
 
 use std::time::Duration;
 
@@ -8,17 +8,23 @@ use serde_json::json;
 use crate::cluster::{Cluster, FOREVER, News, describe_exit};
 use crate::damage::Inventory;
 use crate::file::{Command, Kind, Server};
-use crate::hosts::{self, CLIENTS, CONTROL};
+use crate::hosts::{CLIENTS, CONTROL};
 use crate::tasks::Context;
 
 impl<'a> Context<'a> {
     /// Starts all servers, waits until they are ready, and runs the setups of the system and the test.
     pub(crate) async fn boot(self) -> anyhow::Result<()> {
         let system = self.system();
-        system.servers.iter().for_each(|server| self.spawn(self.clone().install(server.id)));
+        self.spawn(self.clone().serve_controls());
         self.supervise_all();
         let (end, seconds) = (self.now() + system.progress_timeout, system.progress_timeout.as_secs());
         let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After {seconds} s, {why}")));
+        for (id, needed) in &system.layout.start_order {
+            for &other in needed {
+                self.await_server(system.server(other), &give_up).await?;
+            }
+            self.spawn(self.clone().bring_up(*id));
+        }
         self.await_readiness(give_up).await?;
         if let Some(setup) = &system.setup {
             self.set_up(CONTROL, setup).await?;
@@ -48,44 +54,41 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Sets up a server with an empty disk, and starts it.
-    pub(crate) async fn install(self, id: u32) -> anyhow::Result<()> {
-        let server = self.system().server(id);
-        let texts = server.files.clone();
-        self.cluster().on_disk(id, (), move |machine, files| machine.write_files(files, &texts))?;
-        if let Some(setup) = &server.setup {
-            self.set_up(id, setup).await?;
-        }
-        self.cluster().start_service(id)
-    }
-
     /// Checks one server after the other. `on_delay` gets the reason for each failed check.
     pub(crate) async fn await_readiness(
         &self,
         on_delay: impl Fn(String) -> Option<News>,
     ) -> anyhow::Result<()> {
-        let system = self.system();
-        for server in &system.servers {
-            let began = self.now();
-            while let Some(why) = self.check(server, CONTROL, began).await? {
-                let output = self.cluster().last_output(server.id);
-                let output = if output.is_empty() { output } else { format!("\nIts last output:{output}") };
-                let news = on_delay(format!("server n{} is not ready: {why}{output}", server.id));
-                if let Some(news) = news {
-                    if matches!(news, News::Failed(_)) {
-                        self.cluster().keep_failed_calls(server.id);
-                    }
-                    self.cluster().tell(news);
+        for server in &self.system().servers {
+            self.await_server(server, &on_delay).await?;
+        }
+        Ok(())
+    }
+
+    async fn await_server(
+        &self,
+        server: &'a Server,
+        on_delay: &impl Fn(String) -> Option<News>,
+    ) -> anyhow::Result<()> {
+        let (system, began) = (self.system(), self.now());
+        while let Some(why) = self.check(server, CONTROL, began).await? {
+            let output = self.cluster().last_output(server.id);
+            let output = if output.is_empty() { output } else { format!("\nIts last output:{output}") };
+            let news = on_delay(format!("server {} is not ready: {why}{output}", system.name(server.id)));
+            if let Some(news) = news {
+                if matches!(news, News::Failed(_)) {
+                    self.cluster().keep_failed_calls(server.id);
                 }
-                // A server may also refuse to work with a damaged file, which can hold up the others.
-                for id in system.servers.iter().map(|it| it.id).filter(|_| self.now() > began + DAMAGE_WAIT) {
-                    let mut cluster = self.cluster();
-                    if cluster.conditions(id).damage.is_some() && cluster.is_serving(id) {
-                        cluster.restart(id)?;
-                    }
-                }
-                self.sleep_until(self.now() + POLL_INTERVAL).await;
+                self.cluster().tell(news);
             }
+            // A server may also refuse to work with a damaged file, which can hold up the others.
+            for id in system.servers.iter().map(|it| it.id).filter(|_| self.now() > began + DAMAGE_WAIT) {
+                let mut cluster = self.cluster();
+                if cluster.conditions(id).damage.is_some() && cluster.is_serving(id) {
+                    cluster.restart(id)?;
+                }
+            }
+            self.sleep_until(self.now() + POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -98,16 +101,21 @@ impl<'a> Context<'a> {
         began: Time,
     ) -> anyhow::Result<Option<String>> {
         let id = server.id;
-        if !self.cluster().is_serving(id) || !self.cluster().is_running(id) {
+        if self.cluster().is_suspended(id) {
+            return Ok(None);
+        } else if !self.cluster().is_serving(id) || !self.cluster().is_running(id) {
             return Ok(Some("it is not running".to_owned()));
         } else if (self.now() < began + PORT_WAIT || server.ready.is_none())
-            && !self.cluster().engine.call(id, move |engine| engine.network().has_open_ports(id))
+            && !self.cluster().has_open_ports(id)
         {
             let address = self.system().address(id);
-            return Ok(Some(format!("it has opened no port on {address} or on 0.0.0.0")));
+            let advice = if server.ready.is_none() { FOR_WORKERS } else { "" };
+            return Ok(Some(format!("it has opened no port on {address} or on 0.0.0.0{advice}")));
         }
         let Some(ready) = &server.ready else { return Ok(None) };
-        self.run(host, ready, server.ready_timeout).await
+        let why = self.run(host, ready, server.ready_timeout).await?;
+        // The check may need a server or a link that the test has taken away.
+        Ok(why.filter(|_| !self.cluster().is_obstructed()))
     }
 
     pub(crate) async fn set_up(&self, host: u32, command: &'a Command) -> anyhow::Result<()> {
@@ -115,7 +123,7 @@ impl<'a> Context<'a> {
         if let Some(why) = self.run(host, command, limit).await? {
             self.cluster().keep_failed_calls(host);
             self.cluster()
-                .tell(News::Failed(format!("The setup on {} has failed: {why}", hosts::name(host))));
+                .tell(News::Failed(format!("The setup on {} has failed: {why}", self.system().name(host))));
             self.sleep_until(FOREVER).await;
         }
         Ok(())
@@ -158,7 +166,8 @@ impl<'a> Context<'a> {
             let mut cluster = self.cluster();
             if is_due(&mut cluster) {
                 let exit = cluster.node(host).process.as_ref().and_then(|it| it.exit).map(describe_exit);
-                let text = format!("{} is restarted after {}", hosts::name(host), exit.unwrap_or_default());
+                let text =
+                    format!("{} is restarted after {}", self.system().name(host), exit.unwrap_or_default());
                 cluster.record("fault", &json!({"text": text}));
                 cluster.tell(News::Observed(text));
                 cluster.seen.restarts += 1;
@@ -181,15 +190,16 @@ impl Cluster<'_> {
         if let Some(damage) = self.conditions(host).damage.take() {
             let is_repaired = self.on_disk(host, (), move |_, files| damage.repair(files))?;
             let how = if is_repaired { "is repaired" } else { "has changed since, so it is not repaired" };
-            self.annotate(None, &format!("the damaged file of n{host} {how}"));
+            self.annotate(None, &format!("the damaged file of {} {how}", self.system.name(host)));
         }
         self.start_service(host)
     }
 }
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const FOR_WORKERS: &str = ". If it needs no port, set `ready = \"true\"`.";
 const CLIENTS_START: Duration = Duration::from_millis(50);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 const DAMAGE_WAIT: Duration = Duration::from_secs(10);
 /// A check costs much more than looking for a port, so it first waits this long for one.
-const PORT_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const PORT_WAIT: Duration = Duration::from_secs(2);

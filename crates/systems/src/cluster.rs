@@ -1,10 +1,11 @@
 //! The hosts of one run in the engine. What their programs do becomes [`News`] for the workload, and goes to
 //! their logs and to the record.
 
+pub(crate) mod controls;
 mod events;
 mod limits;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::hash::Hash;
 use std::io;
@@ -19,8 +20,10 @@ use ovid_engine::{Files, Journal, PowerLoss, Record, links};
 use ovid_maelstrom::cli::sanitizers::{Reports, Scanner};
 use serde_json::{Value, json};
 
+use self::controls::{Cause, Orders};
 pub(crate) use self::events::{News, describe_exit};
 use crate::aim::Aim;
+use crate::control;
 use crate::crash_points::Survey;
 use crate::damage::{Damage, Inventory};
 use crate::evidence::Observations;
@@ -52,7 +55,9 @@ pub(crate) struct Cluster<'a> {
     /// The faults that are due and whose effects have not ended, with their numbers.
     pub(crate) active_faults: Vec<(u64, Kind)>,
     /// The links that each partition cuts.
-    pub(crate) cuts: BTreeMap<u64, (Vec<(u32, u32)>, links::Cut)>,
+    pub(crate) cuts: BTreeMap<Cause, (Vec<(u32, u32)>, links::Cut)>,
+    /// The host and the number of each request of `ovid-control` that waits for its turn.
+    pub(crate) control_requests: VecDeque<(u32, u64)>,
     /// For each fault that waits, by its number: a host, the steps left to it, and which steps count.
     pub(crate) countdowns: BTreeMap<u64, (u32, u64, Trigger)>,
     /// Set during the time for faults, if the run has any.
@@ -85,6 +90,9 @@ pub(crate) struct Node {
     pub(crate) process: Option<Process>,
     pub(crate) starts: u32,
     pub(crate) conditions: Conditions,
+    orders: Orders,
+    /// Whether a server's disk has been given its `files` and its `setup`.
+    pub(crate) is_installed: bool,
     /// When it last renamed or deleted a file.
     pub(crate) last_replacement: Option<Time>,
     /// The shape of the messages of its latest step that was watched.
@@ -139,14 +147,15 @@ impl Hosts {
         all.extend(system.servers.iter().filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id));
         all.extend((OPERATORS..).take(system.custom_faults().len()));
         all.extend((CHECKER..).take(system.test.drivers_max() + usize::from(system.has_test())));
-        let addresses: Vec<_> = all.iter().map(|&host| (hosts::name(host), system.address(host))).collect();
-        let surroundings = Surroundings::new(system, home, &addresses)?;
+        let surroundings = Surroundings::new(system, home, &all)?;
         let mut machines = BTreeMap::<_, Machine>::new();
-        for (host, (name, address)) in all.into_iter().zip(addresses) {
+        for host in all {
+            let (name, address) = (system.name(host), system.address(host));
             let mut machine = if host >= OPERATORS {
                 machines[&CONTROL].sibling(&name, address)
             } else {
-                Machine::new(&name, address, &surroundings)?
+                let own = system.server_folder.get().filter(|_| hosts::is_server(host));
+                Machine::new(&name, address, &surroundings, own)?
             };
             if let Some(template) = system.test.folder.as_ref().filter(|_| host == CONTROL) {
                 machine.show_template(template, &surroundings)?;
@@ -166,9 +175,10 @@ impl<'a> Cluster<'a> {
         folder: PathBuf,
         cancel: &Arc<AtomicBool>,
     ) -> Self {
-        let names: BTreeMap<_, _> = machines.keys().map(|&host| (host, hosts::name(host))).collect();
+        let names: BTreeMap<_, _> =
+            machines.keys().map(|&host| (host, system.layout.name_in_trace(host))).collect();
         let node = |(host, machine)| {
-            let (name, address) = (hosts::name(host), system.address(host));
+            let (name, address) = (system.name(host), system.address(host));
             engine.call(host, move |engine| engine.network().add_host(host, Some(address)));
             let (process, starts, conditions, last_replacement, inventory, introduction) = Default::default();
             (
@@ -180,6 +190,8 @@ impl<'a> Cluster<'a> {
                     starts,
                     conditions,
                     last_replacement,
+                    orders: Orders::at_boot(system, host),
+                    is_installed: false,
                     last_shape: 0,
                     output_bytes: 0,
                     inventory,
@@ -203,14 +215,29 @@ impl<'a> Cluster<'a> {
             calm_until: Time::ZERO,
             active_faults: Vec::new(),
             cuts: BTreeMap::new(),
+            control_requests: VecDeque::new(),
             countdowns: BTreeMap::new(),
             aim: None,
             survey: None,
             recovery: Recovery::default(),
         };
-        cluster.record("origin", &json!({"unix_ns": ovid_engine::EPOCH_NS}));
+        cluster.record("origin", &json!({"unix_ns": system.layout.epoch_ns}));
         cluster.record("names", &json!({"names": names}));
+        cluster.publish_names_and_ports();
         cluster
+    }
+
+    fn publish_names_and_ports(&self) {
+        let (all, names) = (self.hosts(), self.surroundings.names.clone());
+        let published = self.system.layout.published.clone();
+        self.engine.call((), move |engine| {
+            engine.network().set_names(names.clone());
+            for &host in all.iter().filter(|&&host| !hosts::is_server(host)) {
+                for (&port, &target) in &published {
+                    engine.network().forward_port((host, port), target);
+                }
+            }
+        });
     }
 
     /// Reads or changes the files of a host. See [`Journal::try_call`] for `key`.
@@ -274,6 +301,10 @@ impl<'a> Cluster<'a> {
         self.nodes[&host].process.as_ref().is_some_and(|process| process.exit.is_none() && !process.is_killed)
     }
 
+    pub(crate) fn has_open_ports(&self, host: u32) -> bool {
+        self.engine.call(host, move |engine| engine.network().has_open_ports(host))
+    }
+
     /// The end of what a host's process has printed to standard output and to standard error.
     pub(crate) fn tails(&self, host: u32) -> Vec<String> {
         let outputs = self.nodes[&host].process.iter().flat_map(|process| &process.outputs);
@@ -298,21 +329,9 @@ impl<'a> Cluster<'a> {
     pub(crate) fn keep_failed_calls(&mut self, host: u32) {
         let calls = self.engine.call(host, move |engine| engine.failed_calls(host));
         if self.seen.failed_calls.is_none() && !calls.is_empty() {
-            let (name, calls) = (hosts::name(host), calls.join("\n  "));
+            let (name, calls) = (self.system.name(host), calls.join("\n  "));
             self.seen.failed_calls = Some(format!("The last failed system calls of {name}:\n  {calls}"));
         }
-    }
-
-    /// Starts a server or client that is not running.
-    pub(crate) fn start_service(&mut self, host: u32) -> anyhow::Result<()> {
-        if hosts::is_client(host) {
-            self.start(host, self.system.server(host - CLIENTS).client.as_slice(), true, None)?;
-            self.send(host, self.nodes[&host].introduction.clone());
-        } else {
-            self.start(host, &self.system.server(host).run, true, None)?;
-            self.apply_conditions(host);
-        }
-        Ok(())
     }
 
     /// Starts a command that is meant to end, with one more variable if it is given.
@@ -337,34 +356,6 @@ impl<'a> Cluster<'a> {
                 }
             });
         }
-    }
-
-    /// Kills the process on a host, if there is one. What it has not synced stays unsynced.
-    pub(crate) fn stop(&mut self, host: u32) {
-        let Some(process) = self.node(host).process.take() else { return };
-        self.engine.call(host, move |engine| engine.kill(host));
-        if process.is_service || hosts::is_server(host) {
-            self.record("died", &json!({"server": host}));
-        }
-        self.finish_reports(host, process.reports);
-        self.has_changed = true;
-    }
-
-    /// Kills a command that still runs, and leaves its output to the task that waits for it.
-    pub(crate) fn kill_command(&mut self, host: u32) {
-        if let Some(process) = self.node(host).process.as_mut().filter(|process| process.exit.is_none()) {
-            process.is_killed = true;
-            self.engine.call(host, move |engine| engine.kill(host));
-            self.has_changed = true;
-        }
-    }
-
-    /// Replaces the disk of a server that is not running, and reboots its host.
-    pub(crate) fn wipe(&mut self, id: u32) {
-        self.engine.call(id, move |engine| {
-            engine.wipe(id);
-            engine.network().reboot(id);
-        });
     }
 
     /// Sends a line to the client of a server.
@@ -397,12 +388,14 @@ impl<'a> Cluster<'a> {
     pub(crate) fn finish(&mut self) -> anyhow::Result<()> {
         self.engine.leave()?;
         self.tell(News::Observed(format!("traffic {}", self.engine.call((), |engine| engine.fingerprint()))));
+        self.seen.obstruction =
+            (self.system.has_workload() && self.is_obstructed()).then(|| OBSTRUCTION.to_owned());
         self.record("finish", &json!({}));
         for host in self.hosts() {
             // The end of the run is no crash.
             let process = self.node(host).process.take();
             self.engine.call(host, move |engine| engine.kill(host));
-            self.finish_reports(host, process.map(|it| it.reports).unwrap_or_default());
+            self.retire(host, process);
         }
         self.engine.try_call((), |engine| engine.network().record().map_or(Ok(()), Record::flush))?;
         Ok(())
@@ -410,7 +403,7 @@ impl<'a> Cluster<'a> {
 
     /// Leaves what the servers and the test have changed in their folders in `files`.
     pub(crate) fn export_files(&self) -> io::Result<()> {
-        let servers = self.system.servers.iter().map(|server| (server.id, hosts::name(server.id)));
+        let servers = self.system.servers.iter().map(|server| (server.id, self.system.name(server.id)));
         for (host, name) in servers.chain(self.system.has_test().then(|| (CONTROL, "test".to_owned()))) {
             let to = self.folder.join("files").join(name);
             self.on_disk(host, (), move |machine, files| files.export(&machine.folder(), &to))?;
@@ -426,6 +419,9 @@ impl<'a> Cluster<'a> {
         variable: Option<(&str, String)>,
     ) -> anyhow::Result<()> {
         self.on_disk(host, (), Machine::prepare)?;
+        if hosts::is_test(host) {
+            self.on_disk(host, (), control::install)?;
+        }
         let (is_client, node) =
             (hosts::is_client(host), self.nodes.get_mut(&host).expect("it is in the plan"));
         let mut program = node.machine.program(commands, &self.surroundings);
@@ -433,6 +429,12 @@ impl<'a> Cluster<'a> {
             .environment
             .get_or_insert_default()
             .extend(variable.map(|(name, it)| (name.into(), it.into())));
+        let environment = program.environment.get_or_insert_default();
+        environment.extend(node.orders.env.iter().map(|(name, value)| (name.into(), value.into())));
+        if hosts::is_test(host) {
+            control::add_variables(host, environment);
+        }
+        program.epoch_ns = self.system.layout.epoch_ns;
         (node.starts, node.conditions.paused_at) = (node.starts + 1, None);
         let [out, errors] = node.logs(&self.folder).map(File::create);
         node.process = Some(Process {
@@ -448,7 +450,7 @@ impl<'a> Cluster<'a> {
         });
         // A host that only runs commands is shown as always up.
         let is_shown = is_service || hosts::is_server(host) || node.starts == 1;
-        if is_service && !is_client && self.system.server(host).can_lose_writes() {
+        if is_service && !is_client && self.can_lose_writes(host) {
             program.power_loss = PowerLoss::Ext4;
         }
         program.disk_bytes_max = Some(self.system.limits.bytes(Limit::Disk));
@@ -478,4 +480,6 @@ pub(crate) const CAPTURE: &str = "run.capture";
 pub(crate) const FOREVER: Time = Time::from_nanos(u64::MAX);
 /// How long a thread may compute before the real clock preempts it.
 const STALL_LIMIT: Duration = Duration::from_secs(3);
+const OBSTRUCTION: &str = "The test has left a server stopped, paused or cut off, which may be the cause. \
+    Beside a workload, undo each action of `ovid-control`.";
 const PANICS: [&str; 3] = ["panic:", "fatal error:", "thread '"];

@@ -91,6 +91,11 @@ impl<'a> Item<'a> {
         self.value.get_ref().as_bool().ok_or_else(|| self.expected("true or false"))
     }
 
+    /// The value as it is written in the file.
+    pub(crate) fn spelling(self) -> &'a str {
+        self.source.get(self.value.span()).unwrap_or_default()
+    }
+
     pub(crate) fn is_list(self) -> bool {
         self.value.get_ref().is_array()
     }

@@ -26,6 +26,10 @@ pub(crate) struct Observations {
     pub(crate) requests: Vec<(u64, Time)>,
     /// The faults that have hit a running program.
     pub(crate) hits: Vec<(u64, Kind)>,
+    /// See the fields of [`Evidence`] with these names.
+    pub(crate) controls: BTreeMap<String, usize>,
+    pub(crate) obstruction: Option<String>,
+    pub(crate) date_hint: Option<String>,
     /// The test's finished requests, as lines of JSON.
     pub(crate) commands: String,
     pub(crate) properties: Properties,
@@ -43,6 +47,15 @@ pub(crate) struct Observations {
 pub(crate) struct Evidence {
     /// The number of faults of each kind that hit a running server.
     pub(crate) faults_hit: BTreeMap<String, usize>,
+    /// How often each action of `ovid-control` has had an effect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) controls: BTreeMap<String, usize>,
+    /// Says that the test has kept servers from answering a workload, if it has.
+    #[serde(skip)]
+    pub(crate) obstruction: Option<String>,
+    /// Set if a program has complained about the dates of a certificate.
+    #[serde(skip)]
+    pub(crate) date_hint: Option<String>,
     /// How often a server or client has exited and been restarted.
     pub(crate) restarts: usize,
     /// The number of requests of `[test]`.
@@ -132,6 +145,8 @@ impl Evidence {
         (self.restarts, self.has_false_assertion) = (seen.restarts, seen.has_false_assertion);
         (self.commands, self.properties) = (seen.requests.len(), std::mem::take(&mut seen.properties));
         self.sanitizers = std::mem::take(&mut seen.sanitizers);
+        self.controls = std::mem::take(&mut seen.controls);
+        (self.obstruction, self.date_hint) = (seen.obstruction.take(), seen.date_hint.take());
         self.failed_calls = seen.failed_calls.take();
         let is_first_command =
             !system.has_workload() && seen.faults.is_empty() && seen.commands.lines().nth(1).is_none();
@@ -171,6 +186,7 @@ impl Evidence {
 
 impl recording::Evidence for Evidence {
     fn assign_blame(&self, report: &mut Report) {
+        report.remarks.extend(self.date_hint.clone().filter(|_| report.validity != Validity::Valid));
         if !self.sanitizers.is_failure() {
             self.excuse(report);
         }
@@ -189,7 +205,7 @@ impl Evidence {
         if report.validity != Validity::Invalid || report.has_violation || self.has_false_assertion {
             return;
         }
-        if self.suspects_addresses {
+        if self.suspects_addresses && self.date_hint.is_none() {
             report.remarks.push(
                 "The hosts have addresses in 127.0.0.0/8, which some programs take for their own. If that may be \
                  the cause, set `network = \"10.0.0.0/16\"`."
@@ -198,6 +214,8 @@ impl Evidence {
         }
         let what = if !self.refusals.is_empty() {
             format!("Virtual time has refused a call, which may be the cause: {}", self.refusals.join(" "))
+        } else if let Some(obstruction) = &self.obstruction {
+            obstruction.clone()
         } else if !self.has_started {
             "The system did not start, so nothing was tested. If it starts without ovid, it may need something \
              that a host in virtual time lacks: see \"Differences from a real host\" in docs/build/systems.md."

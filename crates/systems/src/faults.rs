@@ -101,7 +101,7 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
 
 impl Fault {
     pub(crate) fn at_crash_point(kind: Kind, victims: Vec<u32>, system: &System, rng: &mut Rng) -> Self {
-        let names = listed(victims.iter().copied().map(hosts::name));
+        let names = listed(victims.iter().map(|&host| system.name(host)));
         let text = format!("{} {names} at a crash point", system.fault_name(kind));
         let drawn = Self::new(kind, false, system, [&victims, &[]], rng);
         Self { number: CHOSEN_CRASH, duration_us: 0, victims, text, ..drawn }
@@ -144,13 +144,13 @@ impl Fault {
         };
         let amounts_ms: Vec<_> = victims.iter().map(|_| draw_ms(rng)).collect();
         let percent = if kind.hits_datagrams() { PERCENTAGES[rng.index(PERCENTAGES.len())] } else { 0 };
-        let names = listed(victims.iter().copied().map(hosts::name));
+        let names = listed(victims.iter().map(|&host| system.name(host)));
         let (cuts, subject) = match kind {
             Kind::Partition => partition(system, targets, drivers, rng),
             Kind::OneWayPartition => one_way_partition(system, targets, drivers, rng),
             Kind::Delay | Kind::ClockSkew | Kind::ClockJump => {
                 let each = victims.iter().zip(&amounts_ms);
-                (Vec::new(), listed(each.map(|(server, amount)| format!("n{server} by {amount} ms"))))
+                (Vec::new(), listed(each.map(|(&id, amount)| format!("{} by {amount} ms", system.name(id)))))
             }
             Kind::Drop | Kind::Duplicate => (Vec::new(), format!("{percent} % of the datagrams of {names}")),
             _ => (Vec::new(), names),
@@ -199,8 +199,8 @@ fn clients(system: &System, drivers: &[u32], rng: &mut Rng) -> Vec<(u32, u32)> {
         .collect()
 }
 
-fn names(hosts: &BTreeSet<u32>) -> String {
-    hosts.iter().copied().map(hosts::name).collect::<Vec<_>>().join("+")
+fn names(system: &System, hosts: &BTreeSet<u32>) -> String {
+    hosts.iter().map(|&host| system.name(host)).collect::<Vec<_>>().join("+")
 }
 
 /// Separates servers as Maelstrom's nemesis does. Clients either stay with their servers or still reach all
@@ -226,7 +226,8 @@ fn partition(system: &System, targets: &[u32], drivers: &[u32], rng: &mut Rng) -
             cuts.extend(clients.iter().filter(|it| has_clients && it.1 == one).map(|it| (other, it.0)));
         }
         let clients = if has_clients && !clients.is_empty() { " with their clients" } else { "" };
-        parts.extend(is_new.then(|| format!("{} from {}{clients}", names(&from), names(&to))));
+        parts
+            .extend(is_new.then(|| format!("{} from {}{clients}", names(system, &from), names(system, &to))));
     }
     let exposed: Vec<_> = clients.into_iter().filter(|(_, server)| targets.contains(server)).collect();
     if (cuts.is_empty() || rng.below(4) == 0)
@@ -260,7 +261,7 @@ fn one_way_partition(
     rng.shuffle(&mut sides);
     let [from, to] = &sides;
     let cuts = from.iter().flat_map(|&one| to.iter().map(move |&other| (one, other)));
-    (cuts.collect(), format!("from {} to {}", names(from), names(to)))
+    (cuts.collect(), format!("from {} to {}", names(system, from), names(system, to)))
 }
 
 pub(crate) fn micros(duration: Duration) -> u64 {

@@ -2,6 +2,7 @@
 
 mod command;
 mod fault_kinds;
+mod layout;
 mod limits;
 mod test;
 
@@ -26,18 +27,19 @@ use ovid_maelstrom::cli::virtual_time::threads::LONGEST_HOLD;
 pub(crate) use self::command::Command;
 use self::command::{Scope, expand};
 pub(crate) use self::fault_kinds::{Custom, Kind};
+pub(crate) use self::layout::Layout;
 pub(crate) use self::limits::{Limit, Limits};
 pub(crate) use self::test::{Driver, Role, Test};
 use crate::document::{self, Item, Mistake, Table};
-use crate::hosts;
+use crate::server_folder::ServerFolder;
 use crate::template::{self, Variables};
 
 /// A system, with all placeholders filled in.
 #[derive(Debug)]
 pub(crate) struct System {
     pub(crate) servers: Vec<Server>,
-    /// The first address of the /16 that has the hosts' addresses.
-    network: Ipv4Addr,
+    pub(crate) layout: Layout,
+    pub(crate) server_folder: OnceLock<ServerFolder>,
     /// Runs once on a host of its own, when all servers are ready.
     pub(crate) setup: Option<Command>,
     pub(crate) test: Test,
@@ -104,7 +106,7 @@ impl System {
     }
 
     pub(crate) fn address(&self, host: u32) -> Ipv4Addr {
-        hosts::address(self.network, host)
+        self.layout.address(host)
     }
 
     /// Whether one of Maelstrom's workloads runs through clients.
@@ -169,13 +171,13 @@ impl System {
         let document = document::parse(source)?;
         let keys = [&KEYS[..], &WORKLOAD_KEYS[..]].concat();
         let top = Item::root(source, &document)
-            .table(&keys, |key| ROLE_KEYS.contains(&key).then_some("belongs under [servers]"))?;
+            .table(&keys, |key| role_keys().contains(&key).then_some("belongs under [servers]"))?;
         let is_embedded = top.get("test").is_some() && top.get("servers").is_none();
         let roles = if is_embedded { Vec::new() } else { roles(top.require("servers", "[servers]")?)? };
-        let network = top.get("network").map_or(Ok(Ipv4Addr::new(127, 0, 0, 0)), network)?;
+        let layout = Layout::new(&top, &roles)?;
         // Files of 0.3.0 may have other braces in these variables.
         let scope = |id| {
-            Scope { variables: variables(id, &roles, network)?, env: BTreeMap::new() }
+            Scope { variables: variables(id, &roles, &layout)?, env: BTreeMap::new() }
                 .with_env(top.entries("env")?, false)
         };
         let mut servers = Vec::new();
@@ -218,7 +220,8 @@ impl System {
             sanitizers: top.get("sanitizers").map_or(Ok(Policy::Fail), policy)?,
             digest: digest.finish(),
             servers,
-            network,
+            layout,
+            server_folder: OnceLock::new(),
         };
         let is_unused = |&(place, _): &(u32, _)| !system.faults().contains(&Kind::Custom(place));
         match (0..).zip(top.entries("custom-faults")?).find(is_unused) {
@@ -282,6 +285,10 @@ impl Server {
     }
 }
 
+fn role_keys() -> Vec<&'static str> {
+    [&ROLE_KEYS[..], &layout::KEYS[..]].concat()
+}
+
 fn is_general(key: &str) -> bool {
     KEYS.contains(&key) || WORKLOAD_KEYS.contains(&key)
 }
@@ -293,8 +300,10 @@ fn seconds(table: &Table<'_>, key: &str, range: RangeInclusive<f64>) -> Result<O
 fn roles(servers: Item<'_>) -> Result<Vec<Group<'_>>, Mistake> {
     let (mut roles, mut total) = (Vec::new(), 0);
     for item in servers.list() {
-        let table = item.table(&ROLE_KEYS, |key| is_general(key).then_some("belongs above [servers]"))?;
-        let count = table.get("count").map_or(Ok(1), |count| count.integer(1..=SERVERS_MAX))?;
+        let table = item.table(&role_keys(), |key| is_general(key).then_some("belongs above [servers]"))?;
+        let count = table
+            .get("count")
+            .map_or(Ok(layout::implied_count(&table)), |count| count.integer(1..=SERVERS_MAX))?;
         if total + count > SERVERS_MAX {
             return Err(item.mistake(format!("a system can have at most {SERVERS_MAX} servers")));
         }
@@ -306,14 +315,13 @@ fn roles(servers: Item<'_>) -> Result<Vec<Group<'_>>, Mistake> {
 }
 
 /// The variables of one server: its own, and the lists of all roles.
-fn variables(id: u32, roles: &[Group<'_>], network: Ipv4Addr) -> Result<Variables, Mistake> {
-    let address = |id| hosts::address(network, id).to_string();
+fn variables(id: u32, roles: &[Group<'_>], layout: &Layout) -> Result<Variables, Mistake> {
+    let address = |id| layout.address(id).to_string();
     let all = || roles.iter().flat_map(|role| &role.ids);
     let own = |id: u32| -> Variables {
-        let own = [("name", format!("n{id}")), ("id", id.to_string()), ("index", (id - 1).to_string())];
+        let own = [("name", layout.name(id)), ("id", id.to_string()), ("index", (id - 1).to_string())];
         let own = own.into_iter().chain([("address", address(id)), ("count", all().count().to_string())]);
-        let addresses = all().map(|&other| (format!("n{other}.address"), address(other)));
-        own.map(|(name, value)| (name.to_owned(), value)).chain(addresses).collect()
+        own.map(|(name, value)| (name.to_owned(), value)).chain(layout.address_variables()).collect()
     };
     let mut lists = Variables::new();
     for role in roles {
@@ -397,12 +405,13 @@ pub(crate) fn workload_args(flags: impl Iterator<Item = OsString>) -> anyhow::Re
     Ok(TestArgs::from_arg_matches(&command.try_get_matches_from(words)?)?)
 }
 
-const KEYS: [&str; 18] = [
+const KEYS: [&str; 19] = [
     "faults",
     "client",
     "setup",
     "env",
     "network",
+    "date",
     "progress-timeout",
     "request-timeout",
     "fault-interval",

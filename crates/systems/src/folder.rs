@@ -51,13 +51,22 @@ pub(crate) fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) ->
 /// `scratch` gets copies of the files that are used.
 pub(crate) fn image(args: &SystemArgs, scratch: &Path) -> anyhow::Result<(PathBuf, Image)> {
     let source = parent(&args.file).canonicalize()?;
+    let image = image_without(&source, scratch, outputs(args, scratch));
+    Ok((source, image.context("cannot read the folder of the file")?))
+}
+
+/// The canonical paths to which the command writes.
+pub(crate) fn outputs(args: &SystemArgs, scratch: &Path) -> Vec<PathBuf> {
     let outputs = [&args.store, scratch, Path::new("/dev/stdout"), Path::new("/dev/stderr")];
     let outputs = outputs.into_iter().chain(args.junit.as_deref()).chain(args.json.as_deref());
-    let left_out: Vec<PathBuf> = outputs.filter_map(|it| it.canonicalize().ok()).collect();
+    outputs.filter_map(|it| it.canonicalize().ok()).collect()
+}
+
+/// Also leaves out `.git` and the results of other tests.
+pub(crate) fn image_without(source: &Path, scratch: &Path, left_out: Vec<PathBuf>) -> std::io::Result<Image> {
     let omits =
         move |path: &Path| left_out.iter().any(|it| it == path) || path.ends_with(".git") || is_store(path);
-    let image = Image::of_project(&source, scratch, omits).context("cannot read the folder of the file")?;
-    Ok((source, image))
+    Image::of_project(source, scratch, omits)
 }
 
 /// Whether a folder has the results of a test with another `--store`.

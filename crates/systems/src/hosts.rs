@@ -1,6 +1,7 @@
 //! The numbers, names and addresses of a run's hosts. A server's host has the server's id, from 1.
 
 use std::net::Ipv4Addr;
+use std::ops::Range;
 
 pub(crate) fn is_server(host: u32) -> bool {
     host < CONTROL
@@ -10,6 +11,12 @@ pub(crate) fn is_client(host: u32) -> bool {
     (CLIENTS + 1..OPERATORS).contains(&host)
 }
 
+/// Whether a host runs the test's commands, and so may control the cluster.
+pub(crate) fn is_test(host: u32) -> bool {
+    !is_server(host) && !is_client(host)
+}
+
+/// The default name. The file may give a server [another](crate::file::Layout::name).
 pub(crate) fn name(host: u32) -> String {
     match host {
         ..CONTROL => format!("n{host}"),
@@ -42,3 +49,5 @@ pub(crate) const CLIENTS: u32 = 100;
 pub(crate) const OPERATORS: u32 = 200;
 /// The host of the test's final checks. The drivers' hosts follow it.
 pub(crate) const CHECKER: u32 = 300;
+/// The numbers that hosts other than servers can have.
+pub(crate) const HELPERS: Range<u32> = CONTROL..CHECKER + 255;

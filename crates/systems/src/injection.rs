@@ -194,7 +194,7 @@ impl Context<'_> {
                 }
                 return Ok(());
             }
-            Kind::Terminate => self.shut_down(fault, &fault.victims).await,
+            Kind::Terminate => self.shut_down(Some(fault), &fault.victims).await,
             Kind::Kill | Kind::PowerLoss | Kind::Wipe | Kind::ClientKill => self.cluster().strike(fault)?,
             _ => {
                 if fault.kind.destroys_data() {
@@ -209,8 +209,9 @@ impl Context<'_> {
         self.last_until(end).await;
         for host in stopped {
             if fault.kind == Kind::Wipe {
+                self.await_scripts(&[host]).await;
                 self.cluster().wipe(host);
-                self.clone().install(host).await?;
+                self.clone().bring_up(host).await?;
             } else {
                 self.cluster().start_service(host)?;
             }
@@ -232,17 +233,17 @@ impl Context<'_> {
         if let Some(why) = &failure {
             self.cluster().annotate(Some(fault), &format!("has failed, because {why}"));
         } else if let Some(offline) = &custom.offline {
-            // Another fault may have the server, or take it while it shuts down.
-            while !is_stopped {
-                self.wait(FOREVER, |cluster| cluster.is_serving(id)).await;
-                is_stopped = !self.shut_down(fault, &[id]).await.is_empty();
-            }
-            if let Some(why) = self.run(id, offline, limit + system.longest_fault).await? {
-                self.cluster()
-                    .tell(News::Failed(format!("The fault {} has failed on n{id}: {why}", custom.name)));
+            self.take_offline(fault, id).await;
+            is_stopped = self.cluster().node(id).is_installed;
+            if is_stopped && let Some(why) = self.run(id, offline, limit + system.longest_fault).await? {
+                self.cluster().tell(News::Failed(format!(
+                    "The fault {} has failed on {}: {why}",
+                    custom.name,
+                    system.name(id)
+                )));
             }
         }
-        self.cluster().note_outcome(fault, failure.is_none());
+        self.cluster().note_outcome(fault, failure.is_none() && is_stopped == custom.offline.is_some());
         self.last_until(end).await;
         is_stopped.then(|| self.cluster().start_service(id)).transpose()?;
         self.cluster().hold(id, false);
@@ -258,6 +259,9 @@ impl Context<'_> {
             if !self.cluster().is_healed {
                 since = self.now();
             } else if self.now() > since + limit {
+                if self.cluster().is_obstructed() {
+                    break;
+                }
                 let text =
                     format!("No progress after healing: the fault {} has not ended: {why}", custom.name);
                 self.cluster().tell(News::Failed(text));
@@ -271,39 +275,15 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Stops servers with SIGTERM, and kills those that take too long. Returns the ones that it has stopped,
-    /// and no other fault.
-    async fn shut_down(&self, fault: &Fault, servers: &[u32]) -> Vec<u32> {
-        let (began, system) = (self.now(), self.system());
-        let mut victims = Vec::new();
-        for &id in servers {
-            let mut cluster = self.cluster();
-            if cluster.is_serving(id) {
-                cluster.hold(id, true);
-                cluster.engine.call(id, move |engine| engine.terminate(id));
-                victims.push((id, cluster.node(id).starts));
+    /// Another fault may have the server, or take it while it shuts down. The test may have stopped it.
+    async fn take_offline(&self, fault: &Fault, id: u32) {
+        let is_left_down = |it: &mut Cluster<'_>| it.orders(id).is_stopped && it.node(id).process.is_none();
+        loop {
+            self.wait(FOREVER, |cluster| cluster.is_serving(id) || is_left_down(cluster)).await;
+            if is_left_down(&mut self.cluster()) || !self.shut_down(Some(fault), &[id]).await.is_empty() {
+                return;
             }
         }
-        let mut stopped = Vec::new();
-        for (id, starts) in victims {
-            let is_same = |it: &mut Cluster<'_>| it.is_serving(id) && it.node(id).starts == starts;
-            let has_ended =
-                |it: &mut Cluster<'_>| it.node(id).process.as_ref().is_some_and(|it| it.has_ended);
-            let timeout = system.server(id).stop_timeout;
-            self.wait(began + timeout, |cluster| !is_same(cluster) || has_ended(cluster)).await;
-            let mut cluster = self.cluster();
-            cluster.conditions(id).holds -= 1;
-            if is_same(&mut cluster) {
-                if !has_ended(&mut cluster) {
-                    let text =
-                        format!("n{id} is killed, because it still runs after {} s", timeout.as_secs_f64());
-                    cluster.annotate(Some(fault), &text);
-                }
-                cluster.stop(id);
-                stopped.push(id);
-            }
-        }
-        stopped
     }
 
     /// Waits until a host has taken some steps. See [`Cluster::countdowns`].

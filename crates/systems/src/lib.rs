@@ -10,8 +10,10 @@
 mod aim;
 mod args;
 mod boot;
+mod certificates;
 mod cluster;
 mod commands;
+mod control;
 mod crash_points;
 mod damage;
 mod document;
@@ -30,6 +32,7 @@ mod results;
 mod reuse;
 mod run;
 mod search;
+mod server_folder;
 mod tasks;
 mod template;
 
@@ -77,6 +80,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     let (test_args, stop) = (args.for_workload(&system)?, ovid_maelstrom::cli::stop_on_signals()?);
     let session = Session::new(&test_args, &system, &stop)?;
     system.project.set(folder::image(args, &session.scratch)?).expect("a system has one session");
+    server_folder::attach(&system, args, &session.scratch)?;
 
     let mut difference = None;
     let (summaries, mut recording, mut repeated) = if args.seed_count() == 1 {

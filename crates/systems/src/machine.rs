@@ -12,10 +12,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use ovid_engine::{Engine, Files, Host, Image, Mount, Program};
+use ovid_engine::{Engine, Files, Host, Image, Mount, NAME_SERVER, Program};
 
 use crate::file::{Command, System};
 use crate::properties::STOP_FAULTS;
+use crate::server_folder::ServerFolder;
 
 /// What all hosts of a run have in common.
 #[derive(Clone)]
@@ -25,8 +26,12 @@ pub(crate) struct Surroundings {
     image: Image,
     /// The parent of the hosts' own folders.
     homes: PathBuf,
-    /// The machine's files that the hosts see although they are in a temporary folder, and /etc/hosts.
+    /// The machine's files that the hosts see although they are in a temporary folder.
     shown: Vec<Mount>,
+    /// The files in /etc by which the hosts find each other.
+    resolver: Vec<Mount>,
+    /// What the name server knows.
+    pub(crate) names: Vec<(String, Ipv4Addr)>,
     environment: Vec<(OsString, OsString)>,
 }
 
@@ -37,13 +42,23 @@ pub(crate) struct Machine {
 }
 
 impl Surroundings {
-    /// `folder` gets the hosts' files, and `names` are those of all hosts.
-    pub(crate) fn new(system: &System, folder: &Path, names: &[(String, Ipv4Addr)]) -> io::Result<Self> {
-        let lines: Vec<_> = names.iter().map(|(name, address)| format!("{address} {name}\n")).collect();
-        fs::write(
-            folder.join("etc-hosts"),
-            format!("127.0.0.1 localhost\n::1 localhost\n{}", lines.concat()),
-        )?;
+    /// `folder` gets the files of these hosts.
+    pub(crate) fn new(system: &System, folder: &Path, hosts: &[u32]) -> io::Result<Self> {
+        let mut names = vec![("localhost".to_owned(), Ipv4Addr::LOCALHOST)];
+        let mut lines = vec!["127.0.0.1 localhost\n::1 localhost\n".to_owned()];
+        for &host in hosts {
+            let (aliases, address) = (system.layout.aliases(host), system.address(host));
+            lines.push(format!("{address} {}\n", aliases.join(" ")));
+            names.extend(aliases.into_iter().map(|name| (name, address)));
+        }
+        let mut resolver = Vec::new();
+        for (name, text) in
+            [("hosts", lines.concat()), ("resolv.conf", format!("nameserver {}\n", NAME_SERVER.ip()))]
+        {
+            let real = folder.join(format!("etc-{name}"));
+            fs::write(&real, text)?;
+            resolver.push(Mount::new(Path::new("/etc").join(name), real, false));
+        }
         let mut environment = inherited_variables();
         let mut paths: Vec<PathBuf> =
             environment.iter().flat_map(|(_, value)| std::env::split_paths(value)).collect();
@@ -61,10 +76,17 @@ impl Surroundings {
         needed.retain(|path| ![FOLDER, HOME].map(Path::new).contains(&&**path));
         let shown =
             needed.into_iter().filter_map(|path| Some(Mount::new(&path, path.canonicalize().ok()?, false)));
-        let shown = shown.chain([Mount::new("/etc/hosts", folder.join("etc-hosts"), false)]).collect();
         environment.extend(VARIABLES.map(|(name, value)| (name.into(), value.into())));
         let (source, image) = system.project.get().cloned().expect("the session has begun");
-        Ok(Self { source, image, homes: folder.join("hosts"), shown, environment })
+        Ok(Self {
+            source,
+            image,
+            homes: folder.join("hosts"),
+            shown: shown.collect(),
+            resolver,
+            names,
+            environment,
+        })
     }
 }
 
@@ -74,7 +96,13 @@ pub(crate) fn inherited_variables() -> Vec<(OsString, OsString)> {
 }
 
 impl Machine {
-    pub(crate) fn new(name: &str, address: Ipv4Addr, surroundings: &Surroundings) -> io::Result<Self> {
+    /// With its `own` folder, the host sees nothing of the user's.
+    pub(crate) fn new(
+        name: &str,
+        address: Ipv4Addr,
+        surroundings: &Surroundings,
+        own: Option<&ServerFolder>,
+    ) -> io::Result<Self> {
         let home = surroundings.homes.join(name);
         for part in ["tmp/home", "shm", "empty", "stepper", "files"] {
             fs::create_dir_all(home.join(part))?;
@@ -91,9 +119,15 @@ impl Machine {
         host.mounts.extend(temporary.map(|(path, own)| Mount::new(path, home.join(own), true)));
         let mut machine = Self { home, host };
         let mut folder = Mount::new(FOLDER, machine.folder(), true);
-        folder.image = Some(surroundings.image.clone());
-        for mount in surroundings.shown.iter().cloned().chain([folder]) {
+        folder.image = Some(own.map_or(&surroundings.image, |own| &own.image).clone());
+        let hidden = own.map_or(&[][..], |own| &own.hidden);
+        let shown =
+            surroundings.shown.iter().filter(|it| !hidden.iter().any(|path| it.real.starts_with(path)));
+        for mount in shown.chain(&surroundings.resolver).cloned().chain([folder]) {
             machine.show(mount)?;
+        }
+        for path in hidden {
+            machine.hide(path)?;
         }
         if machine.real(&surroundings.homes).exists() {
             machine.host.mounts.push(Mount::new(&surroundings.homes, machine.home.join("empty"), false));
@@ -229,6 +263,25 @@ impl Machine {
             (!mount.real.is_dir()).then(|| File::create(&covered)).transpose()?;
         }
         self.host.mounts.push(mount);
+        Ok(())
+    }
+
+    /// Covers a file or folder of the machine with an empty one, at every path that leads to it.
+    fn hide(&mut self, real: &Path) -> io::Result<()> {
+        let mut paths = BTreeSet::new();
+        for mount in &self.host.mounts {
+            let Ok(rest) = real.strip_prefix(&mount.real) else { continue };
+            let shown: PathBuf = mount.shown.iter().chain(rest).collect();
+            if self.real(&shown) == real {
+                // A host can also use the real path of a mount.
+                paths.extend([shown, real.to_owned()]);
+            }
+        }
+        let cover = self.home.join(if real.is_dir() { "empty" } else { "empty-file" });
+        if !cover.exists() {
+            File::create(&cover)?;
+        }
+        self.host.mounts.extend(paths.into_iter().map(|path| Mount::new(path, &cover, false)));
         Ok(())
     }
 

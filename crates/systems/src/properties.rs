@@ -44,6 +44,8 @@ pub(crate) enum Record {
     Assertion(Assertion),
     /// The program of `ANTITHESIS_STOP_FAULTS` has been given this number of seconds.
     StopFaults(f64),
+    /// The number of a request of `ovid-control`.
+    Control(u64),
     /// An event for the log.
     Event(String),
     /// It may have been meant as a failed assertion.
@@ -164,6 +166,8 @@ impl Record {
             return Some(assertion.map_or_else(|error| Self::Malformed(error.to_string()), Self::Assertion));
         } else if let Some(seconds) = value.get(STOP_FAULTS).and_then(Value::as_f64) {
             return Some(Self::StopFaults(seconds));
+        } else if let Some(number) = value.get(crate::control::RECORD).and_then(Value::as_u64) {
+            return Some(Self::Control(number));
         }
         let is_ignored = ["antithesis_sdk", "antithesis_guidance"].iter().any(|key| value.get(key).is_some());
         (!is_ignored).then(|| Self::Event(value.to_string()))
@@ -245,6 +249,7 @@ mod tests {
         match record {
             Record::Assertion(it) => format!("{} {:?}", it.message, it.held()),
             Record::StopFaults(seconds) => format!("stop {seconds}"),
+            Record::Control(number) => format!("control {number}"),
             Record::Event(_) => "event".to_owned(),
             Record::Malformed(_) => "malformed".to_owned(),
         }

@@ -22,11 +22,15 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> anyhow
     words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
     words.extend(case.holds.map(|count| format!("--holds {count}")));
     words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
+    words.extend(
+        args.server_folder.iter().map(|it| format!("--server-folder {}", quoted(&it.to_string_lossy()))),
+    );
     Ok(words.join(" "))
 }
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
-    let files = system.project.get().expect("the session has begun").1.first_files();
+    let mut files = system.project.get().expect("the session has begun").1.first_files();
+    files.extend(system.server_folder.get().into_iter().flat_map(|it| it.image.first_files()));
     let folders: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     let words: BTreeSet<_> =
         system.texts().flat_map(|text| text.split([' ', '\n', '\'', '"', ';'])).collect();

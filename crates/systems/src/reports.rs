@@ -275,6 +275,10 @@ impl Outcome {
             ),
             ("the clients' traffic", format!("{sent} bytes to the servers, {received} from them")),
         ];
+        let actions: BTreeSet<_> = all().flat_map(|it| it.controls.keys()).collect();
+        let uses = |action| all().filter_map(|it| it.controls.get(action)).sum::<usize>();
+        let actions: Vec<_> = actions.into_iter().map(|it| format!("{} {it}", uses(it))).collect();
+        rows.extend((!actions.is_empty()).then(|| ("actions of ovid-control", actions.join(", "))));
         let points = all().map(|it| it.crash_points_tried).sum::<usize>();
         rows.extend((points > 0).then(|| ("crash points tried", points.to_string())));
         let restarts = all().map(|it| it.restarts).sum::<usize>();

@@ -61,7 +61,8 @@ pub(crate) fn cluster<'a>(
     // Real systems have no limit on their wake-ups.
     let mut engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
     if trial.logs_calls {
-        engine.log_calls(CallLog::create(&folder, CALL_LOG_BYTES_MAX, crate::hosts::name)?);
+        let layout = system.layout.clone();
+        engine.log_calls(CallLog::create(&folder, CALL_LOG_BYTES_MAX, move |host| layout.name(host))?);
     }
     let journal = Journal::new(engine, &folder.join(CAPTURE), storage)?;
     KEPT.set(home.map(|home| Kept { start, journal: journal.clone(), hosts: hosts.clone(), _home: home }));

@@ -310,7 +310,8 @@ impl Host<'_> {
         let has_failed = self.run.trouble().is_some();
         let engine = self.executor.context.cluster().engine.clone();
         engine.leave()?;
-        Ok(engine.call((), move |engine| Threads::of(engine, has_failed, crate::hosts::name)))
+        let layout = self.system.layout.clone();
+        Ok(engine.call((), move |engine| Threads::of(engine, has_failed, |host| layout.name(host))))
     }
 
     /// The number of successful requests, and of those among them that are not plain reads.
@@ -374,7 +375,7 @@ impl Host<'_> {
         let what = match &silent[..] {
             [] if !lacks_write => return None,
             [] => "no write".to_owned(),
-            nodes => format!("no request to {}", listed(nodes.iter().map(|node| format!("n{node}")))),
+            nodes => format!("no request to {}", listed(nodes.iter().map(|&node| self.system.name(node)))),
         };
         let last = failed
             .iter()

@@ -51,7 +51,8 @@ impl Network {
             let offset = self.host(host).ports_used % EPHEMERAL_PORTS.len() as u64;
             let port = EPHEMERAL_PORTS.start + u16::try_from(offset).expect("the range is of ports");
             let is_rival = |other| self.hosts[&host].address.is_none() || self.sockets[&other].host == host;
-            if Some(port) != avoided && !on_port(&self.bound, port).any(is_rival) {
+            let is_reserved = Some(port) == avoided || self.hosts[&host].forwarded_ports.contains_key(&port);
+            if !is_reserved && !on_port(&self.bound, port).any(is_rival) {
                 self.socket(id).local.set_port(port);
                 return self.take_port(id);
             }
@@ -63,8 +64,12 @@ impl Network {
     pub(super) fn take_port(&mut self, id: SocketId) -> Result<(), Errno> {
         let socket = &self.sockets[&id];
         let (port, protocol) = (socket.local.port(), socket.protocol);
-        if on_port(&self.bound, port)
-            .any(|other| other != id && self.conflicts(socket, &self.sockets[&other]))
+        let is_forwarded = protocol == Protocol::Tcp
+            && self.hosts[&socket.host].forwarded_ports.contains_key(&port)
+            && LOCALHOST.iter().any(|&ip| socket.covers(ip));
+        if is_forwarded
+            || on_port(&self.bound, port)
+                .any(|other| other != id && self.conflicts(socket, &self.sockets[&other]))
         {
             return Err(Errno::ADDRINUSE);
         }
@@ -112,6 +117,14 @@ impl Network {
             if own.is_some() || receives(host) { None } else { others.find(|&other| receives(other)) }
         };
         Ok(Route { host: named.or_else(receiver).unwrap_or(host), source, destination })
+    }
+
+    /// The route of a connection as its listener sees it, if the connection is to a forwarded port.
+    pub(super) fn forward(&self, host: u32, source: SocketAddr, dialled: SocketAddr) -> Option<Route> {
+        let own = &self.hosts[&host];
+        let &(host, destination) =
+            own.forwarded_ports.get(&dialled.port()).filter(|_| LOCALHOST.contains(&dialled.ip()))?;
+        Some(Route { host, source: (own.address?, source.port()).into(), destination })
     }
 
     /// The socket on a host that gets a new connection or a datagram.
@@ -179,5 +192,6 @@ fn on_port(sockets: &SortedSet<(u16, SocketId)>, port: u16) -> impl Iterator<Ite
     sockets.range((port, SocketId(0))..=(port, SocketId(u64::MAX))).map(|&(_, id)| id)
 }
 
+const LOCALHOST: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 /// Linux's default range.
 const EPHEMERAL_PORTS: Range<u16> = 32768..61000;

@@ -59,9 +59,10 @@ impl Network {
             (_, Phase::Connecting, _) => socket.phase = Phase::Connected,
             (Some(address), Phase::Unconnected, Closed) => {
                 let route = self.route(id, address)?;
+                let forwarded = self.forward(self.sockets[&id].host, route.source, route.destination);
                 let socket = self.socket(id);
                 (socket.local, socket.peer, socket.peer_host) =
-                    (route.source, Some(route.destination), route.host);
+                    (route.source, Some(route.destination), forwarded.map_or(route.host, |it| it.host));
                 (socket.state, socket.phase, socket.error) = (SynSent, Phase::Connecting, None);
                 socket.attempt += 1;
                 let attempt = socket.attempt;
@@ -286,6 +287,9 @@ impl Network {
     pub(super) fn receive_syn(&mut self, id: SocketId) {
         let &mut Socket { host, peer_host, local, peer, attempt, .. } = self.socket(id);
         let (ends, destination) = ((host, peer_host), peer.expect("it is dialling"));
+        let (local, destination) = self
+            .forward(host, local, destination)
+            .map_or((local, destination), |it| (it.source, it.destination));
         let cuts =
             [ends, (peer_host, host)].map(|ends| self.links.get(&ends).and_then(|link| link.faults.cut));
         let listener = self.receiver(peer_host, Protocol::Tcp, local, destination);

@@ -8,7 +8,7 @@ use ovid_stepper::net::{
 };
 
 use super::ports::Route;
-use super::{Network, Outgoing, Timer};
+use super::{NAME_SERVER, Network, Outgoing, Timer};
 use crate::links::Fate;
 
 #[derive(Clone)]
@@ -248,6 +248,13 @@ impl Network {
     /// Returns whether a socket has taken it.
     fn deliver_datagram(&mut self, datagram: Box<Datagram>) -> bool {
         let Route { host, source, destination } = datagram.route;
+        if let Some(zone) = self.zone.as_ref().filter(|_| destination == NAME_SERVER.into()) {
+            if let Some(bytes) = zone.respond(&datagram.bytes) {
+                let route = Route { host, source: destination, destination: source };
+                self.deliver_datagram(Box::new(Datagram { route, bytes, ..*datagram }));
+            }
+            return true;
+        }
         if let Some(id) = self.receiver(host, Protocol::Udp, source, destination) {
             let envelope = self.envelope(&datagram, self.sockets[&id].overflows);
             return self.queue_datagram(id, (datagram.bytes, Some(envelope)));

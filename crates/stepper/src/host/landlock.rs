@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::sys;
-use crate::{Files, Host};
+use crate::{Files, Host, Mount};
 
 struct Ruleset {
     file: OwnedFd,
@@ -38,13 +38,12 @@ pub(crate) fn ruleset(host: &Host, files: &Files) -> std::io::Result<Option<Owne
         ))
     }?;
     let moved = host.mounts.iter().filter(|mount| mount.shown != mount.real);
-    let ruleset = Ruleset {
-        file,
-        all,
-        hidden: moved
-            .map(|mount| mount.shown.canonicalize().unwrap_or_else(|_| mount.shown.clone()))
-            .collect(),
+    // A mount that stands for a link of the machine does not cover the link's target.
+    let covered = |mount: &Mount| {
+        Some(mount.shown.canonicalize().unwrap_or_else(|_| mount.shown.clone()))
+            .filter(|it| *it != mount.real)
     };
+    let ruleset = Ruleset { file, all, hidden: moved.filter_map(covered).collect() };
     for mount in &host.mounts {
         if !mount.is_writable {
             mount.real.canonicalize().iter().for_each(|real| ruleset.allow_reading(real));

@@ -110,7 +110,7 @@ impl Interface {
         Ipv4Addr::from_bits(u32::MAX << (32 - self.prefix_bits))
     }
 
-    fn is_loopback(&self) -> bool {
+    pub(super) fn is_loopback(&self) -> bool {
         self.index == 1
     }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use super::{addresses, environment, limits};
 use crate::host::launch::Launch;
 use crate::host::{landlock, sys};
+use crate::shared::clock::{BOOT_NS, SECOND_NS};
 use crate::{Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY};
 
 /// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder.
@@ -106,7 +107,7 @@ impl Private {
         // Of two mounts at one path the first applies, so the second only names the generated files.
         host.mounts
             .extend([Mount::new("/proc", "/proc", true), Mount::new("/proc", self.0.join("proc"), false)]);
-        for (path, text) in fixed_files() {
+        for (path, text) in fixed_files(program.epoch_ns) {
             let copy = self.0.join(path.replace('/', "-"));
             fs::write(&copy, text)?;
             host.mounts.push(Mount::new(path, copy, false));
@@ -128,9 +129,10 @@ impl Drop for Private {
 }
 
 /// Files that runtimes read and whose contents vary, each with its constant replacement.
-fn fixed_files() -> [(&'static str, String); 8] {
+fn fixed_files(epoch_ns: u64) -> [(&'static str, String); 8] {
     let for_each_cpu =
         |text: &str| (0..CPUS).map(|cpu| text.replace('#', &cpu.to_string())).collect::<String>();
+    let booted = epoch_ns.saturating_sub(BOOT_NS) / SECOND_NS;
     let idle = "0 0 0 0 0 0 0 0 0 0\n";
     let all = format!("0-{}\n", CPUS - 1);
     let memory = ["MemTotal", "MemFree", "MemAvailable"].map(|name| format!("{name}: 4194304 kB\n")).concat();
@@ -138,7 +140,7 @@ fn fixed_files() -> [(&'static str, String); 8] {
         ("/proc/cpuinfo", for_each_cpu("processor\t: #\nmodel name\t: virtual\ncpu MHz\t\t: 1000.000\n\n")),
         ("/etc/mtab", MOUNTS.to_owned()),
         ("/proc/loadavg", "0.00 0.00 0.00 1/1 1\n".to_owned()),
-        ("/proc/stat", format!("cpu  {idle}{}btime 1704066200\n", for_each_cpu(&format!("cpu# {idle}")))),
+        ("/proc/stat", format!("cpu  {idle}{}btime {booted}\n", for_each_cpu(&format!("cpu# {idle}")))),
         ("/proc/meminfo", memory + "SwapTotal: 0 kB\nSwapFree: 0 kB\n"),
         ("/sys/devices/system/cpu/online", all.clone()),
         ("/sys/devices/system/cpu/possible", all.clone()),

@@ -12,8 +12,9 @@ use ovid_agent::time::Time;
 use ovid_engine::{Event, Notice, Resource, Stream};
 use serde_json::json;
 
-use super::{Cluster, Trigger};
+use super::{Cluster, Process, Trigger};
 use crate::aim::Source;
+use crate::certificates;
 use crate::crash_points::{Moment, Survey};
 use crate::file::{Kind, Limit, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
@@ -106,8 +107,17 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Takes the last records of a program that has been stopped.
-    pub(super) fn finish_reports(&mut self, host: u32, readers: BTreeMap<i32, Reader>) {
+    /// Takes what a program that has been stopped leaves behind.
+    pub(super) fn retire(&mut self, host: u32, process: Option<Process>) {
+        let mut outputs = process.iter().flat_map(|process| &process.outputs);
+        if self.seen.date_hint.is_none() && outputs.any(|(_, tail)| certificates::has_complaint(tail)) {
+            self.seen.date_hint =
+                Some(certificates::hint(&self.system.name(host), self.system.layout.epoch_ns));
+        }
+        self.finish_reports(host, process.map(|it| it.reports).unwrap_or_default());
+    }
+
+    fn finish_reports(&mut self, host: u32, readers: BTreeMap<i32, Reader>) {
         let mut stray = Reader::default();
         let bytes = self.on_disk(host, (), Machine::take_stray_reports).unwrap_or_else(|error| {
             self.tell(News::Abandoned(Some(format!("The assertions cannot be read: {error}."))));
@@ -192,7 +202,10 @@ impl Cluster<'_> {
             self.tell(News::Line(id, line));
         }
         if is_too_long {
-            self.tell(News::Failed(format!("The client of n{id} wrote more than 64 MiB without a newline.")));
+            let name = self.system.name(id);
+            self.tell(News::Failed(format!(
+                "The client of {name} wrote more than 64 MiB without a newline."
+            )));
         }
         Ok(())
     }
@@ -206,10 +219,22 @@ impl Cluster<'_> {
 
     fn take_record(&mut self, host: u32, record: Record) {
         let now = self.engine.now();
+        // Such a server may fail the test, but can neither satisfy a property nor keep faults away.
+        let is_untrusted = hosts::is_server(host) && self.system.server_folder.get().is_some();
         match record {
+            Record::Assertion(assertion) if is_untrusted && assertion.held() != Some(false) => {}
+            Record::Malformed(_) | Record::StopFaults(_) if is_untrusted => {}
+            Record::Control(number) => {
+                if hosts::is_test(host) {
+                    self.control_requests.push_back((host, number));
+                    self.has_changed = true;
+                }
+            }
             Record::Assertion(assertion) => self.take_assertion(host, &assertion),
             Record::Event(text) => self.log(now, host, "events", &(text + "\n")),
-            Record::Malformed(what) => drop(self.seen.malformed.get_or_insert((hosts::name(host), what))),
+            Record::Malformed(what) => {
+                self.seen.malformed.get_or_insert((self.system.name(host), what));
+            }
             Record::StopFaults(seconds) => {
                 let duration = Duration::try_from_secs_f64(seconds).unwrap_or_default();
                 self.calm_until = self.calm_until.max(now + duration.min(Duration::from_secs(SECONDS_MAX)));
@@ -228,7 +253,7 @@ impl Cluster<'_> {
         }
         self.seen.has_asserting_server |= hosts::is_server(host) && held.is_some();
         if held == Some(false) {
-            let text = assertion.describe_failure(&hosts::name(host));
+            let text = assertion.describe_failure(&self.system.name(host));
             self.seen.has_false_assertion = true;
             self.log(self.engine.now(), host, "events", &format!("{text}\n"));
             self.tell(News::Refuted { text, symptom: name.clone() });
@@ -267,9 +292,9 @@ impl Cluster<'_> {
             return Ok(());
         }
         let (who, advice) = if hosts::is_client(host) {
-            (format!("The client of n{}", host - CLIENTS), "")
+            (format!("The client of {}", self.system.name(host - CLIENTS)), "")
         } else {
-            (format!("Server n{host}"), if self.seen.hits.is_empty() { "" } else { FOR_SUPERVISORS })
+            (format!("Server {}", node.name), if self.seen.hits.is_empty() { "" } else { FOR_SUPERVISORS })
         };
         let how = describe_exit(status);
         self.keep_failed_calls(host);

@@ -72,7 +72,7 @@ impl Cluster<'_> {
 
     fn end_last_fault(&mut self, fault: &Fault, late: &[u32]) -> anyhow::Result<()> {
         for &id in late {
-            self.annotate(Some(fault), &format!("n{id} restarts after the others"));
+            self.annotate(Some(fault), &format!("{} restarts after the others", self.system.name(id)));
             self.start_service(id)?;
         }
         self.skip_backoffs();

@@ -1,11 +1,10 @@
 //! What each fault does to the cluster at the moment that it begins or ends.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ovid_agent::text::printable;
 use serde_json::json;
 
+use crate::cluster::controls::Cause;
 use crate::cluster::{Cluster, FOREVER, News};
 use crate::faults::Fault;
 use crate::file::Kind;
@@ -19,7 +18,7 @@ impl Cluster<'_> {
             || fault.kind.hits_clients()
             || matches!(fault.kind, Kind::Pause | Kind::Terminate);
         let down = fault.victims.iter().copied().filter(|&host| needs_process && !is_up(host));
-        let down: Vec<_> = down.map(hosts::name).collect();
+        let down: Vec<_> = down.map(|host| self.system.name(host)).collect();
         let note =
             if down.is_empty() { String::new() } else { format!(" (not running: {})", down.join(", ")) };
         let is_hit = match fault.kind {
@@ -66,13 +65,13 @@ impl Cluster<'_> {
     /// Begins or ends a fault that stops no process.
     pub(super) fn switch(&mut self, fault: &Fault, is_on: bool) {
         if matches!(fault.kind, Kind::Partition | Kind::OneWayPartition) {
-            self.cuts.remove(&fault.number);
-            self.cuts.extend(is_on.then(|| (fault.number, (fault.cuts.clone(), fault.cut))));
-            let cut = |ends| self.cuts.values().find(|(links, _)| links.contains(ends)).map(|&(_, cut)| cut);
-            let cuts: BTreeMap<_, _> = fault.cuts.iter().map(|ends| (*ends, cut(ends))).collect();
-            return self.engine.call(cuts.clone(), move |engine| {
-                engine.network().change_links(cuts.keys().copied(), |ends, it| it.cut = cuts[&ends]);
-            });
+            let cause = Cause::Fault(fault.number);
+            if is_on {
+                self.cut_links(cause, fault.cuts.clone(), fault.cut);
+            } else {
+                self.restore_links(cause);
+            }
+            return;
         }
         for (&host, &amount_ms) in fault.victims.iter().zip(&fault.amounts_ms) {
             match fault.kind {
@@ -130,7 +129,7 @@ impl Cluster<'_> {
     }
 
     /// While a server is held, it may exit and is not restarted. It may still exit a little later.
-    pub(super) fn hold(&mut self, id: u32, is_held: bool) {
+    pub(crate) fn hold(&mut self, id: u32, is_held: bool) {
         if is_held {
             self.conditions(id).holds += 1;
         } else {
@@ -139,7 +138,7 @@ impl Cluster<'_> {
         }
     }
 
-    pub(super) fn excuse(&mut self, host: u32) {
+    pub(crate) fn excuse(&mut self, host: u32) {
         let (until, conditions) = (self.engine.now() + SHUTDOWN_TIME, self.conditions(host));
         conditions.excused_until = conditions.excused_until.max(Some(until));
     }
@@ -157,16 +156,11 @@ impl Cluster<'_> {
                 continue;
             }
             if fault.kind == Kind::PowerLoss {
-                self.engine.call(host, move |engine| engine.network().power_off(host));
+                self.cut_power(Some(fault), host)?;
+            } else {
+                self.stop(host);
             }
-            self.stop(host);
-            if fault.kind == Kind::PowerLoss {
-                let mut losses = self.engine.call(host, move |engine| engine.lose_power(host));
-                for name in self.on_disk(host, (), |_, files| files.clear_memory())? {
-                    losses.push(format!("all of /dev/shm/{}", name.display()));
-                }
-                self.announce_losses(fault, host, &losses);
-            } else if hosts::is_client(host) {
+            if hosts::is_client(host) {
                 // Until the system has recovered, it may have to start while its server is down.
                 self.conditions(host).excused_until = Some(FOREVER);
             }
@@ -190,7 +184,8 @@ impl Cluster<'_> {
         node.conditions.damage = damage;
         let effect = node.conditions.damage.as_ref().map(|it| it.describe(&node.machine.shown(&it.path)));
         self.seen.hits.extend(effect.is_some().then_some((fault.number, fault.kind)));
-        self.annotate(Some(fault), &format!("n{id} {}", effect.as_deref().unwrap_or("has changed no file")));
+        let effect = effect.as_deref().unwrap_or("has changed no file");
+        self.annotate(Some(fault), &format!("{} {effect}", self.system.name(id)));
         self.start_service(id)
     }
 
@@ -206,45 +201,17 @@ impl Cluster<'_> {
                     engine.sync(id);
                     engine.lose_power(id)
                 });
-                self.annotate(Some(fault), &format!("n{id} restarts with an empty page cache"));
-                self.announce_losses(fault, id, &losses);
+                self.annotate(
+                    Some(fault),
+                    &format!("{} restarts with an empty page cache", self.system.name(id)),
+                );
+                self.announce_losses(Some(fault), id, &losses);
                 self.start_service(id)?;
             }
         }
         Ok(())
     }
-
-    fn announce_losses(&mut self, fault: &Fault, id: u32, losses: &[String]) {
-        if losses.is_empty() {
-            return;
-        }
-        let losses: Vec<_> = losses.iter().map(|loss| printable(loss, "").to_string()).collect();
-        let more = losses
-            .len()
-            .checked_sub(LOSSES_SHOWN + 1)
-            .map(|more| format!("and {} more in log.txt", more + 1));
-        let shown: Vec<_> = losses.iter().take(LOSSES_SHOWN).cloned().chain(more).collect();
-        self.tell(News::Observed(format!("fault {}: n{id} lost {}", fault.number, shown.join(", "))));
-        let lines: Vec<_> = losses.iter().map(|loss| format!("n{id} lost {loss}")).collect();
-        self.record("fault", &json!({"text": lines.join("\n")}));
-    }
-
-    fn set_paused(&mut self, host: u32, is_paused: bool) {
-        let is_victim = if hosts::is_server(host) { self.is_serving(host) } else { self.is_running(host) };
-        if !is_victim || self.conditions(host).paused_at.is_some() == is_paused {
-            return;
-        }
-        self.engine.call((host, is_paused), move |engine| engine.set_paused(host, is_paused));
-        let text = format!("{} {}", if is_paused { "pause" } else { "resume" }, hosts::name(host));
-        self.record("fault", &json!({"text": text}));
-        let (now, conditions) = (self.engine.now(), self.conditions(host));
-        let since = std::mem::replace(&mut conditions.paused_at, is_paused.then_some(now));
-        if since.is_some() && conditions.excused_until >= since {
-            self.excuse(host);
-        }
-    }
 }
 
 /// A server that has seen a write fail may need this long to exit.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(10);
-const LOSSES_SHOWN: usize = 5;

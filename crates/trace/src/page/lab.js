@@ -56,6 +56,7 @@ function addLabEntries(add) {
       continue;
     } else if (isSystem && topic === "fault") {
       if (isPlannedFault(event)) add(event, mark, look, text.replace(/(.*) \(fault (\d+)\)$/, "Fault $2: $1"));
+      else if (/^\S+: ovid-control (?!start|resume|connect|heal)/.test(text)) add(event, mark, look, shorten(text, 200));
       else if (!/^(pause|resume) /.test(text)) add(event, "▸", "calm", shorten(text.split("\n")[0], 200));
     } else if (topic !== "fault" || !/^(partition|pause|resume)\b/.test(text)) {
       // Partitions and pauses already have their own entries.

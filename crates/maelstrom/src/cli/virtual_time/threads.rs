@@ -15,7 +15,7 @@ pub struct Threads {
 
 impl Threads {
     /// Call this while the programs still run. Only a failure is worth the search for deadlocks.
-    pub fn of(engine: &mut Engine, has_failed: bool, name: fn(u32) -> String) -> Self {
+    pub fn of(engine: &mut Engine, has_failed: bool, name: impl Fn(u32) -> String) -> Self {
         let deadlocks = match has_failed.then(|| engine.deadlocks()) {
             None => Vec::new(),
             Some(Ok(found)) => found.iter().map(|(host, text)| format!("{} {text}", name(*host))).collect(),

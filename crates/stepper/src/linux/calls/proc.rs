@@ -101,7 +101,9 @@ impl Stepper {
     /// inode.
     pub(super) fn generated_status(&self, call: &Call, file: &Resolved, follows: bool) -> Option<Status> {
         let is_in_proc = file.shown.starts_with("/proc");
-        let may_be_replaced = ["/sys", "/etc/hosts", "/etc/mtab"].iter().any(|it| file.shown.starts_with(it));
+        let may_be_replaced = ["/sys", "/etc/hosts", "/etc/resolv.conf", "/etc/mtab"]
+            .iter()
+            .any(|it| file.shown.starts_with(it));
         if !(is_in_proc || may_be_replaced && file.shown != file.real) {
             return None;
         }

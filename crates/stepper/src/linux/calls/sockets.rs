@@ -14,6 +14,7 @@ use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
+use crate::linux::interfaces::Interface;
 use crate::linux::open_files::{File, Socket, netlink_address};
 use crate::linux::threads::{Interest, Until};
 use crate::net::{FAILED, Protocol, State, Status};
@@ -80,7 +81,9 @@ impl Stepper {
             _ if is_netlink => {}
             libc::SYS_bind => {
                 let address = socket.decode(&address()?, false)?;
-                check_privilege(address)?;
+                if self.interfaces.iter().all(Interface::is_loopback) {
+                    check_privilege(address)?;
+                }
                 network.bind(id, address)?;
             }
             libc::SYS_listen => network.listen(id, second as u32)?,

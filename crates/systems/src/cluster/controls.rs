@@ -1,0 +1,250 @@
+//! Starts, stops, pauses and cuts off hosts, for planned faults and for a test's [commands](crate::control).
+//!
+//! **Invariant.** The end of a planned fault never undoes what the test has ordered.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use ovid_agent::text::printable;
+use ovid_engine::links::Cut;
+use serde_json::json;
+
+use super::{Cluster, FOREVER, News};
+use crate::faults::Fault;
+use crate::file::System;
+use crate::hosts::{self, CLIENTS};
+use crate::tasks::Context;
+
+/// The state in which the test wants a server.
+#[derive(Default)]
+pub(crate) struct Orders {
+    pub(crate) is_stopped: bool,
+    pub(crate) is_paused: bool,
+    /// These variables override those of the file.
+    pub(crate) env: Vec<(String, String)>,
+}
+
+/// Why links are cut. A link works again when it has no cause left.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cause {
+    /// The planned fault with this number.
+    Fault(u64),
+    Partition,
+    Disconnection(u32),
+}
+
+impl Orders {
+    pub(super) fn at_boot(system: &System, host: u32) -> Self {
+        Self {
+            is_stopped: hosts::is_server(host) && !system.layout.starts_by_itself(host),
+            ..Self::default()
+        }
+    }
+}
+
+impl Cause {
+    pub(crate) fn is_of_test(self) -> bool {
+        !matches!(self, Self::Fault(_))
+    }
+}
+
+impl Context<'_> {
+    /// Starts a server as [`Cluster::start_service`] does, and first sets it up if its disk is empty.
+    pub(crate) async fn bring_up(self, id: u32) -> anyhow::Result<()> {
+        let server = self.system().server(id);
+        if self.cluster().may_start(id) && !self.cluster().node(id).is_installed {
+            let texts = server.files.clone();
+            self.cluster().on_disk(id, (), move |machine, files| machine.write_files(files, &texts))?;
+            if let Some(setup) = &server.setup {
+                self.set_up(id, setup).await?;
+            }
+            self.cluster().node(id).is_installed = true;
+        }
+        self.cluster().start_service(id)
+    }
+
+    /// Waits until none of these servers runs its setup or the script of a custom fault.
+    pub(crate) async fn await_scripts(&self, servers: &[u32]) {
+        self.wait(FOREVER, |it| servers.iter().all(|&id| it.is_serving(id) || it.node(id).process.is_none()))
+            .await;
+    }
+
+    /// Stops servers with SIGTERM, and kills those that take too long. Returns the ones that it has stopped,
+    /// and no other fault.
+    pub(crate) async fn shut_down(&self, fault: Option<&Fault>, servers: &[u32]) -> Vec<u32> {
+        let (began, system) = (self.now(), self.system());
+        let mut victims = Vec::new();
+        for &id in servers {
+            let mut cluster = self.cluster();
+            if cluster.is_serving(id) {
+                cluster.hold(id, true);
+                cluster.engine.call(id, move |engine| engine.terminate(id));
+                victims.push((id, cluster.node(id).starts));
+            }
+        }
+        let mut stopped = Vec::new();
+        for (id, starts) in victims {
+            let is_same = |it: &mut Cluster<'_>| it.is_serving(id) && it.node(id).starts == starts;
+            let has_ended =
+                |it: &mut Cluster<'_>| it.node(id).process.as_ref().is_some_and(|it| it.has_ended);
+            let timeout = system.server(id).stop_timeout;
+            self.wait(began + timeout, |cluster| !is_same(cluster) || has_ended(cluster)).await;
+            let mut cluster = self.cluster();
+            cluster.conditions(id).holds -= 1;
+            if is_same(&mut cluster) {
+                if !has_ended(&mut cluster) {
+                    let text = format!(
+                        "{} is killed, because it still runs after {} s",
+                        system.name(id),
+                        timeout.as_secs_f64()
+                    );
+                    cluster.annotate(fault, &text);
+                }
+                cluster.stop(id);
+                stopped.push(id);
+            }
+        }
+        stopped
+    }
+}
+
+impl Cluster<'_> {
+    pub(crate) fn orders(&mut self, id: u32) -> &mut Orders {
+        &mut self.node(id).orders
+    }
+
+    /// Whether the test keeps a server from running.
+    pub(crate) fn is_suspended(&self, id: u32) -> bool {
+        let orders = &self.nodes[&id].orders;
+        orders.is_stopped || orders.is_paused
+    }
+
+    /// Whether the test has used the controls, and withholds a server or a link.
+    pub(crate) fn is_obstructed(&self) -> bool {
+        let is_any_suspended = self.system.servers.iter().any(|server| self.is_suspended(server.id));
+        !self.seen.controls.is_empty() && (is_any_suspended || self.cuts.keys().any(|it| it.is_of_test()))
+    }
+
+    /// Whether the run keeps track of what a server has not synced. Any test may cut the power.
+    pub(crate) fn can_lose_writes(&self, id: u32) -> bool {
+        self.system.has_test() || self.system.server(id).can_lose_writes()
+    }
+
+    /// Starts a server or client, unless the test has meanwhile stopped, started or wiped it.
+    pub(crate) fn start_service(&mut self, host: u32) -> anyhow::Result<()> {
+        if hosts::is_client(host) {
+            self.start(host, self.system.server(host - CLIENTS).client.as_slice(), true, None)?;
+            self.send(host, self.nodes[&host].introduction.clone());
+        } else if self.may_start(host) && self.nodes[&host].is_installed {
+            self.start(host, &self.system.server(host).run, true, None)?;
+            self.apply_conditions(host);
+            self.set_paused(host, self.nodes[&host].orders.is_paused);
+        }
+        Ok(())
+    }
+
+    /// Kills the process on a host, if there is one. What it has not synced stays unsynced.
+    pub(crate) fn stop(&mut self, host: u32) {
+        let Some(process) = self.node(host).process.take() else { return };
+        self.engine.call(host, move |engine| engine.kill(host));
+        if process.is_service || hosts::is_server(host) {
+            self.record("died", &json!({"server": host}));
+        }
+        self.retire(host, Some(process));
+        self.has_changed = true;
+    }
+
+    /// Kills a command that still runs, and leaves its output to the task that waits for it.
+    pub(crate) fn kill_command(&mut self, host: u32) {
+        if let Some(process) = self.node(host).process.as_mut().filter(|process| process.exit.is_none()) {
+            process.is_killed = true;
+            self.engine.call(host, move |engine| engine.kill(host));
+            self.has_changed = true;
+        }
+    }
+
+    /// Kills a server without a word to its peers, and reports the unsynced changes that it loses.
+    pub(crate) fn cut_power(&mut self, fault: Option<&Fault>, id: u32) -> io::Result<()> {
+        self.engine.call(id, move |engine| engine.network().power_off(id));
+        self.stop(id);
+        let mut losses = self.engine.call(id, move |engine| engine.lose_power(id));
+        for name in self.on_disk(id, (), |_, files| files.clear_memory())? {
+            losses.push(format!("all of /dev/shm/{}", name.display()));
+        }
+        self.announce_losses(fault, id, &losses);
+        Ok(())
+    }
+
+    /// Kills a server, replaces its disk, and reboots its host.
+    pub(crate) fn wipe(&mut self, id: u32) {
+        self.stop(id);
+        self.node(id).is_installed = false;
+        self.conditions(id).damage = None;
+        self.engine.call(id, move |engine| {
+            engine.wipe(id);
+            engine.network().reboot(id);
+        });
+    }
+
+    pub(crate) fn set_paused(&mut self, host: u32, is_paused: bool) {
+        let is_paused = is_paused || self.orders(host).is_paused;
+        let is_victim = if hosts::is_server(host) { self.is_serving(host) } else { self.is_running(host) };
+        if !is_victim || self.conditions(host).paused_at.is_some() == is_paused {
+            return;
+        }
+        self.engine.call((host, is_paused), move |engine| engine.set_paused(host, is_paused));
+        let text = format!(
+            "{} {}",
+            if is_paused { "pause" } else { "resume" },
+            self.system.layout.name_in_trace(host)
+        );
+        self.record("fault", &json!({"text": text}));
+        let (now, conditions) = (self.engine.now(), self.conditions(host));
+        let since = std::mem::replace(&mut conditions.paused_at, is_paused.then_some(now));
+        if since.is_some() && conditions.excused_until >= since {
+            self.excuse(host);
+        }
+    }
+
+    /// Cuts these links, in place of those that the same cause has cut before.
+    pub(crate) fn cut_links(&mut self, cause: Cause, links: Vec<(u32, u32)>, cut: Cut) {
+        let mut changed = self.cuts.remove(&cause).map(|(earlier, _)| earlier).unwrap_or_default();
+        changed.extend(&links);
+        if !links.is_empty() {
+            self.cuts.insert(cause, (links, cut));
+        }
+        let cut = |ends| self.cuts.values().find(|(links, _)| links.contains(ends)).map(|&(_, cut)| cut);
+        let cuts: BTreeMap<_, _> = changed.iter().map(|ends| (*ends, cut(ends))).collect();
+        self.engine.call(cuts.clone(), move |engine| {
+            engine.network().change_links(cuts.keys().copied(), |ends, it| it.cut = cuts[&ends]);
+        });
+    }
+
+    pub(crate) fn restore_links(&mut self, cause: Cause) {
+        self.cut_links(cause, Vec::new(), Cut::Drop);
+    }
+
+    pub(crate) fn announce_losses(&mut self, fault: Option<&Fault>, id: u32, losses: &[String]) {
+        if losses.is_empty() {
+            return;
+        }
+        let losses: Vec<_> = losses.iter().map(|loss| printable(loss, "").to_string()).collect();
+        let more = losses
+            .len()
+            .checked_sub(LOSSES_SHOWN + 1)
+            .map(|more| format!("and {} more in log.txt", more + 1));
+        let shown: Vec<_> = losses.iter().take(LOSSES_SHOWN).cloned().chain(more).collect();
+        let name = self.system.name(id);
+        let number = fault.map(|fault| format!("{}: ", fault.number)).unwrap_or_default();
+        self.tell(News::Observed(format!("fault {number}{name} lost {}", shown.join(", "))));
+        let lines: Vec<_> = losses.iter().map(|loss| format!("{name} lost {loss}")).collect();
+        self.record("fault", &json!({"text": lines.join("\n")}));
+    }
+
+    fn may_start(&self, id: u32) -> bool {
+        let node = &self.nodes[&id];
+        node.process.is_none() && !node.orders.is_stopped
+    }
+}
+
+const LOSSES_SHOWN: usize = 5;

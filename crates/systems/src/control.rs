@@ -1,0 +1,266 @@
+//! `ovid-control`, by which a test uses the cluster's [controls](crate::cluster::controls).
+//!
+//! The command is a shell script. It leaves its arguments in a file, announces that file by a record as an
+//! assertion would, and waits for a file with the reply. All of this is state of the test's host, so
+//! snapshots and replays need nothing more. Requests are carried out one at a time.
+
+mod request;
+
+use std::ffi::OsString;
+use std::io::{self, Read as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Parser as _;
+use ovid_agent::text::printable;
+use ovid_engine::Files;
+use ovid_engine::links::Cut;
+
+use self::request::{Request, Start};
+use crate::boot::PORT_WAIT;
+use crate::cluster::controls::Cause;
+use crate::cluster::{Cluster, FOREVER};
+use crate::hosts::CONTROL;
+use crate::machine::Machine;
+use crate::tasks::Context;
+
+/// The exit status and the output of the command.
+#[derive(Clone, Default, Hash)]
+struct Reply {
+    status: i32,
+    text: String,
+}
+
+/// Puts the command on a host, unless it is there.
+pub(crate) fn install(machine: &Machine, files: &Files) -> io::Result<()> {
+    let script = path(machine, "bin/ovid-control");
+    if files.open(&script).is_err() {
+        files.write(&script, include_bytes!("control/ovid-control"), 0o755)?;
+    }
+    Ok(())
+}
+
+/// Adds the command to `PATH`. Of two variables with one name, the later applies.
+pub(crate) fn add_variables(host: u32, environment: &mut Vec<(OsString, OsString)>) {
+    let given = environment.iter().rfind(|(name, _)| name == "PATH");
+    let mut path = given.map_or_else(|| DEFAULT_PATH.into(), |(_, value)| value.clone());
+    path.push(format!(":{PROGRAMS}"));
+    // The test's hosts share their files, and may have equal process ids.
+    environment.extend([("PATH".into(), path), ("OVID_HOST".into(), host.to_string().into())]);
+}
+
+impl Context<'_> {
+    pub(crate) async fn serve_controls(self) -> anyhow::Result<()> {
+        loop {
+            self.wait(FOREVER, |cluster| !cluster.control_requests.is_empty()).await;
+            let (host, number) = self.cluster().control_requests.pop_front().expect("the wait has ended");
+            let words = self.cluster().take_request(number)?;
+            let admitted = self.cluster().admit_request(&words);
+            let (request, groups) = match admitted {
+                Ok(admitted) => admitted,
+                Err(reply) => {
+                    self.cluster().reply(number, reply)?;
+                    continue;
+                }
+            };
+            let ids = groups.concat();
+            self.await_scripts(&ids).await;
+            self.cluster().note_request(host, &words, &request, &ids);
+            self.control(&request, &groups).await?;
+            if matches!(request, Request::Start(Start { no_wait: false, .. }) | Request::Wipe(_)) {
+                // A server may need another one, whose request is next, before it opens its port.
+                self.spawn(self.clone().reply_when_open(number, ids));
+            } else {
+                self.cluster().reply(number, Reply::default())?;
+            }
+        }
+    }
+
+    async fn control(&self, request: &Request, groups: &[Vec<u32>]) -> anyhow::Result<()> {
+        let ids = groups.concat();
+        for &id in &ids {
+            self.cluster().control_server(request, id)?;
+        }
+        match request {
+            Request::Stop(_) => drop(self.shut_down(None, &ids).await),
+            Request::Start(start) => {
+                for id in ids {
+                    if std::mem::take(&mut self.cluster().orders(id).is_stopped) {
+                        self.cluster().orders(id).env.clone_from(&start.env);
+                        self.spawn(self.clone().bring_up(id));
+                    }
+                }
+            }
+            Request::Wipe(_) => ids.into_iter().for_each(|id| self.spawn(self.clone().bring_up(id))),
+            Request::Partition { .. } => self.cluster().partition(groups),
+            Request::Heal => self.cluster().heal(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn reply_when_open(self, number: u64, ids: Vec<u32>) -> anyhow::Result<()> {
+        for id in ids {
+            let (server, mut since) = (self.system().server(id), self.now());
+            // A server with its own check need not have a port.
+            let limit = if server.ready.is_some() { PORT_WAIT } else { self.system().progress_timeout };
+            while self.cluster().is_opening(id) {
+                let mut pause = self.now().since(since) / 4;
+                if self.cluster().is_held_up(id) {
+                    (since, pause) = (self.now(), 10 * PORT_POLL_MIN);
+                } else if self.now() >= since + limit {
+                    if server.ready.is_some() {
+                        break;
+                    }
+                    let (name, output) = (self.system().name(id), self.cluster().last_output(id));
+                    let why = format!(
+                        "{name} has opened no port in {} s (`progress-timeout`). If it needs none, set \
+                         `ready = \"true\"`.{output}",
+                        limit.as_secs()
+                    );
+                    return Ok(self.cluster().reply(number, Reply::error(FAILED, &why))?);
+                }
+                let end = self.now() + pause.max(PORT_POLL_MIN);
+                self.sleep_until(ovid_engine::whole_microseconds(end.min(since + limit).as_nanos())).await;
+            }
+        }
+        Ok(self.cluster().reply(number, Reply::default())?)
+    }
+}
+
+impl Cluster<'_> {
+    /// The words of a request, or none if it is missing or too long.
+    fn take_request(&self, number: u64) -> io::Result<Vec<String>> {
+        self.on_disk(CONTROL, number, move |machine, files| {
+            let (path, mut bytes) = (path(machine, &format!("{number}.request")), Vec::new());
+            let Ok(file) = files.open(&path) else { return Ok(Vec::new()) };
+            if file.take(REQUEST_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > REQUEST_BYTES_MAX {
+                bytes.clear();
+            }
+            files.remove(&path)?;
+            Ok(String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect())
+        })
+    }
+
+    fn reply(&self, number: u64, reply: Reply) -> io::Result<()> {
+        self.on_disk(CONTROL, (number, reply.clone()), move |machine, files| {
+            let text = format!("{}\n{}", reply.status, reply.text);
+            files.write(&path(machine, &format!("{number}.reply")), text.as_bytes(), 0o666)
+        })
+    }
+
+    /// Checks a request as a whole, so that one which is refused has no effect.
+    fn admit_request(&mut self, words: &[String]) -> Result<(Request, Vec<Vec<u32>>), Reply> {
+        if words.is_empty() {
+            return Err(Reply::error(MISUSED, "the arguments have been deleted from /tmp, or exceed 64 KiB"));
+        }
+        let request = Request::try_parse_from(words)
+            .map_err(|error| Reply { status: error.exit_code(), text: error.to_string() })?;
+        let groups = request.groups(&self.system.layout).map_err(|why| Reply::error(MISUSED, &why))?;
+        for id in groups.concat() {
+            let is_stopped = self.orders(id).is_stopped;
+            let why = match &request {
+                Request::Start(start) if !is_stopped && (start.fresh || !start.env.is_empty()) => {
+                    "has been started already; stop it before using --env or --fresh"
+                }
+                Request::Pause(_) if is_stopped => "is stopped, so it cannot be paused",
+                Request::PowerLoss(_) if !self.can_lose_writes(id) => {
+                    "can lose power only if the file has a [test], or lists the fault `power-loss`"
+                }
+                _ => continue,
+            };
+            return Err(Reply::error(FAILED, &format!("{} {why}", self.system.name(id))));
+        }
+        Ok((request, groups))
+    }
+
+    /// Shows a request in the report and on the page. It is evidence only if it changes something.
+    fn note_request(&mut self, host: u32, words: &[String], request: &Request, ids: &[u32]) {
+        let has_effect = match request {
+            Request::Start(_) => ids.iter().any(|&id| self.orders(id).is_stopped),
+            Request::Resume(_) => ids.iter().any(|&id| self.orders(id).is_paused),
+            Request::Connect(_) => ids.iter().any(|&id| self.cuts.contains_key(&Cause::Disconnection(id))),
+            Request::Heal => self.cuts.keys().any(|cause| cause.is_of_test()),
+            Request::Wipe(_) => ids.iter().any(|&id| self.node(id).is_installed),
+            Request::Partition { groups } => groups.len() > 1 || ids.len() < self.system.servers.len(),
+            _ => ids.iter().any(|&id| self.is_running(id)),
+        };
+        if has_effect {
+            *self.seen.controls.entry(words[1].clone()).or_default() += 1;
+        }
+        let note = if has_effect { "" } else { " (no effect)" };
+        let line = words.join(" ");
+        self.annotate(None, &format!("{}: {}{note}", self.system.name(host), printable(&line, "")));
+    }
+
+    /// The part of a request that concerns one server and takes no time.
+    fn control_server(&mut self, request: &Request, id: u32) -> io::Result<()> {
+        if matches!(request, Request::Stop(_) | Request::Kill(_) | Request::PowerLoss(_)) {
+            self.orders(id).is_stopped = true;
+            self.orders(id).is_paused = false;
+        }
+        match request {
+            Request::Kill(_) => self.stop(id),
+            Request::PowerLoss(_) => self.cut_power(None, id)?,
+            Request::Wipe(_) | Request::Start(Start { fresh: true, .. }) => self.wipe(id),
+            Request::Pause(_) | Request::Resume(_) | Request::Stop(_) => {
+                let is_paused = matches!(request, Request::Pause(_));
+                self.orders(id).is_paused = is_paused;
+                self.set_paused(id, is_paused);
+            }
+            Request::Disconnect(_) => {
+                let others = self.hosts().into_iter().filter(|&other| other != id);
+                let links = others.flat_map(|other| [(id, other), (other, id)]).collect();
+                self.cut_links(Cause::Disconnection(id), links, Cut::Drop);
+            }
+            Request::Connect(_) => self.restore_links(Cause::Disconnection(id)),
+            Request::Start(_) | Request::Partition { .. } | Request::Heal => {}
+        }
+        Ok(())
+    }
+
+    fn partition(&mut self, groups: &[Vec<u32>]) {
+        let all = || self.system.servers.iter().map(|server| server.id);
+        let group = |id| groups.iter().position(|group| group.contains(&id));
+        let links = all().flat_map(|from| all().map(move |to| (from, to)));
+        let links = links.filter(|&(from, to)| group(from) != group(to)).collect();
+        self.cut_links(Cause::Partition, links, Cut::Drop);
+    }
+
+    fn heal(&mut self) {
+        let causes: Vec<_> = self.cuts.keys().copied().filter(|cause| cause.is_of_test()).collect();
+        for cause in causes {
+            self.restore_links(cause);
+        }
+    }
+
+    /// Whether a server is meant to serve, and has no port yet.
+    fn is_opening(&mut self, id: u32) -> bool {
+        !(self.is_suspended(id) || self.is_serving(id) && self.has_open_ports(id))
+    }
+
+    /// Whether its setup or a planned fault keeps a server from serving.
+    fn is_held_up(&mut self, id: u32) -> bool {
+        !self.is_serving(id) || self.conditions(id).paused_at.is_some() || self.conditions(id).holds > 0
+    }
+}
+
+impl Reply {
+    fn error(status: i32, why: &str) -> Self {
+        Self { status, text: format!("ovid-control: {why}\n") }
+    }
+}
+
+fn path(machine: &Machine, name: &str) -> PathBuf {
+    machine.temporary_folder().join(".ovid").join(name)
+}
+
+/// The folder of the command, as a host sees it.
+const PROGRAMS: &str = "/tmp/.ovid/bin";
+/// The key of the record that announces a request.
+pub(crate) const RECORD: &str = "ovid_control";
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const FAILED: i32 = 1;
+const MISUSED: i32 = 2;
+const REQUEST_BYTES_MAX: u64 = 64 << 10;
+const PORT_POLL_MIN: Duration = Duration::from_millis(5);

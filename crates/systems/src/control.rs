@@ -7,6 +7,7 @@
 mod request;
 
 use std::ffi::OsString;
+use std::fs;
 use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use ovid_engine::links::Cut;
 use self::request::{Request, Start};
 use crate::boot::PORT_WAIT;
 use crate::cluster::controls::Cause;
-use crate::cluster::{Cluster, FOREVER};
+use crate::cluster::{Cluster, FOREVER, News};
+use crate::file::System;
 use crate::hosts::CONTROL;
 use crate::machine::Machine;
 use crate::tasks::Context;
@@ -29,6 +31,15 @@ use crate::tasks::Context;
 struct Reply {
     status: i32,
     text: String,
+}
+
+/// Whether the system file, or a small file near it, has the name of the command.
+pub(crate) fn is_mentioned(system: &System) -> bool {
+    *system.mentions_control.get_or_init(|| {
+        let files = system.project.get().expect("the session has begun").1.first_files();
+        let small = files.iter().filter(|path| path.metadata().is_ok_and(|it| it.len() <= SOURCE_BYTES_MAX));
+        small.flat_map(fs::read).any(|bytes| memchr::memmem::find(&bytes, NAME.as_bytes()).is_some())
+    })
 }
 
 /// Puts the command on a host, unless it is there.
@@ -165,7 +176,8 @@ impl Cluster<'_> {
                 }
                 Request::Pause(_) if is_stopped => "is stopped, so it cannot be paused",
                 Request::PowerLoss(_) if !self.can_lose_writes(id) => {
-                    "can lose power only if the file has a [test], or lists the fault `power-loss`"
+                    self.tell(News::Abandoned(Some(UNPREPARED.to_owned())));
+                    "cannot lose power in this run"
                 }
                 _ => continue,
             };
@@ -255,6 +267,10 @@ fn path(machine: &Machine, name: &str) -> PathBuf {
     machine.temporary_folder().join(".ovid").join(name)
 }
 
+pub(crate) const NAME: &str = "ovid-control";
+const UNPREPARED: &str = "The test asks for a power loss, but unsynced writes were not tracked. Add the line \
+    `# uses ovid-control` to the system file.";
+const SOURCE_BYTES_MAX: u64 = 1 << 20;
 /// The folder of the command, as a host sees it.
 const PROGRAMS: &str = "/tmp/.ovid/bin";
 /// The key of the record that announces a request.

@@ -30,6 +30,7 @@ pub(crate) use self::fault_kinds::{Custom, Kind};
 pub(crate) use self::layout::Layout;
 pub(crate) use self::limits::{Limit, Limits};
 pub(crate) use self::test::{Driver, Role, Test};
+use crate::control;
 use crate::document::{self, Item, Mistake, Table};
 use crate::server_folder::ServerFolder;
 use crate::template::{self, Variables};
@@ -40,6 +41,8 @@ pub(crate) struct System {
     pub(crate) servers: Vec<Server>,
     pub(crate) layout: Layout,
     pub(crate) server_folder: OnceLock<ServerFolder>,
+    /// See [`control::is_mentioned`].
+    pub(crate) mentions_control: OnceLock<bool>,
     /// Runs once on a host of its own, when all servers are ready.
     pub(crate) setup: Option<Command>,
     pub(crate) test: Test,
@@ -222,6 +225,7 @@ impl System {
             servers,
             layout,
             server_folder: OnceLock::new(),
+            mentions_control: if source.contains(control::NAME) { true.into() } else { OnceLock::new() },
         };
         let is_unused = |&(place, _): &(u32, _)| !system.faults().contains(&Kind::Custom(place));
         match (0..).zip(top.entries("custom-faults")?).find(is_unused) {

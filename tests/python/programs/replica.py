@@ -7,7 +7,7 @@ import os
 import threading
 import time
 
-latest = (0, b"")
+versions = {(0, b"")}
 
 
 def push() -> None:
@@ -15,7 +15,7 @@ def push() -> None:
         contextlib.suppress(OSError),
         contextlib.closing(http.client.HTTPConnection(os.environ["PEER"], timeout=0.2)) as peer,
     ):
-        peer.request("PUT", f"/{latest[0]}", latest[1])
+        peer.request("PUT", f"/{max(versions)[0]}", max(versions)[1])
         peer.getresponse()
 
 
@@ -23,12 +23,11 @@ class Replica(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(latest[1])
+        self.wfile.write(max(versions)[1])
 
     def do_PUT(self) -> None:
-        global latest
         value = self.rfile.read(int(self.headers["Content-Length"]))
-        latest = max(latest, (int(self.path[1:] or latest[0] + 1), value))
+        versions.add((int(self.path[1:] or max(versions)[0] + 1), value))
         if self.path == "/":
             push()
         self.do_GET()

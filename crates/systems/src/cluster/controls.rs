@@ -10,6 +10,7 @@ use ovid_engine::links::Cut;
 use serde_json::json;
 
 use super::{Cluster, FOREVER, News};
+use crate::control;
 use crate::faults::Fault;
 use crate::file::System;
 use crate::hosts::{self, CLIENTS};
@@ -125,9 +126,9 @@ impl Cluster<'_> {
         !self.seen.controls.is_empty() && (is_any_suspended || self.cuts.keys().any(|it| it.is_of_test()))
     }
 
-    /// Whether the run keeps track of what a server has not synced. Any test may cut the power.
+    /// Whether the run keeps track of what a server has not synced. That is costly with mapped files.
     pub(crate) fn can_lose_writes(&self, id: u32) -> bool {
-        self.system.has_test() || self.system.server(id).can_lose_writes()
+        self.system.server(id).can_lose_writes() || control::is_mentioned(self.system)
     }
 
     /// Starts a server or client, unless the test has meanwhile stopped, started or wiped it.

@@ -67,7 +67,8 @@ impl Subject {
     }
 
     fn check_awaited_hold(&self) {
-        let (mut engine, end) = (self.start("correct", 1, u64::MAX, true), Time::ZERO + Duration::from_secs(3));
+        let (mut engine, end) =
+            (self.start("correct", 1, u64::MAX, true), Time::ZERO + Duration::from_secs(3));
         assert!(!engine.await_hold(0, true), "the program has no threads yet");
         while !engine.await_hold(0, true) {
             assert!(engine.advance(end));

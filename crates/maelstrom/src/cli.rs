@@ -51,11 +51,8 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
     if args.stepping.virtual_time {
         return virtual_time::test(args, &stop).map(exit_code);
     }
-    // Nodes run as the same user. They must not read the solutions in this program, or write to its output,
-    // through /proc. In virtual time they have a /proc of their own.
-    #[cfg(target_os = "linux")]
     if args.for_grader.is_some() {
-        rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
+        crate::session::hide_from_programs()?;
     }
     let mut worst = Validity::Valid;
     for (number, seed) in (1..).zip(args.seeds()) {

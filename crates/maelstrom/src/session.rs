@@ -216,6 +216,12 @@ impl<'a, S: Subject> Session<'a, S> {
         Ok(recording.is_complete.then_some(recording))
     }
 
+    /// Runs a case from its start.
+    pub fn run_once(&self, case: &Case) -> anyhow::Result<Recorded<S>> {
+        let bar = progress_bar("running the seed", 1, case.time_limit_s);
+        self.workers.install(|| self.record(case, Mode::FromStart, &bar, || true))
+    }
+
     /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
     pub fn run_twice(&self, case: &Case) -> anyhow::Result<(Recorded<S>, Option<Recorded<S>>)> {
         let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
@@ -320,6 +326,14 @@ pub fn stop_on_signals() -> std::io::Result<Arc<AtomicBool>> {
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }
     Ok(stop)
+}
+
+/// Programs run as the same user. They must not read the solutions in this program, or write to its output,
+/// through /proc. In virtual time they have a /proc of their own.
+pub fn hide_from_programs() -> std::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
+    Ok(())
 }
 
 /// A bar that counts the virtual seconds of `runs` runs. It disappears when it is dropped.

@@ -62,6 +62,9 @@ pub struct SystemArgs {
     /// Write a JSON report
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
+    /// Start the servers in a copy of this folder, and hide the folder of FILE and the results from them
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["init", "merge"])]
+    pub(crate) server_folder: Option<PathBuf>,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
     #[arg(default_value_if("command", ArgPredicate::IsPresent, SUITE_STORE))]
@@ -95,6 +98,9 @@ pub struct SystemArgs {
     /// MiB
     #[arg(long, conflicts_with_all = ["init", "merge"])]
     pub(crate) syscall_log: bool,
+    /// For the grader, which repeats failures itself: run each seed once
+    #[arg(long, hide = true)]
+    pub(crate) for_grader: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

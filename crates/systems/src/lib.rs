@@ -11,8 +11,10 @@
 mod aim;
 mod args;
 mod boot;
+mod certificates;
 mod cluster;
 mod commands;
+mod control;
 mod crash_points;
 mod damage;
 mod document;
@@ -31,6 +33,7 @@ mod results;
 mod reuse;
 mod run;
 mod search;
+mod server_folder;
 mod shell;
 mod suite;
 mod tasks;
@@ -70,6 +73,9 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
 }
 
 fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
+    if args.for_grader {
+        ovid_maelstrom::session::hide_from_programs()?;
+    }
     let system = args.system()?;
     let Shard { index, count } = args.shard;
     let seed_count = args.seed_count().saturating_sub(index).div_ceil(count) as usize;
@@ -81,11 +87,13 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     let session = Session::new(&options, &system, &stop)?;
     suite::prepare(&system.test, &folder::parent(&args.file).canonicalize()?, &session.scratch)?;
     system.project.set(folder::image(args, &session.scratch)?).expect("a system has one session");
+    server_folder::attach(&system, args, &session.scratch)?;
 
     let mut difference = None;
     let (summaries, mut recording, mut repeated) = if args.seed_count() == 1 {
         let case = Case { crash_point: args.crash_point, ..session.case(seed(0)) };
-        let (mut recording, repeated) = session.run_twice(&case)?;
+        let (mut recording, repeated) =
+            if args.for_grader { (session.run_once(&case)?, None) } else { session.run_twice(&case)? };
         difference = replay::difference(args, &system, &recording);
         if recording.evidence.crash_points_tried == 0 && case.crash_point.is_some() {
             difference

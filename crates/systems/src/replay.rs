@@ -32,11 +32,15 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
     words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
     words.extend(case.holds.map(|count| format!("--holds {count}")));
     words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
+    words.extend(
+        args.server_folder.iter().map(|it| format!("--server-folder {}", quoted(&it.to_string_lossy()))),
+    );
     words.join(" ")
 }
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
-    let files = system.project.get().expect("the session has begun").1.first_files();
+    let mut files = system.project.get().expect("the session has begun").1.first_files();
+    files.extend(system.server_folder.get().into_iter().flat_map(|it| it.image.first_files()));
     let words: BTreeSet<_> =
         system.texts().flat_map(|text| text.split([' ', '\n', '\'', '"', ';'])).collect();
     let programs: Vec<_> = words.into_iter().filter_map(crate::shell::in_path).collect();

@@ -34,6 +34,9 @@ pub(crate) struct Shown {
     repeatable: Option<bool>,
     page: String,
     results: String,
+    /// What only the grader needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    run: Option<serde_json::Value>,
     /// All of it, for people.
     pub(crate) text: String,
 }
@@ -107,6 +110,7 @@ pub(crate) fn write(
         repeatable: repeated.filter(|it| it.is_complete).map(|it| it.hash == recording.hash),
         page: page.display().to_string(),
         results: results.display().to_string(),
+        run: args.for_grader.then(|| recording.for_grader()),
         text: lines.join("\n"),
     })
 }

@@ -40,7 +40,8 @@ pub(crate) fn search(
         summaries.extend(passed);
         let has_failed = last.validity != Validity::Valid && (last.is_complete || last.is_restored);
         // With a log of system calls, even a valid run is shown.
-        let is_repeated = has_failed || last.is_complete && session.options.output.logs_calls;
+        let is_repeated = has_failed && (!args.for_grader || last.is_restored)
+            || last.is_complete && session.options.output.logs_calls;
         let repeated = if is_repeated { session.repeat(&last.case)? } else { None };
         if !session.blame_snapshot(&last, repeated.as_ref())? {
             summaries.push(search.summary(&last));

@@ -56,8 +56,12 @@ impl Store {
         let latest = options.output.store.join("latest");
         // Replace the `latest` symlink of a previous run. If `latest` is not a symlink, it is left alone and
         // this run gets no link.
-        if latest.is_symlink() {
-            fs::remove_file(&latest)?;
+        // Another shard may have just removed it.
+        if latest.is_symlink()
+            && let Err(error) = fs::remove_file(&latest)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            return Err(error).with_context(|| format!("cannot replace {}", latest.display()));
         }
         if let Ok(target) = folder.strip_prefix(&options.output.store) {
             let _ = std::os::unix::fs::symlink(target, &latest);

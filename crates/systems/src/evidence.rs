@@ -8,15 +8,17 @@ use std::fmt;
 
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
-use ovid_maelstrom::cli::report::Report;
-use ovid_maelstrom::cli::sanitizers::Reports;
-use ovid_maelstrom::cli::virtual_time::recording;
 use ovid_maelstrom::history::{Finding, Validity};
+use ovid_maelstrom::results::report::Report;
+use ovid_maelstrom::results::sanitizers::Reports;
+use ovid_maelstrom::session::recording;
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Kind, Role, System};
 use crate::hosts::{self, CHECKER, CLIENTS};
 use crate::properties::{self, Properties};
+use crate::suite::TestResult;
+use crate::suite::execution::Progress;
 
 /// What the cluster collects during a run.
 #[derive(Default)]
@@ -26,11 +28,21 @@ pub(crate) struct Observations {
     pub(crate) requests: Vec<(u64, Time)>,
     /// The faults that have hit a running program.
     pub(crate) hits: Vec<(u64, Kind)>,
+    /// See the fields of [`Evidence`] with these names.
+    pub(crate) controls: BTreeMap<String, usize>,
+    pub(crate) obstruction: Option<String>,
+    pub(crate) date_hint: Option<String>,
     /// The test's finished requests, as lines of JSON.
     pub(crate) commands: String,
     pub(crate) properties: Properties,
     pub(crate) has_false_assertion: bool,
     pub(crate) has_asserting_server: bool,
+    pub(crate) suite: Progress,
+    /// Whether the suite has begun its phase before the faults.
+    pub(crate) has_run_suite: bool,
+    pub(crate) isolation: Option<String>,
+    pub(crate) unavailable: usize,
+    pub(crate) failed_tries: Vec<FailedTries>,
     /// The host of the first record that could not be read, and what was wrong.
     pub(crate) malformed: Option<(String, String)>,
     pub(crate) restarts: usize,
@@ -43,11 +55,33 @@ pub(crate) struct Observations {
 pub(crate) struct Evidence {
     /// The number of faults of each kind that hit a running server.
     pub(crate) faults_hit: BTreeMap<String, usize>,
+    /// How often each action of `ovid-control` has had an effect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) controls: BTreeMap<String, usize>,
+    /// Says that the test has kept servers from answering a workload, if it has.
+    #[serde(skip)]
+    pub(crate) obstruction: Option<String>,
+    /// Set if a program has complained about the dates of a certificate.
+    #[serde(skip)]
+    pub(crate) date_hint: Option<String>,
     /// How often a server or client has exited and been restarted.
     pub(crate) restarts: usize,
     /// The number of requests of `[test]`.
     pub(crate) commands: usize,
     pub(crate) properties: Properties,
+    /// The results of the suite.
+    #[serde(default)]
+    pub(crate) tests: Vec<TestResult>,
+    /// The numbers of tests that have failed, and of requests that were unavailable, while that was allowed.
+    #[serde(default)]
+    pub(crate) allowed_failures: usize,
+    #[serde(default)]
+    pub(crate) unavailable: usize,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failed_tries: Vec<FailedTries>,
+    /// Says that a suite has failed without reaching a server, if it has.
+    #[serde(skip)]
+    pub(crate) isolation: Option<String>,
     /// The traffic of all clients and test commands since the load began.
     pub(crate) bytes_to_servers: u64,
     pub(crate) bytes_from_servers: u64,
@@ -82,6 +116,15 @@ pub(crate) struct Evidence {
     pub(crate) failed_calls: Option<String>,
 }
 
+/// The tries of a check before the one that has passed.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct FailedTries {
+    pub(crate) command: String,
+    pub(crate) count: usize,
+    /// The status and the last output of the first.
+    pub(crate) first: String,
+}
+
 /// A reason why a history without violations proves nothing. The numbers are those of the clients' servers.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -95,6 +138,8 @@ pub(crate) enum Gap {
     },
     /// Why the run is not that of `--hash`.
     OtherRun(String),
+    /// Why the results of the suite are incomplete.
+    MissingTests(String),
 }
 
 /// The sender, the receiver and the delivered bytes of each link, at one moment.
@@ -132,6 +177,8 @@ impl Evidence {
         (self.restarts, self.has_false_assertion) = (seen.restarts, seen.has_false_assertion);
         (self.commands, self.properties) = (seen.requests.len(), std::mem::take(&mut seen.properties));
         self.sanitizers = std::mem::take(&mut seen.sanitizers);
+        self.controls = std::mem::take(&mut seen.controls);
+        (self.obstruction, self.date_hint) = (seen.obstruction.take(), seen.date_hint.take());
         self.failed_calls = seen.failed_calls.take();
         let is_first_command =
             !system.has_workload() && seen.faults.is_empty() && seen.commands.lines().nth(1).is_none();
@@ -139,6 +186,7 @@ impl Evidence {
             && system.servers.iter().any(|server| system.address(server.id).is_loopback());
         let malformed = seen.malformed.take().map(|(host, what)| Gap::MalformedRecord { host, what });
         self.gap = self.gap.take().or(malformed);
+        self.add_tests(system, seen);
         let Some(last) = marks.last().filter(|_| system.has_test() && !system.servers.is_empty()) else {
             return;
         };
@@ -147,7 +195,7 @@ impl Evidence {
             (self.bytes_to_servers + sent, self.bytes_from_servers + received);
         // A check may judge the history alone, and servers may test themselves.
         let drivers = [Role::Run, Role::Once, Role::Parallel, Role::Serial, Role::Singleton, Role::Anytime];
-        let (name, is_heard) = if !system.test.with(&drivers).is_empty() {
+        let (name, is_heard) = if !system.test.with(&drivers).is_empty() || system.test.drives_suite() {
             (
                 "a command gets data from a server before the checks",
                 exchanged(last, |host| host > CHECKER)[1] > 0,
@@ -167,10 +215,24 @@ impl Evidence {
             is_heard.then_some(true),
         );
     }
+
+    fn add_tests(&mut self, system: &System, seen: &mut Observations) {
+        self.has_started |= seen.has_run_suite;
+        self.isolation = seen.isolation.take();
+        self.unavailable = seen.unavailable;
+        self.allowed_failures = seen.suite.allowed_failures;
+        self.failed_tries = std::mem::take(&mut seen.failed_tries);
+        let Some(suite) = &system.test.suite else { return };
+        self.suspects_addresses &= !seen.suite.has_results();
+        let (tests, gap) = std::mem::take(&mut seen.suite).finish(suite);
+        self.tests = tests;
+        self.gap = self.gap.take().or(gap.map(Gap::MissingTests));
+    }
 }
 
 impl recording::Evidence for Evidence {
     fn assign_blame(&self, report: &mut Report) {
+        report.remarks.extend(self.date_hint.clone().filter(|_| report.validity != Validity::Valid));
         if !self.sanitizers.is_failure() {
             self.excuse(report);
         }
@@ -189,7 +251,7 @@ impl Evidence {
         if report.validity != Validity::Invalid || report.has_violation || self.has_false_assertion {
             return;
         }
-        if self.suspects_addresses {
+        if self.suspects_addresses && self.date_hint.is_none() {
             report.remarks.push(
                 "The hosts have addresses in 127.0.0.0/8, which some programs take for their own. If that may be \
                  the cause, set `network = \"10.0.0.0/16\"`."
@@ -198,10 +260,14 @@ impl Evidence {
         }
         let what = if !self.refusals.is_empty() {
             format!("Virtual time has refused a call, which may be the cause: {}", self.refusals.join(" "))
+        } else if let Some(obstruction) = &self.obstruction {
+            obstruction.clone()
         } else if !self.has_started {
             "The system did not start, so nothing was tested. If it starts without ovid, it may need something \
              that a host in virtual time lacks: see \"Differences from a real host\" in docs/build/systems.md."
                 .to_owned()
+        } else if let Some(isolation) = &self.isolation {
+            isolation.clone()
         } else {
             return;
         };
@@ -212,7 +278,7 @@ impl Evidence {
 }
 
 /// The bytes that some hosts have sent to servers, and received from them.
-fn exchanged(traffic: &Traffic, is_counted: impl Fn(u32) -> bool) -> [u64; 2] {
+pub(crate) fn exchanged(traffic: &Traffic, is_counted: impl Fn(u32) -> bool) -> [u64; 2] {
     let sum = |ends: fn(u32, u32) -> (u32, u32)| {
         let is_wanted = |(own, other)| is_counted(own) && hosts::is_server(other);
         traffic.iter().filter(|&&(from, to, _)| is_wanted(ends(from, to))).map(|&(.., bytes)| bytes).sum()
@@ -227,7 +293,7 @@ impl fmt::Display for Gap {
             format!("The client{plural} of {}", listed(nodes.iter().map(|node| format!("n{node}"))))
         };
         match self {
-            Self::OtherRun(why) => f.write_str(why),
+            Self::OtherRun(why) | Self::MissingTests(why) => f.write_str(why),
             Self::NoFault => f.write_str(
                 "No fault hit a running server. Raise `time-limit` or --seeds, or lower `fault-interval`.",
             ),

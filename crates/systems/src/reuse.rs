@@ -8,9 +8,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Once;
 
+use ovid_agent::text::print_note;
 use ovid_engine::{CallLog, Engine, Journal, Settings};
-use ovid_maelstrom::cli::process::show;
-use ovid_maelstrom::cli::virtual_time::subject::Trial;
+use ovid_maelstrom::session::subject::Trial;
 
 use crate::cluster::{CAPTURE, Cluster, Hosts};
 use crate::faults::Fault;
@@ -61,7 +61,8 @@ pub(crate) fn cluster<'a>(
     // Real systems have no limit on their wake-ups.
     let mut engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
     if trial.logs_calls {
-        engine.log_calls(CallLog::create(&folder, CALL_LOG_BYTES_MAX, crate::hosts::name)?);
+        let layout = system.layout.clone();
+        engine.log_calls(CallLog::create(&folder, CALL_LOG_BYTES_MAX, move |host| layout.name(host))?);
     }
     let journal = Journal::new(engine, &folder.join(CAPTURE), storage)?;
     KEPT.set(home.map(|home| Kept { start, journal: journal.clone(), hosts: hosts.clone(), _home: home }));
@@ -74,7 +75,7 @@ pub(crate) fn save(journal: &Journal) {
     if let Err(error) = journal.save() {
         REFUSED.set(KEPT.with_borrow(|kept| kept.as_ref().map(|kept| kept.start.seed)));
         TOLD.call_once(|| {
-            show(&format!("The ready cluster cannot be saved, so seeds start it again: {error}"));
+            print_note(&format!("The ready cluster cannot be saved, so seeds start it again: {error}"));
         });
     }
 }

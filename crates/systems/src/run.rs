@@ -10,13 +10,13 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_engine::Notice;
-use ovid_maelstrom::cli::report::total;
-use ovid_maelstrom::cli::virtual_time::recording::{self, Case, Entry, Symptom, Tape};
-use ovid_maelstrom::cli::virtual_time::session;
-use ovid_maelstrom::cli::virtual_time::subject::{Subject, Trial};
-use ovid_maelstrom::cli::virtual_time::threads::{LONGEST_HOLD, Threads};
 use ovid_maelstrom::history::Validity;
+use ovid_maelstrom::results::report::total;
 use ovid_maelstrom::run::{Output, Phase, Run, Selection};
+use ovid_maelstrom::session;
+use ovid_maelstrom::session::recording::{self, Case, Entry, Symptom, Tape};
+use ovid_maelstrom::session::subject::{Subject, Trial};
+use ovid_maelstrom::session::threads::{LONGEST_HOLD, Threads};
 
 use crate::cluster::News;
 use crate::commands::{COMMANDS, Drivers};
@@ -94,7 +94,7 @@ impl Subject for &System {
         let skews: Vec<_> = faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).cloned().collect();
         let cluster = reuse::cluster(self, &trial, &skews).context("cannot prepare the servers' hosts")?;
         let is_restored = cluster.engine.is_repeating();
-        let Trial { args, case, run, folder, has_successors, .. } = trial;
+        let Trial { options, case, run, folder, has_successors, .. } = trial;
         let executor = Executor::new(cluster, case.seed);
         executor.context.skew_clocks(&skews);
         executor.context.spawn(executor.context.clone().boot());
@@ -131,8 +131,7 @@ impl Subject for &System {
         }
         host.count_traffic();
         let threads = host.inspect_threads()?;
-        host.executor.context.cluster().finish().context("cannot save the run's files")?;
-        host.take_news()?;
+        host.finish()?;
         let mut seen = std::mem::take(&mut host.executor.context.cluster().seen);
         if self.has_test() {
             std::fs::write(folder.join(COMMANDS), &seen.commands).context("cannot write the history")?;
@@ -140,7 +139,7 @@ impl Subject for &System {
         let mut evidence = host.evidence(&mut seen);
         host.add_crash_points(&case, &mut evidence);
         let Host { executor, tape, notes, run, began, symptom, now, .. } = host;
-        let mut recording = Recording::new(case, tape, notes, evidence, folder.to_owned(), &run, args);
+        let mut recording = Recording::new(case, tape, notes, evidence, folder.to_owned(), &run, options);
         // Of many seeds, only one that fails is shown.
         if !has_successors || recording.validity != Validity::Valid {
             executor.context.cluster().export_files().context("cannot save the hosts' files")?;
@@ -295,6 +294,18 @@ impl Host<'_> {
         Ok(())
     }
 
+    fn finish(&mut self) -> anyhow::Result<()> {
+        if let Some(why) = self.run.trouble() {
+            self.executor
+                .context
+                .cluster()
+                .abort_suite(why)
+                .context("cannot read the results of the suite")?;
+        }
+        self.executor.context.cluster().finish().context("cannot save the run's files")?;
+        self.take_news()
+    }
+
     /// Without servers, the test's own programs are what is tested.
     fn hold_threads(&self, longest: Duration) {
         let end = if self.system.servers.is_empty() { u32::MAX } else { CLIENTS };
@@ -310,7 +321,8 @@ impl Host<'_> {
         let has_failed = self.run.trouble().is_some();
         let engine = self.executor.context.cluster().engine.clone();
         engine.leave()?;
-        Ok(engine.call((), move |engine| Threads::of(engine, has_failed, crate::hosts::name)))
+        let layout = self.system.layout.clone();
+        Ok(engine.call((), move |engine| Threads::of(engine, has_failed, |host| layout.name(host))))
     }
 
     /// The number of successful requests, and of those among them that are not plain reads.
@@ -374,7 +386,7 @@ impl Host<'_> {
         let what = match &silent[..] {
             [] if !lacks_write => return None,
             [] => "no write".to_owned(),
-            nodes => format!("no request to {}", listed(nodes.iter().map(|node| format!("n{node}")))),
+            nodes => format!("no request to {}", listed(nodes.iter().map(|&node| self.system.name(node)))),
         };
         let last = failed
             .iter()

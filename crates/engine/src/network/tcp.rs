@@ -58,10 +58,15 @@ impl Network {
             }
             (_, Phase::Connecting, _) => socket.phase = Phase::Connected,
             (Some(address), Phase::Unconnected, Closed) => {
+                let host = socket.host;
+                if let Some(dialler) = self.hosts.get_mut(&host) {
+                    dialler.last_dialled = Some(address);
+                }
                 let route = self.route(id, address)?;
+                let forwarded = self.forward(self.sockets[&id].host, route.source, route.destination);
                 let socket = self.socket(id);
                 (socket.local, socket.peer, socket.peer_host) =
-                    (route.source, Some(route.destination), route.host);
+                    (route.source, Some(route.destination), forwarded.map_or(route.host, |it| it.host));
                 (socket.state, socket.phase, socket.error) = (SynSent, Phase::Connecting, None);
                 socket.attempt += 1;
                 let attempt = socket.attempt;
@@ -286,6 +291,9 @@ impl Network {
     pub(super) fn receive_syn(&mut self, id: SocketId) {
         let &mut Socket { host, peer_host, local, peer, attempt, .. } = self.socket(id);
         let (ends, destination) = ((host, peer_host), peer.expect("it is dialling"));
+        let (local, destination) = self
+            .forward(host, local, destination)
+            .map_or((local, destination), |it| (it.source, it.destination));
         let cuts =
             [ends, (peer_host, host)].map(|ends| self.links.get(&ends).and_then(|link| link.faults.cut));
         let listener = self.receiver(peer_host, Protocol::Tcp, local, destination);
@@ -298,6 +306,9 @@ impl Network {
         let (is_local, it) = (self.has_local_handshake(ends), &self.sockets[&listener]);
         if it.acceptable.len() > if is_local && host != peer_host { BACKLOG_MAX } else { it.backlog } {
             return;
+        }
+        if let Some(dialler) = self.hosts.get_mut(&host) {
+            dialler.has_reached_peer |= host != peer_host;
         }
         self.last_recorded += u64::from(host != peer_host);
         let recorded = self.last_recorded;

@@ -17,6 +17,7 @@ from ovid_grader.judge import overlay
 from ovid_grader.lab import lab_folder, suite_names, system_lab
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.lab_files import File
+from ovid_grader.sandbox import system_results
 
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
 ENVIRONMENT = {**os.environ, "OVID_BIN": OVID}
@@ -140,6 +141,16 @@ class Description(WithFolder):
         overlay.write(dict.fromkeys(["a/b", "c", "d"], File(b"lab")), str(tree), None)
         self.assertEqual((outside / "b").read_text(), "mine")
         self.assertEqual({(tree / name).read_text() for name in ("a/b", "c", "d")}, {"lab"})
+
+    def test_results_are_not_read_through_links(self):
+        outside = write(self.folder / "outside", {"run/log.txt": ""})
+        store = write(self.folder / system_results.STORE, {"test/run/log.txt": ""})
+        (store / "link").symlink_to(outside)
+        for target in (outside / "run", "../outside/run", "link/run", "test/run"):
+            (store / "latest").unlink(missing_ok=True)
+            (store / "latest").symlink_to(target)
+            system_results.collect(str(self.folder), str(self.tests))
+            self.assertEqual((self.tests / "log.txt").exists(), target == "test/run", target)
 
 
 class WithLab(InSandbox):
@@ -277,9 +288,9 @@ class SharedProcess(WithLab):
 
     def test_the_teacher_decides_a_run_that_takes_too_much_real_time(self):
         write(self.lab, SHARED)
-        self.expect({"work.py": "while True: pass"}, ["not run"], "--limit=0.3")
+        self.expect({"work.py": "sum(range(10**12))"}, ["not run"], "--limit=0.3")
         self.assertIn("undecided", self.said)
-        self.expect({"work.py": "while True: pass"}, ["wrong"], "--limit=0.3", "--unsearched=fail")
+        self.expect({"work.py": "sum(range(10**12))"}, ["wrong"], "--limit=0.3", "--unsearched=fail")
 
 
 class OwnPrograms(WithLab):

@@ -18,9 +18,6 @@ ANSWER_SECONDS, PROGRESS_SECONDS = 1, 10
 
 Reply = tuple[int, str]  # the status and the body
 
-# unittest leaves this module out of its tracebacks, which then end at the line of the test.
-__unittest = True
-
 
 def get(server: int, key: int) -> Reply:
     return _request(server, "GET", f"/keys/{key}")

@@ -13,6 +13,7 @@ import zipfile
 import packages  # noqa: F401
 from grading_support import CHECKOUT, DEFAULT_CLOCK, GRADER, PATIENCE_SECONDS, InSandbox, WithFolder, grade
 
+from ovid_grader.intake import class_export
 from ovid_grader.judge import overlay
 from ovid_grader.lab import lab_folder, suite_names, system_lab
 from ovid_grader.lab.cases import UsageError
@@ -141,6 +142,12 @@ class Description(WithFolder):
         overlay.write(dict.fromkeys(["a/b", "c", "d"], File(b"lab")), str(tree), None)
         self.assertEqual((outside / "b").read_text(), "mine")
         self.assertEqual({(tree / name).read_text() for name in ("a/b", "c", "d")}, {"lab"})
+
+    def test_a_class_may_have_one_student(self):
+        export = write(self.folder / "class", {"ada/src/work.go": ""})
+        for path in (str(export), shutil.make_archive(str(export), "zip", export)):
+            students = class_export.read(path, str(self.tests), required=["src/work.go"]).students
+            self.assertEqual([student.key for student in students], ["ada"])
 
     def test_results_are_not_read_through_links(self):
         outside = write(self.folder / "outside", {"run/log.txt": ""})

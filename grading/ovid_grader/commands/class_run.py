@@ -114,6 +114,7 @@ class ClassRun:
             options.column or self.results.lab,
             options.sheet,
             options.groups,
+            self.lab.required(),
         )
         students = export.students
         intake = Intake(

@@ -11,7 +11,7 @@ import os
 import re
 import shutil
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from ovid_grader.intake import archives, class_roster, export_formats, named_groups, roster_file, scripts
@@ -52,10 +52,12 @@ def read(
     column: str | None = None,
     sheet: str | None = None,
     groups: str | None = None,
+    required: Sequence[str] = (),
 ) -> Export:
     """Read an export, or raise UsageError. `path` is only read; archives are unpacked into the empty folder `work`.
 
     `sheet`, or else the title `column`, selects one of a workbook's sheets. `groups` is the file of --groups.
+    `required` are the lab's paths in a submission.
     """
     rows = given = roster_file.read(roster, column, sheet) if roster is not None else None
     if rows is not None and groups is not None:
@@ -63,7 +65,11 @@ def read(
     if not os.path.exists(path):
         raise UsageError(f"{path}: no such file or folder")
     try:
-        listing = _list_folder(os.path.abspath(path)) if os.path.isdir(path) else _unpack(path, work)
+        listing = (
+            _list_folder(os.path.abspath(path), required)
+            if os.path.isdir(path)
+            else _unpack(path, work, required)
+        )
         if any(os.path.isfile(listing.paths.get(name, "")) for name in SUBMISSION_FILES):
             raise UsageError(f"{path} is one submission, not a class; grade it with --submission")
         system, students = export_formats.students_in(listing)
@@ -126,7 +132,7 @@ def _is_wrapper(names: set[str], inner_files: set[str]) -> bool:
     return len(names) == 1 and not is_student
 
 
-def _list_folder(folder: str) -> Listing:
+def _list_folder(folder: str, required: Sequence[str] = ()) -> Listing:
     paths: dict[str, str] = {}
     for _ in range(DEPTH_MAX):
         paths = _entries(folder)
@@ -134,7 +140,7 @@ def _list_folder(folder: str) -> Listing:
         if len(paths) != 1 or not os.path.isdir(inner):
             break
         files = {name for name, path in _entries(inner).items() if os.path.isfile(path)}
-        if not _is_wrapper(set(paths), files):
+        if not _is_wrapper(set(paths), files) or any(os.path.isfile(f"{inner}/{it}") for it in required):
             break
         folder = inner
     repositories = {name for name, path in paths.items() if os.path.lexists(os.path.join(path, ".git"))}
@@ -168,7 +174,9 @@ def _contents(path: str) -> list[tuple[tuple[str, ...], bool, int]]:
     ]
 
 
-def _top_level(contents: list[tuple[tuple[str, ...], bool, int]]) -> tuple[tuple[str, ...], set[str]]:
+def _top_level(
+    contents: list[tuple[tuple[str, ...], bool, int]], required: Sequence[str] = ()
+) -> tuple[tuple[str, ...], set[str]]:
     """The folders that wrap the entries of an archive, and the names of those entries."""
     members = [(parts, is_folder) for parts, is_folder, _ in contents]
     wrapper: tuple[str, ...] = ()
@@ -177,6 +185,8 @@ def _top_level(contents: list[tuple[tuple[str, ...], bool, int]]) -> tuple[tuple
         names = {parts[depth] for parts, _ in members if len(parts) > depth}
         files = {parts[-1] for parts, is_folder in members if len(parts) == depth + 2 and not is_folder}
         if not any(len(parts) > depth + 1 for parts, _ in members) or not _is_wrapper(names, files):
+            return wrapper, names
+        if any("/".join(parts[depth + 1 :]) in required for parts, is_folder in members if not is_folder):
             return wrapper, names
         wrapper += tuple(names)
 
@@ -197,9 +207,9 @@ def _check_space(contents: list[tuple[tuple[str, ...], bool, int]], depth: int, 
         )
 
 
-def _unpack(path: str, work: str) -> Listing:
+def _unpack(path: str, work: str, required: Sequence[str]) -> Listing:
     contents = _contents(path)
-    wrapper, names = _top_level(contents)
+    wrapper, names = _top_level(contents, required)
     _check_space(contents, len(wrapper), work)
     schemes = export_formats.schemes(list(names))
     listing = Listing({}, title=wrapper[-1] if wrapper else archives.SUFFIX.sub("", os.path.basename(path)))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -24,6 +25,8 @@ from ovid_master.system import trace_files
 from ovid_master.system.text import printable
 
 LINES_MAX = 30
+# A terminal's colour codes, which the report may have escaped.
+COLOUR = re.compile(r"(?:\x1b|\\u\{1b\})\[[0-9;]*m")
 VALID, VIOLATED = 0, 1  # exit statuses
 # `ovid test` compiles `go test` and `cargo test` itself, and writes no report if that fails.
 COMPILER_FAILED = b"the build has failed"
@@ -61,7 +64,11 @@ def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, i
         attempt.findings += notes(_shown("\n  ".join(["faults:", *shown["faults"]])))
     # The finding about a failed test quotes the suite's output.
     is_quoted = any(test["outcome"] == "failed" for seed in seeds for test in seed.get("tests", []))
-    printed = {name: text for name, text in _excerpts(results).items() if not (is_quoted and name.startswith("test-"))}
+    printed = {
+        name: text
+        for name, text in _excerpts(results).items()
+        if not (is_quoted and name.startswith("test-"))
+    }
     attempt.findings += verdict.logs(Outcome(logs=printed))
     # As in `ovid test`, a failure counts even if it does not repeat.
     return replace(attempt, came="\n".join(texts), is_unsafe=True)
@@ -105,7 +112,7 @@ def _excerpts(results: Path) -> dict[str, str]:
 
 
 def _shown(text: str) -> str:
-    lines = [printable(line) for line in text.splitlines() if line.strip()]
+    lines = [printable(line) for line in COLOUR.sub("", text).splitlines() if line.strip()]
     if len(lines) > LINES_MAX:
         lines[1 : 1 - LINES_MAX] = [f"  [{len(lines) - LINES_MAX} more lines]"]
     return "\n".join(lines)

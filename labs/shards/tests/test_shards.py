@@ -2,6 +2,7 @@
 
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 from cluster import (
     ACCEPTED,
@@ -73,6 +74,22 @@ class Move(Scenario):
         expect_at(1, 0, "a")
         expect(append(1, 0, "a", "ada", 1), OK)
         expect_at(1, 0, "a")
+
+    def test_concurrent(self) -> None:
+        """Exactly the appends that the old owner has acknowledged reach the new one."""
+        acknowledged = []
+        with ThreadPoolExecutor(5) as pool:
+            for number in range(1, 9):
+                owner, to = (number - 1) % 2, number % 2
+                words = [f"{client}{number}" for client in "abcd"]
+                appends = [pool.submit(append, owner, 0, f"{word} ", word[0], number) for word in words]
+                expect(pool.submit(move, owner, 0, to).result(), ACCEPTED)
+                for word, task in zip(words, appends):
+                    if task.result()[0] != MISDIRECTED:
+                        expect(task.result(), OK)
+                        acknowledged.append(word)
+                self.assertTrue(arrives(to, 0), f"shard 0 does not reach server {to}")
+                self.assertEqual(sorted(get(to, 0)[1].split()), sorted(acknowledged))
 
     def test_partition(self) -> None:
         expect(append(0, 0, "a", "ada", 1), OK)

@@ -266,7 +266,7 @@ class Formats(WithSuite):
         self.search(status=2)
 
     def test_shrinking_does_not_turn_a_failure_into_a_timeout(self):
-        self.put("system.toml", "[test]\ntimeout = 1\ncases.late = 'sleep 10; exit 3'")
+        self.put("system.toml", "[test]\ntimeout = 1\nsuite = 'sleep 10; exit 3'")
         self.assertIn("exit status 3", self.report("--seeds", 2, status=1)["shown"]["findings"][0])
 
     def test_cases_are_built_once_and_shards_merge(self):
@@ -373,6 +373,8 @@ class Checks(WithSuite):
             "# first\n./two",
             "./one\ngrep a b",
             "cd .\n./two",
+            "./one\novid-control heal",
+            "./one\ntest -e a",
         ):
             self.put("system.toml", f"[test]\ncheck = '''\n{lines}\n'''")
             self.assertRegex(self.ovid(status=2), "system.toml:4: .* second command")
@@ -380,6 +382,78 @@ class Checks(WithSuite):
         for lines in [*joined, "timeout 5\n./two", './one "\n./two"', "./one\n./system.toml"]:
             self.put("system.toml", f"[test]\ncheck = '''\n{lines}\n'''")
             self.search(status=0)
+
+
+class Combinations(WithSuite):
+    ASK = "bash -c 'grep yes </dev/tcp/n1/6000'"
+
+    def test_an_unused_spare_excuses_no_failed_check(self):
+        self.put("server", SERVER)
+        self.put(
+            "system.toml",
+            f'''faults = ["kill"]
+            progress-timeout = 2
+            servers = [
+                {{run = "./server once", ready = "{self.ASK}"}},
+                {{run = "./server", count = 2, start = false, faults = []}},
+            ]
+            test = {{setup = "ovid-control start n2", run = "{self.ASK} || true", rate = 0.5}}''',
+        )
+        self.search(status=1, seeds=5)
+        self.assertIn("n1 is not ready", self.text)
+
+    def test_a_test_that_is_cut_short_under_faults_leaves_nothing_down(self):
+        self.put("server", SERVER)
+        for verb, seconds in ("kill", 0), ("kill", 40), ("pause", 0), ("disconnect", 0):
+            self.put(
+                "system.toml",
+                f'''servers.run = "./server"
+                [test]
+                timeout = 50
+                phases = ["during", "after"]
+                cases.asks = "{self.ASK}"
+                cases.quits = "test -e done || (touch done; ovid-control {verb} n1; sleep {seconds}; false)"''',
+            )
+            self.search(status=0)
+
+    def test_a_case_does_not_cover_for_an_empty_suite(self):
+        self.put("system.toml", f'test = {{suite = "{shlex.join(UNITTEST)}", cases.fine = "true"}}')
+        self.search(status=2)
+        self.search("--test=fine", status=0)
+
+    def test_each_case_has_the_same_time(self):
+        self.put("system.toml", 'test = {timeout = 2, cases.a = "sleep 15", cases.b = "sleep 1"}')
+        self.assertEqual(verdicts(self.search(status=1)), {"a": "failed", "b": "passed"})
+
+    def test_a_script_cannot_hide_a_failure_by_its_python_path(self):
+        self.put("test_dice.py", DICE.replace("random.randrange(2)", "1"))
+        self.put("all", f"#!/bin/sh\nPYTHONPATH=. {shlex.join(UNITTEST)}\n{shlex.join(UNITTEST)} -k noisy\n")
+        self.edit("test_dice.py", "--- FAIL", "")
+        self.search("--", "./all", status=2)
+        self.assertIn("FAILED (failures=1", self.text)
+
+    def test_a_program_is_not_taken_for_go_by_its_name(self):
+        self.put("script", "#!/bin/sh\nexit $#\n")
+        self.put("system.toml", 'test = {setup = "cp script smoke.test", once = "./smoke.test"}')
+        self.search(status=0)
+
+    def test_shards_share_one_build_and_one_folder_of_servers(self):
+        self.put(
+            "system.toml",
+            f'servers.run = "./server"\ntest = {{build = "mkdir out", cases.a = "ls out && {self.ASK}"}}',
+        )
+        self.ovid("--only-build", status=0)
+        for shard in "12":
+            (self.folder / shard).mkdir()
+            self.put(f"{shard}/server", f"{SERVER}# {shard}")
+            self.ovid(
+                "--no-build",
+                f"--shard={shard}/2",
+                f"--server-folder={shard}",
+                f"--json={shard}.json",
+                status=0,
+            )
+        self.ovid("--merge", "1.json", "2.json", status=2)
 
 
 if __name__ == "__main__":

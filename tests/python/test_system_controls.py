@@ -206,4 +206,4 @@ class Controls(WithServers):
         self.put("suite.py", SUITE)
         self.passes()
         self.edit("system.toml", 'LAZY = "0"', 'LAZY = "1"')
-        self.assertRegex(self.ovid("--seed", 1, status=1), r"(?s)Ran 3 tests.*FAILED \(failures=2\)")
+        self.assertRegex(self.ovid("--seed", 1, status=1), "Tests: 2 failed, 1 passed")

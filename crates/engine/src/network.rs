@@ -91,7 +91,7 @@ struct Host {
     /// Selects the next ephemeral port.
     ports_used: u64,
     wakes: Vec<(SocketId, i16)>,
-    last_dialled: Option<std::net::SocketAddr>,
+    last_dialled: Option<SocketAddr>,
     has_reached_peer: bool,
 }
 
@@ -179,7 +179,7 @@ impl Network {
     }
 
     /// The address of a host's latest TCP `connect`, and whether another host has ever accepted one.
-    pub fn dials(&self, host: u32) -> (Option<std::net::SocketAddr>, bool) {
+    pub fn dials(&self, host: u32) -> (Option<SocketAddr>, bool) {
         self.hosts.get(&host).map_or((None, false), |it| (it.last_dialled, it.has_reached_peer))
     }
 

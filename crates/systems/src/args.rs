@@ -17,6 +17,7 @@ use crate::file::{self, System};
 use crate::shell;
 
 #[derive(Clone, Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct SystemArgs {
     /// The description of the system
     #[arg(default_value = "system.toml")]
@@ -31,6 +32,12 @@ pub struct SystemArgs {
     /// Stop at the first seed in which a suite fails, instead of measuring how often each test fails
     #[arg(long)]
     pub(crate) fail_fast: bool,
+    /// Run only the file's `build`, for example before shards that share a folder
+    #[arg(long, conflicts_with_all = ["init", "merge"])]
+    pub(crate) only_build: bool,
+    /// Leave out the file's `build`
+    #[arg(long)]
+    pub(crate) no_build: bool,
     /// Write a working example to FILE, with its programs beside it, instead of testing
     #[arg(long)]
     pub(crate) init: bool,
@@ -152,6 +159,7 @@ impl SystemArgs {
             Some(line) => System::of_suite(&line),
             None => System::read(&self.file)?,
         };
+        system.test.build.take_if(|_| self.no_build);
         match &mut system.test.suite {
             Some(suite) => suite.chosen.clone_from(&self.tests),
             None if self.tests.is_empty() => {}

@@ -119,6 +119,12 @@ impl<'a> Context<'a> {
         if test.has_checks() {
             self.cluster().engine.leave()?;
         }
+        if test.has_phase(Phase::During) && !self.cluster().seen.controls.is_empty() {
+            // The suite may have outlasted the recovery, and have restarted a server only now.
+            let end = self.now() + self.system().progress_timeout;
+            let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After the suite, {why}")));
+            self.await_readiness(give_up).await?;
+        }
         let probes = if test.unavailable.is_empty() { Vec::new() } else { test.with(&[Role::Run]) };
         let mut number = AFTER_HEALING;
         for (role, command) in probes.into_iter().chain(test.with(&CHECKS)) {
@@ -299,7 +305,10 @@ impl<'a> Context<'a> {
         };
         self.cluster().start_command(host, command, variable)?;
         self.cluster().record("sent", &json!({"server": host, "text": command.text}));
-        let has_faults = turn != Turn::Preparation;
+        let mut cases = self.system().test.suite.iter().flat_map(|suite| &suite.cases);
+        let is_calm_case =
+            self.system().faults().is_empty() && cases.any(|(_, case)| case.text == command.text);
+        let has_faults = turn != Turn::Preparation && !is_calm_case;
         self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed || !has_faults).await;
         self.wait(self.now() + timeout, |cluster| !cluster.is_running(host)).await;
 

@@ -40,12 +40,14 @@ mod tasks;
 mod template;
 
 use std::hash::{Hash as _, Hasher as _};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::ensure;
 use ovid_engine::FixedHasher;
 use ovid_maelstrom::history::Validity;
 use ovid_maelstrom::session::recording::Case;
+use ovid_maelstrom::session::replay::digest_of_files;
 
 use self::args::Shard;
 pub use self::args::SystemArgs;
@@ -59,6 +61,10 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     let args = &args.resolved();
     let result = if args.init {
         folder::write_example(files, &args.example, &args.file).map(|()| Validity::Valid)
+    } else if args.only_build {
+        let build =
+            |system: file::System| suite::build(&system.test, &folder::parent(&args.file).canonicalize()?);
+        args.system().and_then(build).map(|()| Validity::Valid)
     } else {
         reports::clear(args).and_then(|()| {
             let outcome = if args.merge.is_empty() { run_seeds(args) } else { Outcome::merge(&args.merge) }?;
@@ -111,6 +117,9 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     let mut hasher = FixedHasher::default();
     (system.digest, case.time_limit_s, format!("{:?}", case.selection)).hash(&mut hasher);
     case.holds.inspect(|count| count.hash(&mut hasher));
+    if let Some(servers) = system.server_folder.get() {
+        digest_of_files(servers.image.first_files().iter().map(PathBuf::as_path)).hash(&mut hasher);
+    }
     let plan = Plan {
         hash: format!("{:016x}", hasher.finish()),
         tests: args.tests.clone(),

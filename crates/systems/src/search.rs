@@ -49,7 +49,9 @@ pub(crate) fn search(
         }
     };
     // Only the other seeds can show how often a test fails, and whether others do.
-    let measures = shown.validity == Validity::Invalid && !shown.evidence.tests.is_empty() && !args.fail_fast;
+    let has_tests = !shown.evidence.tests.is_empty()
+        || session.subject.test.suite.as_ref().is_some_and(|it| !it.is_implied);
+    let measures = shown.validity == Validity::Invalid && has_tests && !args.fail_fast;
     if measures && summaries.len() < count && !search.is_late() && !session.is_stopped() {
         print_note(&format!(
             "seed {} fails; running the other seeds, which --fail-fast would leave out",

@@ -69,6 +69,7 @@ pub(crate) fn second_command<'a>(text: &'a str, base: &Path) -> Option<&'a str> 
                 continue;
             }
             let is_program = COMMON.contains(&word.name())
+                || ["test -", "test \"", "test $"].iter().any(|it| text[word.span.start..].starts_with(it))
                 || word.text.contains('/') && is_executable(&base.join(&word.text));
             let wants_argument = previous.text == "--"
                 || previous.text.ends_with(['<', '>'])
@@ -102,7 +103,21 @@ const PREFIXES: [&str; 14] = [
     "!", "{", "do", "elif", "else", "env", "exec", "if", "nice", "then", "time", "timeout", "until", "while",
 ];
 /// Programs that are rarely arguments.
-const COMMON: [&str; 15] = [
-    "[", "bash", "cargo", "cmp", "curl", "exit", "grep", "java", "make", "npm", "psql", "pytest", "python",
-    "python3", "sh",
+const COMMON: [&str; 16] = [
+    "[",
+    "bash",
+    "cargo",
+    "cmp",
+    "curl",
+    "exit",
+    "grep",
+    "java",
+    "make",
+    "npm",
+    "ovid-control",
+    "psql",
+    "pytest",
+    "python",
+    "python3",
+    "sh",
 ];

@@ -79,11 +79,17 @@ struct Reading {
     has_ended: bool,
 }
 
-/// Builds what the test needs, and gives its suite its parts. `base` is the folder of the file.
-pub(crate) fn prepare(test: &Test, base: &Path, scratch: &Path) -> anyhow::Result<()> {
+/// Runs the file's own script `build`, if it has one.
+pub(crate) fn build(test: &Test, base: &Path) -> anyhow::Result<()> {
     if let Some(build) = &test.build {
         compilation::run(build, &build.text, base)?;
     }
+    Ok(())
+}
+
+/// Builds what the test needs, and gives its suite its parts. `base` is the folder of the file.
+pub(crate) fn prepare(test: &Test, base: &Path, scratch: &Path) -> anyhow::Result<()> {
+    build(test, base)?;
     let Some(suite) = &test.suite else { return Ok(()) };
     let mut parts = Vec::new();
     if let Some(command) = &suite.command {

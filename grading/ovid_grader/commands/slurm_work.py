@@ -52,7 +52,7 @@ def of_seeds(words: list[str], shards_max: int) -> Work:
     """The logs and the shards' reports are in the store, which hosts do not see, so they cannot change a run."""
     end = words.index("--") if "--" in words else len(words)
     flags, suite = words[:end], words[end:]
-    _refuse(flags, "--shard", "--merge", "--init")
+    _refuse(flags, "--shard", "--merge", "--init", "--only-build")
     test = [_ovid(), "test"]
     _check([*test, *flags, "--help"])
     parser = argparse.ArgumentParser(
@@ -66,6 +66,12 @@ def of_seeds(words: list[str], shards_max: int) -> Work:
     reports = {flag: path for flag, path in (("--json", options.json), ("--junit", options.junit)) if path}
     for path in reports.values():
         _clear(Path(path), ["system.toml", *others])
+    # The tasks share the folder, so their builds would disturb each other.
+    if subprocess.run(
+        [*test, *others, "--only-build", *suite], stdin=subprocess.DEVNULL, check=False
+    ).returncode:
+        raise UsageError("nothing was submitted")
+    others += [] if _has(others, "--no-build") else ["--no-build"]
     shards, folder = min(shards_max, options.seeds), _new_folder(options.store)
     parts = [folder / f"{index}.json" for index in range(1, shards + 1)]
     line = _shard_line([*test, *others, f"--seeds={options.seeds}", f"--store={options.store}"], shards)

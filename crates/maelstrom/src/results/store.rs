@@ -59,7 +59,7 @@ impl Store {
         // Another shard may have just removed it.
         if latest.is_symlink()
             && let Err(error) = fs::remove_file(&latest)
-            && error.kind() != std::io::ErrorKind::NotFound
+            && error.kind() != io::ErrorKind::NotFound
         {
             return Err(error).with_context(|| format!("cannot replace {}", latest.display()));
         }

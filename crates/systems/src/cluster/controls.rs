@@ -34,6 +34,12 @@ pub(crate) enum Cause {
     Disconnection(u32),
 }
 
+/// The servers and links that the test withholds at some moment.
+pub(crate) struct Withheld {
+    servers: Vec<u32>,
+    cuts: Vec<Cause>,
+}
+
 impl Orders {
     pub(super) fn at_boot(system: &System, host: u32) -> Self {
         Self {
@@ -62,6 +68,24 @@ impl Context<'_> {
             self.cluster().node(id).is_installed = true;
         }
         self.cluster().start_service(id)
+    }
+
+    /// Gives back all other servers and links, which a test that was cut short may have taken away.
+    pub(crate) fn withhold_only(&self, kept: &Withheld) {
+        let Withheld { servers, cuts } = self.cluster().withheld();
+        for cause in cuts.into_iter().filter(|it| !kept.cuts.contains(it)) {
+            self.cluster().annotate(None, "the links that the suite has left cut are restored");
+            self.cluster().restore_links(cause);
+        }
+        for id in servers.into_iter().filter(|it| !kept.servers.contains(it)) {
+            let text = format!("{}, which the suite has left down, runs again", self.system().name(id));
+            self.cluster().annotate(None, &text);
+            self.cluster().orders(id).is_paused = false;
+            self.cluster().set_paused(id, false);
+            if std::mem::take(&mut self.cluster().orders(id).is_stopped) {
+                self.spawn(self.clone().bring_up(id));
+            }
+        }
     }
 
     /// Waits until none of these servers runs its setup or the script of a custom fault.
@@ -120,10 +144,18 @@ impl Cluster<'_> {
         orders.is_stopped || orders.is_paused
     }
 
-    /// Whether the test has used the controls, and withholds a server or a link.
+    pub(crate) fn withheld(&self) -> Withheld {
+        Withheld {
+            servers: self.system.servers.iter().map(|it| it.id).filter(|&id| self.is_suspended(id)).collect(),
+            cuts: self.cuts.keys().copied().filter(|it| it.is_of_test()).collect(),
+        }
+    }
+
+    /// Whether the test has taken a server or a link away. A spare that has never run does not count.
     pub(crate) fn is_obstructed(&self) -> bool {
-        let is_any_suspended = self.system.servers.iter().any(|server| self.is_suspended(server.id));
-        !self.seen.controls.is_empty() && (is_any_suspended || self.cuts.keys().any(|it| it.is_of_test()))
+        let is_withheld = |id| self.is_suspended(id) && self.nodes[&id].starts > 0;
+        self.system.servers.iter().any(|server| is_withheld(server.id))
+            || self.cuts.keys().any(|it| it.is_of_test())
     }
 
     /// Whether the run keeps track of what a server has not synced. That is costly with mapped files.

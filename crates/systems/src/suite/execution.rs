@@ -47,6 +47,7 @@ impl Context<'_> {
     ) -> anyhow::Result<Option<Failure>> {
         let suite = self.system().test.suite.as_ref().expect("the test has a suite");
         let counts = phase != Some(Phase::During);
+        let withheld = self.cluster().withheld();
         let mut failure = None;
         for (place, part) in suite.parts().iter().enumerate() {
             self.cluster().install_part(host, suite, place)?;
@@ -64,6 +65,9 @@ impl Context<'_> {
                 progress.allowed_failures +=
                     reading.tests.iter().filter(|it| it.outcome == Outcome::Failed).count();
             }
+        }
+        if !counts {
+            self.withhold_only(&withheld);
         }
         let mut cluster = self.cluster();
         let outcomes: Vec<_> = cluster.seen.suite.tests.iter().map(|it| (&it.name, it.outcome)).collect();
@@ -161,6 +165,9 @@ impl Cluster<'_> {
                         },
                     );
                 }
+                if runners.len() > 1 && !reading.has_failure() && !suite.is_implied {
+                    doubt = python::unreported_failure(&[&output, &read_text(fs::File::open(errors)?)?]);
+                }
             }
             Source::Junit(path) => {
                 for xml in self.xml_reports(host, path.clone())? {
@@ -240,7 +247,10 @@ impl Progress {
         } else if let Some(names) = missing(&self.passed_before) {
             Some(format!("After the faults, the suite skipped or did not report {names}."))
         } else if !passed.is_empty() {
-            None
+            let are_cases = passed.iter().all(|&name| suite.cases.iter().any(|(case, _)| case == name));
+            (are_cases && suite.command.is_some() && suite.chosen.is_empty()).then(|| {
+                "Only cases have passed. The command `suite` ran no tests, or skipped them all.".to_owned()
+            })
         } else if let Some(TestResult { name, message, .. }) = self.tests.first() {
             Some(format!(
                 "Every test was skipped, so nothing was tested. The first is {name}{}",
@@ -307,7 +317,7 @@ fn silence(part: &Part) -> String {
         (_, Some(binary)) => format!("{} ended without reporting any tests.", binary.display()),
         _ => format!(
             "`{}` reported no tests. If it starts none of the known runners, name its JUnit XML in \
-             `results`, or list commands under [test.cases].",
+             `results`, or list commands under [test.cases]. A script may extend PYTHONPATH, but not replace it.",
             part.title
         ),
     }

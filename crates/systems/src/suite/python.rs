@@ -3,7 +3,7 @@
 
 use serde::Deserialize;
 
-use super::{FOLDER, Reading, TestResult};
+use super::{FOLDER, Reading, TestResult, excerpt, quotation};
 use crate::file::Command;
 
 /// A line that `ovid_reporter.py` writes.
@@ -46,6 +46,18 @@ pub(super) fn read(events: &str) -> Reading {
         reading.error = Some("The runner did not report its end.".to_owned());
     }
     reading
+}
+
+/// Looks in a script's output for the failure of a runner that has not loaded the reporter.
+pub(super) fn unreported_failure(outputs: &[&str]) -> Option<String> {
+    let mut lines = outputs.iter().flat_map(|output| output.lines());
+    let line =
+        lines.find(|it| it.starts_with("FAILED (") || it.starts_with("FAILED ") && it.contains(".py::"))?;
+    Some(format!(
+        "A runner has printed a failure that ovid was not told of. A script may extend PYTHONPATH, but not \
+         replace it.{}",
+        quotation(&excerpt(line))
+    ))
 }
 
 pub(super) const MODULES: [(&str, &str); 2] = [

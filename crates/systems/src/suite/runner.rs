@@ -98,10 +98,9 @@ fn recognise(words: &[Word], folder: &Path) -> Option<Runner> {
     }
 }
 
-/// A file that does not exist yet is judged by its name.
 fn is_go_binary(path: &Path) -> bool {
     if !shell::is_executable(path) {
-        return path.extension().is_some_and(|it| it == "test");
+        return false;
     }
     let bytes = std::fs::read(path).unwrap_or_default();
     bytes.starts_with(b"\x7fELF") && memchr::memmem::find(&bytes, b"testing/internal/testdeps").is_some()

@@ -5,12 +5,13 @@ from __future__ import annotations
 from itertools import combinations
 from typing import ClassVar
 
-from episodes import LARGE, NONE, SMALL, Episodes, ids
+from episodes import LARGE, NONE, SMALL, Episodes, Situation, ids
 from model_scripts import CUT_MS
 
 NEW_SONG, OVERWRITE, DELETE = "add a song", "overwrite", "add and delete"
 OLDEST, NEWEST = "oldest", "newest"
 LINE, RING = "line", "ring"
+PARTITIONED, BOTH = "a partition at its start and end", "a neighbour retires too"
 CLIENTS = (13, 14, 15)
 SONGS = ("river", "hill")
 URL_BYTES_MAX = 100
@@ -39,10 +40,18 @@ class BayouEpisodes(Episodes):
     COMMANDS = (NEW_SONG, OVERWRITE, DELETE)
     SERVERS = (OLDEST, NEWEST)
     SIZES = (SMALL, LARGE)
+    SECOND_FAULTS = (NONE, PARTITIONED, BOTH)
     LONGEST_MS: ClassVar = {"cut newest": CUT_MS.high}
     # Many designs send their whole log to each peer, so a long one is expensive.
-    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 3, 2, 25
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 5, 3, 2, 25
     LULLS = 2
+
+    @staticmethod
+    def is_possible(situation: Situation) -> bool:
+        """In a line, the outer of two retiring servers could be left without a neighbour."""
+        if situation.second_fault == BOTH:
+            return situation.cluster == RING and situation.fault.startswith("retire")
+        return situation.second_fault == NONE or situation.fault in ("breakConn oldest", "retire newest")
 
     def begin(self) -> None:
         self.available = [0, 1, 2]
@@ -79,11 +88,21 @@ class BayouEpisodes(Episodes):
         kind, who = self.situation.fault.split()
         victim = self._victim = self.available[0 if who == OLDEST else -1]
         others = [server for server in self.available if server != victim]
+        victims, second = [victim], self.situation.second_fault
+        if second == BOTH:
+            victims.append(others.pop(self.rng.randrange(len(others))))
+        if second != NONE:
+            self.add(f"partition {' '.join(map(str, self.available))}")
         if kind == "retire":
-            self._retire(victim)
+            for server in victims:
+                if second != NONE:
+                    self.command(server)
+                self._retire(server)
             self.available = others
         elif kind == "breakConn":
             self._switch(kind, victim)
+        if second != NONE:
+            self.add(f"partition {ids(victims)} {ids(others)}", f"sleep {ROUND_MS}", "heal")
         if kind in ("stall", "lose", "cut"):
             self.add(f"partition {victim} {ids(others)}")
         if kind in ("cut", "reset"):
@@ -96,9 +115,15 @@ class BayouEpisodes(Episodes):
 
     def recover(self) -> None:
         kind = self.situation.fault.split()[0]
+        if self.situation.second_fault == BOTH:
+            self._start()
+            self._switch("createConn", self._victim)
+            self.available.append(self._victim)
+            self.sleep(ROUND_MS)
         if kind == "retire":
-            self._victim, self._started = self._started, self._started + 1
-            self.add(f"{self._victim} startServer {10000 + self._victim}", "sleep 1000")
+            self._start()
+        if self.situation.second_fault == PARTITIONED:
+            self.add(f"partition {self._victim} {ids(set(self.available) - {self._victim})}")
         if kind in ("retire", "breakConn"):
             self._switch("createConn", self._victim)
         if kind in ("reset", "lose"):
@@ -106,6 +131,11 @@ class BayouEpisodes(Episodes):
         if kind in ("stall", "lose", "cut"):
             self.set_links()
         self.watched = self._victim
+
+    def interrupt(self) -> None:
+        if self.situation.second_fault == PARTITIONED:
+            self.sleep(self.rng.randint(*self.SHORT_MS))
+            self.set_links()
 
     def settle(self) -> None:
         """The model allows a second round for the news of a commit."""
@@ -129,6 +159,10 @@ class BayouEpisodes(Episodes):
         self.add(f"sleep {ROUND_MS}", "heal", f"sleep {ROUND_MS}")
         self._victim = remaining
         self.settle()
+
+    def _start(self) -> None:
+        self._victim, self._started = self._started, self._started + 1
+        self.add(f"{self._victim} startServer {10000 + self._victim}", "sleep 1000")
 
     def _retire(self, server: int) -> None:
         """No request may be on its way to a server that retires."""

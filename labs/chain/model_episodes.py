@@ -10,6 +10,7 @@ from model_steps import MERGE_SECONDS, SERVERS_MAX, deadline_seconds
 
 OVERWRITE, NEW_SONG, REPEAT = "overwrite", "add a song", "repeat and delete"
 HEAD, POINT = "crash head", "crash point"
+ARMED, JOINING = "crash its successor first", "crash while a server joins"
 # The commands of each fault, with places in the chain. Each recovery starts as many servers.
 CRASHES = {
     NONE: (),
@@ -33,6 +34,7 @@ class ChainEpisodes(Episodes):
     FAULTS = tuple(CRASHES)
     COMMANDS = (OVERWRITE, NEW_SONG, REPEAT)
     SIZES = (SMALL, LARGE)
+    SECOND_FAULTS = (NONE, ARMED, JOINING)
     LONGEST_MS: ClassVar = {NONE: 65_000}
     # Five episodes with two starts each use up the ids.
     EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS, LULLS = 5, 30, 30, 24
@@ -40,6 +42,9 @@ class ChainEpisodes(Episodes):
     @staticmethod
     def is_possible(situation: Situation) -> bool:
         """A long chain differs from a short one in how long updates are in flight."""
+        if situation.second_fault != NONE:
+            first = POINT if situation.second_fault == ARMED else "crash middle"
+            return (situation.cluster, situation.fault) == ("4", first)
         return situation.cluster != "6" or situation.links == SLOW
 
     def begin(self) -> None:
@@ -84,7 +89,10 @@ class ChainEpisodes(Episodes):
                 self.add(f"crash {place}")
             else:
                 self._wait()
-                self.add(f"{verb}{self.rng.choice(('Receiving', 'Sending'))} {place}", f"sleep {READING_MS}")
+                moment = "Receiving" if self.situation.senders == ALONE else "Sending"
+                self.add(f"{verb}{moment} {place}", f"sleep {READING_MS}")
+                if self.situation.second_fault == ARMED:
+                    self._crash(place + 1)
                 self.volley()
             del self._living[place]
         if self.situation.fault == HEAD:
@@ -100,7 +108,12 @@ class ChainEpisodes(Episodes):
 
     def recover(self) -> None:
         """The old head may have updates in flight. The new one gets none before its deadline."""
-        for _ in CRASHES[self.situation.fault]:
+        if self.situation.second_fault == JOINING:
+            self._wait()
+            self._start()
+            self.hesitate()
+            self._crash(self.rng.choice((1, 1, 2)))
+        while len(self._living) < int(self.situation.cluster):
             self.sleep(READING_MS)
             self._start()
             self._wait()
@@ -155,6 +168,11 @@ class ChainEpisodes(Episodes):
             self._wait()
             for song in SONGS:
                 self.add(f"get {song}", f"sleep {READING_MS}")
+
+    def _crash(self, place: int) -> None:
+        self.add(f"crash {place}")
+        del self._living[place]
+        self._wait()
 
     def _start(self) -> None:
         self.add(f"addReplica {MASTER_BASE_PORT + self._started}")

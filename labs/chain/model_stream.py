@@ -104,6 +104,10 @@ class Stream:
             )
         if event.kind != SENT:
             return True
+        is_idle = self._due == len(self._updates) and not (has_snapshot or self._dying)
+        if verb == "crash" and is_idle and event.server in self._living[1:-1]:
+            # It has nothing that the others lack, so it may crash during a join, or below an armed server.
+            return all(server > event.server for server in self._armed)
         if (
             event.server not in self._living
             or len(self._histories) > HISTORIES_MAX

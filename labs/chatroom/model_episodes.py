@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from episodes import BEFORE, BURST, LARGE, NONE, SLOW, SMALL, Episodes, Situation
+from episodes import ALONE, BEFORE, BURST, LARGE, NONE, PLAIN, SLOW, SMALL, Episodes, Situation
 from model_scripts import MASTER_BASE_PORT, ODD_TEXTS, WORDS
 
 NEW, REPEATED = "new text", "repeated text"
 LOWEST, HIGHEST = "lowest id", "highest id"
 HUGE = "more than a socket buffers"
+AGAIN = "a kill during the restart"
+# Ids that neither sort as text nor fit into a byte.
+SPARSE, SPARSE_IDS = "3 with large ids", [9, 10, 300]
 # The places of the victims among the ids, in the order of their restarts.
 VICTIMS = {
     NONE: (),
@@ -30,11 +33,12 @@ JOIN_DELAY_MS = 30
 class ChatEpisodes(Episodes):
     """Servers dial the lower ids, so the lowest and the highest one play different parts."""
 
-    CLUSTERS = ("3", "4", "2")
+    CLUSTERS = ("3", "4", "2", SPARSE)
     FAULTS = tuple(VICTIMS)
     COMMANDS = (NEW, REPEATED)
     SERVERS = (LOWEST, HIGHEST)
     SIZES = (SMALL, LARGE, HUGE)
+    SECOND_FAULTS = (NONE, AGAIN)
     SHORT_MS = (QUIET_MS, QUIET_MS + 200)
     EPISODES_MAX, MOMENTS, RUSH_MOMENTS = 5, 8, 40
     LULLS, STREAM_COMMANDS = 24, 12
@@ -43,14 +47,19 @@ class ChatEpisodes(Episodes):
     def is_possible(situation: Situation) -> bool:
         """Huge messages have a script to themselves, because a test may print only 16 MiB."""
         if situation.cluster == "2" or situation.size == HUGE:
-            return situation == ("2", NONE, BEFORE, SLOW, NEW, LOWEST, BURST, HUGE)
-        return True
+            return situation == ("2", NONE, BEFORE, SLOW, NEW, LOWEST, BURST, HUGE, NONE)
+        if situation.cluster == SPARSE:
+            # Dialling the absent servers is expensive.
+            return situation == (SPARSE, "kill highest", BEFORE, PLAIN, NEW, HIGHEST, ALONE, SMALL, NONE)
+        return situation.second_fault == NONE or len(VICTIMS[situation.fault]) == 1
 
     def begin(self) -> None:
-        self._count = int(self.situation.cluster)
+        cluster = self.situation.cluster
+        self._ids = SPARSE_IDS if cluster == SPARSE else list(range(int(cluster)))
+        self._count, self._has_rush = self._ids[-1] + 1, cluster not in ("2", SPARSE)
         self._victims: list[int] = []
         self._text, self._large_left = "first", 0
-        self.available = list(range(self._count))
+        self.available = self._ids[:]
         self._start(self.available)
 
     def prepare(self) -> None:
@@ -79,7 +88,7 @@ class ChatEpisodes(Episodes):
         self.add(f"{server} {'get' if is_get else 'alive'}")
 
     def fail(self) -> None:
-        self._kill([place % self._count for place in VICTIMS[self.situation.fault]])
+        self._kill([self._ids[place] for place in VICTIMS[self.situation.fault]])
 
     def endure(self, milliseconds: int) -> None:
         self.sleep(QUIET_MS)
@@ -90,6 +99,17 @@ class ChatEpisodes(Episodes):
         self._start(self._victims)
         self.watched = next(iter(self._victims), None)
 
+    def interrupt(self) -> None:
+        self.volley()
+        self.hesitate()
+        self.add(f"await step {self.rng.randint(1, 3)} of {self._victims[0]} within 50")
+        returning, victim = self._victims, self.rng.choice([*self._victims, self.rng.choice(self.available)])
+        self._kill([victim])
+        self.moments(2)
+        self.endure(QUIET_MS)
+        self._start([victim])
+        self._victims += returning
+
     def settle(self) -> None:
         self.sleep(QUIET_MS)
         if self._count == 2:
@@ -98,7 +118,7 @@ class ChatEpisodes(Episodes):
         self._ask_all("get")
         if self._victims:
             self.sleep(START_MS - QUIET_MS)
-            self.available, self._victims = list(range(self._count)), []
+            self.available, self._victims = self._ids[:], []
             self._ask_all("alive")
             # A connection may work in only one direction.
             for server in self.available:
@@ -107,7 +127,7 @@ class ChatEpisodes(Episodes):
 
     def lull(self) -> None:
         """Only the reader is asked again, because each answer has the whole log."""
-        if self._count > 2:
+        if self._has_rush:
             sender, reader = self.rng.sample(self.available, 2)
             self._large_left = 0
             actions = [reader, sender, None]
@@ -122,7 +142,7 @@ class ChatEpisodes(Episodes):
 
     def finish(self) -> None:
         """In the rush, a server also leaves and joins."""
-        if self._count == 2:
+        if not self._has_rush:
             return
         self._large_left, victim = 0, self.rng.randrange(1, self._count)
         super().finish()

@@ -11,12 +11,11 @@ from model_3pc_scripts import DOWN_MS, SONG_BYTES, SONGS
 NEW_SONG, OVERWRITE, REFUSED = "add a song", "overwrite and delete", "add a refused URL"
 COORDINATOR, PARTICIPANT = "coordinator", "participant"
 PARTICIPANT_POINT, COORDINATOR_POINT = "participant's crash point", "coordinator's crash point"
-RELAY = "kill participant, and another as it returns"
+RELAY, TAKEOVER = "kill another participant as it returns", "kill the coordinator as it returns"
 # The victims in the order of their deaths, by their places in the succession. The coordinator has place 0.
 VICTIMS = {
     NONE: (),
     "kill participant": (-1,),
-    RELAY: (-1,),
     "kill coordinator": (0,),
     "kill coordinator, then successor": (0, 1),
     "kill successor, then coordinator": (1, 0),
@@ -39,6 +38,7 @@ class CommitEpisodes(Episodes):
     COMMANDS = (NEW_SONG, OVERWRITE, REFUSED)
     SERVERS = (PARTICIPANT, COORDINATOR)
     SIZES = (SMALL, LARGE)
+    SECOND_FAULTS = (NONE, RELAY, TAKEOVER)
     SHORT_MS = (START_MS, START_MS + 500)
     LONGEST_MS: ClassVar = {"kill participant": DOWN_MS.high}
     EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 12, 3, 2, 6
@@ -46,7 +46,9 @@ class CommitEpisodes(Episodes):
     @staticmethod
     def is_possible(situation: Situation) -> bool:
         """If a coordinator or its successor returned during the takeover, either could end up coordinating."""
-        return situation.timing != INSTANT or situation.fault in ("kill participant", RELAY)
+        return situation.fault == "kill participant" or (
+            situation.timing != INSTANT and situation.second_fault == NONE
+        )
 
     def begin(self) -> None:
         self._count = int(self.situation.cluster)
@@ -104,12 +106,20 @@ class CommitEpisodes(Episodes):
         self._read_all(self._songs[self._checked :])
 
     def recover(self) -> None:
-        if self.situation.fault == RELAY:
+        if self.situation.second_fault == RELAY:
             self._relay()
         for number, server in enumerate(self.rng.sample(self._victims, len(self._victims))):
             self.sleep(START_MS * number)
             self._start(server)
             self.watched = server
+
+    def interrupt(self) -> None:
+        if self.situation.second_fault == TAKEOVER:
+            self._wait(0)
+            self.hesitate()
+            coordinator = self.available.pop(0)
+            self.add(f"kill {coordinator}", f"sleep {START_MS + CHANGE_MS}")
+            self._start(coordinator)
 
     def settle(self) -> None:
         self._wait(START_MS if self._victims else CHANGE_MS)
@@ -140,7 +150,7 @@ class CommitEpisodes(Episodes):
         for _ in range(RELAYS):
             returning, leaving = self._victims[0], self.available.pop()
             self.add(f"kill {leaving}")
-            self.sleep(self.reaction_ms() * self.rng.random() ** 3 / 2)
+            self.hesitate()
             self._start(returning)
             self._wait(START_MS)
             self.read(returning)

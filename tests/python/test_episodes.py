@@ -29,7 +29,7 @@ class Coverage(unittest.TestCase):
         def found(rows):
             return {each for row in rows for each in combinations(enumerate(row), strength)}
 
-        factors = "CLUSTERS FAULTS TIMINGS LINKS COMMANDS SERVERS SENDERS SIZES"
+        factors = "CLUSTERS FAULTS TIMINGS LINKS COMMANDS SERVERS SENDERS SIZES SECOND_FAULTS"
         every = map(Situation._make, product(*(getattr(lab, name) for name in factors.split())))
         played = [row for script in planned(lab, search) for row in script]
         self.assertEqual(found(played), found(filter(lab.is_possible, every)), lab)
@@ -48,7 +48,7 @@ class Coverage(unittest.TestCase):
                 script = "\n".join(model.episodes(random.Random(seed), situations).script()).encode()
                 found = survey.survey(script, lab)
                 self.assertEqual((found.has_mistakes, found.objections), (False, {}), (name, seed))
-                self.assertLess(max(found.servers), 16)
+                self.assertLess(max(found.servers), 1000 if name == "chatroom" else 16)
                 openings.add(tuple(survey.opening(script, lab)))
             self.assertLessEqual(len(openings), len(model.episodes.CLUSTERS))
 

@@ -7,12 +7,17 @@ from typing import ClassVar
 from ovid_grader.lab.chatlog_promises import ANSWER_SECONDS, CATCH_UP_ENTRIES
 from ovid_grader.lab.chatlog_search import FAULT_MS, WINDOW, WORD_BYTES
 from ovid_grader.lab.chatlog_steps import FIRST_PORT, LAG_MS, RECOVERY_MS
-from ovid_grader.lab.episodes import ALONE, DURING, LARGE, NONE, SMALL, Episodes, ids
+from ovid_grader.lab.episodes import ALONE, DURING, LARGE, NONE, SMALL, Episodes, Situation, ids
 
 NEW, RESENT, SAME_WORD = "new message", "resent message", "repeated word"
 LEADER, FOLLOWER = "leader", "follower"
 # Legal words that a server may use for its own purposes.
 ODD_WORDS = ("noop", "NOOP", "null", "None", "nil", "0", "007", "msg", "ack", "crash", "chatLog")
+LOSSES, RESTARTS = "lose each round of the recovery", "restart around the recovery"
+# The faults after which a minority has to catch up.
+ABSENCES = ("lose leader", "lose follower", "kill leader", "kill follower")
+# A round is so slow that the servers' own timers hardly shift it.
+ROUND_MS, ROUNDS = 1000, 3
 MID_MAX = 10**6
 STRANDED = 12
 # Most timers that a message sets have expired after this time.
@@ -34,13 +39,18 @@ class ChatLogEpisodes(Episodes):
     COMMANDS = (NEW, RESENT, SAME_WORD)
     SERVERS = (LEADER, FOLLOWER)
     SIZES = (SMALL, LARGE)
+    SECOND_FAULTS = (NONE, LOSSES, RESTARTS)
     LONGEST_MS: ClassVar = {"cut all": FAULT_MS.high}
     DELAY_MS = 40  # With `merge`, the servers must still count as connected.
     # The deadline for catching up grows with the log, so long scripts would mostly wait.
-    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 4, 4, 2, 12
+    EPISODES_MAX, BURST_COMMANDS, MOMENTS, RUSH_MOMENTS = 5, 4, 2, 12
     LULLS = 14
     # Whether servers have to catch up only after a new message.
     NEEDS_MESSAGE = False
+
+    @staticmethod
+    def is_possible(situation: Situation) -> bool:
+        return situation.second_fault == NONE or situation.fault in ABSENCES
 
     def begin(self) -> None:
         self._servers = list(range(int(self.situation.cluster)))  # the leader first
@@ -109,7 +119,13 @@ class ChatLogEpisodes(Episodes):
         self._read_all()
 
     def recover(self) -> None:
-        kind = self.situation.fault.split()[0]
+        kind, second = self.situation.fault.split()[0], self.situation.second_fault
+        if second != NONE:
+            self._commit_alone(next(server for server in self._servers if server not in self._victims))
+        if second == RESTARTS and kind != "kill":
+            self._restart(self._victims)
+        slow = [f"delay * {ids(self._victims)} {ROUND_MS}"] * (second == LOSSES)
+        self.add(*slow)
         if kind == "kill":
             self._start(self.rng.sample(self._victims, len(self._victims)))
         elif kind == "pause":
@@ -124,7 +140,20 @@ class ChatLogEpisodes(Episodes):
         else:
             self.add(*[f"reset {ids(self._victims)} *"] * (kind == "lose"))
             self.set_links()
+        self.add(*slow)
         self.watched = self._victims[0]
+
+    def interrupt(self) -> None:
+        if self.situation.second_fault == LOSSES:
+            for number in range(1, ROUNDS + 1):
+                self.add(f"sleep {number * ROUND_MS - 100}", f"reset {ids(self._victims)} *")
+            self.set_links()
+            self.sleep(ROUND_MS)  # The deadlines begin when delayed data could have arrived.
+            return
+        others = [server for server in self._servers if server not in self._victims]
+        for server in self.rng.sample([self._victims[0], self.rng.choice(others)], 2):
+            self.add(f"await step {self.rng.randint(1, 6)} of {self._victims[0]} within {ROUND_MS}")
+            self._restart([server])
 
     def settle(self) -> None:
         is_disturbed = self.situation.fault != NONE
@@ -157,17 +186,28 @@ class ChatLogEpisodes(Episodes):
         self._await()
 
     def finish(self) -> None:
-        """After the rush, a bare majority restarts with what its threads have written to disk."""
+        """After the rush, all servers die with messages of their own at the end of a long log.
+
+        A bare majority restarts twice with what its threads have written to disk, and the others follow.
+        """
         super().finish()
         if self.situation.cluster == self.CLUSTERS[0]:
             # The master does not wait for a second acknowledgement, so the whole deadline has to pass.
             for mid in self.rng.sample(list(self._words), 3):
                 self._send(self.rng.choice(self.available), mid)
             self.sleep(1000 * ANSWER_SECONDS + 10)
+        self.add(f"partition {' '.join(map(str, self._servers))}")
+        for server in self._servers * 2:
+            self._send(server, self._new())
+        self.sleep(100)
         self._kill(self._servers)
-        self._start(self.rng.sample(self._servers, len(self._servers) // 2 + 1))
-        self._commit(self.target())
-        self.read(self.target())
+        self.add("heal")
+        order, majority = self.rng.sample(self._servers, len(self._servers)), len(self._servers) // 2 + 1
+        for servers in (order[:majority], order[:majority], order[majority:]):
+            self._kill([server for server in servers if server in self.available])
+            self._start(servers)
+            self._commit(self.target())
+            self.read(self.target())
         self.sleep(RECOVERY_MS * max(1, len(self._words) / CATCH_UP_ENTRIES))
         self._read_all()
 
@@ -177,8 +217,7 @@ class ChatLogEpisodes(Episodes):
         for near, far in ((others[1::2], others[::2]), (others[::2], others[1::2])):
             self.add(f"partition {ids([leader, *near])} {ids(far)}", "reset * *")
             if restarts:
-                self._kill([leader])
-                self._start([leader])
+                self._restart([leader])
             self._commit_alone(leader)
 
     def _commit_alone(self, server: int) -> None:
@@ -191,6 +230,10 @@ class ChatLogEpisodes(Episodes):
         self.available = [server for server in self.available if server not in servers]
         for holders in self._open.values():
             holders.difference_update(servers)
+
+    def _restart(self, servers: list[int]) -> None:
+        self._kill(servers)
+        self._start(servers)
 
     def _start(self, servers: list[int]) -> None:
         for server in servers:

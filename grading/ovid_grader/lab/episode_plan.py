@@ -9,7 +9,7 @@ from functools import cache
 from itertools import product
 
 from ovid_grader.lab import covering
-from ovid_grader.lab.episodes import Episodes, Situation
+from ovid_grader.lab.episodes import NONE, Episodes, Situation
 from ovid_grader.lab.lab_model import SEEDS
 
 # The default of `--search`, at which the default tests together cover all pairs.
@@ -60,6 +60,7 @@ def _factors(lab: type[Episodes]) -> list[Sequence[str]]:
         lab.SERVERS,
         lab.SENDERS,
         lab.SIZES,
+        lab.SECOND_FAULTS,
     ]
 
 
@@ -75,7 +76,10 @@ def _possible(lab: type[Episodes]) -> list[Situation]:
 def _scripts(lab: type[Episodes], strength: int) -> list[Script]:
     """The scripts for pairs, or those that triples need in addition."""
     given = [row for script in _scripts(lab, 2) for row in script] if strength > 2 else []
-    rows = list(map(Situation._make, covering.cover(_possible(lab), strength, given)))
+    # A second fault can repair what the first has left, so everything else is covered without one.
+    rows = list[Situation]()
+    for possible in ([each for each in _possible(lab) if each.second_fault == NONE], _possible(lab)):
+        rows += map(Situation._make, covering.cover(possible, strength, given + rows))
     scripts = []
     for cluster in lab.CLUSTERS:
         own = [row for row in rows if row.cluster == cluster]

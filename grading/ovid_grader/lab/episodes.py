@@ -35,6 +35,7 @@ class Situation(NamedTuple):
     server: str
     senders: str
     size: str
+    second_fault: str = NONE
 
 
 class Episodes(ABC):
@@ -51,6 +52,8 @@ class Episodes(ABC):
     SERVERS: ClassVar[Sequence[str]] = ("any",)
     SENDERS: ClassVar[Sequence[str]] = (SEVERAL, BURST, ALONE)
     SIZES: ClassVar[Sequence[str]] = (SMALL,)
+    # What else goes wrong before the servers have recovered. The first value is always `NONE`.
+    SECOND_FAULTS: ClassVar[Sequence[str]] = (NONE,)
     # The ranges of a fault's duration, and the delay of a slow link.
     SHORT_MS, LONG_MS, DELAY_MS = (20, 1200), (11_000, 16_000), 100
     # Waiting costs CPU time too, so only these faults last as long as the assignment allows.
@@ -106,6 +109,9 @@ class Episodes(ABC):
     def recover(self) -> None:  # noqa: B027 - optional
         """Ends the fault."""
 
+    def interrupt(self) -> None:  # noqa: B027 - optional
+        """Injects the situation's second fault into the recovery, and ends it."""
+
     @abstractmethod
     def settle(self) -> None:
         """Waits for the assignment's deadlines without a new command, and reads from all servers."""
@@ -142,6 +148,10 @@ class Episodes(ABC):
     def reaction_ms(self) -> int:
         """About how long the servers are busy with a fault on the situation's links."""
         return REACTION_MS + 4 * self.DELAY_MS * (self.situation.links != PLAIN)
+
+    def hesitate(self) -> None:
+        """Lets the next line arrive while the servers still react to the last one."""
+        self.sleep(self.reaction_ms() * self.rng.random() ** 3 / 2)
 
     def linked(self) -> list[int]:
         """The servers whose links get the faults."""
@@ -220,15 +230,18 @@ class Episodes(ABC):
             self.stream(self.reaction_ms())
             self._load()
         if timing == INSTANT:
-            self.sleep(self.reaction_ms() * self.rng.random() ** 3 / 2)
+            self.hesitate()
         elif timing == DURING:
-            self.endure(self.LONGEST_MS.get(self.situation.fault, self.rng.randint(*self.LONG_MS)))
+            longest = self.LONGEST_MS if self.situation.second_fault == NONE else {}
+            self.endure(longest.get(self.situation.fault, self.rng.randint(*self.LONG_MS)))
         else:
             self.endure(self.rng.randint(*self.SHORT_MS))
         if timing == THROUGHOUT and self.available:
             self.volley()
         self.recover()
-        if timing == THROUGHOUT:
+        if self.situation.second_fault != NONE:
+            self.interrupt()
+        elif timing == THROUGHOUT:
             self._load()
         self.settle()
         self.watched = None

@@ -48,7 +48,7 @@ pub(super) fn read(xml: &str) -> anyhow::Result<Reading> {
             Event::Text(part) => text = part.decode()?.into_owned(),
             Event::CData(part) => text = part.decode()?.into_owned(),
             Event::GeneralRef(name) => {
-                text = escape::unescape(&format!("&{};", name.decode()?))?.into_owned()
+                text = escape::unescape(&format!("&{};", name.decode()?))?.into_owned();
             }
             Event::Eof => break,
             _ => {}

@@ -42,7 +42,8 @@ impl Engine {
         }
     }
 
-    /// Asks a host for a hold that a request can meet, or withdraws that. Returns false if none can be expected.
+    /// Asks a host for a hold that a request can meet, or withdraws that. Returns false if none can be
+    /// expected.
     pub fn await_hold(&mut self, host: u32, is_awaited: bool) -> bool {
         let is_expected = self.running.get_mut(&host).is_some_and(|it| it.stepper.await_hold(is_awaited));
         self.holds.awaited = is_expected.then_some(host);

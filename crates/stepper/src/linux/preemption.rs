@@ -289,8 +289,8 @@ impl Stepper {
         Ok(Some(Turn::Continues))
     }
 
-    /// Decides whether the running thread is held before its call returns. The guest answers none of the calls
-    /// that qualify.
+    /// Decides whether the running thread is held before its call returns. The guest answers none of the
+    /// calls that qualify.
     pub(super) fn holds_after(&mut self, call: &Call, result: i64) -> bool {
         let is_held = self.holds.longest_ns().is_some()
             && (self.holds_at_unlock(call, result) || self.ambushes_after(call, result));

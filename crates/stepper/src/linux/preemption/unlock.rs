@@ -1,7 +1,7 @@
 //! Holds a thread again when it wakes a rival, as a kernel does when it prefers the thread that has waited.
 //!
-//! A hold inside a critical section only makes the rivals queue for the lock. The race, if there is one, is in
-//! the few instructions after the unlock. Following the thread there makes the whole section its window.
+//! A hold inside a critical section only makes the rivals queue for the lock. The race, if there is one, is
+//! in the few instructions after the unlock. Following the thread there makes the whole section its window.
 
 use super::{BRIEF_NS, Held, LONG_NS, Visit};
 use crate::host::call::Call;
@@ -41,8 +41,8 @@ impl Stepper {
                 && self.holds.contended.get(&self.task().id).is_some_and(is_current)
     }
 
-    /// Call this when the running thread begins to wait. It has then left its section, unless it only needs the
-    /// GIL or the disk.
+    /// Call this when the running thread begins to wait. It has then left its section, unless it only needs
+    /// the GIL or the disk.
     pub(in crate::linux) fn note_wait(&mut self) {
         let (id, thread) = (self.task().id, self.shared.thread());
         let Some(contended) = self.holds.contended.get(&id) else { return };

@@ -416,7 +416,7 @@ impl Stepper {
 
     /// No other hold begins meanwhile, so the budget recovers.
     fn consider_awaited_hold(&mut self, visit: Visit) -> bool {
-        let duration_ns = AWAITED_NS.min(self.holds.longest_ns().unwrap_or(0) / 2);
+        let duration_ns = self.holds.random.spread(AWAITED_NS).min(self.holds.longest_ns().unwrap_or(0) / 2);
         let is_chosen = visit.is_own
             && self.holds.left_ns(self.shared.clock.now(), true) >= duration_ns
             && self.holds.random.one_in(3 + visit.familiarity.min(20) / 2);
@@ -492,8 +492,8 @@ impl Stepper {
 const BRIEF_NS: Range<u64> = 100_000..400_000;
 const LONG_NS: Range<u64> = 500_000..4_000_000;
 const ROUND_TRIP_NS: Range<u64> = 1_500_000..6_000_000;
-/// Enough for a request to arrive by way of another server.
-const AWAITED_NS: u64 = 4_000_000;
+/// Enough for a request by way of another server, and often for a reply by way of several.
+const AWAITED_NS: Range<u64> = 4_000_000..16_000_000;
 /// How long a hold may wait for a rival.
 const WAIT_NS_MAX: u64 = 20_000_000;
 const LONGEST_NS_MAX: u128 = 3_600_000_000_000;

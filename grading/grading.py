@@ -311,6 +311,7 @@ class Grading:
                 supplied=self.lab.supplied(),
                 dropped=self.lab.dropped(),
                 commands=self.lab.commands(),
+                unlisted=self.lab.unlisted(),
             )
             if is_virtual or not command_line.needs_virtual_time(options):
                 status = self._build_and_run(submission, summary, slots)

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import unittest
 import zipfile
+from unittest import mock
 
 import packages  # noqa: F401
 from grading_support import CHECKOUT, DEFAULT_CLOCK, GRADER, PATIENCE_SECONDS, InSandbox, WithFolder, grade
@@ -88,9 +89,12 @@ def run(*command, folder="/", **variables):
 
 class Description(WithFolder):
     def names(self, command, files):
-        return suite_names.find(
-            f'[test]\nsuite = "{command}"', {name: File(text.encode()) for name, text in files.items()}
-        )
+        files = {name: File(text.encode()) for name, text in files.items()}
+        return list(suite_names.find(f'[test]\nsuite = "{command}"', files))
+
+    def read(self, files):
+        shutil.rmtree(self.folder / "lab", ignore_errors=True)
+        return system_lab.find(str(write(self.folder / "lab", files)))
 
     def test_names_come_from_the_source(self):
         python = {
@@ -102,13 +106,67 @@ class Description(WithFolder):
         go = "func TestMain(m *testing.M) {}\n/*\nfunc TestOld(t *testing.T) {}\n*/\nfunc TestA(t *testing.T) {}\n"
         self.assertEqual(self.names("./a.test", {"a_test.go": go}), ["TestA"])
         cases = '[test.cases]\na = """\nB=1 c"""\n"d/e" = "f"\n# g = "h"\n[servers]\nrun = "i"'
-        self.assertEqual(suite_names.find(cases, {}), ["a", "d/e"])
+        self.assertEqual(list(suite_names.find(cases, {})), ["a", "d/e"])
+
+    def test_cases_count_beside_a_suite_in_any_notation(self):
+        for system in [
+            '[test]\nsuite = "python3 -m unittest"\n[test.cases] # c = 1\na = "pytest"\n"b.c" = "#"',
+            '[test]\ncases.a = "x"\nphases = [\n"before",\n]\nsuite = "python3 -m unittest"\ncases."b.c" = "y"',
+            """test = { cases = { a = "\\", z = }", 'b.c' = 'y' }, timeout = 1.5, suite = 'python3 -m unittest' }""",
+        ]:
+            with self.subTest(system):
+                lab = self.read({**BARE, "system.toml": system})
+                self.assertEqual([case.name for case in lab.listed], [SHORT, "a", "b.c"])
+                self.assertRaisesRegex(UsageError, "tests of `suite`", self.read, {"system.toml": system})
+
+    def test_discovery_names_modules_from_its_top_folder(self):
+        files = {"tests/__init__.py": "", "tests/test_echo.py": BARE["test_echo.py"]}
+        for flags, prefix in [
+            ("-s tests", ""),
+            ("-v ./tests/", ""),
+            ("-s tests -t .", "tests."),
+            ("", "tests."),
+        ]:
+            self.assertEqual(self.names(f"python3 -m unittest discover {flags}", files), [prefix + SHORT])
+
+    def test_a_possible_solution_beside_the_tests_needs_files(self):
+        for settings in ("{}", '{"programs": ["process"]}'):
+            with self.assertRaisesRegex(UsageError, 'app.py could belong.*"files"'):
+                self.read({**BARE, "app.py": APP, "lab.json": settings})
+        for more in ({"app.py": APP, "lab.json": '{"files": ["test_*"]}'}, {"ada/app.py": APP}):
+            self.assertEqual(self.read(BARE | more).files.keys(), BARE.keys())
+
+    def test_a_hidden_version_of_a_visible_test_is_refused(self):
+        go = {"system.toml": 'test.suite = "go test"', "a_test.go": 'func TestA(t *testing.T) { f("abc") }\n'}
+        for files, name, more in [
+            (BARE, "test_echo.py", "    def test_more(self): ...\n"),
+            (go, "a_test.go", "func TestMore(t *testing.T) {}\n"),
+            ({"system.toml": 'test.cases.a = "abc"\n'}, "system.toml", 'test.cases.more = "b"'),
+        ]:
+            lab = self.read({**files, f"hidden/{name}": files[name] + more})
+            self.assertEqual([case.is_hidden for case in lab.listed], [False, True])
+            stricter = {**files, f"hidden/{name}": files[name].replace("abc", "xyz") + more}
+            self.assertRaisesRegex(UsageError, "would never run", self.read, stricter)
+            self.read({**stricter, "lab.json": '{"visibility": {"*": "hidden"}}'})
+
+    def test_a_second_system_file_has_hidden_tests(self):
+        for command, test in [
+            ("unittest test_more", SECRET),
+            ("unittest test_more", None),
+            ("other", SECRET),
+        ]:
+            files = {
+                "system.toml": SYSTEM.replace("unittest", "unittest test_echo"),
+                "more.toml": SYSTEM.replace("unittest", command),
+                "lab.json": json.dumps({"tests": {"a": SHORT, "b": {"system": "more.toml", "test": test}}}),
+            }
+            self.assertEqual([case.has_hidden_files for case in self.read(LAB | files).listed], [False, True])
 
     def test_private_files_are_never_the_labs(self):
         home = write(self.folder / "lab", {**LAB, "grades.csv": "", "upload/x.py": "", "app.py": APP})
         self.assertEqual(system_lab.find(str(home)).files.keys(), BARE.keys())
-        (home / "link.py").symlink_to("solution/app.py")
-        self.assertRaisesRegex(UsageError, "link.py", system_lab.find, str(home))
+        (home / "test_link.py").symlink_to("solution/app.py")
+        self.assertRaisesRegex(UsageError, "test_link.py", system_lab.find, str(home))
 
     def test_mistakes_are_named(self):
         for settings, words in [
@@ -206,10 +264,9 @@ class Servers(WithLab):
             archive.writestr("work/app.py", APP)
         self.expect(self.folder / "work.zip", ["correct"])
 
-    def test_a_lab_that_solves_itself_gives_no_points(self):
-        write(self.lab, {**BARE, "app.py": APP})
-        self.expect({"app.py": WRONG_APP}, ["not run"])
-        self.assertIn("also passes with an empty upload", self.said)
+    def test_only_the_servers_of_hidden_tests_get_hidden_data(self):
+        write(self.lab, {**LAB, "hidden/data.txt": ""})
+        self.expect({"app.py": "open('data.txt')\n" + APP}, ["wrong", "correct"])
 
     def test_a_server_that_does_not_start_is_wrong(self):
         write(self.lab, BARE)
@@ -261,6 +318,32 @@ class Servers(WithLab):
 
 
 class SharedProcess(WithLab):
+    def test_a_suite_and_its_cases_have_separate_verdicts(self):
+        write(self.lab, {**SHARED, "system.toml": SHARED["system.toml"] + 'cases.has = "test -e notes"'})
+        self.expect({"work.py": "answer = 42"}, ["correct", "wrong"])
+        self.expect({"work.py": "answer = 1", "notes": ""}, ["wrong", "correct"])
+
+    def test_the_uploads_own_tests_are_left_out_unless_required(self):
+        write(self.lab, {**SHARED, "lab.json": '{"sources": ["work.py", "test_kept.py"]}'})
+        upload = {"work.py": "from test_kept import answer", "test_kept.py": "answer = 42"}
+        self.expect({**upload, "test_mine.py": "import absent"}, ["correct"])
+
+    def test_only_a_machine_without_pytest_is_blamed_for_that(self):
+        # With -S, the suite finds no pytest on any machine. The module decides what the grader's check finds.
+        write(self.lab, {**SHARED, "system.toml": 'test.suite = "python3 -I -S -m pytest"'})
+        for module, verdict in (("", "wrong"), ("raise ImportError", "not run")):
+            modules = write(self.folder / "modules", {"pytest.py": module})
+            with mock.patch.dict(ENVIRONMENT, PYTHONPATH=str(modules)):
+                self.expect({"work.py": ""}, [verdict], "--env=PYTHONPATH", "--show", modules)
+        self.assertIn("pytest is not installed", self.said)
+
+    @unittest.skipUnless(os.uname().machine == "x86_64", "Gradescope runs x86-64")
+    def test_the_autograder_installs_pytest(self):
+        write(self.lab, {**SHARED, "system.toml": 'test.suite = "pytest"'})
+        self.grade("--autograder-zip", self.folder / "a.zip")
+        with zipfile.ZipFile(self.folder / "a.zip") as archive:
+            self.assertIn(b"need pytest python3-pytest\n", archive.read("setup.sh"))
+
     def test_a_pass_needs_the_labs_own_test_to_report_it(self):
         write(self.lab, SHARED)
         lenient = SHARED["test_work.py"].replace("42", "1")
@@ -297,6 +380,7 @@ class SharedProcess(WithLab):
         write(self.lab, SHARED)
         self.expect({"work.py": "sum(range(10**12))"}, ["not run"], "--limit=0.3")
         self.assertIn("undecided", self.said)
+        self.assertNotRegex(self.said, "(its|whose|the) search")
         self.expect({"work.py": "sum(range(10**12))"}, ["wrong"], "--limit=0.3", "--unsearched=fail")
 
 
@@ -316,6 +400,10 @@ class OwnPrograms(WithLab):
             "README.md": "# Answers\n",
         }
         write(self.lab, files)
+        self.assertNotIn("adapter", lab_folder.find(str(self.lab)).files)
+        self.grade(write(self.folder / "upload", {"work.py": ""}))
+        self.assertIn('to supply adapter from the lab, use "files"', self.said)
+        write(self.lab, {"lab.json": files["lab.json"].replace('"lines.py"', '"lines.py", "adapter"')})
         self.expect(
             {"work.py": "answer = 1", "lines.py": files["lines.py"].replace("work.answer", "42")}, ["wrong"]
         )

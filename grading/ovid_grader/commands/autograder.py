@@ -168,8 +168,11 @@ def create(
         replaced["lab/lab.json"] = File(lab.for_master.encode())
         replaced["lab/tests/points.json"] = File(points_file(lab.cases(tests, stored.seeds)) or b"{}")
     languages = _languages(options.languages, lab)
-    write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part, languages)
-    installed = f"The zip's setup.sh installs {', '.join(languages)}; --languages selects others."
+    needs = {name: toolchains.LANGUAGES[name] for name in languages}
+    if isinstance(lab, SystemLab) and any("pytest" in file.text for file in replaced.values()):
+        needs["pytest"] = toolchains.PYTEST
+    write(options.autograder_zip, tests, words, lab.folder, replaced, program, lab.part, [*needs.values()])
+    installed = f"The zip's setup.sh installs {', '.join(needs)}; --languages selects others."
     warnings = (
         []
         if program
@@ -272,7 +275,7 @@ def write(
     replaced: Files | None = None,
     program: bytes | None = None,
     part: str = "",
-    languages: Sequence[str] = (),
+    needs: Sequence[toolchains.Toolchain] = (),
 ) -> None:
     """Write the zip; `options` are given to every call of the grader there. `lab` is the folder of a lab.
 
@@ -299,7 +302,6 @@ def write(
     for file in glob.glob(os.path.join(glob.escape(home), lab_model.FILES)):
         entries[f"{place}/{os.path.basename(file)}"] = (_read(file), 0o644)
     folder_of_tests = "tests" if lab is None else "lab/tests"
-    needs = [toolchains.LANGUAGES[name] for name in languages]
     setup = SETUP + "".join(
         f"{shlex.join(['need', ' '.join(each.programs), *each.packages])}\n" for each in needs
     )

@@ -27,6 +27,7 @@ LANGUAGES = {
     "c++": _C,
     "javascript": Toolchain(("node", "npm"), ("nodejs", "npm")),
 }
+PYTEST = Toolchain(("pytest",), ("python3-pytest",))
 # Any other name is more likely a typing mistake, or a program that the build failed to make.
 PROGRAMS = {program for each in LANGUAGES.values() for program in each.programs} | {
     *("clang", "clang++", "cmake", "mvn", "gradle", "ant", "kotlinc", "scala", "scalac", "sbt", "dotnet"),

@@ -31,6 +31,7 @@ GAPS = {
     Check.VIRTUAL_TIME: "fell back to real time",
     Check.SEARCH: "did not finish the search",
 }
+INCONCLUSIVE = "had no conclusive run"
 # A test cannot pass without these checks. A submission can prevent any check, and these have no fallback.
 REQUIRED = (Check.SCRIPT, Check.SEARCH)
 
@@ -64,18 +65,25 @@ class Checks:
         """Whether the checks that ran are too few for a pass."""
         return any(check in REQUIRED and check not in self.unavailable for check in self.gaps)
 
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether this is an undecided test of a suite. It has no script, and its seeds are stored as the search."""
+        return self.planned == self.gaps == [Check.SEARCH]
+
+    def phrases(self) -> list[str]:
+        """The words for each gap."""
+        return [INCONCLUSIVE] if self.is_inconclusive else [GAPS[check] for check in self.gaps]
+
     def verdict_without_failure(self) -> str:
         """The verdict of a test in which no check found a mistake."""
         return CORRECT if Check.SCRIPT in self.finished and not self.is_withheld else NOT_RUN
 
     def caveat(self) -> str:
         """The gaps in a few words that reveal nothing about the test."""
-        return " and ".join(GAPS[check] for check in self.gaps)
+        return " and ".join(self.phrases())
 
 
 def count_gaps(tests: list[Checks]) -> str:
     """How many of the tests have each gap; empty if none has any."""
-    counts = {check: sum(check in each.gaps for each in tests) for check in Check}
-    return ", ".join(
-        f"{count} test{'s' * (count > 1)} {GAPS[check]}" for check, count in counts.items() if count
-    )
+    counts = {gap: sum(gap in each.phrases() for each in tests) for gap in (*GAPS.values(), INCONCLUSIVE)}
+    return ", ".join(f"{count} test{'s' * (count > 1)} {gap}" for gap, count in counts.items() if count)

@@ -31,15 +31,15 @@ def write(files: Files, tree: str, uid: int | None) -> list[str]:
     return replaced
 
 
-def drop(patterns: tuple[str, ...], kept: Files, tree: str) -> list[str]:
-    """Deletes the files whose names match, except those of the lab, and returns their paths."""
+def drop(patterns: tuple[str, ...], kept: set[str], tree: str) -> list[str]:
+    """Deletes the files whose names match, except those in `kept`, and returns their paths."""
     found = [
         os.path.relpath(os.path.join(parent, name), tree)
         for parent, _, names in (os.walk(tree) if patterns else [])
         for name in names
         if any(fnmatchcase(name, pattern) for pattern in patterns)
     ]
-    dropped = sorted(set(found) - kept.keys())
+    dropped = sorted(set(found) - kept)
     for name in dropped:
         os.unlink(os.path.join(tree, name))
     return dropped

@@ -72,7 +72,8 @@ class Result:
     def line(self) -> str:
         """The one line of a test."""
         if self.verdict == NOT_RUN:
-            reason = " (undecided, because its search did not finish)" * self.checks.is_withheld
+            cause = "" if self.checks.is_inconclusive else ", because its search did not finish"
+            reason = f" (undecided{cause})" * self.checks.is_withheld
             return f"{self.case.name} {self.verdict}{reason}"
         return f"{self.case.name} {self.verdict} ({self.seconds:.1f} s{self.remark})"
 

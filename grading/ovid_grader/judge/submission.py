@@ -94,6 +94,7 @@ class Submission:
     supplied: Files = field(default_factory=dict)
     dropped: tuple[str, ...] = ()
     commands: str = ""
+    unlisted: list[str] = field(default_factory=list)
     work: str = ""
     path: str | None = None  # the PATH of the tests, if it is not that of the build; see runtimes.py
     notes: list[str] = field(default_factory=list)
@@ -168,10 +169,10 @@ class Submission:
             self._check_script(self.built, name)
 
     @contextlib.contextmanager
-    def rebuilt(self, folder: str, supplied: Files) -> Iterator[Submission]:
-        """A folder that is built like this submission, but with other files of the lab; or BuildFailed."""
+    def rebuilt(self, supplied: Files) -> Iterator[Submission]:
+        """This submission, built again with other files of the lab; or BuildFailed."""
         limits, network, is_cut_short = self._build_settings
-        other = replace(self, folder=folder, supplied=supplied, cache=None, path=None, notes=[], remarks=[])
+        other = replace(self, supplied=supplied, cache=None, path=None, notes=[], remarks=[])
         with contextlib.closing(other):
             other.build(limits, False, network, is_cut_short=is_cut_short)
             yield other
@@ -310,7 +311,8 @@ class Submission:
         for name in self.sources:
             if scripts.locate(tree, self.folder, name) is None:
                 raise BuildFailed(f"{name}: missing; a submission needs {', '.join(self.sources)}")
-        if dropped := overlay.drop(self.dropped, self.supplied, tree):
+        kept = {*self.supplied, *self.sources, *self.programs}
+        if dropped := overlay.drop(self.dropped, kept, tree):
             self.notes.append(printable(f"left out tests that are not the lab's: {scripts.listed(dropped)}"))
         if replaced := overlay.write(self.supplied, tree, self.isolation.uid):
             self.notes.append(printable(f"replaced by the lab's version: {scripts.listed(replaced)}"))
@@ -319,9 +321,13 @@ class Submission:
         """The script is there and can start; otherwise its author is told why, and not what the kernel says."""
         path = scripts.locate(tree, self.folder, name)
         if path is None:
+            lacking = [each for each in self.unlisted if scripts.locate(tree, self.folder, each) is None]
+            hint = (
+                f'\n(For the teacher: to supply {", ".join(lacking)} from the lab, use "files" in lab.json.)'
+            )
             raise BuildFailed(
                 f"{name}: missing; a submission needs executables named "
-                f"{', '.join([scripts.BUILD, *self._programs()])}"
+                f"{', '.join([scripts.BUILD, *self._programs()])}{hint * bool(lacking)}"
             )
         if not os.stat(path).st_mode & stat.S_IXUSR:
             if not scripts.is_within(path, self.work):

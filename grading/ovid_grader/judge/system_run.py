@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shlex
 import tempfile
 import threading
@@ -16,7 +17,7 @@ from pathlib import Path
 
 from ovid_grader.intake import toolchains
 from ovid_grader.judge import overlay, system_verdict
-from ovid_grader.judge.findings import INVALID, REPEAT, Blame, Finding, for_operator, notes
+from ovid_grader.judge.findings import REPEAT, for_operator, notes
 from ovid_grader.judge.submission import BuildFailed, Submission
 from ovid_grader.judge.tester import Attempt, Settings, Tester
 from ovid_grader.judge.traces import MASTER_TRACE
@@ -26,10 +27,7 @@ from ovid_grader.sandbox.system_results import REPORT, STORE
 from ovid_grader.sandbox.view import copy_tree
 
 SUITE, SERVERS = "lab", "upload"
-VACUOUS = (
-    "the lab's suite also passes with an empty upload, so a pass says nothing about this one. In lab.json, name the "
-    'student\'s files in "programs" or "sources", and the lab\'s in "files"'
-)
+NO_PYTEST = re.compile(r"No module named '?pytest\b")
 
 
 class SystemTester(Tester):
@@ -40,8 +38,6 @@ class SystemTester(Tester):
         self._lab = lab
         self._lock = threading.Lock()
         self._trees: dict[bool, str | BuildFailed] = {}  # for the visible and for the hidden tests
-        # A lab that does not name the student's files may have a solution among its own.
-        self._is_vacuous: bool | None = False if lab.required() else None
 
     def attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
         """One run of one test. The pace has no effect."""
@@ -58,11 +54,9 @@ class SystemTester(Tester):
         if isinstance(tree, BuildFailed):
             return Attempt(False, 0.0, [tree.finding])
         attempt = self._run(case, tree, logs_calls)
-        if attempt.correct and self._passes_without_upload(case):
-            return replace(attempt, correct=False, findings=[Finding(INVALID, VACUOUS, Blame.LAB)])
         if not attempt.correct:
             said = "\n".join(finding.text for finding in attempt.findings)
-            if program := toolchains.missing_in_suite(said, self._lab.files, self.submission.is_installed):
+            if program := self._missing_program(said):
                 return replace(Attempt.unavailable(toolchains.explain(program)), traces=attempt.traces)
             command = shlex.join(["ovid", "test", case.system, *_arguments(case)])
             attempt.findings += notes(*self.submission.remarks)
@@ -70,6 +64,15 @@ class SystemTester(Tester):
                 for_operator(REPEAT, f"to search without the grader, after a build: {command}")
             )
         return attempt
+
+    def _missing_program(self, said: str) -> str | None:
+        """What the suite lacks on this machine. An upload can print anything, so the claim is checked."""
+        files = self._lab.files | self._lab.hidden_files
+        if NO_PYTEST.search(said) and any("pytest" in file.text for file in files.values()):
+            command = ["/bin/sh", "-c", "cd / && python3 -c 'import pytest'"]
+            if self.submission.run_program(self.settings.limits, command, "").outcome.status == 1:
+                return "pytest"
+        return toolchains.missing_in_suite(said, files, self.submission.is_installed)
 
     def _run(self, case: SystemCase, tree: str, logs_calls: bool) -> Attempt:
         def command(temporary: str, _output: str, _traces: str | None) -> list[str]:
@@ -91,14 +94,14 @@ class SystemTester(Tester):
         with self._lock:
             if has_hidden_files not in self._trees:
                 try:
-                    self._trees[has_hidden_files] = self._lay_out(self.submission, has_hidden_files)
+                    self._trees[has_hidden_files] = self._lay_out(has_hidden_files)
                 except BuildFailed as failure:
                     self._trees[has_hidden_files] = failure
             return self._trees[has_hidden_files]
 
-    def _lay_out(self, submission: Submission, has_hidden_files: bool) -> str:
+    def _lay_out(self, has_hidden_files: bool) -> str:
         """A folder with the suite's files and the servers' files. No sandbox can guess its path."""
-        lab, uid = self._lab, submission.isolation.uid
+        lab, submission, uid = self._lab, self.submission, self.submission.isolation.uid
         files = lab.files | lab.hidden_files if has_hidden_files else lab.files
         tree = os.path.join(tempfile.mkdtemp(dir=self.submission.work), "tree")
         suite = os.path.join(tree, SUITE)
@@ -106,29 +109,15 @@ class SystemTester(Tester):
         os.chmod(tree, 0o755)
         if any(map(lab.has_servers, lab.listed)):
             copy_tree(submission.built, os.path.join(tree, SERVERS), uid, [])
+            overlay.write(lab.for_servers(files), os.path.join(tree, SERVERS), uid)
         if lab.is_shared and has_hidden_files:
             # The build may compile the suite.
-            with submission.rebuilt(submission.folder, files) as other:
+            with submission.rebuilt(files) as other:
                 copy_tree(other.built, suite, uid, [])
         elif lab.is_shared:
             copy_tree(submission.built, suite, uid, [])
         overlay.write(files, suite, uid)
         return tree
-
-    def _passes_without_upload(self, case: SystemCase) -> bool:
-        with self._lock:
-            if self._is_vacuous is None:
-                empty = tempfile.mkdtemp(dir=self.submission.work)
-                try:
-                    with self.submission.rebuilt(empty, self._lab.supplied()) as other:
-                        tree = self._lay_out(other, case.has_hidden_files)
-                except BuildFailed:
-                    self._is_vacuous = False
-                else:
-                    control = self._run(replace(case, test=None), tree, logs_calls=False)
-                    control.drop_traces()
-                    self._is_vacuous = control.correct
-            return self._is_vacuous
 
 
 def _arguments(case: SystemCase) -> list[str]:

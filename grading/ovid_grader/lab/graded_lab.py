@@ -68,6 +68,10 @@ class GradedLab(ABC):
         """The files that are written over a submission before its build."""
         return self.files
 
+    def unlisted(self) -> list[str]:
+        """The student's programs that are also in the lab's folder, which the teacher may have meant to supply."""
+        return [name for name in self.programs if os.path.isfile(os.path.join(self.home(), name))]
+
     def dropped(self) -> tuple[str, ...]:
         """Patterns for the names of a submission's files that are left out."""
         return ()

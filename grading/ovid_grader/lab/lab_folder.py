@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import glob
 import json
 import os
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from ovid_grader import MASTER
@@ -113,7 +111,7 @@ def find(name: str, loads_model: bool = True) -> ScriptLab:
         lab = lab_file.read(found)
     except lab_file.LabMistake as mistake:
         raise UsageError(str(mistake)) from mistake
-    folder, files = str(found), _own_files(found, lab)
+    folder, files = str(found), lab_files.read(found, lab.files)
     return ScriptLab(
         folder,
         os.path.join(folder, "tests"),
@@ -126,16 +124,6 @@ def find(name: str, loads_model: bool = True) -> ScriptLab:
         file=lab,
         model=lab_model.load(folder) if loads_model else None,
     )
-
-
-def _own_files(home: Path, lab: lab_file.LabFile) -> lab_files.Files:
-    """Those that lab.json lists, and the programs beside it. `process` and a solution's programs are the student's."""
-    programs = [
-        glob.escape(name)
-        for name in lab.programs()
-        if name != "process" and (home / name).is_file() and not (home / "solution" / name).exists()
-    ]
-    return lab_files.read(home, [*filter(lab_files.is_inside, programs), *lab.files])
 
 
 def _identity(case: Case) -> str:

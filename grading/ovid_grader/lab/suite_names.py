@@ -1,7 +1,6 @@
 """Finds the names of a suite's tests in its source, as `ovid test --test` takes them.
 
-A run cannot provide the list: the student's code could shorten it, and a lab need not have a solution. Only
-`ovid test` parses the system file, because Python has no TOML parser before 3.11.
+A run cannot provide the list: the student's code could shorten it, and a lab need not have a solution.
 """
 
 from __future__ import annotations
@@ -10,15 +9,15 @@ import ast
 import posixpath
 import re
 from collections.abc import Iterator
+from pathlib import PurePosixPath
 
+from ovid_grader.lab import system_keys
 from ovid_grader.lab.lab_files import Files
 
-COMMENT = re.compile(r"^\s*#.*", re.MULTILINE)
-LONG_STRING = re.compile(r"\"\"\".*?\"\"\"|'''.*?'''", re.DOTALL)
-SERVERS = re.compile(r"""^\s*\[{0,2}\s*["']?servers["']?\s*[].=]""", re.MULTILINE)
-CASES = re.compile(r"^\s*\[\s*test\.cases\s*\](.*?)(?=^\s*\[|\Z)", re.MULTILINE | re.DOTALL)
-KEY = re.compile(r"""^\s*(?:"([^"]+)"|'([^']+)'|([\w-]+))\s*=""", re.MULTILINE)
-SUITE = re.compile(r"^\s*(?:test\.)?(?:suite|once)\s*=", re.MULTILINE)
+CASES = ("test", "cases")
+DISCOVER = re.compile(r"unittest\s+discover\b([^;&|>\n]*)")
+START = re.compile(r"""(?:\s-s\s*|--start-directory[\s=]+|^(?:\s+-[vqfbc]+)*\s+(?!-))["']?([\w./-]+)""")
+TOP = re.compile(r"""(?:\s-t\s*|--top-level-directory[\s=]+)["']?([\w./-]+)""")
 PYTHON_FILE = re.compile(r"test\w*\.py|\w+_test\.py")
 GO_TEST = re.compile(r"^func (Test(?![a-z])\w*)\(\s*\w*\s*\*testing\.T\s*\)", re.MULTILINE)
 GO_TEXT = re.compile(r"""//[^\n]*|/\*.*?\*/|`[^`]*`|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'""", re.DOTALL)
@@ -26,7 +25,7 @@ GO_TEXT = re.compile(r"""//[^\n]*|/\*.*?\*/|`[^`]*`|"(?:\\.|[^"\\\n])*"|'(?:\\.|
 
 def has_servers(system: str) -> bool:
     """Whether a system file starts servers. Otherwise its suite runs the student's code itself."""
-    return SERVERS.search(LONG_STRING.sub("", system)) is not None
+    return any(key[0] == "servers" for key in system_keys.read(system))
 
 
 def is_test_file(name: str) -> bool:
@@ -34,40 +33,71 @@ def is_test_file(name: str) -> bool:
     return name.endswith("_test.go") or PYTHON_FILE.fullmatch(posixpath.basename(name)) is not None
 
 
-def find(system: str, files: Files) -> list[str]:
-    """The tests of a system file, in the order of their source, or a ValueError."""
-    system = COMMENT.sub("", system)
-    if cases := CASES.search(LONG_STRING.sub("", system)):
-        return ["".join(groups) for groups in KEY.findall(cases[1])]
-    if not SUITE.search(system):
-        return []
+def find(system: str, files: Files) -> dict[str, str]:
+    """The tests of a system file with their definitions, in the order of their source, or a ValueError."""
+    values = system_keys.read(system)
+    cases = {key[2]: text for key, text in values.items() if key[:2] == CASES and key[2:]}
+    rest = {key: text for key, text in values.items() if key[0] == "test" and key[:2] != CASES}
+    commands = {key[1] for key in rest if key[1:]}
+    if "suite" not in commands and (cases or "once" not in commands):
+        return cases
+    suite = _of_suite("\n".join(rest.values()), files)
+    if cases and not suite:
+        raise ValueError('cannot find the tests of `suite`; list them and the cases in "tests"')
+    return suite | cases
+
+
+def _of_suite(commands: str, files: Files) -> dict[str, str]:
     sources = sorted(filter(is_test_file, files))
-    words = set(re.findall(r"\w+", system))
+    words = set(re.findall(r"\w+", commands))
     if words & {"pytest", "unittest"}:
         modules = [name for name in sources if name.endswith(".py")]
         named = [name for name in modules if posixpath.basename(name).removesuffix(".py") in words]
-        return [test for name in named or modules for test in _of_python(name, files, system)]
+        return dict(test for name in named or modules for test in _of_python(name, files, commands))
     sources = [name for name in sources if name.endswith(".go")]
     if len(packages := sorted({posixpath.dirname(name) or "." for name in sources})) > 1:
         raise ValueError(
             f'several packages have tests ({", ".join(packages)}); narrow "files", or list "tests"'
         )
-    return [test for name in sources for test in GO_TEST.findall(GO_TEXT.sub("", files[name].text))]
+    return dict(test for name in sources for test in _of_go(files[name].text))
 
 
-def _of_python(name: str, files: Files, system: str) -> Iterator[str]:
+def _of_go(source: str) -> Iterator[tuple[str, str]]:
+    code = GO_TEXT.sub(lambda text: " " * len(text[0]), source)
+    for test in GO_TEST.finditer(code):
+        depth, end = 0, len(code)
+        for brace in re.compile("[{}]").finditer(code, test.end()):
+            depth += 1 if brace[0] == "{" else -1
+            if depth == 0:
+                end = brace.end()
+                break
+        yield test[1], source[test.start() : end]
+
+
+def _module(name: str, files: Files, commands: str) -> str | None:
+    """The name under which unittest imports a file, or None if its discovery starts elsewhere."""
+    path = PurePosixPath(name).with_suffix("")
+    if (discover := DISCOVER.search(commands)) and (start := START.search(discover[1])):
+        folder = PurePosixPath(*re.findall(r"\bcd +([\w./-]+)", commands[: discover.start()]))
+        top = posixpath.normpath(folder / (TOP.search(discover[1]) or start)[1])
+        is_found = path.is_relative_to(posixpath.normpath(folder / start[1])) and path.is_relative_to(top)
+        return ".".join(path.relative_to(top).parts) if is_found else None
+    module = ".".join(path.parts)
+    is_in_package = str(path.with_name("__init__.py")) in files
+    return module if is_in_package or module in commands or name in commands else path.name
+
+
+def _of_python(name: str, files: Files, commands: str) -> Iterator[tuple[str, str]]:
+    if (module := _module(name, files, commands)) is None:
+        return
     try:
         body = ast.parse(files[name].data, name).body
     except SyntaxError as error:
         raise ValueError(f"cannot find the tests: {error}") from error
-    is_pytest = "pytest" in system
-    module = name.removesuffix(".py").replace("/", ".")
-    is_in_package = posixpath.join(posixpath.dirname(name), "__init__.py") in files
-    if not (is_in_package or module in system or name in system):
-        module = module.rpartition(".")[2]
+    is_pytest = "pytest" in commands
     if is_pytest:
-        yield from (f"{name}::{test}" for test in _functions(body))
-    methods: dict[str, list[str]] = {"object": []}
+        yield from ((f"{name}::{test}", code) for test, code in _functions(body))
+    methods: dict[str, list[tuple[str, str]]] = {"object": []}
     # A base class from another file is taken for a TestCase.
     is_case = {"object": False}
     for node in body:
@@ -77,13 +107,13 @@ def _of_python(name: str, files: Files, system: str) -> Iterator[str]:
             methods[node.name], is_case[node.name] = tests, any(is_case.get(base, True) for base in bases)
             if is_case[node.name] or (is_pytest and node.name.startswith("Test")):
                 prefix = f"{name}::{node.name}::" if is_pytest else f"{module}.{node.name}."
-                yield from (prefix + test for test in dict.fromkeys(tests))
+                yield from ((prefix + test, code) for test, code in tests)
 
 
-def _functions(body: list[ast.stmt]) -> list[str]:
+def _functions(body: list[ast.stmt]) -> list[tuple[str, str]]:
     functions = (node for node in body if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)))
     return [
-        node.name
+        (node.name, ast.unparse(node))
         for node in functions
         if node.name.startswith("test")
         and not any("fixture" in _called(each) for each in node.decorator_list)

@@ -27,8 +27,10 @@ TESTS = "tests"
 WHOLE = "system"
 KEYS = {"name", "files", "programs", "sources", "tests", "seeds", "shared", "points", "visibility"}
 KEYS_OF_TEST = {"system", "test", "seeds", "crash points"}
-# A teacher also keeps exports and grades in the folder, so by default only source files count.
-SOURCE = re.compile(r".*\.(toml|py|go|mod|sum|sh|js|java|rs|c|h|cpp|ini|cfg)|Makefile")
+# Without "files", the lab brings these and its test files. Other source files could be a solution.
+SUITE_FILE = re.compile(r"build|.*\.toml|conftest\.py|pytest\.ini|go\.(mod|sum)")
+SOURCE = re.compile(r".*\.(py|go|sh|js|ts|rb|java|rs|c|h|cc|cpp|hpp|ini|cfg)|Makefile")
+PYTHON_TESTS = ("test_*.py", "*_test.py", "test.py", "tests.py")
 
 
 @dataclass
@@ -104,16 +106,22 @@ class SystemLab(GradedLab):
         return [*super().hidden(), os.path.join(self.home(), HIDDEN)]
 
     def supplied(self) -> Files:
+        """The public files that the servers get."""
+        return self.for_servers(self.files)
+
+    def for_servers(self, files: Files) -> Files:
         """Servers on hosts of their own do not get the tests."""
         return {
             name: file
-            for name, file in self.files.items()
+            for name, file in files.items()
             if self.is_shared or not (name in self.systems() or _belongs_to_suite(name))
         }
 
     def dropped(self) -> tuple[str, ...]:
         """A runner would load these into the lab's suite."""
-        return ("*_test.go", "conftest.py") if self.is_shared else ()
+        tests = filter(suite_names.is_test_file, self.files | self.hidden_files)
+        python = PYTHON_TESTS if any(name.endswith(".py") for name in tests) else ()
+        return ("*_test.go", "conftest.py", *python) if self.is_shared else ()
 
     def has_servers(self, case: SystemCase) -> bool:
         """Whether the system file of a test starts servers."""
@@ -177,6 +185,7 @@ def _read(home: Path) -> SystemLab:
         case.has_hidden_files = case.is_hidden and bool(lab.hidden_files)
         if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
             raise ValueError(f"{case.name}: {case.system} is not among the lab's files")
+    _check_hidden_versions(lab)
     if lab.hidden_files and not any(case.is_hidden for case in lab.listed):
         raise ValueError(
             f'no test uses the files in {HIDDEN}/; name its tests in "tests" and in "visibility"'
@@ -189,30 +198,70 @@ def _default_files(home: Path, required: list[str]) -> list[str]:
         with path.open("rb") as file:
             return SOURCE.fullmatch(path.name) is not None or file.read(2) == b"#!"
 
-    names = [path.name for path in sorted(home.glob("[!.]*")) if path.is_file() and is_source(path)]
-    names += [TESTS] * any(home.glob(f"{TESTS}/*"))
-    return [glob.escape(name) for name in names if name not in (*required, *lab_files.PRIVATE)]
+    paths = [path for path in sorted(home.glob("[!.]*")) if path.is_file()]
+    names = [path.name for path in paths if path.name not in (*required, *lab_files.PRIVATE)]
+    own = [name for name in names if SUITE_FILE.fullmatch(name) or suite_names.is_test_file(name)]
+    if unclear := [name for name in names if name not in own and is_source(home / name)]:
+        raise ValueError(
+            f"{', '.join(unclear)} could belong to the suite or to a solution. List the suite's files in "
+            '"files": they replace those of an upload, and go into the handout'
+        )
+    return [*map(glob.escape, own), *[TESTS] * any(home.glob(f"{TESTS}/*"))]
+
+
+def _definitions(lab: SystemLab, system: str) -> list[dict[str, str]]:
+    """The tests of a system file without and with the hidden files."""
+    try:
+        return [
+            suite_names.find(files[system].text, files) if system in files else {}
+            for files in (lab.files, lab.files | lab.hidden_files)
+        ]
+    except ValueError:
+        if lab.settings.get("tests") is None:
+            raise
+        return [{}, {}]
 
 
 def _cases(lab: SystemLab) -> list[SystemCase]:
     entries, seeds = lab.settings.get("tests"), _count(lab.settings, "seeds", 1, 1)
-    try:
-        public, every = (
-            suite_names.find(files[FILE].text, files) for files in (lab.files, lab.files | lab.hidden_files)
-        )
-    except ValueError:
-        if entries is None:
-            raise
-        public = every = []
     if entries is None:
-        entries = [*public, *every] or {WHOLE: {}}
+        entries = [name for tests in _definitions(lab, FILE) for name in tests] or {WHOLE: {}}
     if isinstance(entries, list):
         entries = {str(name): name for name in entries}
     cases = [_case(name, entry, seeds) for name, entry in tables.entries(entries, None, "tests").items()]
+    definitions = {system: _definitions(lab, system) for system in {case.system for case in cases}}
     for case in cases:
-        if case.system not in lab.files or (case.test in every and case.test not in public):
+        if case.system not in lab.files or _is_only_hidden(lab, case.test, *definitions[case.system]):
             case.visibility = "hidden"
     return cases
+
+
+def _is_only_hidden(lab: SystemLab, test: str | None, public: dict[str, str], every: dict[str, str]) -> bool:
+    if test is None:
+        return bool(every) and every.keys().isdisjoint(public)
+    if test in every or test in public:
+        return test not in public
+    # The runner is unknown, so only the test's name can tell.
+    word = re.compile(rf"\b{re.escape(re.split('[.:]', test)[-1])}\b")
+    is_public, is_hidden = (
+        any(word.search(file.text) for file in files.values()) for files in (lab.files, lab.hidden_files)
+    )
+    return is_hidden and not is_public
+
+
+def _check_hidden_versions(lab: SystemLab) -> None:
+    """A ValueError if the hidden files change a test that runs only without them."""
+    for system in sorted(lab.systems()) if lab.hidden_files else []:
+        public, every = _definitions(lab, system)
+        listed = {case.test for case in lab.listed if case.system == system}
+        hidden = {case.test for case in lab.listed if case.is_hidden}
+        has_whole = any(case.is_hidden and case.test is None and case.system == system for case in lab.listed)
+        for test, code in public.items():
+            if test in listed - hidden and every.get(test, code) != code and not has_whole:
+                raise ValueError(
+                    f"{HIDDEN}/ has another version of the visible test {test}, which would never run; "
+                    'rename that version, or hide the test in "visibility"'
+                )
 
 
 def _case(name: str, entry: object, seeds: int) -> SystemCase:

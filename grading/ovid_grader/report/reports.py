@@ -115,7 +115,9 @@ class Summary:
         text = render([finding for finding in self.findings if finding.kind not in CAVEATS])
         if self.is_incomplete:
             is_undecided = all(result.checks.is_withheld for result in self._missing())
-            text = text or "only the teacher can decide a test whose search did not finish" * is_undecided
+            is_suite = any(result.checks.is_inconclusive for result in self._missing())
+            which = "without a conclusive run" if is_suite else "whose search did not finish"
+            text = text or f"only the teacher can decide a test {which}" * is_undecided
             advice = "If you are a student, tell your teacher."
             if self.skipped_by and not text and not any(result.findings for result in self._missing()):
                 text, advice = (

@@ -72,6 +72,18 @@ class Effects(InFolder):
         text = self.ovid("--seed", seed, status=status)
         return text + (self.folder / "store/latest/log.txt").read_text()
 
+    def test_damage_leaves_no_intact_copy_in_reach_if_the_file_allows_that(self):
+        server = 'while True:\n    with open("data", "a") as file: file.write("x")\n    time.sleep(0.2)'
+        turns = r"(?s)keeps (n\d) away, by a kill.*(n\d) lost the last .*keeps (n\d) away.*keeps no server"
+        for seed in range(1, 30):
+            if found := re.search(
+                turns, self.log(server, 'faults = ["truncate", "kill"]', "count = 3", seed)
+            ):
+                break
+        self.assertEqual(sorted(found.groups()), ["n1", "n2", "n3"])
+        for top in ('faults = ["truncate", "delay"]', 'faults = ["truncate", "kill"]\nvictims = 1'):
+            self.assertNotIn(" away", self.log(server, top, "count = 3", seed))
+
     def test_a_power_loss_takes_what_a_killed_process_has_not_synced(self):
         # Each process writes one byte.
         server = "time.sleep(0.02); open('f', 'ab', 0).write(b'x'); time.sleep(99)"

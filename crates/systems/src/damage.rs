@@ -57,7 +57,8 @@ impl Damage {
         file.read_to_end(&mut bytes).ok()?;
         // The zeros at the end of a preallocated log do not matter.
         let used = bytes.iter().rposition(|&byte| byte != 0)? + 1;
-        let offset = if truncates {
+        // The last records have the fewest copies, and their damage is easily taken for a torn write.
+        let offset = if truncates || rng.below(2) == 0 {
             used - usize::try_from(log_uniform(1, used as u64, rng)).ok()?
         } else {
             rng.index(used)

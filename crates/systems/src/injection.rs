@@ -2,6 +2,7 @@
 //! overlap, and all but a long one end by the time limit.
 
 mod chosen_crash;
+mod damage;
 mod effects;
 
 use std::time::Duration;
@@ -117,8 +118,8 @@ impl Context<'_> {
         let is_too_late = is_custom && self.now() >= limit || !is_on_target && due >= limit;
         if is_rested && !self.cluster().is_calm() && !is_too_late {
             let keeps_duration = fault.kind == Kind::ClientPause && !fault.is_long;
-            self.apply(&fault, if keeps_duration { limit.min(end + self.now().since(planned)) } else { end })
-                .await?;
+            let end = if keeps_duration { limit.min(end + self.now().since(planned)) } else { end };
+            self.apply(&fault, end, limit).await?;
             if self.cluster().is_calm() {
                 self.cluster().skip_backoffs();
             }
@@ -182,10 +183,11 @@ impl Context<'_> {
         self.sleep_until(limit.min(self.now() + Duration::from_micros(delay_us))).await;
     }
 
-    async fn apply(&self, fault: &Fault, end: Time) -> anyhow::Result<()> {
+    async fn apply(&self, fault: &Fault, end: Time, limit: Time) -> anyhow::Result<()> {
         self.cluster().announce(fault);
         let stopped = match fault.kind {
             Kind::Custom(place) => return self.operate(fault, place, end).await,
+            Kind::Corrupt | Kind::Truncate => return self.damage(fault, end, limit).await,
             Kind::Drop | Kind::Duplicate => {
                 let earlier_hits = self.cluster().disturb_datagrams(fault, fault.percent);
                 self.last_until(end).await;
@@ -197,9 +199,6 @@ impl Context<'_> {
             Kind::Terminate => self.shut_down(Some(fault), &fault.victims).await,
             Kind::Kill | Kind::PowerLoss | Kind::Wipe | Kind::ClientKill => self.cluster().strike(fault)?,
             _ => {
-                if fault.kind.destroys_data() {
-                    self.cluster().damage(fault)?;
-                }
                 self.cluster().switch(fault, true);
                 self.last_until(end).await;
                 self.cluster().switch(fault, false);
@@ -303,6 +302,8 @@ fn is_over(cluster: &mut Cluster<'_>) -> bool {
     cluster.calm_until == FOREVER
 }
 
+/// A reply within this time after a fault may be from before it.
+const IN_FLIGHT: Duration = Duration::from_millis(100);
 /// How long a fault waits for an idle victim.
 const SERVER_WAIT: Duration = Duration::from_secs(1);
 /// How long it waits for further steps after a rare moment.

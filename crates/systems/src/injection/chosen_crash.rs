@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 
+use super::IN_FLIGHT;
 use crate::cluster::{Cluster, FOREVER, News};
 use crate::faults::Fault;
 use crate::file::SECONDS_MAX;
@@ -88,5 +89,3 @@ const LATE_MAX: Duration = Duration::from_secs(3);
 /// A run that ends early does so this long after the first reply.
 const OBSERVATION: Duration = Duration::from_secs(1);
 const WHOLE_RUN_EVERY: u64 = 8;
-/// A reply within this time after the crash may be from before it.
-const IN_FLIGHT: Duration = Duration::from_millis(100);

@@ -168,27 +168,6 @@ impl Cluster<'_> {
         Ok(stopped)
     }
 
-    /// Restarts the victim with one damaged file, if it has changed any since the system became ready.
-    pub(super) fn damage(&mut self, fault: &Fault) -> anyhow::Result<()> {
-        let id = fault.victims[0];
-        if !self.is_serving(id) {
-            return Ok(());
-        }
-        self.stop(id);
-        let (present, earlier) = (self.take_inventory(id)?, self.node(id).inventory.clone());
-        let (truncates, seed) = (fault.kind == Kind::Truncate, fault.seed);
-        let damage = self.on_disk(id, (truncates, seed), move |_, files| {
-            anyhow::Ok(present.damage(files, &earlier, truncates, seed))
-        })?;
-        let node = self.node(id);
-        node.conditions.damage = damage;
-        let effect = node.conditions.damage.as_ref().map(|it| it.describe(&node.machine.shown(&it.path)));
-        self.seen.hits.extend(effect.is_some().then_some((fault.number, fault.kind)));
-        let effect = effect.as_deref().unwrap_or("has changed no file");
-        self.annotate(Some(fault), &format!("{} {effect}", self.system.name(id)));
-        self.start_service(id)
-    }
-
     /// After half of the faults with failing syncs, the victims restart and read what their disks really
     /// have.
     pub(super) fn evict_caches(&mut self, fault: &Fault) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! The file that holds the user's secret key, and the file that says whose data a folder holds.
 
-use std::fs;
-use std::io::{ErrorKind, Write as _};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -41,18 +41,25 @@ pub(super) fn find(path: &Path, data: &Path) -> anyhow::Result<String> {
             owner == user,
             "{folder} belongs to the user {owner} (see {record}), but {shown} is another user's key: {remedy}"
         ),
-        None => record_owner(&file, user).with_context(|| format!("cannot write {record}"))?,
+        None => create(&file, &format!("{user}\n")).with_context(|| format!("cannot write {record}"))?,
     }
     Ok(seed_letters(seed))
 }
 
-fn record_owner(path: &Path, owner: PersonId) -> std::io::Result<()> {
-    // Rename a complete file, so that a crash cannot leave half of one.
-    let draft = path.with_extension("new");
+/// Creates a file that gets its name only once it is durable. A later start therefore never trusts what a
+/// crash, a full disk or a failed sync has left.
+fn create(path: &Path, text: &str) -> io::Result<()> {
+    let draft = path.with_extension(format!("new-{}", std::process::id()));
     let mut file = private::file().create(true).truncate(true).open(&draft)?;
-    writeln!(file, "{owner}")?;
-    file.sync_all()?;
-    fs::rename(draft, path)
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    // A link cannot replace the key of a node that starts at the same time, but some file systems have none.
+    let named = written.and_then(|()| match fs::hard_link(&draft, path) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => fs::rename(&draft, path),
+        linked => linked,
+    });
+    let _ = fs::remove_file(&draft);
+    named?;
+    File::open(std::path::absolute(path)?.parent().unwrap_or(path))?.sync_all()
 }
 
 /// Reads the key, or generates one if the file does not exist.
@@ -75,13 +82,8 @@ fn read_or_create(path: &Path) -> anyhow::Result<[u8; 32]> {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let seed = random_bytes()?;
             let letters = seed_letters(seed);
-            let mut file = private::file()
-                .create_new(true)
-                .open(path)
+            create(path, &format!("{HEADER}\n{letters}\n"))
                 .with_context(|| format!("cannot create the key file {shown}"))?;
-            file.write_all(format!("{HEADER}\n{letters}\n").as_bytes())
-                .context("cannot write the key file")?;
-            file.sync_all().context("cannot write the key file")?;
             log::info!("herd: created a key file={shown} person={}", Identity::of_seed(seed).id());
             Ok(seed)
         }

@@ -146,7 +146,7 @@ fn report_damage(seen: &Inspection) -> Vec<String> {
     }
     if seen.rows_are_unsure() {
         let instead = if is_local { ROWS_LOCAL } else { ROWS_REPLICATED };
-        lines.push(format!("damaged: the rows; while the server is stopped, {instead}"));
+        lines.push(format!("damaged: the rows; {instead}"));
     }
     if !seen.is_damaged() {
         let (first, last) = (seen.first, seen.last);
@@ -170,7 +170,8 @@ const LOST_REPLICATED: &str = "a server with this log neither votes nor leads un
     lost entries from the other members; start it, and check `log status` there";
 const LOST_LOCAL: &str = "no other server has this log, and its agent continues without these records; \
     restore the folder from a backup if there is one";
-const ROWS_REPLICATED: &str = "move rows.redb elsewhere: at its next start, the server rebuilds it from the log or fetches it from the other members";
-const ROWS_LOCAL: &str = "restore the folder from a backup; if the log still starts with entry 1, it is \
-    enough to move rows.redb elsewhere";
+const ROWS_REPLICATED: &str =
+    "at its next start, the server rebuilds them from the log or fetches them from the other members";
+const ROWS_LOCAL: &str = "if the log still starts with entry 1, the next start rebuilds them; otherwise stop \
+    the server and restore the folder from a backup";
 const IN_USE: &str = "in use by a server: the last write may be incomplete, and the rows are not read";

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use rustix::io::Errno;
 use thiserror::Error;
 
 use super::reserve::is_no_space;
@@ -63,15 +62,9 @@ impl StoreError {
 
     /// Whether this is an I/O error after which the log may be opened again.
     ///
-    /// This is never true of a failed sync. The page cache may then hold data that is not on the disk, and
-    /// reopening the log would sync again and wrongly treat that data as durable. Nor is it true of a deleted
-    /// log, which would come back empty. Where `doing` does not tell, both have the kind `Other` or
-    /// `NotFound`.
+    /// That includes a failed sync, because opening a log writes again whatever the page cache may hold and
+    /// the disk may lack. It excludes a deleted log, which would come back empty.
     pub fn allows_reopening(&self) -> bool {
-        let Self::Io { doing, source, .. } = self else { return false };
-        // Without a descriptor for the folder, its sync has not begun.
-        let lacks_descriptor = matches!(Errno::from_io_error(source), Some(Errno::MFILE | Errno::NFILE));
-        let is_final = matches!(source.kind(), io::ErrorKind::Other | io::ErrorKind::NotFound);
-        lacks_descriptor || !(is_final || doing.starts_with("sync"))
+        matches!(self, Self::Io { source, .. } if source.kind() != io::ErrorKind::NotFound)
     }
 }

@@ -28,8 +28,8 @@
 //!   mistaken for damage and "repaired".
 //! - Reading arbitrary bytes never panics.
 //!
-//! One kind of loss is undetectable: if whole records at the end of the log are missing or zeroed,
-//! no later sequence number reveals the gap.
+//! Opening a log verifies all of its files. One kind of loss is undetectable: if the last records are zeroed
+//! and their file keeps its length, they look as if they had never been written.
 
 mod capacity;
 mod copy_on_write;

@@ -16,6 +16,7 @@
 //! has all the entries that produced them.
 
 mod backup;
+mod loss;
 mod space;
 
 use std::ops::DerefMut;
@@ -50,6 +51,8 @@ pub struct LogStore<F: Files = Folder> {
     /// backup.
     held: Option<(Index, u64)>,
     space: Space,
+    /// Whether the end of the log was unreadable or cut off when it was opened.
+    has_lost_end: bool,
 }
 
 /// The result of opening a store.
@@ -80,7 +83,7 @@ impl LogStore {
         else {
             return Ok(());
         };
-        let source = std::io::Error::other(format!("it {GONE}"));
+        let source = std::io::ErrorKind::NotFound.into();
         Err(self.fail(StoreError::Io { doing: "write to", path: self.path.join(name), source }))
     }
 }
@@ -118,6 +121,7 @@ impl<F: Files> LogStore<F> {
             failed,
             held: None,
             space: Space::default(),
+            has_lost_end: report.has_lost_end,
         };
         let state_lost = store.recover_state(report.new, report.torn_bytes > 0, &mut faults)?;
         store.reopen_damaged_rows(&mut faults)?;
@@ -167,8 +171,8 @@ impl<F: Files> LogStore<F> {
         }
         match &mut self.slots {
             None => self.slots = Some(Slots::create(self.files.clone(), version, &state)?),
-            Some(slots) if !all_intact || !slots.contains(version, &state) => slots.write(version, &state)?,
-            Some(_) => {}
+            // Even a slot that looks current may be only in the page cache.
+            Some(slots) => slots.write(version, &state)?,
         }
         Ok(false)
     }
@@ -345,15 +349,13 @@ impl<F: Files> LogStore<F> {
 
     /// Stops all writing, and returns the error to report.
     fn fail(&mut self, error: StoreError) -> StoreError {
-        // If the background commit has failed too, its error replaces two kinds of error. One would
-        // allow the log to be reopened, which is unsafe after a failed sync of the rows. An invalid write may
-        // be just a consequence of the failed commit.
+        // If the background commit has failed too, its error came first and may be the cause. But it must not
+        // make a deleted log reopen.
         let is_secondary = error.allows_reopening() || matches!(error, StoreError::InvalidWrite { .. });
         let mut error = match self.rows.abandon() {
             Err(of_rows) if is_secondary => of_rows.at(&self.path),
             _ => error,
         };
-        // A write may meet a deleted folder before `check_files` does.
         if let StoreError::Io { source, .. } = &mut error
             && source.kind() == std::io::ErrorKind::NotFound
         {

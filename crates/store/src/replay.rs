@@ -41,6 +41,8 @@ pub(super) enum FaultKind {
     Unreadable,
     /// An intact item that does not belong at this location.
     OutOfPlace,
+    /// The log once continued after this offset.
+    EndMissing,
     /// This many segments are missing before this one.
     SegmentsMissing(u64),
     /// This many items are missing before this one. The second field is the inclusive index range of the
@@ -58,6 +60,7 @@ impl fmt::Display for Fault {
             FaultKind::OutOfPlace => {
                 write!(f, "the item at byte {at_byte} of segment {segment} does not belong there")
             }
+            FaultKind::EndMissing => write!(f, "the log is cut off at byte {at_byte} of segment {segment}"),
             FaultKind::SegmentsMissing(1) => write!(f, "the segment before segment {segment} is missing"),
             FaultKind::SegmentsMissing(count) => {
                 write!(f, "{count} segments before segment {segment} are missing")
@@ -83,7 +86,7 @@ pub(super) enum Tail {
     Intact,
     /// The log ends with a torn write of this many bytes, which was never acknowledged as durable.
     Torn(u64),
-    /// The log ends with unreadable bytes.
+    /// The log ends with unreadable bytes, or is cut off.
     Damaged,
 }
 
@@ -103,6 +106,8 @@ pub(super) struct Replay {
     /// Whether entries with unknown indexes may have been lost.
     pub(super) suspect: bool,
     pub(super) faults: Vec<Fault>,
+    /// The offset after the current segment's last frame.
+    pub(super) frames_end: u64,
     /// The number of the current segment, or 0 before the first one.
     segment: u64,
     /// Whether the expected sequence number is known.
@@ -146,12 +151,13 @@ impl Replay {
                 what: FaultKind::SegmentsMissing(missing),
             });
         }
-        (self.segment, self.header_due) = (number, true);
+        (self.segment, self.header_due, self.frames_end) = (number, true, 0);
     }
 
     /// Processes the segment's next frame, which is at offset `at_byte`. Returns false if the frame is a torn
     /// write. Fails if the frame has a later format.
     pub(super) fn read_frame(&mut self, at_byte: u64, stuffed: &[u8]) -> io::Result<bool> {
+        self.frames_end = at_byte + stuffed.len() as u64;
         let mut plain = std::mem::take(&mut self.plain);
         let found = item::decode(stuffed, &mut plain);
         match found {
@@ -169,15 +175,18 @@ impl Replay {
     }
 
     /// Finishes the replay after the last segment. New items continue from the resulting state.
-    pub(super) fn finish(&mut self) -> Tail {
-        let run = self.run;
+    /// `cut_at_byte` is that segment's length, if the log is known to have been longer.
+    pub(super) fn finish(&mut self, cut_at_byte: Option<u64>) -> Tail {
+        let run = self.run.filter(|_| cut_at_byte.is_none());
         let torn = run.filter(|run| run.torn && run.frames == 1 && self.frames_lost == 1);
         if let Some(run) = torn.filter(|_| !self.header_due && self.headers_lost == 0) {
             return Tail::Torn(run.upto_byte - run.from_byte);
         }
         self.end_run();
         let headers = self.headers_lost + u64::from(self.header_due);
-        if headers == 0 && self.frames_lost == 0 {
+        if let Some(at_byte) = cut_at_byte {
+            self.faults.push(Fault { segment: self.segment, at_byte, bytes: 0, what: FaultKind::EndMissing });
+        } else if headers == 0 && self.frames_lost == 0 {
             return Tail::Intact;
         }
         // Number new items after the lost ones, so that a later replay reaches the same result.

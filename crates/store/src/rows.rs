@@ -3,7 +3,7 @@
 //!
 //! The rows and that index are updated in one transaction. The chunks of a snapshot from another server are
 //! staged in a separate table, which replaces the rows once all chunks have arrived. Each value has its own
-//! checksum, because `redb` verifies its own checksums only after a crash.
+//! checksum, because `redb` verifies its own checksums only when the file is opened.
 
 mod shrinking;
 mod writer;
@@ -17,7 +17,7 @@ use log::warn;
 use ovid_agent::{Applied, Found, Index, RangeRows, RangeScan, Row, Term};
 use redb::{
     BackendError, Builder, Database, Durability, OwnedAccessGuard, OwnedRange, ReadableDatabase,
-    ReadableTable, ReadableTableMetadata, RepairSession, StorageBackend, TableDefinition,
+    ReadableTable, ReadableTableMetadata, StorageBackend, TableDefinition,
 };
 
 use self::shrinking::Slack;
@@ -90,7 +90,7 @@ impl<F: Files> Rows<F> {
         }
         let file = rows.files.open(NAME).map_err(file_error("open"))?;
         match open_database(Backend { files: rows.files.clone(), file }) {
-            Ok((database, progress)) => {
+            Ok((database, Summary { progress, .. })) => {
                 (rows.database, rows.progress) = (Some(database), progress);
                 Ok(OpenedRows::Intact(rows))
             }
@@ -106,11 +106,11 @@ impl<F: Files> Rows<F> {
     /// Opens the rows in `backend` for reading. Without a backend, there are no rows.
     pub(super) fn open_to_read(files: F, backend: Option<impl StorageBackend>) -> Result<Self, FileError> {
         let opened = backend.map(open_database).transpose().map_err(file_error("read"))?;
-        let (database, progress) = opened.unzip();
+        let (database, summary) = opened.unzip();
         Ok(Self {
             files,
             database,
-            progress: progress.unwrap_or_default(),
+            progress: summary.unwrap_or_default().progress,
             readers: BTreeMap::new(),
             slack: Slack::UNKNOWN,
         })
@@ -129,12 +129,10 @@ impl<F: Files> Rows<F> {
         if self.database.is_some() || !names.iter().any(|name| name == DAMAGED) {
             return Ok(false);
         }
-        let backend = || -> Result<_, FileError> {
-            let file = self.files.open(DAMAGED).map_err(file_error("open"))?;
-            Ok(Backend { files: self.files.clone(), file })
-        };
-        if summarize(backend()?).is_ok_and(|summary| fits(&summary.progress))
-            && let Ok((database, progress)) = open_database(backend()?)
+        let file = self.files.open(DAMAGED).map_err(file_error("open"))?;
+        if let Ok((database, Summary { progress, .. })) =
+            open_database(Backend { files: self.files.clone(), file })
+            && fits(&progress)
         {
             self.files.rename(DAMAGED, NAME).map_err(file_error("restore"))?;
             self.files.sync_folder().map_err(file_error("sync the folder of"))?;
@@ -302,17 +300,7 @@ pub(super) struct Summary {
 
 /// Reads all rows of a database and verifies all checksums. An error means that the database is damaged.
 pub(super) fn summarize(backend: impl StorageBackend) -> io::Result<Summary> {
-    catch_panics(|| {
-        let (database, progress) = open_with(builder().set_check_integrity_on_open(true), backend)?;
-        let mut summary = Summary { progress, ..Summary::default() };
-        for row in database.all_rows()?.into_iter().flatten() {
-            let (key, value) = row.map_err(from_redb)?;
-            let value = unseal(key.value(), value.value())?;
-            summary.rows += 1;
-            summary.bytes += (key.value().len() + value.len()) as u64;
-        }
-        Ok(summary)
-    })
+    open_database(backend).map(|(_, summary)| summary)
 }
 
 /// The operations on a database that this module needs.
@@ -327,7 +315,7 @@ impl DatabaseExt for Database {
         catch_panics(|| {
             let mut change = self.begin_write().map_err(from_redb)?;
             change.set_durability(Durability::Immediate).map_err(from_redb)?;
-            // Avoids a scan of the whole database at the first start after a crash.
+            // This implies a two-phase commit, so a damaged commit cannot pass for an interrupted one.
             change.set_quick_repair(true);
             changes(&change)?;
             change.commit().map_err(from_redb)
@@ -367,20 +355,9 @@ fn create_database(backend: impl StorageBackend, progress: &Progress) -> io::Res
     Ok(database)
 }
 
-fn open_database(backend: impl StorageBackend) -> io::Result<(Database, Progress)> {
-    let bytes = backend.len()?;
-    // `redb` calls this periodically during a full repair scan. Such a scan is needed after a crash if the
-    // last write to the database was not made by this version of `redb`.
-    let report_progress = move |repair: &mut RepairSession| {
-        if bytes >= LARGE_FILE_BYTES {
-            let done = repair.progress() * 100.0;
-            warn!("store: checking all rows before the start bytes={bytes} done={done:.0}%");
-        }
-    };
-    open_with(builder().set_repair_callback(report_progress), backend)
-}
-
-fn open_with(builder: &Builder, backend: impl StorageBackend) -> io::Result<(Database, Progress)> {
+/// Opens a database, and verifies the checksums of all pages and all rows. Only the former cover the tree's
+/// pointers. Only the latter reveal damage in a page that `redb` has rewritten since.
+fn open_database(backend: impl StorageBackend) -> io::Result<(Database, Summary)> {
     catch_panics(|| {
         let len = backend.len()?;
         if len == 0 {
@@ -390,14 +367,25 @@ fn open_with(builder: &Builder, backend: impl StorageBackend) -> io::Result<(Dat
             // A crash left a partial write past the old end of the file, and `redb` accepts only whole pages.
             backend.set_len(len.next_multiple_of(PAGE_BYTES))?;
         }
-        let database = builder.create_with_backend(backend).map_err(from_redb)?;
+        if len >= LARGE_FILE_BYTES {
+            warn!("store: checking all rows bytes={len}");
+        }
+        let database =
+            builder().set_check_integrity_on_open(true).create_with_backend(backend).map_err(from_redb)?;
         let progress = {
             let reader = database.begin_read().map_err(from_redb)?;
             let table = reader.open_table(ABOUT).map_err(from_redb)?;
             let value = table.get(PROGRESS).map_err(from_redb)?.ok_or_else(damaged)?;
             Progress::decode(unseal(PROGRESS, value.value())?).ok_or_else(damaged)?
         };
-        Ok((database, progress))
+        let mut summary = Summary { progress, ..Summary::default() };
+        for row in database.all_rows()?.into_iter().flatten() {
+            let (key, value) = row.map_err(from_redb)?;
+            let value = unseal(key.value(), value.value())?;
+            summary.rows += 1;
+            summary.bytes += (key.value().len() + value.len()) as u64;
+        }
+        Ok((database, summary))
     })
 }
 
@@ -521,8 +509,8 @@ impl<F: Files> StorageBackend for Backend<F> {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        // Hide the kind of the error, so that a failed sync fails `StoreError::allows_reopening`.
-        Ok(self.files.sync(&self.file).map_err(io::Error::other)?)
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("its sync has failed: {error}"));
+        Ok(self.files.sync(&self.file).map_err(named)?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
@@ -544,8 +532,7 @@ const ROWS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefini
 const RECEIVED: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("received");
 const ABOUT: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("about");
 const PROGRESS: &[u8] = b"reach";
-/// For a file at least this large, the progress of a repair scan is logged, so that the server does not
-/// appear to hang.
+/// The check of a file at least this large is logged, so that the server does not appear to hang.
 const LARGE_FILE_BYTES: u64 = 256 * 1024 * 1024;
 /// The `redb` page size. A database file's length is always a multiple of it.
 const PAGE_BYTES: u64 = 4096;

@@ -5,6 +5,7 @@
 //! torn write. A segment's file gets its final name once its header is durable. A torn tail is never
 //! overwritten in place. Instead, the file is truncated and then extended with zeros.
 
+mod end;
 mod sizes;
 
 use std::collections::VecDeque;
@@ -13,6 +14,7 @@ use std::io;
 use bytes::Bytes;
 use ovid_agent::{Entry, Index};
 
+pub(super) use self::end::End;
 pub(super) use self::sizes::Sizes;
 use super::files::{Files, Folder};
 use super::frames::Frames;
@@ -60,6 +62,8 @@ pub(super) struct OpenReport {
     pub(super) new: bool,
     /// The number of bytes of a torn write that were truncated.
     pub(super) torn_bytes: u64,
+    /// Whether the end of the log was unreadable or cut off.
+    pub(super) has_lost_end: bool,
     /// The damage in the log.
     pub(super) faults: Vec<Fault>,
 }
@@ -102,9 +106,11 @@ impl<F: Files> Segments<F> {
                 replay_segment(&files, &file, number, &mut replay).map_err(file_error("read", &name))?;
             all.push_back(Segment { number, file, used, len, blocks_written: used });
         }
-        let tail = replay.finish();
+        let (segment, len) = all.back().map_or((0, 0), |last| (last.number, last.len));
+        let tail = End { segment, len }.finish(&mut replay, End::recorded(names));
         let report = OpenReport {
             new: all.is_empty(),
+            has_lost_end: tail == Tail::Damaged,
             torn_bytes: if let Tail::Torn(bytes) = tail { bytes } else { 0 },
             faults: std::mem::take(&mut replay.faults),
         };
@@ -118,22 +124,39 @@ impl<F: Files> Segments<F> {
 
     /// Prepares the end of the log for new items.
     fn repair_end(&mut self, tail: Tail) -> Result<(), FileError> {
-        let Some(last) = self.all.back_mut() else { return self.begin_segment(false, 0) };
+        let Some(last) = self.all.back() else { return self.begin_segment(false, 0) };
         let name = name_of(last.number);
-        if let Tail::Torn(_) = tail {
-            self.files
-                .set_len(&last.file, last.used)
-                .map_err(file_error("truncate the torn tail of", &name))?;
-        }
         // If the process crashed but the machine did not, the bytes just read may still be only in the page
         // cache. Make them durable before anything relies on them.
+        self.rewrite(last).map_err(file_error("write to", &name))?;
         self.files.sync(&last.file).map_err(file_error("sync", &name))?;
         self.files.sync_folder().map_err(file_error("sync", "the folder"))?;
-        if let Tail::Damaged = tail {
-            return self.begin_segment(false, 0);
+        match tail {
+            Tail::Damaged => return self.begin_segment(false, 0),
+            Tail::Torn(_) => {
+                End { segment: last.number, len: last.used }.record(&self.files)?;
+                self.files
+                    .set_len(&last.file, last.used)
+                    .map_err(file_error("truncate the torn tail of", &name))?;
+                self.files.sync(&last.file).map_err(file_error("sync", &name))?;
+                self.files
+                    .preallocate(&last.file, last.len)
+                    .map_err(file_error("allocate space in", &name))?;
+                self.files.sync(&last.file).map_err(file_error("sync", &name))?;
+            }
+            Tail::Intact => {}
         }
-        if let Tail::Torn(_) = tail {
-            self.files.preallocate(&last.file, last.len).map_err(file_error("allocate space in", &name))?;
+        End { segment: last.number, len: last.len }.record(&self.files)
+    }
+
+    /// Writes a segment's bytes again. After a failed sync, Linux keeps the pages in its cache but counts
+    /// them as clean, so another sync alone would succeed without storing them.
+    fn rewrite(&self, segment: &Segment<F::File>) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        for at in (0..segment.used).step_by(READ_BYTES) {
+            bytes.resize(usize::try_from(segment.used - at).unwrap_or(usize::MAX).min(READ_BYTES), 0);
+            let read = self.files.read_at(&segment.file, &mut bytes, at)?;
+            self.files.write_at(&segment.file, &bytes[..read], at)?;
         }
         Ok(())
     }
@@ -409,7 +432,7 @@ impl<F: Files> Segments<F> {
         self.map.require_point();
         let used = header.len() as u64;
         self.all.push_back(Segment { number, file, used, len, blocks_written: used });
-        Ok(())
+        End { segment: number, len }.record(&self.files)
     }
 
     /// Durably creates a segment file.

@@ -53,11 +53,6 @@ impl<F: Files> Slots<F> {
         &self.pair
     }
 
-    /// Whether the slot for `version` already holds this version and state.
-    pub(super) fn contains(&self, version: u64, state: &[u8]) -> bool {
-        self.pair[slot_of(version)].as_ref().is_some_and(|slot| slot.0 == version && slot.1 == state)
-    }
-
     /// Durably writes a state to its slot. The state must already be durable in the log.
     pub(super) fn write(&mut self, version: u64, state: &[u8]) -> Result<(), FileError> {
         self.put(version, state)?;

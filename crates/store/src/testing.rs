@@ -179,6 +179,13 @@ impl Memory {
         inner.files[file].durable = inner.files[file].seen.clone();
     }
 
+    /// Keeps all unsynced writes in the cache but never stores them, as Linux does after a failed sync.
+    pub(super) fn mark_clean(&self) {
+        for file in &mut self.inner().files {
+            file.pending.retain(|change| matches!(change, Change::Len(_)));
+        }
+    }
+
     /// Returns the contents of a file.
     pub(super) fn bytes(&self, name: &str) -> Vec<u8> {
         let inner = self.inner();

@@ -273,7 +273,7 @@ impl Raft {
             if self.awaited().is_voter(self.id) && !self.should_stand_by() {
                 self.warn(text.to_owned());
             }
-            self.begin_repair(true);
+            self.begin_repair(true, true);
         }
         self.enter_log();
         self.request_repair();
@@ -327,7 +327,7 @@ impl Raft {
         if MemberId::of(name) != self.id {
             return Err(format!("this command must be run on {name} itself"));
         }
-        if self.phase != Phase::Running || self.identity.is_waiting() || self.repair.is_some() {
+        if self.phase != Phase::Running || self.identity.is_waiting() || self.needs_others_for_repair() {
             return Err(
                 "this server's log is incomplete: run the command on a server with a complete log".to_owned()
             );
@@ -342,6 +342,7 @@ impl Raft {
                     .to_owned(),
             );
         }
+        self.repair = None;
         self.identity.own.log = self.new_id();
         self.identity.own.founders = vec![founder(self.id, self.identity.own.disk)];
         // No other member can lead in this term, because it belongs to a new log.

@@ -81,7 +81,7 @@ impl Raft {
         }
         let is_damaged = plan.truncate_from.is_some() || state_lost || state.repairing;
         if is_damaged && self.rules.damage_is_repaired && !self.identity.is_waiting() {
-            self.begin_repair(state_lost || recovered.suspect);
+            self.begin_repair(state_lost || recovered.suspect, recovered.first.0 > applied.index.0 + 1);
             plan.persist = true;
         }
         Ok(plan)

@@ -36,15 +36,24 @@ pub(super) struct Repair {
     nonce: u64,
     /// Whether the membership was lost and has to be learnt from the leader.
     pub(super) members_lost: bool,
+    /// Whether entries are missing between the snapshot and the log.
+    has_gap: bool,
     /// The index up to which the log must be recovered, or `None` until the leader has replied.
     target: Option<Index>,
 }
 
 impl Raft {
     /// Starts a repair. Until it completes, this member neither votes nor counts towards a quorum.
-    pub(super) fn begin_repair(&mut self, members_lost: bool) {
+    pub(super) fn begin_repair(&mut self, members_lost: bool, has_gap: bool) {
         self.counters.repairs += 1;
-        self.repair = Some(Repair { nonce: self.rng.number(), members_lost, target: None });
+        self.repair = Some(Repair { nonce: self.rng.number(), members_lost, has_gap, target: None });
+    }
+
+    /// Whether a repair keeps this member from continuing alone. Nobody can repair a sole voter, so its
+    /// operator may accept the loss, if what remains is a prefix of the history.
+    pub(super) fn needs_others_for_repair(&self) -> bool {
+        let is_sole_voter = self.members.latest().has_quorum(|id| id == self.id);
+        self.repair.as_ref().is_some_and(|repair| repair.has_gap || !is_sole_voter)
     }
 
     /// Called if this log lacks the leader's entry `missing`. Starts a repair if this member has acknowledged
@@ -57,7 +66,7 @@ impl Raft {
             "this server acknowledged entry {missing} but no longer has it, so its data folder is probably \
              an older copy: it votes again once it has copied the log from the leader"
         )));
-        self.begin_repair(false);
+        self.begin_repair(false, false);
         self.persist();
         self.request_repair();
     }

@@ -37,7 +37,7 @@ const THREADS_MAX: usize = 8;
 #[derive(Debug)]
 pub(super) enum Request {
     /// Opens a log's folder. If an older version of ovid left a single-file log at `former`, imports it. The
-    /// response is `Opened`.
+    /// response is `Opened`. Exactly the unreplicated logs have a `former`.
     Open { log: LogId, path: PathBuf, former: Option<PathBuf> },
     /// Writes to a log. Writes are numbered from 1 each time the log is opened.
     Write { log: LogId, write: Write },
@@ -97,6 +97,11 @@ pub(super) enum Response {
     Space {
         log: LogId,
         space: DiskSpace,
+    },
+    /// The file that lists an unreplicated log's losses, or `None` once the operator has deleted it.
+    Loss {
+        log: LogId,
+        notice: Option<PathBuf>,
     },
     /// The log has failed, and it is time to open it again.
     MayReopen {

@@ -112,6 +112,7 @@ impl Reactor {
                 Response::Stored { log, upto } => server.store_stored(log, upto, now),
                 Response::Found { log, found } => server.store_found(log, found, now),
                 Response::Space { log, space } => server.store_space(log, space, now),
+                Response::Loss { log, notice } => server.set_loss_notice(log, notice),
                 Response::MayReopen { log } => server.store_has_room(log, now),
                 Response::Failed { log, why } => server.log_failed(log, &why, now),
             }

@@ -64,8 +64,8 @@ impl<F: Files> LogStore<F> {
             }
             let file = self.files.create(IDENTITY)?;
             self.files.write_at(&file, &fresh.to_le_bytes(), 0)?;
-            // A failed sync must fail `StoreError::allows_reopening`.
-            self.files.sync(&file).and_then(|()| self.files.sync_folder()).map_err(io::Error::other)?;
+            self.files.sync(&file)?;
+            self.files.sync_folder()?;
             Ok(fresh)
         };
         read_or_write()

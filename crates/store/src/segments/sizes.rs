@@ -44,7 +44,7 @@ impl<F: Files> Segments<F> {
     /// a quarter of the log's size, because compaction can free only whole segments.
     pub(super) fn next_segment_bytes(&self) -> u64 {
         let Sizes { first, max } = self.sizes;
-        let doubled = self.all.back().map_or(first, |last| last.len.saturating_mul(2));
+        let doubled = self.all.back().map_or(first, |last| last.len.saturating_mul(2).max(first));
         let is_compacted = self.all.front().is_some_and(|oldest| oldest.number > 1);
         let share = if is_compacted { first.max(self.bytes() / 4) } else { max };
         doubled.min(share).min(max).min(self.files.capacity().map_or(max, Capacity::segment_bytes_max))

@@ -1,8 +1,8 @@
 //! When a file is damaged, and which servers are away meanwhile.
 //!
 //! Damage that goes unnoticed does no harm while a majority has intact copies. So a minority first misses
-//! some writes. Then the victim's copy is damaged, and the minority returns in place of the other servers that
-//! have those writes. A correct system waits for them (Alagappan et al., "Protocol-Aware Recovery for
+//! some writes. Then the victim's copy is damaged, and the minority returns in place of the other servers
+//! that have those writes. A correct system waits for them (Alagappan et al., "Protocol-Aware Recovery for
 //! Consensus-Based Storage", FAST 2018). Servers are taken away only by a fault that their file lists.
 
 use std::time::Duration;

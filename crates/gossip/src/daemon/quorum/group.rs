@@ -150,6 +150,30 @@ impl Group {
 
     /// Why there is no leader to send requests to, and what to do about it.
     pub(super) fn trouble(&self) -> String {
+        let failures = self
+            .statuses()
+            .filter(|(.., status)| !status.is_excluded)
+            .filter_map(|(_, name, status)| Some(Problem::trouble(name, status.trouble.as_ref()?).text));
+        let mut causes: Vec<_> = failures.collect();
+        if causes.is_empty() || self.candidates.len() > 1 {
+            causes.push(self.trouble_of_group());
+        }
+        causes.join("; ")
+    }
+
+    /// Whether this daemon waits for a repair of its log that no other voter can give.
+    pub(super) fn is_damaged_sole_voter(&self) -> bool {
+        let Some((name, Some(own))) = self.peers.get(&LOCAL) else { return false };
+        let is_repairing = !own.has_state && own.problems.iter().any(|it| it.kind == ProblemKind::Voter);
+        is_repairing && own.voters().eq([name])
+    }
+
+    fn trouble_of_group(&self) -> String {
+        if self.is_damaged_sole_voter() {
+            return "the only voter has lost a part of its log; restore its data folder from a copy, or see \
+                    `ovid gossip voters recover --help`"
+                .to_owned();
+        }
         if self.is_split() {
             let of_log = |log: &Option<u64>| {
                 list(

@@ -37,6 +37,10 @@ impl Agent for VotingDaemon {
         }
         self.daemon_out.drain().for_each(|output| out.push(output.map(|message| match message {})));
         self.daemon.quorum.to_voter.drain(..).for_each(|message| out.send(VOTER, message));
+        // The voter would keep the process alive, although nobody can reach it without the daemon.
+        if self.halted().is_some() {
+            out.stop();
+        }
     }
 
     fn deadline(&self) -> Option<Time> {

@@ -1,7 +1,7 @@
 //! The logs of one disk thread. The thread executes all queued requests and then syncs each log once (group
 //! commit).
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
@@ -21,6 +21,8 @@ pub(super) struct Logs {
     /// Logs that were written since they were last synced.
     unsynced: SortedSet<LogId>,
     space: SpaceWatch,
+    /// The notices of losses that the operator has not accepted yet.
+    notices: SortedMap<LogId, PathBuf>,
 }
 
 impl Logs {
@@ -45,6 +47,7 @@ impl Logs {
             if is_periodic {
                 check_at = now + CHECK_INTERVAL;
                 self.space.watch_failed_logs(&mut results);
+                self.watch_notices(&mut results);
             }
             self.check_space(is_periodic, &mut results);
             if is_idle && results.is_empty() {
@@ -62,6 +65,14 @@ impl Logs {
                 return;
             }
         }
+    }
+
+    fn watch_notices(&mut self, responses: &mut Vec<Response>) {
+        self.notices.retain(|&log, notice| {
+            let remains = self.open.contains_key(&log) && notice.try_exists().unwrap_or(true);
+            responses.extend((!remains).then_some(Response::Loss { log, notice: None }));
+            remains
+        });
     }
 
     /// Checks the free disk space. A periodic check covers all logs, and also their files. Any other check
@@ -92,7 +103,11 @@ impl Logs {
                 Request::Write { log, write } => self.write(log, write, &mut responses),
                 Request::Read { log, read } => self.read(log, &read, &mut responses),
                 Request::Open { log, path, former } => {
-                    responses.push(self.open(log, &path, former.as_deref()));
+                    let opened = self.open(log, &path, former.as_deref());
+                    if let Some(notice) = self.notices.get(&log) {
+                        responses.push(Response::Loss { log, notice: Some(notice.clone()) });
+                    }
+                    responses.push(opened);
                 }
                 Request::Delete(log) => {
                     self.space.forget(log);
@@ -171,7 +186,12 @@ impl Logs {
 
     fn open(&mut self, log: LogId, path: &Path, former: Option<&Path>) -> Response {
         let opened = match former {
-            Some(former) => LogStore::open_importing_old_log(path, former),
+            Some(former) => LogStore::open_importing_old_log(path, former).and_then(|opened| {
+                if let Some(notice) = opened.store.note_losses(&opened.recovered)? {
+                    self.notices.insert(log, notice);
+                }
+                Ok(opened)
+            }),
             None => LogStore::open(path),
         };
         match opened {

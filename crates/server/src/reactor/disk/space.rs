@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_reopened_with_backoff_but_never_after_a_failed_sync() {
+    fn a_log_is_reopened_with_backoff_but_never_after_its_deletion() {
         let (folder, mut watch) = (tempfile::tempdir().expect("a folder"), SpaceWatch::default());
         let mut checks_until_reopened = |doing, source| {
             let error = StoreError::Io { doing, path: "a".into(), source };
@@ -110,10 +110,11 @@ mod tests {
         let errors = [Errno::NOSPC, Errno::MFILE, Errno::IO, Errno::ACCESS, Errno::NOSPC];
         let delays = errors.map(|error| checks_until_reopened("write to", error.into()));
         assert_eq!(delays, [1, 2, 4, 8, 8].map(Some));
-        for (doing, error) in [("sync", Errno::NOSPC), ("sync", Errno::IO), ("write to", Errno::NOENT)] {
-            assert_eq!(checks_until_reopened(doing, error.into()), None, "{doing}: {error}");
-        }
-        let folder_not_opened = checks_until_reopened("sync", Errno::MFILE.into());
-        assert_eq!(folder_not_opened, Some(1), "the earlier failures were long ago");
+        assert_eq!(checks_until_reopened("write to", Errno::NOENT.into()), None);
+        assert_eq!(
+            checks_until_reopened("sync", Errno::IO.into()),
+            Some(1),
+            "the earlier failures were long ago"
+        );
     }
 }

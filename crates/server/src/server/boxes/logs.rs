@@ -4,6 +4,7 @@
 //! that are not yet durable.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use ovid_agent::sorted::SortedMap;
@@ -55,6 +56,8 @@ pub(super) struct Logs {
     by_agent: SortedMap<Peer, Log>,
     /// The latest disk space report for each agent's log.
     pub(super) space: SortedMap<Peer, DiskSpace>,
+    /// The file that lists what an agent's log has lost, until the operator accepts the loss.
+    pub(super) loss_notices: SortedMap<Peer, PathBuf>,
     ids_used: u64,
 }
 
@@ -88,6 +91,7 @@ impl Logs {
     /// Closes the log of a removed agent. The records that it has already proposed are still written.
     pub(super) fn close(&mut self, peer: Peer, out: &mut Outputs) {
         self.space.remove(&peer);
+        self.loss_notices.remove(&peer);
         if let Some(id) = self.by_agent.remove(&peer).and_then(|log| log.id()) {
             out.act(Action::CloseLog(id));
         }

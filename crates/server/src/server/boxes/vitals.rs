@@ -1,6 +1,7 @@
 //! Combines the vitals of a box's host with those of its agents, once per second and for each report.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use log::{info, warn};
@@ -10,7 +11,7 @@ use ovid_agent::time::Time;
 use super::BoxRole;
 use crate::server::connections::{Destination, Traffic};
 use crate::server::core::{Core, Role as _};
-use crate::server::{AnyCore, ListenerId, Server};
+use crate::server::{AnyCore, ListenerId, LogId, Server};
 
 #[derive(Debug, Default)]
 pub(super) struct Checks {
@@ -39,6 +40,17 @@ impl Server {
         if let Some(core) = self.core.as_box() {
             core.count_refused(peer);
         }
+    }
+
+    /// Reports the file that lists a log's losses, or that it is gone.
+    pub(crate) fn set_loss_notice(&mut self, log: LogId, notice: Option<PathBuf>) {
+        let Some(core) = self.core.as_box() else { return };
+        let Some(agent) = core.role.logs.agent_of(log) else { return };
+        match notice {
+            Some(notice) => core.role.logs.loss_notices.insert(agent, notice),
+            None => core.role.logs.loss_notices.remove(&agent),
+        };
+        core.role.checks.due_at = Time::ZERO;
     }
 
     /// The name of the box, if it is time for [`Self::check_vitals`]. Nobody asks for a lab's.
@@ -93,6 +105,11 @@ impl Core<BoxRole> {
             }
             if let Some(why) = role.logs.trouble(peer) {
                 vitals.problem(ProblemKind::Agent, format!("reports trouble: {why}"));
+            }
+            if let Some(notice) = role.logs.loss_notices.get(&peer) {
+                let remedy = "restore that folder from a backup, or delete that file to accept the loss";
+                let what = format!("has lost the records listed in {}: {remedy}", notice.display());
+                vitals.problem(ProblemKind::Agent, what);
             }
             match role.logs.space.get(&peer) {
                 Some(space) if space.is_full => {

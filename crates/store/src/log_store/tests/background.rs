@@ -121,7 +121,7 @@ fn a_failed_sync_of_the_rows_is_reported_even_if_a_backup_meets_it_first() {
     stall.end(Err(ErrorKind::StorageFull.into()));
     assert!(store.rows_for_backup(1, 0, 100).is_err());
     let error = store.check_space().expect_err("the commit has failed");
-    assert!(matches!(error, StoreError::Io { .. }) && !error.is_disk_full(), "{error}");
+    assert!(matches!(error, StoreError::Io { .. }) && error.to_string().contains("sync"), "{error}");
     assert!(matches!(store.submit(append(10)), Err(StoreError::Failed { .. })));
     drop(store);
     assert!(matches!(after_power_failure(&files), (3, ..=4, 9)), "the sync was not retried");
@@ -140,7 +140,7 @@ fn a_lack_of_space_does_not_hide_a_failed_sync_of_the_rows() {
         });
         submit_all(&mut store, vec![append(7)]).expect_err("the disk is full")
     });
-    assert!(!error.is_disk_full(), "the log would be reopened: {error}");
+    assert!(!error.is_disk_full(), "the first error is hidden: {error}");
 }
 
 /// The threads interleave differently in each run, and every interleaving must pass.

@@ -326,3 +326,69 @@ fn an_invalid_write_is_refused_before_anything_is_written() {
         assert_eq!(open(&files.copy()).expect("opened").recovered.last, Index(3));
     }
 }
+
+#[test]
+fn a_segment_that_is_cut_anywhere_is_reported_unless_only_spare_space_is_gone() {
+    let (files, _) = filled(12, 30);
+    let last = segments(&files).pop().expect("at least one");
+    let bytes = files.bytes(&last);
+    let end = bytes.iter().rposition(|byte| *byte != 0).expect("a header") + 1;
+    for len in 0..bytes.len() {
+        let cut = files.copy();
+        cut.damage(&last, |bytes| bytes.truncate(len));
+        for _ in 0..2 {
+            let Opened { recovered, faults, .. } = open(&cut).expect("opened");
+            assert_eq!(recovered.suspect, len <= end + 2, "{len} of {end}: {faults:?}");
+        }
+    }
+    files.remove(&last).expect("removed");
+    assert!(open(&files).expect("opened").recovered.suspect);
+}
+
+#[test]
+fn a_crash_during_recovery_neither_hides_a_cut_nor_makes_one_of_a_torn_write() {
+    for is_cut in [false, true] {
+        let (files, _) = filled(2, 30);
+        files.damage(&segments(&files)[0], |bytes| {
+            let at = bytes.iter().rposition(|byte| *byte == 7).expect("a record") - 5;
+            if is_cut { bytes.truncate(at) } else { bytes[at..].fill(0) }
+        });
+        for call in 1..30 {
+            let crashing = files.copy();
+            crashing.fail_at(call, true);
+            drop(open(&crashing));
+            for loss in [Loss::All, Loss::Nothing, Loss::Torn] {
+                let recovered = open(&crashing.restart(loss, call)).expect("opened").recovered;
+                assert_eq!(recovered.suspect, is_cut, "{call} {loss:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_log_that_an_earlier_version_has_written_or_continued_is_whole() {
+    // Some of these sizes fill a segment to its last byte.
+    for (bytes, stale) in (0..300).flat_map(|bytes| [(bytes, None), (bytes, Some("end-1-256"))]) {
+        let (files, _) = filled(1, bytes);
+        let end = files
+            .list()
+            .expect("a list")
+            .into_iter()
+            .find(|name| name.starts_with("end-"))
+            .expect("it is recorded");
+        stale.map_or_else(|| files.remove(&end), |stale| files.rename(&end, stale)).expect("replaced");
+        let Opened { recovered, faults, .. } = open(&files).expect("opened");
+        assert!(is_whole(&recovered) && recovered.last == Index(1), "{bytes}: {faults:?}");
+    }
+}
+
+#[test]
+fn what_a_log_finds_after_a_failed_sync_survives_a_power_failure() {
+    let (files, mut store) = filled(1, 30);
+    append(&mut store, 2, 30);
+    files.fail_at(2, false);
+    assert!(store.sync().expect_err("injected").allows_reopening() && files.has_failed_sync());
+    files.mark_clean();
+    assert_eq!(open(&files).expect("opened").recovered.last, Index(2));
+    assert_eq!(open(&files.restart(Loss::All, 0)).expect("opened").recovered.last, Index(2));
+}

@@ -93,7 +93,7 @@ fn a_full_disk_gets_the_space_of_deleted_rows_and_of_an_abandoned_snapshot() {
 }
 
 #[test]
-fn every_lack_of_space_allows_reopening_unless_a_sync_has_failed() {
+fn every_lack_of_space_allows_reopening_and_a_failed_sync_is_named() {
     let (writes, _) = script(27, 10, true);
     assert!(writes.iter().any(|write| matches!(write, Write::Apply { .. } | Write::Install { .. })));
     let mut seen = [0, 0];
@@ -104,8 +104,9 @@ fn every_lack_of_space_allows_reopening_unless_a_sync_has_failed() {
             writes.iter().try_for_each(|write| store.write(write).and_then(|()| store.sync().map(drop)))
         });
         if let Err(error) = result {
-            assert_eq!(error.is_disk_full(), !files.has_failed_sync(), "call {call}: {error}");
-            seen[usize::from(error.is_disk_full())] += 1;
+            assert!(error.is_disk_full(), "call {call}: {error}");
+            assert_eq!(error.to_string().contains("sync"), files.has_failed_sync(), "call {call}: {error}");
+            seen[usize::from(files.has_failed_sync())] += 1;
         } else if !files.has_failed() {
             break;
         }

@@ -1,17 +1,19 @@
 #!/usr/bin/env python3
-"""client.py HOST:PORT: translates Maelstrom's lin-kv requests into Consul's key API."""
+"""client.py HOST:PORT: translates Maelstrom's lin-kv and unique-ids requests into Consul's API."""
 
 import base64
 import http.client
 import json
 import sys
 
+from node import serve
+
 server = http.client.HTTPConnection(sys.argv[1], timeout=0.5)
 
 
-def call(method, path, body=None):
+def call(method, path, body=None, api="kv"):
     try:
-        server.request(method, f"/v1/kv/{path}", body)
+        server.request(method, f"/v1/{api}/{path}", body)
         response = server.getresponse()
         text = response.read()
     except (OSError, http.client.HTTPException) as error:
@@ -22,7 +24,19 @@ def call(method, path, body=None):
     return json.loads(text) if response.status == 200 else None
 
 
+def take_lock():
+    """Competes for the first lock that nobody has had. Returns its name and the number of this grant."""
+    session = call("PUT", "create", b'{"NodeChecks": []}', "session")["ID"]
+    lock = f"locks/{len(call('GET', 'locks/?keys') or [])}"
+    found = call("PUT", f"{lock}?acquire={session}") and call("GET", lock)
+    if not found or found[0].get("Session") != session:
+        raise OSError("another session has the lock")
+    return f"{lock}, grant {found[0]['LockIndex']}"
+
+
 def handle(request):
+    if request["type"] == "generate":
+        return {"id": take_lock()}
     key = request["key"]
     if request["type"] == "write":
         if call("PUT", key, b"%d" % request["value"]) is not True:
@@ -39,13 +53,4 @@ def handle(request):
     return {"type": "error", "code": 22, "text": "the key has another value or index"}
 
 
-for line in sys.stdin:
-    message = json.loads(line)
-    request = message["body"]
-    try:
-        reply = {"type": request["type"] + "_ok", **({} if request["type"] == "init" else handle(request))}
-    except (OSError, ValueError) as error:
-        # Code 13 says that the request may or may not have taken effect.
-        reply = {"type": "error", "code": 13, "text": str(error)}
-    reply["in_reply_to"] = request["msg_id"]
-    print(json.dumps({"src": message["dest"], "dest": message["src"], "body": reply}), flush=True)
+serve(handle)

@@ -213,6 +213,7 @@ impl<F: Files> LogStore<F> {
         } else if self.log.map().next() <= rows_end {
             let last = self.log.map().next().0 - 1;
             faults.push(format!("the log ends with entry {last}, but the rows extend to entry {rows_end}"));
+            self.has_lost_end = true;
             self.log.restart(Index(rows_end.0 + 1), self.log.installs(), true)?;
         }
         let covered = self.log.map().damaged().iter().take_while(|(first, _)| *first <= rows_end).last();

@@ -83,7 +83,8 @@ impl Absences {
         let mut kinds = vec![Kind::Partition, Kind::Kill, Kind::PowerLoss];
         kinds.retain(|kind| after.iter().all(|&id| system.server(id).faults.contains(kind)));
         let before = after.split_off(after.len().div_ceil(2));
-        kinds.retain(|&kind| kind == Kind::Partition || after.len() < system.victims_max);
+        // For a moment, both groups and the victim are down.
+        kinds.retain(|&kind| kind == Kind::Partition || before.len() + after.len() < system.victims_max);
         let kind = *rng.pick(&kinds)?;
         (!before.is_empty() && rng.below(3) > 0).then_some(Self { kind, before, after })
     }

@@ -11,7 +11,7 @@ from model_scripts import CUT_MS
 NEW_SONG, OVERWRITE, DELETE = "add a song", "overwrite", "add and delete"
 OLDEST, NEWEST = "oldest", "newest"
 LINE, RING = "line", "ring"
-PARTITIONED, BOTH = "a partition at its start and end", "a neighbour retires too"
+PARTITIONED, BOTH = "a partition while it retires", "a neighbour retires too"
 CLIENTS = (13, 14, 15)
 SONGS = ("river", "hill")
 URL_BYTES_MAX = 100
@@ -51,7 +51,7 @@ class BayouEpisodes(Episodes):
         """In a line, the outer of two retiring servers could be left without a neighbour."""
         if situation.second_fault == BOTH:
             return situation.cluster == RING and situation.fault.startswith("retire")
-        return situation.second_fault == NONE or situation.fault in ("breakConn oldest", "retire newest")
+        return situation.second_fault == NONE or situation.fault.startswith("retire")
 
     def begin(self) -> None:
         self.available = [0, 1, 2]
@@ -122,8 +122,6 @@ class BayouEpisodes(Episodes):
             self.sleep(ROUND_MS)
         if kind == "retire":
             self._start()
-        if self.situation.second_fault == PARTITIONED:
-            self.add(f"partition {self._victim} {ids(set(self.available) - {self._victim})}")
         if kind in ("retire", "breakConn"):
             self._switch("createConn", self._victim)
         if kind in ("reset", "lose"):
@@ -131,11 +129,6 @@ class BayouEpisodes(Episodes):
         if kind in ("stall", "lose", "cut"):
             self.set_links()
         self.watched = self._victim
-
-    def interrupt(self) -> None:
-        if self.situation.second_fault == PARTITIONED:
-            self.sleep(self.rng.randint(*self.SHORT_MS))
-            self.set_links()
 
     def settle(self) -> None:
         """The model allows a second round for the news of a commit."""

@@ -132,6 +132,7 @@ class CommitEpisodes(Episodes):
         """After the rush, all servers die in a transaction, and restart with what their threads have logged."""
         for _ in range(RUSHES):
             super().finish()
+        self._return_during_takeover()
         rng = self.rng
         self._add(SONGS[0])
         self.add(f"await step {rng.randint(1, 12)} of {self.available[0]} within 100")
@@ -144,6 +145,19 @@ class CommitEpisodes(Episodes):
         self._wait(CHANGE_MS)
         self._read_all([*self._songs[-5:], *rng.sample(self._songs, 10)])
         self._migrate()
+
+    def _return_during_takeover(self) -> None:
+        """The news of the coordinator's death is slower than a restart. Any server may coordinate afterwards."""
+        coordinator, successor = self.available[:2]
+        self._wait(0)
+        self.add(f"kill {successor}", f"sleep {START_MS}", f"delay {coordinator} * {self.DELAY_MS}")
+        self._add(SONGS[0])
+        self.sleep(self.rng.uniform(0, 3 * self.DELAY_MS))
+        self.add(f"kill {coordinator}", "sleep 1")
+        for server in (successor, coordinator):
+            self._start(server)
+            self.add(f"sleep {START_MS + CHANGE_MS}", "heal")
+        self._read_all([SONGS[0]])
 
     def _relay(self) -> None:
         """Each change of the group arrives while the servers react to the one before."""

@@ -174,7 +174,7 @@ class _Reader:
         if (is_crash or event.kind == START) and any(
             self.run.is_joining(it, event.at) for it in self.run.lives
         ):
-            return False
+            return is_crash and self._has_settled_successor(event)
         if event.kind == START:
             sizes = {tuple(start.words[2:3]) for start in (event, *(life.start for life in self.run.lives))}
             is_in_range = all(event.server < n for n in numbers(words[2:3]))
@@ -184,6 +184,12 @@ class _Reader:
         if event.kind == SENT and words[:1] in (["add"], ["delete"]):
             return event.server == self._leader and len(words) >= (3 if words[0] == "add" else 2)
         return True
+
+    def _has_settled_successor(self, crash: Event) -> bool:
+        """A server that is still joining may or may not take over."""
+        others = [life for life in self.run.alive(crash.at) if life.id != crash.server]
+        successor = min(others, key=lambda life: (life.id < crash.server, life.id), default=None)
+        return successor is not None and not self.run.is_joining(successor, crash.at)
 
     def take(self, event: Event) -> None:
         life = self._current.get(event.server)

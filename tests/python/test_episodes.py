@@ -180,6 +180,15 @@ class Grading(InVirtualTime):
         said = self.short_scripts("paxos", CHECKOUT / "labs/paxos/wrong/stops-retransmitting.patch")
         self.assertRegex(said, "(?s)^generated/seed-5 wrong .*was not acknowledged")
 
+    def test_our_chain_waits_for_the_tail_when_the_heads_successor_dies(self):
+        lines = [f"addReplica {10000 + server}" for server in range(4)]
+        lines += ["pace none", "delay 0,1 0,1 100", "add a b", "crash 1", "sleep 50", "get a", "sleep 3000"]
+        (self.folder / "repair.input").write_text("\n".join(lines) + "\n")
+        (self.folder / "repair.output").write_text("(promises only)\n")
+        words = ["--lab=chain", CHECKOUT / "labs/chain/solution", "--virtual-time", "--tests", self.folder]
+        done = grade(*words, "-k=repair", "--repeat=5")
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
     def test_a_teachers_lab_gets_short_scripts_and_a_report_of_their_gaps(self):
         (self.lab / "model.py").write_text(MODEL)
         shutil.copytree(self.submission, self.lab / "solution")

@@ -177,6 +177,11 @@ impl Agent for Chain {
             Input::Message { from, message, .. } => {
                 if self.others.insert(message.from, from).is_none() {
                     self.send_status(out);
+                    // A server that was still starting has missed the first greeting. Without another, it
+                    // would take itself for the tail when its successor dies.
+                    if message.from > self.id && self.predecessor() != Some(message.from) {
+                        self.send(message.from, self.status(), out);
+                    }
                 }
                 self.receive(message.from, message.body, out);
             }

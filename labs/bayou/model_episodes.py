@@ -88,21 +88,13 @@ class BayouEpisodes(Episodes):
         kind, who = self.situation.fault.split()
         victim = self._victim = self.available[0 if who == OLDEST else -1]
         others = [server for server in self.available if server != victim]
-        victims, second = [victim], self.situation.second_fault
-        if second == BOTH:
-            victims.append(others.pop(self.rng.randrange(len(others))))
-        if second != NONE:
-            self.add(f"partition {' '.join(map(str, self.available))}")
-        if kind == "retire":
-            for server in victims:
-                if second != NONE:
-                    self.command(server)
-                self._retire(server)
+        if self.situation.second_fault != NONE:
+            self._retire_cut_off(victim, others)
+        elif kind == "retire":
+            self._retire(victim)
             self.available = others
         elif kind == "breakConn":
             self._switch(kind, victim)
-        if second != NONE:
-            self.add(f"partition {ids(victims)} {ids(others)}", f"sleep {ROUND_MS}", "heal")
         if kind in ("stall", "lose", "cut"):
             self.add(f"partition {victim} {ids(others)}")
         if kind in ("cut", "reset"):
@@ -156,6 +148,18 @@ class BayouEpisodes(Episodes):
     def _start(self) -> None:
         self._victim, self._started = self._started, self._started + 1
         self.add(f"{self._victim} startServer {10000 + self._victim}", "sleep 1000")
+
+    def _retire_cut_off(self, victim: int, others: list[int]) -> None:
+        """Each retiring server has a write of its own. Two of them reach each other before the rest."""
+        victims = [victim]
+        if self.situation.second_fault == BOTH:
+            victims.append(self.rng.choice(others))
+        self.add(f"partition {' '.join(map(str, self.available))}")
+        for server in victims:
+            self.command(server)
+            self._retire(server)
+        self.available = [server for server in others if server not in victims]
+        self.add(f"partition {ids(victims)} {ids(self.available)}", f"sleep {ROUND_MS}", "heal")
 
     def _retire(self, server: int) -> None:
         """No request may be on its way to a server that retires."""

@@ -103,12 +103,11 @@ class ChatEpisodes(Episodes):
         self.volley()
         self.hesitate()
         self.add(f"await step {self.rng.randint(1, 3)} of {self._victims[0]} within 50")
-        returning, victim = self._victims, self.rng.choice([*self._victims, self.rng.choice(self.available)])
+        victim = self.rng.choice([*self._victims, self.rng.choice(self.available)])
         self._kill([victim])
         self.moments(2)
         self.endure(QUIET_MS)
         self._start([victim])
-        self._victims += returning
 
     def settle(self) -> None:
         self.sleep(QUIET_MS)

@@ -24,9 +24,8 @@ impl Stepper {
             thread.phase.get() == Phase::ON_FUTEX
                 && held.others_ns.get(&self.tasks[&other].id) != Some(&thread.cpu_ns.get())
         };
-        let mut rivals = self.slots_of(self.tasks[&slot].process).filter(|&other| other != slot);
-        let is_contended = rivals.any(has_queued);
-        drop(rivals);
+        let is_contended =
+            self.slots_of(self.tasks[&slot].process).any(|other| other != slot && has_queued(other));
         if is_contended && held.visit.is_own && held.visit.wakes < WAKES_MAX {
             let until_ns = self.shared.clock.now() + SECTION_NS_MAX;
             self.holds.contended.insert(self.tasks[&slot].id, Contended { until_ns, visit: held.visit });
@@ -55,13 +54,13 @@ impl Stepper {
 
     /// Begins a hold if the call has woken the rival.
     pub(super) fn holds_at_unlock(&mut self, call: &Call, result: i64) -> bool {
+        if call.number() != libc::SYS_futex || result <= 0 {
+            return false;
+        }
         let (id, now_ns) = (self.task().id, self.shared.clock.now());
         self.holds.contended.retain(|_, it| now_ns < it.until_ns);
         let Some(contended) = self.holds.contended.get(&id) else { return false };
-        if call.number() != libc::SYS_futex
-            || result <= 0
-            || contended.visit.gil.contains(&call.arguments()[0])
-        {
+        if contended.visit.gil.contains(&call.arguments()[0]) {
             return false;
         }
         let Contended { visit, .. } = self.holds.contended.remove(&id).expect("it was just found");

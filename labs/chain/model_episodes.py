@@ -9,7 +9,8 @@ from model_scripts import MASTER_BASE_PORT, SONGS, URL_BYTES
 from model_steps import MERGE_SECONDS, SERVERS_MAX, deadline_seconds
 
 OVERWRITE, NEW_SONG, REPEAT = "overwrite", "add a song", "repeat and delete"
-HEAD, POINT = "crash head", "crash point"
+HEAD = "crash head"
+RECEIVING, SENDING = POINTS = "crash after receiving", "crash after sending"
 ARMED, JOINING = "crash its successor first", "crash while a server joins"
 # The commands of each fault, with places in the chain. Each recovery starts as many servers.
 CRASHES = {
@@ -19,7 +20,8 @@ CRASHES = {
     "crash tail": (("crash", -1),),
     "crash two, downwards": (("crash", 1), ("crash", 1)),
     "crash two, upwards": (("crash", -1), ("crash", -1)),
-    POINT: (("crashAfter", 1),),
+    RECEIVING: (("crashAfterReceiving", 1),),
+    SENDING: (("crashAfterSending", 1),),
 }
 # For a server to read a command, before the master sends the next one to another server.
 READING_MS = 100
@@ -43,8 +45,8 @@ class ChainEpisodes(Episodes):
     def is_possible(situation: Situation) -> bool:
         """A long chain differs from a short one in how long updates are in flight."""
         if situation.second_fault != NONE:
-            first = POINT if situation.second_fault == ARMED else "crash middle"
-            return (situation.cluster, situation.fault) == ("4", first)
+            first = POINTS if situation.second_fault == ARMED else ("crash middle",)
+            return situation.cluster == "4" and situation.fault in first
         return situation.cluster != "6" or situation.links == SLOW
 
     def begin(self) -> None:
@@ -89,8 +91,7 @@ class ChainEpisodes(Episodes):
                 self.add(f"crash {place}")
             else:
                 self._wait()
-                moment = "Receiving" if self.situation.senders == ALONE else "Sending"
-                self.add(f"{verb}{moment} {place}", f"sleep {READING_MS}")
+                self.add(f"{verb} {place}", f"sleep {READING_MS}")
                 if self.situation.second_fault == ARMED:
                     self._crash(place + 1)
                 self.volley()
@@ -101,7 +102,7 @@ class ChainEpisodes(Episodes):
         self.available = self._living[:]
 
     def endure(self, milliseconds: int) -> None:
-        if self.situation.fault == POINT:
+        if self.situation.fault in POINTS:
             self._wait()  # The update has to reach the server first.
         self.settle()
         self.sleep(milliseconds)

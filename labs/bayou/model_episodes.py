@@ -133,6 +133,8 @@ class BayouEpisodes(Episodes):
     def finish(self) -> None:
         """After the rush, all kinds of faults hit the oldest server: a broken link, a partition, retirement."""
         super().finish()
+        if self.situation.cluster == RING:
+            return  # A line becomes a ring first, so this would repeat its ending.
         victim = self.available.pop(0)
         former, remaining = self.rng.sample(self.available, 2)
         self.add(f"{remaining} createConn {former} {victim}", f"{former} createConn {victim}")

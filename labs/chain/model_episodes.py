@@ -101,6 +101,11 @@ class ChainEpisodes(Episodes):
             self.settle()
         self.available = self._living[:]
 
+    def stream(self, milliseconds: float) -> None:
+        """Only while a repair is under way."""
+        if self.situation.fault not in (NONE, HEAD):
+            super().stream(milliseconds)
+
     def endure(self, milliseconds: int) -> None:
         if self.situation.fault in POINTS:
             self._wait()  # The update has to reach the server first.
@@ -159,7 +164,7 @@ class ChainEpisodes(Episodes):
             self.volley()
             del self._living[place]
             self.add(f"crash {place}")
-            self.stream(max(REACTION_MS, self.DELAY_MS * (len(below) - 1)))
+            super().stream(max(REACTION_MS, self.DELAY_MS * (len(below) - 1)))
             self._wait()
             self.add("heal")
         self.settle()

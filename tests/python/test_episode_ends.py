@@ -1,4 +1,4 @@
-"""A model stops at an event whose outcome the assignment leaves open. No short script may contain one."""
+"""A model stops at an event whose outcome the assignment leaves open. No script of the search may contain one."""
 
 import json
 import os
@@ -12,7 +12,18 @@ from grading_support import CHECKOUT
 from systems import OVID, InFolder
 from test_episodes import MODELS, planned
 
+from ovid_grader.lab import search_scripts
 from ovid_grader.lab.history import DIED, END, HEARD, History
+from ovid_grader.lab.ranges import Dice
+from ovid_master.script import labs
+
+
+def scripts_of(lab):
+    model = MODELS[lab]
+    for seed, situations in enumerate(planned(model.episodes, 4)):
+        yield f"short {seed}", model.episodes(random.Random(seed), situations).script()
+    for turn in range(20):
+        yield f"long {turn}", search_scripts.script(model, labs.find(lab), Dice.of(str(turn), turn))
 
 
 class Ends(InFolder):
@@ -39,14 +50,14 @@ class Ends(InFolder):
     def assert_judged(self, lab):
         shutil.copytree(CHECKOUT / "labs" / lab / "reference", self.folder / "servers")
         model = MODELS[lab]
-        for seed, situations in enumerate(planned(model.episodes, 4)):
-            with self.subTest(seed):
-                events = self.record(lab, model.episodes(random.Random(seed), situations).script())
+        for name, lines in scripts_of(lab):
+            with self.subTest(name):
+                events = self.record(lab, lines)
                 self.assertIsNone(model.check(History.from_record(events)))
                 end = next(place for place, event in enumerate(events) if event["event"] == END)
                 last = [event for event in events[:end] if event["event"] == HEARD][-1]
                 events.insert(end, {**last, "at": events[end]["at"], "event": DIED, "text": ""})
-                self.assertIsNotNone(model.check(History.from_record(events)), situations)
+                self.assertIsNotNone(model.check(History.from_record(events)))
 
     def test_bayou_notices_a_death_after_the_last_line(self):
         self.assert_judged("bayou")

@@ -36,14 +36,17 @@ def _disrupted(lines: list[str], lab: labs.Lab | lab_file.LabFile, rng: random.R
         return f"{faults.DISRUPT} {rng.randint(20, 800)} {rng.randrange(10**6)} {','.join(kinds)}"
 
     result = []
-    for command in commands:
+    for command, following in zip(commands, [*commands[1:], None]):
         verb = command.verb
+        # The answer may need the server that starts next, and `heal` would wait for it first.
+        precedes_start = following and following.verb and following.verb.does == lab_file.START
         if (
             verb
             and verb.does == lab_file.SEND
             and verb.links == lab_file.KEEP
             and kinds
             and rng.random() < 0.4
+            and not precedes_start
         ):
             # Behind a partition, the script would wait for the answer in vain.
             may_hang = verb.answer and verb.wait == lab_file.UNTIL_ANSWER and faults.PARTITION in kinds

@@ -13,6 +13,7 @@ import json
 import math
 import os
 import shutil
+import subprocess
 import sys
 import tempfile
 from abc import ABC, abstractmethod
@@ -24,19 +25,19 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "grading"))
 sys.path.insert(0, str(Path(__file__).resolve().with_name("systems")))
 
+import bug_grader
 import findings
 from bench import cpu_seconds
 from findings import ROOT, Failure
 
 from ovid_grader import GRADER
-from ovid_grader.commands import lab_check, trial_grading
+from ovid_grader.commands import lab_check
 from ovid_grader.commands.options import at_least_one
 from ovid_grader.lab import patches
-from ovid_grader.lab.lab_model import GENERATED
 from ovid_grader.report.progress import Progress
 
 SOLUTIONS = ROOT / "tests" / "python" / "solutions"
-# The tests that have caught each bug before. They decide only the order of the tests.
+# The scripts that have caught each bug before. They decide only the order of the scripts.
 CAUGHT = ROOT / "target" / "bugs.json"
 MISTAKE = "const mistake = false"
 # The other examples test the sandbox.
@@ -61,8 +62,8 @@ class Bug(ABC):
         """Installs or builds the program. `folder` is empty, and lasts until the last search."""
 
     @abstractmethod
-    def search(self, seed: int, hints: list[str]) -> str | None:
-        """Returns what has exposed the bug, if anything has. `hints` are earlier results."""
+    def search(self, seeds: range, hints: list[str]) -> Iterator[str | None]:
+        """Yields for each seed what has exposed the bug, if anything has. `hints` are earlier results."""
 
     def required(self, seeds: int) -> int:
         """How many searches must find it."""
@@ -79,10 +80,10 @@ class Finding(Bug):
         findings.install()
         findings.check_without_faults(os.environ["OVID_BIN"], self.test)
 
-    def search(self, seed: int, hints: list[str]) -> str | None:
-        first = (seed - 1) * findings.SEEDS + 1
-        failing = findings.search(os.environ["OVID_BIN"], self.test, first)
-        return None if failing is None else f"seed {failing}"
+    def search(self, seeds: range, hints: list[str]) -> Iterator[str | None]:
+        for seed in seeds:
+            failing = findings.search(os.environ["OVID_BIN"], self.test, (seed - 1) * findings.SEEDS + 1)
+            yield None if failing is None else f"seed {failing}"
 
 
 @dataclass
@@ -96,21 +97,19 @@ class WrongSolution(Bug):
     def prepare(self, folder: Path) -> None:
         tests_of(self.lab)
 
-    def search(self, seed: int, hints: list[str]) -> str | None:
+    def search(self, seeds: range, hints: list[str]) -> Iterator[str | None]:
         line = lab_check.CAUGHT_BY.search(self.description)
         named = lab_check.NAME.findall(line[1]) if line else []
-        tests = sorted(tests_of(self.lab), key=lambda test: test.startswith(GENERATED))
+        tests = tests_of(self.lab)
         if named and self.lab == "glomers":
             # Such a node may solve only these challenges, and fail the others without its bug.
             challenges = tuple(test.partition("/")[0] + "/" for test in named)
             tests = [test for test in tests if test.startswith(challenges)]
-        order = [test for test in dict.fromkeys([*hints, *named, *tests]) if test in tests]
-        options = ["--lab", self.lab, f"--seed={seed}", "--jobs=1"]
-        verdicts = trial_grading.until_wrong(options, str(self.submission), order)
-        wrong = trial_grading.wrong_tests(verdicts)
-        if not wrong and (trouble := trial_grading.trouble(verdicts)):
-            raise Failure(trouble)
-        return next(iter(wrong), None)
+        misses = len(seeds) - self.required(len(seeds))
+        plan = json.dumps({"seeds": list(seeds), "hints": [*hints, *named], "misses": misses})
+        words = [sys.executable, bug_grader.__file__, plan, "--lab", self.lab, str(self.submission)]
+        with tempfile.TemporaryDirectory(prefix="ovid-bug-") as folder:
+            yield from outcomes([*words, "--failures", folder, *(f"-k={test}" for test in tests)])
 
     def required(self, seeds: int) -> int:
         return math.ceil(9 * seeds / 10)
@@ -150,6 +149,24 @@ class BuiltSolution(WrongSolution):
             run("sh", "-c", "./build", folder=copy)
             (copy / "build").unlink()
         self.submission = copy
+
+
+def outcomes(command: list[str]) -> Iterator[str | None]:
+    """Runs bug_grader.py, and yields each seed's failing script as soon as it is known."""
+    said = []
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as grader:
+        assert grader.stdout is not None
+        for line in grader.stdout:
+            if not line.startswith(bug_grader.OUTCOME):
+                said.append(line)
+                continue
+            failed, trouble = json.loads(line.removeprefix(bug_grader.OUTCOME))
+            if trouble and not failed:
+                grader.terminate()
+                raise Failure(trouble)
+            yield failed
+    if grader.returncode:
+        raise Failure(f"the grader ended early:\n{''.join(said)}")
 
 
 def run(*command: object, folder: Path = ROOT) -> str:
@@ -198,19 +215,20 @@ def measure(bug: Bug, seeds: range, hints: list[str], progress: Progress) -> tup
         progress.show(f"{bug.name}: preparing")
         bug.prepare(Path(folder))
         began = cpu_seconds()
-        for seed in seeds:
-            progress.show(f"{bug.name}: seed {seed}")
-            if test := bug.search(seed, hints):
+        progress.show(f"{bug.name}: searching")
+        for seed, test in enumerate(bug.search(seeds, hints), seeds.start):
+            progress.show(f"{bug.name}: seed {seed} is done")
+            if test:
                 caught[test] += 1
                 hints = [each for each, _ in caught.most_common()] + [it for it in hints if it not in caught]
             else:
                 missed.append(str(seed))
     count, seconds = sum(caught.values()), cpu_seconds() - began
     is_found = count >= bug.required(len(seeds))
-    row = f"{'found ' if is_found else 'MISSED'} {count:2}/{len(seeds):<2} {seconds:6.1f} CPU s"
-    row += f"  by {', '.join(caught)}" * bool(caught) + f"  not with --seed {', '.join(missed)}" * bool(
-        missed
-    )
+    row = f"{'found ' if is_found else 'MISSED'} {count:2}/{count + len(missed):<2} {seconds:6.1f} CPU s"
+    row += f"  by {', '.join(name for name, _ in caught.most_common())}" * bool(
+        caught
+    ) + f"  not with --seed {', '.join(missed)}" * bool(missed)
     return is_found, row, hints
 
 

@@ -73,6 +73,10 @@ class ScriptTester(Tester):
         """One run of the script, from its start."""
         return self._worst(case, lambda it: self._in_new_sandbox(it, LAB_PACE, None, True, logs_calls=True))
 
+    def attempt_in_search(self, trial: Case, is_traced: bool) -> Attempt:
+        """One run of a script of the search."""
+        return self._attempt(trial, LAB_PACE, None, is_traced)
+
     def has_search(self, case: Case) -> bool:
         """Generated tests and saved failures have one, unless the options turn it off."""
         settings = self.settings
@@ -86,7 +90,7 @@ class ScriptTester(Tester):
         reports: list[Finding] = []
 
         def run(trial: Case, is_traced: bool) -> Attempt:
-            attempt = self._attempt(trial, LAB_PACE, None, is_traced)
+            attempt = self.attempt_in_search(trial, is_traced)
             reports.extend(each for each in attempt.findings if each.kind == SANITIZER)
             return attempt
 

@@ -44,12 +44,8 @@ def search(
     The servers have shown in `passed` that they manage without some refused calls, so these excuse no failure.
     """
     harmless = passed.virtual.refusals() if passed.virtual else set()
-    found = Search(0, [], planned=settings.search_scripts)
-    if recorded := failures.recorded_hash(case):
-        found.planned *= SEEDS_PER_SCRIPT
-    short = [] if recorded else _short_trials(settings, case)
-    trials = chain(_trials(settings, lab, case, found.planned), short)
-    found.planned += len(short)
+    trials, planned = plan(settings, lab, case)
+    found, recorded = Search(0, [], planned=planned), failures.recorded_hash(case)
     if recorded and passed.virtual and passed.virtual.fingerprint != recorded:
         found.findings = notes(
             f"the saved failure had the hash {recorded}. This run differs from it, so its pass proves nothing: "
@@ -68,9 +64,9 @@ def search(
         if first.interrupted or not first.did_run:
             return replace(found, stop=(trial, first))
         assert first.virtual is not None
-        may_excuse = _has_failed(first) and not set() < first.virtual.refusals() <= harmless
+        may_excuse = has_failed(first) and not set() < first.virtual.refusals() <= harmless
         why = first.virtual.obstacle(settings.has_power_loss or may_excuse)
-        if first.is_unsafe or (_has_failed(first) and not why):
+        if first.is_unsafe or (has_failed(first) and not why):
             if confirmed := _confirm(run, trial, first):
                 how = f"--seed {trial.seed}" if recorded else f"its script {number}"
                 texts = [f"the search found this with {how}", *confirmed[1].despite()]
@@ -87,6 +83,14 @@ def search(
             break  # The other scripts would end in the same way, and each costs seconds.
     found.findings += _explain_lead(keep, *lead) if lead else []
     return found
+
+
+def plan(settings: Settings, lab: labs.Lab | lab_file.LabFile, case: Case) -> tuple[Iterator[Case], int]:
+    """The scripts of a test's search, and how many they are."""
+    is_saved = failures.recorded_hash(case)
+    count = settings.search_scripts * (SEEDS_PER_SCRIPT if is_saved else 1)
+    short = [] if is_saved else _short_trials(settings, case)
+    return chain(_trials(settings, lab, case, count), short), count + len(short)
 
 
 def _explain_lead(keep: Keep, number: int, trial: Case, attempt: Attempt) -> list[Finding]:
@@ -154,7 +158,8 @@ def _skipped_lines(number: int, trial: Case, attempt: Attempt) -> list[Finding]:
     return [Finding(ENDED_EARLY, f"the search's script {number} ran only to line {last} of {length}: {why}")]
 
 
-def _has_failed(attempt: Attempt) -> bool:
+def has_failed(attempt: Attempt) -> bool:
+    """Whether a run of the search counts against the servers."""
     return attempt.violation is not None or any(finding.kind == report.FLOOD for finding in attempt.findings)
 
 
@@ -167,7 +172,7 @@ def _confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | No
     for case in (replace(trial, script=first.virtual.expand("".join(lines))), trial):
         again = run(case, True)
         is_whole = again.virtual is not None and not again.virtual.abandoned
-        is_same = again.is_unsafe or (not first.is_unsafe and is_whole and _has_failed(again))
+        is_same = again.is_unsafe or (not first.is_unsafe and is_whole and has_failed(again))
         if is_same and again.did_run and not again.interrupted:
             return case, again
         again.drop_traces()

@@ -179,7 +179,14 @@ class CommitEpisodes(Episodes):
         for server in (last, *others):
             if server == others[-1]:
                 self._start(last)
-            self.add(f"{server} crash", f"sleep {START_MS}")
+            if server in others[:-1]:
+                # Its log ends in some phase of a transaction that the others complete.
+                self.add(f"{server} get {SONGS[0]}", "pace none")
+                self._add(SONGS[0])
+                self.add(f"kill {server} after {self.rng.randint(2, 7)}", "pace normal")
+            else:
+                self.add(f"{server} crash")
+            self.sleep(START_MS)
             self._add(SONGS[0])
         self.add(f"{last} get {SONGS[0]}", f"{last} crash")
         for server in self.rng.sample(others, len(others)):

@@ -93,14 +93,14 @@ class _Script:
             self._sleep(1000)
             self._command(server, f"get {self.rng.choice(SONGS)}")
 
-    def crash_in_transaction(self) -> None:
+    def crash_in_transaction(self, participant_share: float = 0.35) -> None:
         """Sets crash points that the next change is certain to reach, and leaves a survivor."""
         participants = sorted(self.alive - {self.leader})
         if not participants:
             return
         points: dict[int, str] = {}
         victim = self.rng.choice(participants)
-        if self.rng.random() < 0.35:
+        if self.rng.random() < participant_share:
             points[victim] = self.rng.choice([BEFORE_VOTE, AFTER_VOTE, AFTER_ACK])
         else:
             verb = self.rng.choice([*COORDINATOR_POINTS, PRECOMMIT])
@@ -172,6 +172,12 @@ class _Script:
             self._sleep(gap_ms)
         together = rng.random() < 0.3
         while self.alive:
+            if not together and len(self.alive) > 1 and rng.random() < 0.7:
+                # The logs that meet in the recovery then also end in each phase of an older transaction.
+                self._command(-1, f"get {SONGS[0]}")
+                self.lines += ["sleep 500", "pace normal"]
+                self.crash_in_transaction(participant_share=0.8)
+                self.lines += ["sleep 1000", "pace none"]
             song = rng.choice(SONGS)
             if rng.random() < 0.5:
                 self._command(-1, f"delete {song}")

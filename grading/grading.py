@@ -17,20 +17,6 @@ import time
 import traceback
 from collections.abc import Callable
 
-from ovid_grader.judge.checks import DECISIONS, Check
-from ovid_grader.judge.findings import (
-    INTERRUPTED,
-    NO_RELAY,
-    NO_VIRTUAL_TIME,
-    SELF_CHECK,
-    SILENCE,
-    UNAVAILABLE,
-    Blame,
-    Finding,
-)
-from ovid_grader.judge.tester import Settings
-from ovid_grader.lab.graded_lab import GradedLab
-
 # With -I or -P, Python does not put this folder on the path.
 sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
 
@@ -42,13 +28,26 @@ from ovid_grader.commands.options import PROGRAM
 from ovid_grader.intake import given_submission
 from ovid_grader.judge import confined_model, failures, replay_file, run_folder, runtimes
 from ovid_grader.judge.build_cache import BuildCache
-from ovid_grader.judge.run import CORRECT, NOT_RUN, TESTERS, WRONG, Result, Runner
+from ovid_grader.judge.checks import DECISIONS, Check
+from ovid_grader.judge.findings import (
+    INTERRUPTED,
+    NO_RELAY,
+    NO_VIRTUAL_TIME,
+    SELF_CHECK,
+    UNAVAILABLE,
+    Blame,
+    Finding,
+)
+from ovid_grader.judge.run import CORRECT, NOT_RUN, TESTERS, Result, Runner
 from ovid_grader.judge.submission import BUILD_SECONDS, BuildFailed, Submission
+from ovid_grader.judge.tester import Settings
 from ovid_grader.judge.traces import Traces
 from ovid_grader.lab.cases import Case, UsageError, select
+from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.report import hidden_tests, report_files, reports, stages
 from ovid_grader.report.failed_tests import FailedTests
 from ovid_grader.report.progress import Progress
+from ovid_grader.report.terminal import Terminal
 from ovid_grader.sandbox import container, isolation
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_master import CHECKOUT
@@ -86,11 +85,9 @@ class Grading:
         self.left_out: list[Result] = []
         self.failed: FailedTests | None = None
         self.skipped: set[str] = set()  # by --failed
-        self.is_brief = False  # whether only one failure is explained
-        self.printed = 0
         self.replay = replay_file.read(self.options.replay) if self.options.replay else None
         self.runs: run_folder.RunFolder | None = None
-        self.aliases: dict[str, str] = {}  # for hidden tests, if students may see this run's output
+        self.terminal = Terminal(self.options, self.progress, self.replay)
         self.files = report_files.ReportFiles([])
         self.explains_early = True  # whether a report may say what was expected while tests still run
 
@@ -138,9 +135,10 @@ class Grading:
                 self.progress.note(note)
             return ALL_CORRECT
         self.files = report_files.parse(options.report)
+        self.terminal.is_shown_to_students = self.files.shows_output()
         if self.files.are_for_students() and any(case.is_hidden for case in self.cases):
             self.files.check_output_is_redacted()
-            self.aliases = hidden_tests.aliases(self.cases)
+            self.terminal.aliases = hidden_tests.aliases(self.cases)
         for option, paths in (("--hide", options.hide), ("--show", options.show)):
             for path in paths:
                 if not os.path.exists(path):
@@ -188,7 +186,7 @@ class Grading:
                 self.progress.note("--failed: none of these tests is known to fail, so all of them run")
         is_plain = not (options.has_lab or options.pattern or options.report or options.repeat > 1)
         if is_plain and os.path.isfile(os.path.join(folder, handout_file.FILE)):
-            self.is_brief = not options.explain_all
+            self.terminal.is_brief = not options.explain_all
             if options.fail_fast:
                 self.cases = stages.simplest_first(self.cases)
 
@@ -332,7 +330,7 @@ class Grading:
         summary.results += self.left_out
         summary.seconds = time.time() - self.started_at
         self._remember_failures(summary.results)
-        self._print_rest(summary)
+        self.terminal.print_rest(self._due(), summary, self.runs)
         last, failed = self.files.finish(summary)
         if last:
             print(last, end="", flush=True)
@@ -532,105 +530,12 @@ class Grading:
     ) -> None:
         if result is not None and self.options.repeat == 1:
             self.results[result.case.name] = result
-            self._print_ready()
+            self.terminal.print_ready(self._due(), self.results)
         names = self._public_names(sorted(runner.running))
         self.progress.show(f"{done} of {total}  {names}")
         self._keep_reports(
             summary, done, f"running {names}", lambda: self._with_skipped(runner.results(self._due()))
         )
-
-    def _print_ready(self) -> None:
-        """The lines that are due, in the order of names, whatever finished first."""
-        for case in self._unprinted():
-            if case.name not in self.results:
-                return
-            self._print_result(self.results[case.name])
-            self.printed += 1
-
-    def _unprinted(self) -> list[Case]:
-        """Hidden tests run last, so they are printed last."""
-        return sorted(self._due(), key=lambda case: case.is_hidden)[self.printed :]
-
-    def _print_result(self, result: Result) -> None:
-        if self.options.fail_fast and result.verdict == NOT_RUN and not result.findings:
-            return
-        result = hidden_tests.redact(result, self.aliases)
-        if self.files.shows_output():
-            result = hidden_tests.without_operator(result)
-        self.progress.say(result.line(), result.verdict)
-        if result.findings and not self._is_abridged(result):
-            self._explain(result.findings)
-
-    def _is_abridged(self, result: Result) -> bool:
-        """A hidden test has no file with its explanation."""
-        return self.is_brief and result.verdict == WRONG and not result.case.is_hidden
-
-    def _explain(self, findings: list[Finding]) -> None:
-        for line in reports.render(findings).split("\n"):
-            self.progress.say(f"    {line}")
-
-    def _print_overview(self, results: list[Result]) -> None:
-        say = self.progress.say
-        if failed := list(filter(self._is_abridged, results)):
-            first = stages.first_to_fix(failed)
-            silence = [each for result in failed for each in result.findings if each.kind == SILENCE]
-            say(f"\nBegin with {first.case.name}:")
-            self._explain(first.findings)
-            if silence:
-                say(silence[0].text)
-            if len(failed) > 1:
-                say("-k NAME explains another failure, and --explain-all each one.")
-                say("--failed repeats only the failed tests, and --fail-fast stops at the first.")
-        if lines := stages.table(results):
-            say("\n".join(["", *lines]))
-
-    def _print_rest(self, summary: reports.Summary) -> None:
-        if summary.build_failed:
-            self.progress.say(f"the build failed: {summary.message}")
-            return
-        if self.options.repeat > 1:
-            self._print_table(summary)
-        else:
-            for case in self._unprinted():
-                self._print_result(self.results.get(case.name, Result(case, NOT_RUN)))
-        if self.runs:
-            self.progress.note(f"the files of this run are in {self.runs.shown()}")
-        if self.options.stop_at and summary.nothing_ran and not summary.findings:
-            return
-        if self.replay and summary.results[0].runs:
-            self.progress.say(self.replay.compare(summary.results[0].checks.hash))
-        elif self.options.hash:
-            # A generated test that fails again has the hash of its shrunk script.
-            ran = [
-                each for each in summary.results if each.runs and (each.case.path or each.verdict != WRONG)
-            ]
-            if ran and all(each.checks.hash != self.options.hash for each in ran):
-                self.progress.say(replay_file.other_run(self.options.hash))
-        self._print_overview(summary.results)
-        if summary.message:
-            self.progress.say(summary.message)
-        parts = [f"{summary.count(CORRECT)} of {len(summary.results)} correct"]
-        parts += [f"{summary.count(word)} {word}" for word in (WRONG, NOT_RUN) if summary.count(word)]
-        score, points = reports.number(summary.score), reports.number(summary.points)
-        self.progress.say(f"{', '.join(parts)}; {score} of {points} points ({summary.seconds:.1f} s)")
-
-    def _print_table(self, summary: reports.Summary) -> None:
-        rows = hidden_tests.redact_all(summary.results) if self.aliases else summary.results
-        width = max(len(row.case.name) for row in rows)
-        say = self.progress.say
-        say(
-            f"{'test'.ljust(width)}  {'runs':>5}  {'wrong':>5}  {'rate':>6}  {'median s':>8}  {'slowest s':>9}"
-        )
-        for result in rows:
-            rate = f"{100 * result.wrong_runs / result.runs:.0f} %" if result.runs else "-"
-            say(
-                f"{result.case.name.ljust(width)}  {result.runs:>5}  {result.wrong_runs:>5}  {rate:>6}  "
-                f"{result.seconds:>8.2f}  {result.seconds_max:>9.2f}"
-            )
-        for result in summary.results:
-            if result.verdict == WRONG or result.checks.is_withheld:
-                say()
-                self._print_result(result)
 
 
 def main() -> int:

@@ -39,7 +39,7 @@ class ChainEpisodes(Episodes):
     SECOND_FAULTS = (NONE, ARMED, JOINING)
     LONGEST_MS: ClassVar = {NONE: 65_000}
     # Five episodes with two starts each use up the ids.
-    EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS, LULLS = 5, 30, 30, 24
+    EPISODES_MAX, RUSH_MOMENTS, STREAM_COMMANDS, LULLS = 5, 30, 30, 18
 
     @staticmethod
     def is_possible(situation: Situation) -> bool:
@@ -159,8 +159,12 @@ class ChainEpisodes(Episodes):
             # The repair is then quicker than the updates that have passed the victim.
             below = self._living[place + 1 :]
             self.add(*[f"delay {ids(below)} {ids(below)} {self.DELAY_MS}"] * (len(below) > 1))
-            self.volley()
-            self.sleep(REACTION_MS)
+            if len(below) > 2:
+                # Acknowledgements keep arriving during the repair, however long the victim takes to exit.
+                super().stream(2 * self.DELAY_MS * (len(below) - 1))
+            else:
+                self.volley()
+                self.sleep(REACTION_MS)
             self.volley()
             del self._living[place]
             self.add(f"crash {place}")
@@ -168,6 +172,8 @@ class ChainEpisodes(Episodes):
             self._wait()
             self.add("heal")
         self.settle()
+        for _ in range(self.LULLS):
+            self.lull()  # With two servers, an acknowledgement returns before most holds end.
         while len(self._living) > 1:
             self._living.pop()
             self.add(f"crash {len(self._living)}")

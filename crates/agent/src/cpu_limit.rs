@@ -16,7 +16,8 @@ pub fn within<T>(limit: Duration, work: impl FnOnce() -> T) -> T {
 }
 
 /// Returns the CPU time that this thread has used.
-fn cpu_time() -> Duration {
+#[doc(hidden)]
+pub fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }

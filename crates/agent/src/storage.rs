@@ -46,6 +46,15 @@ impl fmt::Display for Lsn {
 pub struct Term(pub u64);
 
 impl Term {
+    /// How far an election advances the term of a log whose candidates draw the last digits at random.
+    #[doc(hidden)]
+    pub const PER_ELECTION: u64 = 1_000_000;
+
+    /// The number of elections up to this term.
+    pub(crate) fn elections(self) -> u64 {
+        if self.0 < Self::PER_ELECTION { self.0 } else { self.0 / Self::PER_ELECTION }
+    }
+
     /// Returns the next term.
     #[must_use]
     pub fn next(self) -> Self {

@@ -47,6 +47,8 @@ mod threads;
 mod tls;
 mod transfer;
 #[cfg(feature = "service")]
+mod turns;
+#[cfg(feature = "service")]
 mod vitals;
 #[cfg(feature = "service")]
 mod worker;
@@ -162,6 +164,8 @@ pub struct Reactor {
     /// the time of its next write attempt.
     paced_retries: SortedMap<ConnId, Time>,
     end_requested: Option<End>,
+    #[cfg(feature = "service")]
+    turns: turns::Turns,
 }
 
 impl Reactor {
@@ -217,6 +221,8 @@ impl Reactor {
             peer_probe: PeerProbe::default(),
             paced_retries: SortedMap::new(),
             end_requested: None,
+            #[cfg(feature = "service")]
+            turns: turns::Turns::default(),
         }
     }
 
@@ -265,6 +271,8 @@ impl Reactor {
             {
                 return Err(error).context("cannot poll");
             }
+            #[cfg(feature = "service")]
+            let began = self.now();
             let unix_ms = self.update_calendar(server);
             for event in &events {
                 match event.token() {
@@ -304,6 +312,10 @@ impl Reactor {
             self.ready.extend(self.waiting.drain(..));
             self.park_paused(server);
             self.threads.end_turn(server, unix_ms);
+            #[cfg(feature = "service")]
+            if server.is_box() {
+                self.turns.add(self.now().since(began), ovid_agent::cpu_limit::cpu_time);
+            }
         }
     }
 

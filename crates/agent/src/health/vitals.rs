@@ -1,5 +1,7 @@
 //! What the parts of a process observe about their clients: refusals, limits and certificates.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Problem, ProblemKind, Refusals};
@@ -14,6 +16,15 @@ pub struct Vitals {
     notes: Vec<Note>,
     limits: Vec<Limit>,
     certificates: Vec<Certificate>,
+    turns: Vec<Turn>,
+}
+
+/// The longest turn of the event loop within a period.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Turn {
+    clock: &'static str,
+    window: &'static str,
+    length: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -38,6 +49,8 @@ pub struct Report {
     pub limits: Vec<Limit>,
     /// The certificates on which the process depends.
     pub certificates: Vec<Certificate>,
+    #[serde(skip)]
+    turns: Vec<Turn>,
 }
 
 /// A limit, and how much of it is used.
@@ -142,6 +155,11 @@ impl Vitals {
         self
     }
 
+    /// Reports the longest turn of the event loop within the last `window`, as measured by `clock`.
+    pub fn longest_turn(&mut self, clock: &'static str, window: &'static str, length: Duration) {
+        self.turns.push(Turn { clock, window, length });
+    }
+
     /// Drops the refusals that have not recurred since `time`.
     pub fn forget_refusals_before(&mut self, time: Time) {
         self.notes.retain(|note| note.refused_at.is_none_or(|at| at >= time));
@@ -164,15 +182,21 @@ impl Vitals {
             list.sort();
             list.dedup();
         }
-        Report { problems, warnings, limits: self.limits, certificates: self.certificates }
+        Report { problems, warnings, limits: self.limits, certificates: self.certificates, turns: self.turns }
     }
 }
 
 impl Report {
-    /// Adds the warnings and the headroom to a page of metrics.
+    /// Adds the warnings, the headroom and the longest turns to a page of metrics.
     pub fn add_metrics(&self, page: &mut Page) {
         let help = "The warnings in the health report.";
         page.family("ovid_warnings", Kind::Gauge, help, [(Vec::new(), self.warnings.len())]);
+        let turns = self
+            .turns
+            .iter()
+            .map(|it| (vec![("clock", it.clock), ("window", it.window)], it.length.as_secs_f64()));
+        let help = "The longest recent turn of the event loop, during which nothing else was served.";
+        page.family("ovid_longest_turn_seconds", Kind::Gauge, help, turns);
         let limits = self.limits.iter().map(|it| (vec![("owner", &*it.owner), ("limit", &*it.name)], it));
         let used = limits.clone().map(|(labels, limit)| (labels, limit.used));
         page.family("ovid_limit_used", Kind::Gauge, "How much of a limit is used.", used);

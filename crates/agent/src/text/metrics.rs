@@ -2,6 +2,8 @@
 
 use std::fmt::{Display, Write as _};
 
+use crate::Term;
+
 /// The content type of the format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -43,6 +45,22 @@ impl Page {
             }
             let _ = writeln!(self.0, "{} {value}", if labels.is_empty() { "" } else { "}" });
         }
+    }
+
+    /// Adds the leader and the number of elections of replicated logs.
+    pub fn leaders<'a>(&mut self, logs: &[(Labels<'a>, Term, Option<&'a str>)]) {
+        let leaders = logs
+            .iter()
+            .filter_map(|(labels, _, leader)| Some(([labels, &[("leader", (*leader)?)][..]].concat(), 1)));
+        self.family(
+            "ovid_log_leader",
+            Kind::Gauge,
+            "Names the leader of a replicated log, if it is known.",
+            leaders,
+        );
+        let elections = logs.iter().map(|(labels, term, _)| (labels.clone(), term.elections()));
+        let help = "The elections of a replicated log, including those that nobody has won.";
+        self.family("ovid_log_elections_total", Kind::Counter, help, elections);
     }
 
     pub fn finish(self) -> String {

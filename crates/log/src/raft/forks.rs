@@ -157,5 +157,5 @@ impl Raft {
 }
 
 /// Two leaders share a term with a probability of one in this number, and only after a rollback.
-const TERMS_PER_ELECTION: u64 = 1_000_000;
+const TERMS_PER_ELECTION: u64 = Term::PER_ELECTION;
 const REFUSED_TERMS_MAX: usize = 16;

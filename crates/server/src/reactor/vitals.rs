@@ -1,4 +1,4 @@
-//! The vitals that only the event loop knows: descriptors, certificates and HTTP ports.
+//! The vitals that only the event loop knows: descriptors, certificates, HTTP ports and turns.
 
 use ovid_agent::health::Vitals;
 
@@ -22,6 +22,7 @@ impl Reactor {
         for (file, expires_at) in self.credentials.iter().flat_map(|credentials| &credentials.expiries) {
             vitals.certificate(file, expires_at - seconds);
         }
+        self.turns.report(now, &mut vitals);
         server.check_vitals(vitals, now);
     }
 }

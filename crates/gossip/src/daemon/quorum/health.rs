@@ -1,10 +1,10 @@
 //! The health report of the Raft group. It merges the reports of the voters, and is what `voters list`, the
 //! daemon's problems, its metrics and Consul's `autopilot/health` show.
 
-use ovid_agent::HttpResponse;
 use ovid_agent::health::{ProblemKind, Report, Vitals};
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::metrics::{Kind, Page};
+use ovid_agent::{HttpResponse, Term};
 use serde_json::{Value, json};
 
 use super::Quorum;
@@ -108,6 +108,9 @@ impl Quorum {
 
     pub(in crate::daemon) fn add_metrics(&self, page: &mut Page) {
         self.process.add_metrics(page);
+        if let Some(term) = self.reports().map(|status| Term(status.term)).max() {
+            page.leaders(&[(Vec::new(), term, self.leader_name().map(String::as_str))]);
+        }
         let tolerance = self.has_voters().then(|| (Vec::new(), self.failure_tolerance()));
         let help = "How many more voters may fail before writes stop.";
         page.family("ovid_log_failure_tolerance", Kind::Gauge, help, tolerance);

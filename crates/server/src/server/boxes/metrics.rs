@@ -3,11 +3,11 @@
 //! Agents define their own counters. Some of these can decrease, so all of them are exported with the
 //! Prometheus type `untyped` instead of `counter`.
 
-use ovid_agent::LogStatus;
 use ovid_agent::health::ProblemKind;
 use ovid_agent::sorted::SortedMap;
 pub(super) use ovid_agent::text::metrics::CONTENT_TYPE;
 use ovid_agent::text::metrics::{Kind, Labels, Page};
+use ovid_agent::{LogStatus, Term};
 
 use super::health::BoxReport;
 use crate::server::link_manager::PeerState;
@@ -136,6 +136,8 @@ fn logs(page: &mut Page, agents: &[AgentStatus]) {
     gauge("ovid_log_applied_entry", "The index of the last entry that a member has applied.", &|log| {
         log.applied
     });
+    let leaders = logs.iter().map(|(agent, log)| (labels(agent), Term(log.term), log.leader.as_deref()));
+    page.leaders(&leaders.collect::<Vec<_>>());
     let tolerance = logs.iter().filter_map(|(agent, log)| Some((labels(agent), log.failure_tolerance?)));
     let help = "How many more voters of a replicated log may fail before writes stop.";
     page.family("ovid_log_failure_tolerance", Kind::Gauge, help, tolerance);

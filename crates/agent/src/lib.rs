@@ -162,6 +162,31 @@ pub trait Agent {
         Vec::new()
     }
 
+    /// Like [`take_rows`](Self::take_rows), but adds only as many rows as fit into a turn, and returns whether
+    /// they were the last. The host applies no record until then, and stores all parts in one atomic write.
+    /// Range scans do not see the rows before that write.
+    #[doc(hidden)]
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        rows.append(&mut self.take_rows());
+        true
+    }
+
+    /// Tells the agent, before its first input, that the host honours [`is_busy`](Self::is_busy).
+    #[doc(hidden)]
+    fn allow_slices(&mut self) {}
+
+    /// Whether the last record or chunk of a snapshot is only partly applied. Meanwhile the host calls
+    /// [`resume`](Self::resume) once per turn, delivers nothing from the log, and takes no rows or digests.
+    /// Other inputs still arrive, and the agent must not answer them from its unfinished state.
+    #[doc(hidden)]
+    fn is_busy(&self) -> bool {
+        false
+    }
+
+    /// Does the next slice of the work with which the agent [is busy](Self::is_busy).
+    #[doc(hidden)]
+    fn resume(&mut self, _now: Time, _out: &mut Outbox<Self::Msg>) {}
+
     /// Returns the names and values of the agent's counters, for the server's status.
     fn counters(&self) -> Vec<(&'static str, u64)> {
         Vec::new()

@@ -166,6 +166,8 @@ struct ApplyState {
     sessions: Sessions,
     lineage: Lineage,
     delivers_audits: bool,
+    /// Whether the service is still working on the entries up to `applied`.
+    is_paused: bool,
     /// The last entry that the log had when this member started.
     recovered: Index,
     rows: Rows,
@@ -567,6 +569,11 @@ impl ReplicatedLog for Raft {
 
     fn enable_audits(&mut self) -> bool {
         self.applying.delivers_audits = true;
+        true
+    }
+
+    fn pause_applying(&mut self, is_paused: bool) -> bool {
+        self.applying.is_paused = is_paused;
         true
     }
 

@@ -15,7 +15,7 @@
 //!
 //! **Invariants.**
 //! - When the log or the service handles an input, all resulting outputs are executed in order before it gets
-//!   its next input.
+//!   its next input. Only the outputs for a service that is busy wait, in the `backlog`.
 //! - The log sees a member as up only while that member's agent is running and its messages arrive. A restart
 //!   is always reported as the member going down and then coming up.
 //! - The service starts after its rows have been restored from the snapshot. If a snapshot from another
@@ -27,6 +27,7 @@
 //! - Commands whose first word is `log` go to the log, even if the service has a command of that name.
 
 mod audit;
+mod backlog;
 mod commands;
 mod exclusion;
 mod goal;
@@ -50,6 +51,7 @@ use ovid_agent::{
 };
 
 use self::audit::Audits;
+use self::backlog::Backlog;
 pub use self::goal::Goal;
 use self::level::Level;
 pub use self::log::{
@@ -95,6 +97,7 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     log_requests: VecDeque<LogRequest>,
     /// Whether the log has requested the service's rows.
     rows_wanted: bool,
+    backlog: Backlog<L::Msg>,
     /// Maps an internal scan ID to the service's token, for each pending range scan. Pending scans are
     /// dropped when a snapshot replaces the state.
     scans: BTreeMap<u64, u64>,
@@ -159,7 +162,11 @@ struct Counts {
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     /// Creates the member `identity`, which runs `service` on `log`.
-    pub fn new(mut log: L, service: A, mut identity: Identity) -> Self {
+    pub fn new(mut log: L, mut service: A, mut identity: Identity) -> Self {
+        let can_pause = log.pause_applying(false);
+        if can_pause {
+            service.allow_slices();
+        }
         let mut level = Level::new(service.feature_level());
         level.awaits_schemas = service.feature_level() > 1 && service.schema().is_some();
         let is_audited = service.state_digest(&[]).is_some() && log.enable_audits();
@@ -174,6 +181,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             routes: None,
             log_requests: VecDeque::new(),
             rows_wanted: false,
+            backlog: Backlog::new(can_pause),
             scans: BTreeMap::new(),
             last_scan_id: 0,
             leads: false,
@@ -288,7 +296,10 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         let preference = preference.map(|preference| preference.at);
         let audits = self.audits.as_ref().filter(|_| self.leads && self.phase == Phase::Running);
         let audit = audits.and_then(Audits::deadline);
-        [self.log.deadline(), service, self.members.greet_at(), preference, audit].into_iter().flatten().min()
+        [self.log.deadline(), service, self.members.greet_at(), preference, audit, self.backlog.resume_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn keeps_rows(&self) -> bool {
@@ -382,8 +393,11 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 if self.offer_to_log(now, HostEvent::Computed { token, done: &done }, out) => {}
             Input::Outside(event) => self.pass_to_service(now, Input::Outside(event), out),
             Input::Stopping => {
+                self.finish_backlog(now, out);
                 self.rows_wanted |= self.phase == Phase::Running && self.log.wants_rows_before_stop();
                 self.pass_to_service(now, Input::Stopping, out);
+                self.flush_log_requests(now, out);
+                self.finish_backlog(now, out);
             }
             Input::Computed { token, done } => {
                 self.pass_to_service(now, Input::Computed { token, done }, out);
@@ -444,6 +458,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     }
 
     fn timeout(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+        self.work_off_backlog(now, out);
         if self.log.deadline().is_some_and(|at| at <= now) {
             self.pass_to_log(now, LogInput::Timeout, out);
         }

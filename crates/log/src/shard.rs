@@ -229,6 +229,15 @@ impl<A: Divisible> Shard<A> {
         }
         self.service.set_progress(self.progress());
         self.service.handle(now, input, &mut self.service_out);
+        self.forward_outputs(out);
+    }
+
+    fn take_own_row(&mut self) -> Option<Row> {
+        std::mem::take(&mut self.is_changed)
+            .then(|| Row { key: Bytes::from_static(MARK), value: Some(marked(&self.ownership).into()) })
+    }
+
+    fn forward_outputs(&mut self, out: &mut Out<A>) {
         let mut outputs = std::mem::take(&mut self.service_out);
         for output in outputs.drain() {
             if let Output::Send { to: Dest::Peer(front, _), message } = &output
@@ -449,10 +458,27 @@ impl<A: Divisible> Agent for Shard<A> {
 
     fn take_rows(&mut self) -> Vec<Row> {
         let mut rows = self.service.take_rows();
-        if std::mem::take(&mut self.is_changed) {
-            rows.push(Row { key: Bytes::from_static(MARK), value: Some(marked(&self.ownership).into()) });
-        }
+        rows.extend(self.take_own_row());
         rows
+    }
+
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        let is_done = self.service.take_some_rows(rows);
+        rows.extend(self.take_own_row());
+        is_done
+    }
+
+    fn allow_slices(&mut self) {
+        self.service.allow_slices();
+    }
+
+    fn is_busy(&self) -> bool {
+        self.service.is_busy()
+    }
+
+    fn resume(&mut self, now: Time, out: &mut Out<A>) {
+        self.service.resume(now, &mut self.service_out);
+        self.forward_outputs(out);
     }
 
     fn vitals(&self, vitals: &mut Vitals) {

@@ -15,6 +15,7 @@ impl Raft {
     pub(super) fn apply_committed(&mut self) {
         while self.applying.applied < self.committed
             && !self.applying.rows.is_restoring()
+            && !self.applying.is_paused
             && self.phase == Phase::Running
         {
             let next = Index(self.applying.applied.0 + 1);
@@ -35,7 +36,7 @@ impl Raft {
 
     /// Applies entries that were read from the disk.
     pub(super) fn apply_read_entries(&mut self, entries: &[Entry]) {
-        if self.applying.rows.is_restoring() {
+        if self.applying.rows.is_restoring() || self.applying.is_paused {
             return;
         }
         for entry in entries {

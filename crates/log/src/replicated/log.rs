@@ -66,6 +66,13 @@ pub trait ReplicatedLog {
         false
     }
 
+    /// Stops delivering committed records, or continues with the next input. Replication and elections go on.
+    /// Returns `false` if the log cannot pause.
+    #[doc(hidden)]
+    fn pause_applying(&mut self, _is_paused: bool) -> bool {
+        false
+    }
+
     /// On the leader, appends an audit. Returns `false` if that is not possible now.
     #[doc(hidden)]
     fn append_audit(&mut self, _now: Time, _audit: &[u8]) -> bool {

@@ -22,6 +22,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         if self.halted().is_some() {
             return;
         }
+        self.update_pause(now);
         self.log.handle(now, input, &mut self.log_out);
         self.execute_all(now, out);
     }
@@ -51,12 +52,17 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         // being executed.
         let mut outputs = std::mem::replace(&mut self.log_out, LogOutbox::new(false));
         for output in outputs.drain() {
-            self.execute(now, output, out);
+            self.execute_or_hold(now, output, out);
         }
         self.log_out = outputs;
     }
 
-    fn execute(&mut self, now: Time, output: LogOutput<L::Msg>, out: &mut Outbox<<Self as Agent>::Msg>) {
+    pub(super) fn execute(
+        &mut self,
+        now: Time,
+        output: LogOutput<L::Msg>,
+        out: &mut Outbox<<Self as Agent>::Msg>,
+    ) {
         match output {
             LogOutput::Send(to, message) => {
                 if let Some(peer) = self.members.peer(to) {
@@ -121,9 +127,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
         self.pass_to_service(now, Input::Committed { index, record }, out);
-        if let Some(audits) = &mut self.audits {
-            audits.on_record(index, self.service.take_result_digest());
-        }
+        self.backlog.record = Some(index);
+        self.finish_record();
     }
 
     fn apply_audit(&mut self, audit: &Bytes) {
@@ -212,8 +217,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         if !self.accepts(&input) || self.halted().is_some() {
             return;
         }
-        let is_excluded = self.log.is_excluded();
-        if is_excluded && Self::refuse_request(&input, out) {
+        if self.log.is_excluded() && Self::refuse_request(&input, out) {
             return;
         }
         let level = self.level();
@@ -224,6 +228,11 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             && level < self.service.feature_level()
             && self.log.status().leader.is_none();
         self.service.handle(now, input, &mut self.service_out);
+        self.execute_service_outputs(out);
+    }
+
+    pub(super) fn execute_service_outputs(&mut self, out: &mut Outbox<<Self as Agent>::Msg>) {
+        let is_excluded = self.log.is_excluded();
         for output in self.service_out.drain() {
             match output {
                 Output::Propose { record } if record.starts_with(level::MARK) => {
@@ -264,10 +273,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     /// they are passed first, so that they reflect exactly the records applied so far.
     pub(super) fn flush_log_requests(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         while self.halted().is_none() {
-            if std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {
-                let mut rows = self.service.take_rows();
-                rows.extend(self.level.take_row());
-                self.pass_to_log(now, LogInput::StoreRows { rows }, out);
+            if !self.has_backlog() && std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {
+                self.collect_rows(now, Vec::new(), out);
             }
             match self.log_requests.pop_front() {
                 Some(LogRequest::Propose(record)) => self.pass_to_log(now, LogInput::Propose { record }, out),
@@ -276,7 +283,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 Some(LogRequest::Refuse(record, why)) => {
                     self.pass_to_service(now, Input::NotCommitted { record: &record, why: &why }, out);
                 }
-                None if self.rows_wanted => {}
+                None if self.rows_wanted && !self.has_backlog() => {}
+                None if self.update_pause(now) => self.pass_to_log(now, LogInput::Timeout, out),
                 None => return,
             }
         }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use crate::support::{Console, Process, Run, connect, loopback_network, ovid, python, temp_dir, wait_until};
+use crate::support::{Console, Process, Run, connect, loopback_network, ovid, temp_dir, wait_until};
 
 pub(super) struct Daemon {
     pub(super) process: Process,
@@ -115,8 +115,6 @@ fn loopback_can_require_the_token_and_accept_another_host_name() {
 
 #[test]
 fn a_backup_ends_no_session() {
-    // An unoptimised daemon computes for a second, and its peer rightly gives up on it after several.
-    let _alone = python::exclude();
     let (network, folder) = (loopback_network(), temp_dir());
     let (leader, line) = Daemon::start(network, 16, folder.path(), &["--voters", "1"]);
     let join: Vec<&str> = line.split_whitespace().skip_while(|word| *word != "--join").collect();

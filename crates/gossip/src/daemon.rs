@@ -30,6 +30,7 @@ pub mod files;
 pub mod gossiperl;
 pub mod handlers;
 mod known_members;
+mod long_responses;
 pub mod model;
 mod overlay;
 pub mod page;
@@ -68,6 +69,7 @@ pub use self::cluster::keys::Key;
 use self::directory::Directory;
 use self::dns::{Dns, Questions};
 use self::gossiperl::Protocol;
+use self::long_responses::LongResponses;
 use self::model::{Command, Problem, ProblemKind};
 use self::overlay::{Overlay, OverlayContext, Ports};
 use self::quorum::Quorum;
@@ -101,6 +103,7 @@ pub struct Gossip {
     /// The number of proposed changes that are neither committed nor refused yet.
     changes_in_flight: usize,
     reads: Reads,
+    long_responses: LongResponses,
     reloads: Reloads,
     quorum: Quorum,
     /// The next time at which member addresses are persisted.
@@ -171,6 +174,7 @@ impl Gossip {
             changes: 0,
             changes_in_flight: 0,
             reads: Reads::default(),
+            long_responses: LongResponses::default(),
             reloads: Reloads::default(),
             persist_members_at: Time::ZERO,
         })
@@ -215,6 +219,7 @@ impl Agent for Gossip {
             .chain(self.bridge.as_ref().and_then(GossiperlBridge::deadline))
             .chain(self.bridge.is_some().then_some(self.persist_members_at))
             .chain(self.reads.deadline())
+            .chain(self.long_responses.deadline())
             .chain(self.quorum.deadline())
             .min()
     }
@@ -335,6 +340,7 @@ impl Gossip {
     fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         if let Some(overlay) = self.overlays.first_mut() {
             self.quorum.flush(now, overlay, out);
+            self.quorum.to_indent.drain(..).for_each(|response| self.long_responses.push(now, response));
         }
         self.flush_bridge(now, out);
         self.persist_changes(now, out);

@@ -107,6 +107,8 @@ const WAKER: Token = Token(usize::MAX - 3);
 const READ_BYTES: usize = 64 * 1024;
 /// The maximum number of connections accepted from one listener per turn.
 const ACCEPTS_PER_TURN: usize = 128;
+/// After this time, the remaining requests or datagrams of a port wait for the next turn.
+const PORT_TIME_PER_TURN: Duration = Duration::from_millis(10);
 
 /// The addresses at which the server listens.
 #[derive(Debug, Clone)]

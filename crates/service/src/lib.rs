@@ -21,6 +21,7 @@ pub mod port;
 mod replica;
 mod schema;
 mod sim;
+mod slice;
 mod state;
 mod table;
 mod tracked;
@@ -32,3 +33,8 @@ pub use self::machine::{Context, StateMachine};
 pub use self::replica::Replica;
 pub use self::sim::{Simulation, Step};
 pub use self::table::Table;
+#[doc(hidden)]
+pub use self::{
+    slice::{Scan, Slice},
+    table::View,
+};

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::json;
 use crate::message::Needs;
+use crate::slice::{Scan, Slice};
 use crate::watchdog::watched;
 
 /// The state of a replicated service, and the rules that change it.
@@ -85,6 +86,28 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
     /// Reports the limits of a machine without a [`KEY`](Self::KEY).
     #[doc(hidden)]
     fn vitals(&self, _vitals: &mut ovid_agent::health::Vitals) {}
+
+    /// Starts a query whose reply may be too large for one turn. With `None`, [`Self::query`] answers it.
+    #[doc(hidden)]
+    fn scan(&self, _query: &Self::Query) -> Option<Box<dyn Scan<Self>>> {
+        None
+    }
+
+    /// Whether a command or deserialization has left work for [`Self::resume`]. Until that is done, the replica
+    /// holds back the reply, and all commands, queries and snapshots.
+    #[doc(hidden)]
+    fn is_busy(&self) -> bool {
+        false
+    }
+
+    /// Works until [`Context::slice`] is spent. Replicas cut their slices differently, so the result must not
+    /// depend on the cuts, nor on the rest of the context.
+    #[doc(hidden)]
+    fn resume(&mut self, _cx: &mut Context<Self::Command>) {}
+
+    /// Frees a part of a state that a snapshot has replaced. It is dropped once some of the slice is left.
+    #[doc(hidden)]
+    fn dismantle(&mut self, _slice: &mut Slice) {}
 }
 
 /// The inputs of [`StateMachine::apply`] besides the command. They are the same on every replica.
@@ -95,13 +118,16 @@ pub struct Context<C> {
     version: u8,
     /// The scheduled commands, each with the time at which it is due.
     scheduled: Vec<(u64, C)>,
-    changed: Vec<String>,
+    pub(crate) changed: Vec<String>,
+    /// The work that is left for this turn.
+    #[doc(hidden)]
+    pub slice: Slice,
 }
 
 impl<C> Context<C> {
     /// Creates a context, for unit tests of a state machine.
     pub fn new(now_ms: u64, version: u8) -> Self {
-        Self { now_ms, version, scheduled: Vec::new(), changed: Vec::new() }
+        Self { now_ms, version, scheduled: Vec::new(), changed: Vec::new(), slice: Slice::UNLIMITED }
     }
 
     /// The time of this command, in milliseconds since the Unix epoch. All replicas agree on it, and it never
@@ -136,6 +162,7 @@ pub(crate) struct Effect<R> {
     pub(crate) reply: R,
     /// The scheduled commands as JSON, each with the time at which it is due.
     pub(crate) scheduled: Vec<(u64, String)>,
+    pub(crate) slice: Slice,
     pub(crate) changed: Vec<String>,
 }
 
@@ -163,7 +190,12 @@ pub(crate) fn apply<S: StateMachine>(
         let json = json::to_string(command);
         Ok((*due_ms, json.map_err(|error| format!("cannot serialize a scheduled command: {error}"))?))
     });
-    Ok(Effect { reply, scheduled: scheduled.collect::<Result<_, String>>()?, changed: cx.changed })
+    Ok(Effect {
+        reply,
+        scheduled: scheduled.collect::<Result<_, String>>()?,
+        changed: cx.changed,
+        slice: cx.slice,
+    })
 }
 
 /// What a state machine says about a command before it is proposed.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
-use ovid_agent::hash::fnv;
+use ovid_agent::hash::{fnv, sample};
 use ovid_agent::wire::take_number;
 use ovid_agent::{Outcome, Port, Routed, Wire, WireError};
 
@@ -184,7 +184,11 @@ impl Query {
 impl Response {
     /// Serializes a reply, unless it is longer than `bytes_max`.
     pub fn of(reply: &impl serde::Serialize, bytes_max: usize) -> Self {
-        match serde_json::to_vec(reply) {
+        Self::of_json(serde_json::to_vec(reply), bytes_max)
+    }
+
+    pub(crate) fn of_json(json: serde_json::Result<Vec<u8>>, bytes_max: usize) -> Self {
+        match json {
             // Sessions keep the reply, so it must not hold on to spare capacity.
             Ok(json) if json.len() <= bytes_max.min(128) => {
                 Self { status: 200, body: Bytes::copy_from_slice(&json) }
@@ -215,7 +219,8 @@ impl Response {
 
     /// The entity tag, a hash of the body. It is the same on every replica and shard.
     pub fn etag(&self) -> u64 {
-        fnv(self.text())
+        // Only the gossip daemon has longer answers. They start with an index that changes with them.
+        if self.body.len() > REPLY_BYTES_MAX { sample(&self.body) } else { fnv(self.text()) }
     }
 }
 

@@ -8,6 +8,7 @@
 //! key, or when the leader proposes a tick for the key (`ticks`).
 
 mod reads;
+mod scans;
 #[cfg(test)]
 mod tests;
 mod ticks;
@@ -30,13 +31,16 @@ use crate::gateway::Gateway;
 use crate::machine::{self, StateMachine};
 use crate::message::{Batch, Message, Needs, OTHER_VERSION, Response, Stamp};
 use crate::schema;
+use crate::slice::Slice;
 use crate::state::{Execution, MOVED_BYTES_MAX, State};
 
 /// The agent type of the service `S`. To combine several services, or a service and other agents, in one
 /// program, add this to a registry: `registry.with::<Replica<Lock>>("locks")`.
 pub struct Replica<S> {
     state: State<S>,
-    reads: Reads,
+    /// The record that is partly applied.
+    record: Option<(Index, Message)>,
+    reads: Reads<S>,
     ticks: Ticks,
     incarnation: u64,
     rng: Rng,
@@ -68,6 +72,7 @@ impl<S: StateMachine> Configure for Replica<S> {
         let (mut rng, keeps_rows) = (ovid_agent::Gateway::unique_ids(setup), setup.log_keeps_rows());
         Ok(Self {
             state: State::new(rng.number(), keeps_rows),
+            record: None,
             reads: Reads::default(),
             ticks: Ticks::new(setup.log() != LogKeeper::Members),
             incarnation: rng.number(),
@@ -154,35 +159,49 @@ impl<S: StateMachine> Replica<S> {
         &mut self,
         now: Time,
         index: Index,
-        record: &[u8],
+        record: Message,
         out: &mut Outbox<Message>,
     ) -> Result<(), String> {
         self.state.executions = self.journal.is_some().then(Vec::new);
         let at_record = |why| format!("record {index}: {why}");
-        let key = match Message::decode(Port::ANSWERS, record) {
-            Ok(Message::Batch(batch)) => {
-                if let Some(responses) = self.state.apply_batch(&batch).map_err(at_record)?
+        let key = match &record {
+            Message::Batch(batch) => {
+                if let Some(responses) = self.state.apply_batch(batch).map_err(at_record)?
                     && batch.stamp.replica == self.incarnation
                 {
                     let replies = Message::Replies { call: batch.call, responses: responses.into_owned() };
                     out.send(Peer(batch.stamp.front), replies);
                 }
-                batch.key
+                &batch.key
             }
-            Ok(Message::Tick { key, stamp, .. }) => {
-                self.state.tick(&key, stamp).map_err(at_record)?;
-                self.ticks.on_applied(&key);
+            Message::Tick { key, stamp, .. } => {
+                self.state.tick(key, *stamp).map_err(at_record)?;
+                self.ticks.on_applied(key);
                 key
             }
             _ => return Err(unknown_data::error(format_args!("record {index}"))),
         };
         self.clock_behind_ms = self.state.now_ms().saturating_sub(self.calendar.unix_ms(now));
-        self.reads.on_change(now, &key, self.state.changed.drain(..));
+        self.reads.on_change(now, key, self.state.changed.drain(..));
         if let (Some(journal), Some(executions)) = (&self.journal, self.state.executions.take()) {
             for execution in &executions {
                 out.note(|| format!("apply {execution}: {}", execution.results));
             }
             journal.lock().expect("a simulation has one thread").push((index, executions));
+        }
+        self.record = self.state.is_busy().then_some((index, record));
+        if self.state.schedule().next().is_some() {
+            self.ticks.check_soon(now);
+        }
+        Ok(())
+    }
+
+    fn continue_work(&mut self, now: Time, out: &mut Outbox<Message>) -> Result<(), String> {
+        self.state.resume()?;
+        if let Some((index, record)) = self.record.take() {
+            self.apply(now, index, record, out)?;
+            // The next record may be a long one too, and queries must not wait for all of them.
+            self.reads.on_timeout(now, &self.state, out);
         }
         Ok(())
     }
@@ -196,6 +215,7 @@ impl<S: StateMachine> Replica<S> {
         // Invalidate the cached answer. This also covers keys that move between shards, because a move
         // changes the state only when a record commits.
         if matches!(input, Input::Committed { .. } | Input::Restore { .. }) {
+            assert!(!self.state.is_busy(), "the host must wait for a busy replica");
             self.reads.cached_answer = None;
         }
         match input {
@@ -210,14 +230,13 @@ impl<S: StateMachine> Replica<S> {
             // An empty record is a placeholder for an internal record of the log or of the sharding layer.
             Input::Start | Input::Committed { record: [], .. } => self.ticks.check_soon(now),
             Input::Committed { index, record } => {
+                let record = Message::decode(Port::ANSWERS, record)
+                    .map_err(|_| unknown_data::error(format_args!("record {index}")))?;
                 self.apply(now, index, record, out)?;
-                if self.state.schedule().next().is_some() {
-                    self.ticks.check_soon(now);
-                }
             }
             Input::Restore { rows, first, last } => {
                 if first {
-                    self.state = State::new(self.rng.number(), self.keeps_rows);
+                    self.state.reset(self.rng.number(), self.keeps_rows);
                 }
                 self.state.restore(rows, last.is_some())?;
                 self.ticks.check_soon(now);
@@ -226,7 +245,7 @@ impl<S: StateMachine> Replica<S> {
                 self.ticks = Ticks::new(leads);
                 self.ticks.check_soon(now);
             }
-            Input::Timeout => {
+            Input::Timeout if !self.state.is_busy() => {
                 self.reads.on_timeout(now, &self.state, out);
                 let stamp = self.stamp(now, Peer(0));
                 let is_resharding = self.progress.is_some_and(|progress| !progress.finished);
@@ -264,6 +283,32 @@ impl<S: StateMachine> Agent for Replica<S> {
             self.halted = Some(why);
             Vec::new()
         })
+    }
+
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        let mut slice = Slice::TURN;
+        match self.state.take_some_rows(&mut slice) {
+            Ok(mut part) => rows.append(&mut part),
+            Err(why) => self.halted = Some(why),
+        }
+        self.halted.is_some() || !slice.is_spent()
+    }
+
+    fn allow_slices(&mut self) {
+        // A journal holds the whole state after each command.
+        if self.journal.is_none() {
+            self.state.allow_slices();
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.halted.is_none() && self.state.is_busy()
+    }
+
+    fn resume(&mut self, now: Time, out: &mut Outbox<Message>) {
+        if self.halted.is_none() {
+            self.halted = self.continue_work(now, out).err();
+        }
     }
 
     fn vitals(&self, vitals: &mut Vitals) {

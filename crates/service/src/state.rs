@@ -17,6 +17,7 @@ mod states;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod unfinished;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -32,9 +33,11 @@ pub(crate) use self::rows::migrate;
 use self::sessions::{Admission, Sessions};
 use self::states::States;
 use self::timers::Timers;
+use self::unfinished::Unfinished;
 use crate::digest;
 use crate::machine::{self, Context, StateMachine};
 use crate::message::{Batch, Command, REPLY_BYTES_MAX, Response, Stamp};
+use crate::slice::Slice;
 use crate::table::TableStore;
 
 pub(crate) struct State<S> {
@@ -42,6 +45,10 @@ pub(crate) struct State<S> {
     /// deletion.
     tables: TableStore,
     states: States<S>,
+    unfinished: Unfinished<S>,
+    /// The work that one turn may do, and what is left of it.
+    turn: Slice,
+    slice: Slice,
     default: S,
     /// Whether the last command has left the default state behind, so that its key may have to be pruned.
     is_emptied: bool,
@@ -90,6 +97,9 @@ impl<S: StateMachine> State<S> {
         Self {
             tables: TableStore::new(seed),
             states: States::new(keeps_rows),
+            unfinished: Unfinished::default(),
+            turn: Slice::UNLIMITED,
+            slice: Slice::UNLIMITED,
             default: S::default(),
             is_emptied: false,
             now_ms: 0,
@@ -128,20 +138,32 @@ impl<S: StateMachine> State<S> {
     }
 
     /// Applies a batch unless it is a duplicate, and returns its responses. Returns `None` if the batch is
-    /// obsolete or out of order. An error means that the replica must halt.
+    /// obsolete, out of order or [unfinished](Self::is_busy). An error means that the replica must halt.
     pub(crate) fn apply_batch(&mut self, batch: &Batch) -> Result<Option<Cow<'_, [Response]>>, String> {
-        self.tick(&batch.key, batch.stamp)?;
-        match self.sessions.admit(batch, self.now_ms) {
-            Admission::Duplicate(responses) => return Ok(Some(responses.into())),
-            Admission::Dropped => return Ok(None),
-            Admission::New => {}
+        if self.unfinished.responses.is_none() {
+            self.tick(&batch.key, batch.stamp)?;
+            if self.is_busy() {
+                return Ok(None);
+            }
+            match self.sessions.admit(batch, self.now_ms) {
+                Admission::Duplicate(responses) => return Ok(Some(responses.into())),
+                Admission::Dropped => return Ok(None),
+                Admission::New => {}
+            }
         }
-        let mut responses = Vec::with_capacity(batch.commands.len());
-        let mut bytes_left = REPLY_BYTES_MAX;
-        for command in &batch.commands {
+        let mut responses =
+            self.unfinished.responses.take().unwrap_or_else(|| Vec::with_capacity(batch.commands.len()));
+        let mut bytes_left = REPLY_BYTES_MAX.saturating_sub(responses.iter().map(|it| it.body.len()).sum());
+        while self.settle()?
+            && let Some(command) = batch.commands.get(responses.len())
+        {
             let response = self.apply_once(batch, command, bytes_left)?;
             bytes_left = bytes_left.saturating_sub(response.body.len());
             responses.push(response);
+        }
+        if self.is_busy() {
+            self.unfinished.responses = Some(responses);
+            return Ok(None);
         }
         if self.is_emptied {
             self.prune(&batch.key);
@@ -155,9 +177,15 @@ impl<S: StateMachine> State<S> {
             return Err(newer_version_error::<S>(stamp.version));
         }
         self.now_ms = self.now_ms.max(stamp.unix_ms);
-        while let Some(command) = self.timers.pop_due(key, self.now_ms) {
+        while self.settle()?
+            && let Some(command) = self.timers.pop_due(key, self.now_ms)
+        {
+            self.slice.spend(command.len());
             self.execute(key, &command, stamp.version, true)?;
             self.prune(key);
+        }
+        if self.is_busy() {
+            return Ok(());
         }
         for key in self.remembered.expire(self.now_ms) {
             self.prune(&key);
@@ -167,7 +195,9 @@ impl<S: StateMachine> State<S> {
 
     pub(crate) fn vitals(&self, vitals: &mut Vitals) {
         vitals.limit("bytes of idempotency keys", self.remembered.bytes(), idempotency::BYTES_MAX);
-        if let Some(state) = self.states.get("").filter(|_| S::KEY.is_none()) {
+        if let Some(state) =
+            self.states.get("").filter(|_| S::KEY.is_none() && self.unfinished.loading.is_empty())
+        {
             state.vitals(vitals);
         }
     }
@@ -215,7 +245,11 @@ impl<S: StateMachine> State<S> {
         is_scheduled: bool,
     ) -> Result<S::Reply, String> {
         let (state, now_ms) = (self.states.get_or_default(key), self.now_ms);
-        let effect = machine::apply(state, command, Context::new(now_ms, version))?;
+        let mut cx = Context::new(now_ms, version);
+        cx.slice = self.slice;
+        let effect = machine::apply(state, command, cx)?;
+        self.slice = effect.slice;
+        self.unfinished.busy.extend(state.is_busy().then(|| Arc::clone(key)));
         self.applied += 1;
         self.is_emptied = *state == self.default;
         if let Some(executions) = &mut self.executions {

@@ -22,6 +22,20 @@ impl<K, V> Tracked<K, V> {
     }
 }
 
+impl<K: Ord, V> Tracked<K, V> {
+    /// Takes one of the keys that have changed.
+    pub(crate) fn pop_changed(&self) -> Option<K> {
+        self.changed.borrow_mut().as_mut()?.pop_first()
+    }
+
+    /// Forgets one key that has an entry or has changed.
+    pub(crate) fn pop(&mut self) -> Option<K> {
+        let Some(key) = self.pop_changed() else { return Some(self.map.pop_first()?.0) };
+        self.map.remove(&key);
+        Some(key)
+    }
+}
+
 impl<K: Ord + Clone, V> Tracked<K, V> {
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         self.mark(&key);

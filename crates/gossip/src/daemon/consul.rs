@@ -34,6 +34,8 @@ mod description;
 mod events;
 pub mod fields;
 mod filter;
+pub(super) mod indenter;
+pub(super) mod listing;
 mod responses;
 #[cfg(test)]
 mod tests;
@@ -235,6 +237,15 @@ pub(super) fn read(directory: &Directory, local: Local<'_>, request: &HttpReques
     };
     let response = HttpResponse::from(answer.unwrap_or_else(|| Err(unknown(request))));
     let response = if request.param("pretty").is_some() { pretty(response) } else { response };
+    with_index(response, directory, request, path)
+}
+
+fn with_index(
+    response: HttpResponse,
+    directory: &Directory,
+    request: &HttpRequest,
+    path: &[&str],
+) -> HttpResponse {
     let Some(topic) = catalog::topic(path) else {
         return response;
     };
@@ -348,9 +359,11 @@ pub(super) fn body(request: &HttpRequest) -> Result<Value, HttpResponse> {
 }
 
 /// Pretty-prints a JSON response.
-pub(super) fn pretty(response: HttpResponse) -> HttpResponse {
-    match response.read::<Value>() {
-        Ok(value) => HttpResponse { body: format!("{value:#}\n").into(), ..response },
-        Err(_) => response,
+fn pretty(response: HttpResponse) -> HttpResponse {
+    if response.read::<serde::de::IgnoredAny>().is_err() {
+        return response;
     }
+    let mut indenter = indenter::Indenter::default();
+    indenter.add(&response.body);
+    HttpResponse { body: indenter.finish().into(), ..response }
 }

@@ -26,6 +26,7 @@ mod views;
 
 use std::collections::VecDeque;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use regex_lite::Regex;
@@ -43,7 +44,8 @@ pub struct Directory {
     overlay: String,
     index: u64,
     changed: Changed,
-    entries: SortedMap<String, Entry>,
+    /// An entry is copied if it changes while an [excerpt](Self::excerpt) shares it.
+    entries: SortedMap<String, Arc<Entry>>,
     names: Names,
     events: VecDeque<KnownEvent>,
     problems: Vec<Problem>,
@@ -81,7 +83,7 @@ struct Changed {
 
 /// A member with its services and checks. Services and checks can arrive before the member's own record, and
 /// stay hidden from clients until that record arrives.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Entry {
     member: Option<Member>,
     /// The address of an external node, as it was registered.
@@ -105,7 +107,7 @@ pub(super) struct Indexes {
     modify_index: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Indexed<T> {
     value: T,
     indexes: Indexes,
@@ -142,9 +144,14 @@ impl Directory {
         }
     }
 
+    /// A cheap copy of the nodes with their services and checks. It has no index of service names.
+    pub(super) fn excerpt(&self) -> Self {
+        Self { entries: self.entries.clone(), ..Self::starting_at(self.index, &self.own, &self.overlay) }
+    }
+
     /// Adds or replaces a member.
     pub fn set_member(&mut self, member: Member) {
-        let entry = self.entries.entry(member.name.clone()).or_default();
+        let entry = Arc::make_mut(self.entries.entry(member.name.clone()).or_default());
         let name = member.name.clone();
         let was_listed = entry.listed().is_some();
         let former = entry.member.replace(member);
@@ -259,7 +266,7 @@ impl Directory {
 
     /// Notes how often a member's check has been announced as critical. Clients do not see this number.
     pub(super) fn set_failures(&mut self, member: &str, id: &str, failures: u64) {
-        let Some(entry) = self.entries.get_mut(member) else { return };
+        let Some(entry) = entry_for(&mut self.entries, member, false) else { return };
         if failures == 0 {
             entry.failures.remove(id);
         } else {
@@ -398,11 +405,13 @@ fn replace<T>(map: &mut SortedMap<String, Indexed<T>>, id: &str, value: Option<T
 
 /// Returns a member's entry. If `adds` is true, a missing entry is created.
 fn entry_for<'a>(
-    entries: &'a mut SortedMap<String, Entry>,
+    entries: &'a mut SortedMap<String, Arc<Entry>>,
     member: &str,
     adds: bool,
 ) -> Option<&'a mut Entry> {
-    if adds { Some(entries.entry(member.to_owned()).or_default()) } else { entries.get_mut(member) }
+    let entry =
+        if adds { Some(entries.entry(member.to_owned()).or_default()) } else { entries.get_mut(member) };
+    entry.map(Arc::make_mut)
 }
 
 /// Whether two versions of a member look the same to clients. Coordinates are ignored because they change

@@ -18,6 +18,7 @@ mod group;
 mod health;
 pub(crate) mod host;
 mod links;
+mod node_updates;
 pub(crate) mod packet;
 pub(crate) mod reaper;
 pub(crate) mod store;
@@ -43,11 +44,13 @@ use self::api::{Continuation, PendingChange};
 pub(super) use self::group::Advert;
 use self::group::{Group, LOCAL, Target};
 use self::links::{LinkEvent, Links};
+use self::node_updates::NodeUpdates;
 use self::packet::{Local, Packet, Status, encode, json_of};
 use self::store::{Command, Query, Store, UNCHANGED};
 use self::upkeep::Upkeep;
 use self::witness::Witness;
 use super::Key;
+use super::long_responses::LongResponse;
 use super::overlay::Overlay;
 
 pub(super) struct Quorum {
@@ -67,6 +70,7 @@ pub(super) struct Quorum {
     /// The links on which Raft packets for the local voter were dropped (see `Group::is_from_other_log`).
     filtered: SortedSet<u32>,
     upkeep: Upkeep,
+    node_updates: NodeUpdates,
     witness: Witness,
     /// The health report of this process, without its log.
     process: Report,
@@ -74,6 +78,8 @@ pub(super) struct Quorum {
     secret: Key,
     /// The messages for this daemon's own voter.
     to_voter: Vec<Local>,
+    /// The responses to requests with `?pretty`, which the daemon finishes.
+    pub(super) to_indent: Vec<LongResponse>,
 }
 
 /// The origin of a request to the store.
@@ -131,10 +137,12 @@ impl Quorum {
             partial: SortedMap::new(),
             filtered: SortedSet::new(),
             upkeep: Upkeep::default(),
+            node_updates: NodeUpdates::default(),
             witness: Witness::default(),
             process: Report::default(),
             secret: secret.derived(b"sessions"),
             to_voter: Vec::new(),
+            to_indent: Vec::new(),
         }
     }
 
@@ -167,10 +175,21 @@ impl Quorum {
 
     pub(super) fn timeout(&mut self, now: Time) {
         self.client.on_timeout(now);
+        self.node_updates.begin_turn();
+    }
+
+    /// Whether the directory has only a part of a restore, so that reads of the catalog have to wait.
+    pub(super) fn is_restoring_nodes(&self) -> bool {
+        self.node_updates.is_restoring()
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.client.deadline().into_iter().chain(self.upkeep.deadline()).min()
+        self.client
+            .deadline()
+            .into_iter()
+            .chain(self.upkeep.deadline())
+            .chain(self.node_updates.deadline())
+            .min()
     }
 
     /// Does everything that is due. The daemon calls this after each input.
@@ -194,6 +213,7 @@ impl Quorum {
                 }
             }
         }
+        self.node_updates.advance(now, &mut overlay.directory, out);
         self.links.requests.drain(..).for_each(|request| out.outside(request));
     }
 
@@ -359,7 +379,7 @@ impl Quorum {
         now: Time,
         caller: Caller,
         response: &Response,
-        overlay: &mut Overlay,
+        overlay: &Overlay,
         out: &mut Outbox<NoMessage>,
     ) {
         let reply = Reply::of(response);
@@ -367,8 +387,8 @@ impl Quorum {
             self.witness.on_reply(caller, reply.index);
         }
         match caller {
-            Caller::Http(exchange) => self.respond(now, exchange, reply.ok_or(response), overlay, out),
-            Caller::Nodes => self.on_nodes(now, reply, overlay),
+            Caller::Http(exchange) => self.respond(now, exchange, reply.ok_or(response), out),
+            Caller::Nodes => self.on_nodes(now, reply),
             Caller::Reaper => self.on_leases(now, reply, overlay),
             Caller::Witness(_) | Caller::Nobody => {}
         }

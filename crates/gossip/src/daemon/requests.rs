@@ -14,9 +14,12 @@ use ovid_agent::{
 use ovid_service::consul_kv::check_tenant;
 
 use super::bridge::GossiperlBridge;
+use super::consul::indenter::Indenter;
+use super::consul::listing::Listing;
 use super::consul::{self, Local, Outcome};
 use super::directory::Directory;
 use super::dns::{self, Questions, Transport};
+use super::long_responses::LongResponse;
 use super::model::Command;
 use super::overlay::Overlay;
 use super::settings::Settings;
@@ -202,7 +205,18 @@ impl Gossip {
 
     /// Computes one response, and sends it to all clients that wait for it.
     pub(super) fn answer_read(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        self.long_responses.advance(out);
+        if self.long_responses.is_full() || self.quorum.is_restoring_nodes() {
+            return;
+        }
         let Some((request, exchanges)) = self.reads.pop(now) else { return };
+        if let Ok(Addressee::Own(index)) = self.overlay_of(&request)
+            && let Some((listing, response)) = Listing::start(&self.overlays[index].directory, &request)
+        {
+            let (exchanges, listing) = (exchanges.into_iter().collect(), Some(listing));
+            let indenter = request.param("pretty").map(|_| Indenter::default());
+            return self.long_responses.push(now, LongResponse { exchanges, response, listing, indenter });
+        }
         let response = self.daemon_wide_response(&request).unwrap_or_else(|| {
             let Ok(Addressee::Own(index)) = self.overlay_of(&request) else { return consul::no_datacenter() };
             let overlay = &mut self.overlays[index];

@@ -59,8 +59,6 @@ use crate::server::{Action, ListenerId, Server};
 
 /// The maximum number of events handled per port in one iteration of the event loop.
 const EVENTS_PER_TURN: usize = 256;
-/// After this time, the remaining requests of a port wait for the next turn.
-const TIME_PER_TURN: std::time::Duration = std::time::Duration::from_millis(10);
 /// The limit on buffered bytes across all responses. It is checked only when some response has buffered more
 /// than `HELD_BYTES_SLOW`.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -141,7 +139,7 @@ impl Reactor {
         let Some(http) = &mut self.threads.http else { return };
         http.accept(now);
         for listener in http.ports.keys().copied().collect::<Vec<_>>() {
-            let until = self.now() + TIME_PER_TURN;
+            let until = self.now() + super::PORT_TIME_PER_TURN;
             for taken in 0..EVENTS_PER_TURN {
                 let now = self.now();
                 if !server.may_take_requests(now) {

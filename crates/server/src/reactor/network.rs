@@ -11,7 +11,7 @@ use super::opportunistic::Negotiation;
 use super::ports::DATAGRAMS_PER_TURN;
 use super::socket::Socket;
 use super::tls::Session;
-use super::{ACCEPTS_PER_TURN, Credentials, Reactor};
+use super::{ACCEPTS_PER_TURN, Credentials, PORT_TIME_PER_TURN, Reactor};
 use crate::server::{ConnId, ListenerId, PortKind, Server};
 
 impl Reactor {
@@ -33,10 +33,14 @@ impl Reactor {
             }
         }
         for listener in self.ports.ready_datagram_ports() {
+            let until = self.now() + PORT_TIME_PER_TURN;
             for _ in 0..DATAGRAMS_PER_TURN {
                 let Some((count, from)) = self.ports.receive(listener, &mut self.buffer) else { break };
                 server.datagram(listener, from, &self.buffer[..count], self.now());
                 self.settle(server);
+                if self.now() >= until {
+                    break;
+                }
             }
         }
     }

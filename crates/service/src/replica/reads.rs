@@ -1,20 +1,24 @@
 //! Answers queries. A linearizable query waits for a read barrier. A long poll then waits for its answer to
 //! change. The replica holds a long poll only briefly, after which the gateway repeats the query. A
 //! partitioned replica therefore cannot hide a change from the client.
+//!
+//! Queries wait for a later turn while the state is busy, and once this turn has answered enough of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_agent::{Outbox, Peer};
 
+use super::scans::{Scans, evaluate};
 use crate::machine::{StateMachine, catch};
-use crate::message::{Message, OTHER_VERSION, Query, REPLY_BYTES_MAX, Response};
+use crate::message::{Message, Query, REPLY_BYTES_MAX, Response};
+use crate::slice::Slice;
 use crate::state::State;
 
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct Reads<S> {
     last_token: u64,
     /// The queries that wait for a barrier, by token.
     unconfirmed: BTreeMap<u64, Read>,
@@ -31,6 +35,12 @@ pub(super) struct Reads {
     pub(super) cached_answer: Option<(Query, Response)>,
     pub(super) answer_bytes_max: Option<usize>,
     check_at: Option<Time>,
+    /// The confirmed queries and the long polls that wait for their turn.
+    deferred: VecDeque<(u64, Read)>,
+    due: BTreeSet<u64>,
+    scans: Scans<S>,
+    slice: Slice,
+    resume_at: Option<Time>,
     answered: u64,
 }
 
@@ -40,8 +50,8 @@ struct Read {
     until: Time,
 }
 
-impl Reads {
-    pub(super) fn start<S: StateMachine>(
+impl<S: StateMachine> Reads<S> {
+    pub(super) fn start(
         &mut self,
         now: Time,
         front: Peer,
@@ -49,7 +59,9 @@ impl Reads {
         state: &State<S>,
         out: &mut Outbox<Message>,
     ) {
-        if self.unconfirmed.len() + self.polls.len() >= PENDING_MAX {
+        if self.unconfirmed.len() + self.polls.len() + self.deferred.len() + self.scans.callers()
+            >= PENDING_MAX
+        {
             return;
         }
         self.last_token += 1;
@@ -61,13 +73,7 @@ impl Reads {
         out.barrier(self.last_token);
     }
 
-    pub(super) fn on_barrier<S: StateMachine>(
-        &mut self,
-        now: Time,
-        token: u64,
-        state: &State<S>,
-        out: &mut Outbox<Message>,
-    ) {
+    pub(super) fn on_barrier(&mut self, now: Time, token: u64, state: &State<S>, out: &mut Outbox<Message>) {
         if let Some(read) = self.unconfirmed.remove(&token) {
             self.answer_or_hold(now, token, read, state, out);
         }
@@ -93,15 +99,34 @@ impl Reads {
         }
     }
 
-    pub(super) fn on_timeout<S: StateMachine>(
-        &mut self,
-        now: Time,
-        state: &State<S>,
-        out: &mut Outbox<Message>,
-    ) {
+    pub(super) fn on_timeout(&mut self, now: Time, state: &State<S>, out: &mut Outbox<Message>) {
+        if state.is_busy() {
+            return;
+        }
         while let Some(first) = self.unconfirmed.first_entry().filter(|first| first.get().until <= now) {
             first.remove();
         }
+        self.slice = Slice::TURN;
+        self.check_polls(now, state, out);
+        self.slice = Slice::TURN;
+        while !self.slice.is_spent()
+            && let Some((token, read)) = self.deferred.pop_front()
+        {
+            self.answer_or_hold(now, token, read, state, out);
+        }
+        if let Some((job, response)) = self.scans.advance(state, self.bytes_max()) {
+            for (front, call) in job.callers {
+                self.answered += 1;
+                out.send(
+                    front,
+                    Message::Answer { call, key: Arc::clone(&job.key), response: response.clone() },
+                );
+            }
+        }
+        self.resume_at = (self.due.len() + self.deferred.len() + self.scans.callers() > 0).then_some(now);
+    }
+
+    fn due_polls(&mut self, now: Time) -> BTreeSet<u64> {
         let expired = self.poll_deadlines.iter().take_while(|(until, _)| *until <= now);
         let mut due: BTreeSet<_> = expired.map(|(_, token)| *token).collect();
         if self.check_at.take_if(|at| *at <= now).is_some() {
@@ -110,14 +135,27 @@ impl Reads {
                 due.extend(parts.iter().filter_map(|part| self.watchers.get(&key)?.get(part)).flatten());
             }
         }
-        for token in due {
+        due
+    }
+
+    fn check_polls(&mut self, now: Time, state: &State<S>, out: &mut Outbox<Message>) {
+        // A round ends before the next one begins, so that every poll gets its turn.
+        if self.due.is_empty() {
+            self.due = self.due_polls(now);
+        }
+        while !self.slice.is_spent()
+            && let Some(token) = self.due.pop_first()
+        {
             let (Read { query, until, .. }, _) = &self.polls[&token];
             let (query, until) = (query.clone(), *until);
             let response = self.evaluate_once(now, &query, state);
-            if (until <= now || query.etag != Some(response.etag()))
+            if (until <= now || response.as_ref().is_none_or(|it| query.etag != Some(it.etag())))
                 && let Some(read) = self.remove_poll(token)
             {
-                self.answer(read, response, out);
+                match response {
+                    Some(response) => self.answer(read, response, out),
+                    None => self.scans.add(read.front, read.query),
+                }
             }
         }
     }
@@ -125,7 +163,7 @@ impl Reads {
     pub(super) fn deadline(&self) -> Option<Time> {
         let unconfirmed = self.unconfirmed.first_key_value().map(|(_, read)| read.until);
         let poll = self.poll_deadlines.first().map(|(until, _)| *until);
-        [unconfirmed, poll, self.check_at].into_iter().flatten().min()
+        [unconfirmed, poll, self.check_at, self.resume_at].into_iter().flatten().min()
     }
 
     pub(super) fn counters(&self) -> [(&'static str, u64); 2] {
@@ -147,7 +185,7 @@ impl Reads {
         Some(read)
     }
 
-    fn answer_or_hold<S: StateMachine>(
+    fn answer_or_hold(
         &mut self,
         now: Time,
         token: u64,
@@ -155,7 +193,14 @@ impl Reads {
         state: &State<S>,
         out: &mut Outbox<Message>,
     ) {
-        let response = self.evaluate_once(now, &read.query, state);
+        if state.is_busy() || self.slice.is_spent() {
+            self.resume_at = Some(now);
+            return self.deferred.push_back((token, read));
+        }
+        let Some(response) = self.evaluate_once(now, &read.query, state) else {
+            self.resume_at = Some(now);
+            return self.scans.add(read.front, read.query);
+        };
         if read.query.wait_ms == 0 || read.query.etag != Some(response.etag()) {
             return self.answer(read, response, out);
         }
@@ -177,28 +222,29 @@ impl Reads {
         out.send(read.front, Message::Answer { call: read.query.call, key: read.query.key, response });
     }
 
-    fn evaluate_once<S: StateMachine>(&mut self, now: Time, query: &Query, state: &State<S>) -> Response {
+    /// Returns `None` if the query needs a scan.
+    fn evaluate_once(&mut self, now: Time, query: &Query, state: &State<S>) -> Option<Response> {
         if let Some((_, response)) = self
             .cached_answer
             .as_ref()
             .filter(|(known, _)| (&known.key, &known.json) == (&query.key, &query.json))
         {
-            return response.clone();
+            self.slice.spend(response.body.len());
+            return Some(response.clone());
         }
-        let response = self.evaluate(query, state);
+        let response =
+            evaluate(state.get(&query.key), &query.json, &mut None, Slice::ATTEMPT, self.bytes_max());
+        self.slice.spend(response.as_ref().map_or(SHARED_BYTES_MIN, |it| it.body.len()) + QUERY_BYTES);
+        let response = response?;
         if response.body.len() >= SHARED_BYTES_MIN {
             self.cached_answer = Some((query.clone(), response.clone()));
             self.check_at.get_or_insert(now + CHECK_DELAY);
         }
-        response
+        Some(response)
     }
 
-    fn evaluate<S: StateMachine>(&self, query: &Query, state: &State<S>) -> Response {
-        match serde_json::from_str(&query.json).map(|parsed| catch(|| state.get(&query.key).query(parsed))) {
-            Ok(Ok(reply)) => Response::of(&reply, self.answer_bytes_max.unwrap_or(REPLY_BYTES_MAX)),
-            Ok(Err(panic)) => Response::error(500, format!("`query` panicked: {panic}")),
-            Err(error) => Response::error(503, format!("{OTHER_VERSION}: {error}")),
-        }
+    fn bytes_max(&self) -> usize {
+        self.answer_bytes_max.unwrap_or(REPLY_BYTES_MAX)
     }
 }
 
@@ -206,6 +252,8 @@ impl Reads {
 const PENDING_MAX: usize = 65_536;
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 const SHARED_BYTES_MIN: usize = 64 * 1024;
+/// What a query costs apart from its answer.
+const QUERY_BYTES: usize = 1024;
 const CHECK_DELAY: Duration = Duration::from_millis(2);
 
 #[cfg(test)]
@@ -216,7 +264,7 @@ mod tests {
     fn a_change_wakes_the_polls_of_the_parts_that_contain_it_or_lie_inside_it() {
         let key: Arc<str> = "k".into();
         let woken = |names: &[&str]| {
-            let mut reads = Reads::default();
+            let mut reads = Reads::<crate::counter::Counter>::default();
             let parts = ["", "a", "a/é", "a/é/1", "a/f", "b"].map(|part| (part.to_owned(), BTreeSet::new()));
             reads.watchers.insert(Arc::clone(&key), parts.into());
             reads.on_change(Time::ZERO, &key, names.iter().map(|name| (*name).to_owned()));

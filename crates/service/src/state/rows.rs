@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{State, newer_version_error};
 use crate::machine::{StateMachine, catch};
+use crate::slice::Slice;
 use crate::tracked::Tracked;
 
 /// The row tags. Rows are restored in key order, and `TABLE` must come before `STATE` because loading a state
@@ -37,22 +38,35 @@ encoded! { struct StoredState { version, tables, json } }
 impl<S: StateMachine> State<S> {
     /// Returns the rows that have changed. After an error, the replica must halt.
     pub(crate) fn take_rows(&mut self) -> Result<Vec<Row>, String> {
+        let mut slice = Slice::UNLIMITED;
+        self.take_some_rows(&mut slice)
+    }
+
+    /// Returns a part of the rows that have changed. It is the last part if some of the slice is left.
+    pub(crate) fn take_some_rows(&mut self, slice: &mut Slice) -> Result<Vec<Row>, String> {
+        assert!(!self.is_busy(), "a snapshot must not hold a part of a record");
         let mut rows = Vec::new();
-        self.states.save_changed(|key, state| {
-            let saved = state.map(|state| self.tables.save_state(state)).transpose();
+        while !slice.is_spent()
+            && let Some((key, state)) = self.states.next_unsaved()
+        {
+            let saved = state.map(|state| self.tables.save_state(state, slice)).transpose();
             let saved = saved.map_err(|error| format!("cannot serialize the state of {key:?}: {error}"))?;
+            if slice.is_spent() {
+                break;
+            }
             let value = saved.map(|(json, tables)| {
                 self.largest_bytes = self.largest_bytes.max(json.len());
                 StoredState { version: S::VERSION, tables, json: json.into() }.encoded().into()
             });
+            slice.spend(value.as_ref().map_or(0, Bytes::len));
             rows.push(row(STATE, key, value));
-            Ok::<_, String>(())
-        })?;
-        let tables = self.tables.take_changes().into_iter();
+            self.states.mark_saved();
+        }
+        let tables = self.tables.take_changes(slice).into_iter();
         rows.extend(tables.map(|((table, json), value)| row(TABLE, &TableRowKey { table, json }, value)));
-        push_changed(TIMER, &self.timers.commands, &mut rows);
-        push_changed(REPLY, &self.remembered.replies, &mut rows);
-        push_changed(SESSION, &self.sessions.0, &mut rows);
+        push_changed(TIMER, &self.timers.commands, slice, &mut rows);
+        push_changed(REPLY, &self.remembered.replies, slice, &mut rows);
+        push_changed(SESSION, &self.sessions.0, slice, &mut rows);
         if std::mem::replace(&mut self.stored_ms, self.now_ms) != self.now_ms {
             rows.push(Row { key: Bytes::from_static(&[CLOCK]), value: Some(self.now_ms.encoded().into()) });
         }
@@ -70,7 +84,7 @@ impl<S: StateMachine> State<S> {
         if is_last {
             self.tables.finish_restore();
         }
-        Ok(())
+        self.settle().map(drop)
     }
 
     fn restore_row(&mut self, key: &Bytes, value: Vec<u8>) -> Result<(), String> {
@@ -98,8 +112,11 @@ impl<S: StateMachine> State<S> {
 
     fn restore_state(&mut self, key: &Arc<str>, stored: &StoredState) -> Result<(), String> {
         if stored.version == S::VERSION {
-            let state = self.tables.load_state(&stored.json, &stored.tables);
-            self.states.load(key, state.map_err(|error| format!("{error}; {UNVERSIONED}"))?);
+            let state = self.tables.load_state(&stored.json, &stored.tables, self.turn);
+            let (state, is_loading): (S, _) = state.map_err(|error| format!("{error}; {UNVERSIONED}"))?;
+            self.unfinished.loading.extend(is_loading.then(|| Arc::clone(key)));
+            self.unfinished.busy.extend(state.is_busy().then(|| Arc::clone(key)));
+            self.states.load(key, state);
             return Ok(());
         }
         let mut json = serde_json::from_slice(&stored.json).map_err(|error| error.to_string())?;
@@ -119,9 +136,19 @@ pub(crate) fn migrate<S: StateMachine>(version: u8, json: Value) -> Result<S, St
     serde_json::from_value(json).map_err(|error| format!("{error}; {UNVERSIONED}"))
 }
 
-fn push_changed<K: Encoded + Ord, V: Encoded>(tag: u8, map: &Tracked<K, V>, rows: &mut Vec<Row>) {
-    let value = |key: &K| map.get(key).map(|value| value.encoded().into());
-    rows.extend(map.take_changed().iter().map(|key| row(tag, key, value(key))));
+fn push_changed<K: Encoded + Ord, V: Encoded>(
+    tag: u8,
+    map: &Tracked<K, V>,
+    slice: &mut Slice,
+    rows: &mut Vec<Row>,
+) {
+    while !slice.is_spent()
+        && let Some(key) = map.pop_changed()
+    {
+        let value = map.get(&key).map(|value| Bytes::from(value.encoded()));
+        slice.spend(value.as_ref().map_or(0, Bytes::len));
+        rows.push(row(tag, &key, value));
+    }
 }
 
 fn row(tag: u8, key: &impl Encoded, value: Option<Bytes>) -> Row {
@@ -135,4 +162,5 @@ fn decode<T: Encoded>(bytes: &[u8]) -> Result<T, String> {
     value.map_err(|error| ovid_agent::unknown_data::error(format_args!("a row ({error})")))
 }
 
-const UNVERSIONED: &str = "if the type has changed, increase `VERSION` and convert the state in `migrate`";
+pub(super) const UNVERSIONED: &str =
+    "if the type has changed, increase `VERSION` and convert the state in `migrate`";

@@ -5,16 +5,21 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use crate::machine::StateMachine;
+use crate::slice::Slice;
+
 pub(super) struct States<S> {
     /// Each state, and whether its key is in `changed`.
     map: BTreeMap<Arc<str>, (S, bool)>,
     /// `None` if no snapshots are taken. A key that was removed can be listed several times.
     changed: Option<Vec<Arc<str>>>,
+    /// The keys that the current snapshot has yet to save, in descending order.
+    saving: Vec<Arc<str>>,
 }
 
-impl<S: Default> States<S> {
+impl<S: StateMachine> States<S> {
     pub(super) fn new(keeps_rows: bool) -> Self {
-        Self { map: BTreeMap::new(), changed: keeps_rows.then(Vec::new) }
+        Self { map: BTreeMap::new(), changed: keeps_rows.then(Vec::new), saving: Vec::new() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -49,20 +54,39 @@ impl<S: Default> States<S> {
         }
     }
 
-    /// Calls `save` for each key that has changed since the last call, in ascending order.
-    pub(super) fn save_changed<E>(
-        &mut self,
-        mut save: impl FnMut(&Arc<str>, Option<&S>) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let mut keys = self.changed.replace(Vec::new()).unwrap_or_default();
-        keys.sort();
-        keys.dedup();
-        keys.iter().try_for_each(|key| {
-            let state = self.map.get_mut(key).map(|(state, is_changed)| {
-                *is_changed = false;
-                &*state
-            });
-            save(key, state)
-        })
+    /// Returns a state without marking it as changed.
+    pub(super) fn unmarked(&mut self, key: &str) -> Option<&mut S> {
+        self.map.get_mut(key).map(|(state, _)| state)
+    }
+
+    /// Frees states until none is left or the slice is spent.
+    pub(super) fn dismantle(&mut self, slice: &mut Slice) {
+        while let Some(mut first) = self.map.first_entry() {
+            first.get_mut().0.dismantle(slice);
+            if slice.is_spent() {
+                return;
+            }
+            slice.spend(first.remove_entry().0.len());
+        }
+    }
+
+    /// The next key that has changed since the last snapshot, in ascending order.
+    pub(super) fn next_unsaved(&mut self) -> Option<(&Arc<str>, Option<&S>)> {
+        if self.saving.is_empty() {
+            self.saving = self.changed.replace(Vec::new()).unwrap_or_default();
+            self.saving.sort_by(|one, other| other.cmp(one));
+            self.saving.dedup();
+        }
+        let key = self.saving.last()?;
+        let state = self.map.get_mut(key).map(|(state, is_changed)| {
+            *is_changed = false;
+            &*state
+        });
+        Some((key, state))
+    }
+
+    /// Moves past the result of [`Self::next_unsaved`].
+    pub(super) fn mark_saved(&mut self) {
+        self.saving.pop();
     }
 }

@@ -282,3 +282,37 @@ fn a_key_that_cannot_be_exported_is_too_large_to_move() {
         state.keys_from("").map(|(key, bytes)| (bytes <= MOVED_BYTES_MAX, state.export(&[key]).is_ok()));
     assert_eq!(verdicts.collect::<Vec<_>>(), [(true, true), (false, false), (false, false)]);
 }
+
+#[test]
+fn many_timers_and_the_rows_of_a_large_table_take_several_turns() {
+    let (mut state, mut disk) = (State::<Shop>::new(1, true), Disk::default());
+    state.allow_slices();
+    for number in 0..20_000 {
+        state.timers.add(&"k".into(), 1, json!({"Add": number.to_string()}).to_string());
+    }
+    let mut before = 0;
+    while state.apply_batch(&batch(1, &add())).unwrap().is_none() {
+        assert!(state.is_busy() && state.applied - before < 5000 && !state.get("k").stock.contains_key("a"));
+        before = state.applied;
+        state.resume().unwrap();
+    }
+    assert!(before > 15_000 && state.applied == 20_001);
+    loop {
+        let mut slice = Slice::TURN;
+        let rows = state.take_some_rows(&mut slice).unwrap();
+        assert!(rows.len() < 5000);
+        disk.0.extend(rows.into_iter().filter_map(|row| Some((row.key, row.value?))));
+        if !slice.is_spent() {
+            break;
+        }
+    }
+    let rows: Vec<_> = disk.0.into_iter().map(|(key, value)| Row { key, value: Some(value) }).collect();
+    let (mut restored, mut turns) = (State::<Shop>::new(2, true), 1);
+    restored.allow_slices();
+    restored.restore(&rows, true).unwrap();
+    while restored.is_busy() {
+        restored.resume().unwrap();
+        turns += 1;
+    }
+    assert!(turns >= 4 && restored.get("k") == state.get("k"));
+}

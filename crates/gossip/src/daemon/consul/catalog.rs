@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::super::directory::{Directory, Instance, Topic, metadata};
 use super::super::model::{Member, Status};
 use super::filter::{Filter, FilterError};
-use super::responses::{Check, FlatService, HealthEntry, Node, Service};
+use super::listing::{Item, Kind};
+use super::responses::{Check, FlatService, Node, Service};
 use super::{flag, path_end, refused};
 
 /// The endpoints whose path ends with a name.
@@ -51,56 +52,88 @@ pub(super) fn answer(
         [_, kind, ..] if name.is_empty() && NAMED.contains(&[path[0], *kind]) => {
             Err(refused(400, format!("the path must be /v1/{}/{kind}/NAME", path[0])))
         }
-        ["catalog", "nodes"] => nodes(directory, request),
-        ["catalog", "services"] => names(directory, request),
-        ["catalog", "service", ..] => instances(directory, request, &name).and_then(|found| {
-            list(request, found.into_iter().map(|found| FlatService::of(directory, found)))
-        }),
-        ["health", "service", ..] => instances(directory, request, &name).and_then(|found| {
-            list(request, found.into_iter().map(|found| HealthEntry::of(directory, found)))
-        }),
+        ["catalog", "services"] if !selects_instances(request) => {
+            let names = directory.names().map(|name| (name.text(), name.tags().collect::<Vec<_>>()));
+            Ok(HttpResponse::json(&names.collect::<SortedMap<_, _>>()))
+        }
         ["catalog", "node", ..] => node(directory, request, &name, false),
         ["catalog", "node-services", ..] => node(directory, request, &name, true),
         ["health", "node", ..] => {
             let members = directory.node(&name).into_iter();
-            list(request, members.flat_map(|member| checks_of(directory, member, None)))
+            list(request, members.flat_map(|member| checks_of(directory, member)))
         }
-        ["health", "checks", ..] => checks_of_service(directory, request, &name),
-        ["health", "state", _] => state(directory, request, &name),
-        _ => return None,
+        _ => select(directory, request, path)?.and_then(|(kind, items)| {
+            let list = kind.render(directory, request, &items)?;
+            Ok(HttpResponse { body: kind.finish(list.body), ..list })
+        }),
     })
 }
 
-fn nodes(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
+/// Selects the entries of a list that can span all nodes. Returns `None` for any other endpoint.
+pub(super) fn select(
+    directory: &Directory,
+    request: &HttpRequest,
+    path: &[&str],
+) -> Option<Result<(Kind, Vec<Item>), HttpResponse>> {
+    let name = path.get(2..).map(path_end).unwrap_or_default();
+    let kind = match path {
+        ["catalog", "nodes"] => {
+            let items = nodes(directory, request).into_iter().map(|node| Item::new(node, None));
+            return Some(Ok((Kind::Nodes, items.collect())));
+        }
+        ["catalog", "services"] if selects_instances(request) => {
+            return Some(Ok((Kind::Names, named_instances(directory, request))));
+        }
+        _ if name.is_empty() => return None,
+        ["health", "state", _] => {
+            return Some(state(directory, request, &name).map(|items| (Kind::Checks, items)));
+        }
+        ["catalog", "service", ..] => Kind::Services,
+        ["health", "service", ..] => Kind::Health,
+        ["health", "checks", ..] => Kind::ServiceChecks,
+        _ => return None,
+    };
+    let item = |found: &Instance<'_>| Item::new(found.member, Some(&found.service.id));
+    Some(instances(directory, request, &name).map(|found| (kind, found.iter().map(item).collect())))
+}
+
+fn nodes<'a>(directory: &'a Directory, request: &HttpRequest) -> Vec<&'a Member> {
     let wanted = NodeMeta::of(request);
     let mut members: Vec<&Member> = directory.nodes().filter(|member| wanted.allows(member)).collect();
     sort_by_distance(directory, request, &mut members, |member| member);
-    list(request, members.into_iter().map(|member| Node::of(directory, member)))
+    members
 }
 
-/// Lists the service names with their tags. A `filter` selects instances by the fields of `catalog/service`.
-fn names(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
-    let wanted = NodeMeta::of(request);
-    let filter = filter::<FlatService<'_>>(request)?;
-    if wanted.0.is_empty() && filter.is_none() {
-        let names = directory.names().map(|name| (name.text(), name.tags().collect::<Vec<_>>()));
-        return Ok(HttpResponse::json(&names.collect::<SortedMap<_, _>>()));
-    }
-    let mut names: SortedMap<&str, Vec<&str>> = SortedMap::new();
+/// Whether a list of service names depends on the single instances.
+fn selects_instances(request: &HttpRequest) -> bool {
+    ["filter", "node-meta"].iter().any(|name| !params(request, name).is_empty())
+}
+
+fn named_instances(directory: &Directory, request: &HttpRequest) -> Vec<Item> {
+    let (wanted, mut items) = (NodeMeta::of(request), Vec::new());
     for name in directory.names() {
-        for instance in directory.instances_of_name(name).filter(|found| wanted.allows(found.member)) {
-            if filter.is_some() && !allows(filter.as_ref(), &value_of(&FlatService::of(directory, instance)))?
-            {
-                continue;
-            }
-            names.entry(name.text()).or_default().extend(instance.service.tags.iter().map(String::as_str));
+        let allowed = directory.instances_of_name(name).filter(|found| wanted.allows(found.member));
+        items.extend(allowed.map(|found| Item {
+            name: name.text().to_owned(),
+            ..Item::new(found.member, Some(&found.service.id))
+        }));
+    }
+    items
+}
+
+/// Lists the service name and the tags of each instance. A `filter` has the fields of `catalog/service`.
+pub(super) fn names_and_tags(
+    directory: &Directory,
+    request: &HttpRequest,
+    items: &[Item],
+) -> Result<HttpResponse, HttpResponse> {
+    let (filter, mut allowed) = (filter::<FlatService<'_>>(request)?, Vec::new());
+    for (item, found) in items.iter().filter_map(|item| Some((item, item.instance(directory)?))) {
+        if filter.is_none() || allows(filter.as_ref(), &value_of(&FlatService::of(directory, found)))? {
+            allowed.push((&item.name, &found.service.tags));
         }
     }
-    for tags in names.values_mut() {
-        tags.sort_unstable();
-        tags.dedup();
-    }
-    Ok(HttpResponse::json(&names))
+    Ok(HttpResponse::json(&allowed))
 }
 
 /// The instances of a service that match the request's parameters.
@@ -150,24 +183,11 @@ fn node(
     Ok(HttpResponse::json(&json!({ "Node": Node::of(directory, member), "Services": services })))
 }
 
-fn checks_of_service(
-    directory: &Directory,
-    request: &HttpRequest,
-    name: &str,
-) -> Result<HttpResponse, HttpResponse> {
-    let found = instances(directory, request, name)?;
-    let checks = found.into_iter().flat_map(|found| {
-        let checks = found.checks().filter(|check| !check.service.is_empty());
-        checks.map(move |check| Check::of(directory, found.member, check))
-    });
-    list(request, checks)
-}
-
-fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<HttpResponse, HttpResponse> {
+fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<Vec<Item>, HttpResponse> {
     let state = match state {
         "any" => None,
         // Consul accepts this state, but no check has it.
-        "unknown" => return Ok(HttpResponse::json(&json!([]))),
+        "unknown" => return Ok(Vec::new()),
         "passing" => Some(Status::Passing),
         "warning" => Some(Status::Warning),
         "critical" => Some(Status::Critical),
@@ -178,20 +198,21 @@ fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<Ht
             ));
         }
     };
-    let wanted = NodeMeta::of(request);
-    let mut members: Vec<&Member> = directory.nodes().filter(|member| wanted.allows(member)).collect();
-    sort_by_distance(directory, request, &mut members, |member| member);
-    list(request, members.into_iter().flat_map(|member| checks_of(directory, member, state)))
+    let mut items = Vec::new();
+    for node in nodes(directory, request) {
+        let liveness = directory.liveness_of(node).map(|check| (None, check));
+        let checks = liveness
+            .into_iter()
+            .chain(directory.checks_of(&node.name).map(|check| (Some(&*check.id), check)));
+        let wanted = checks.filter(|(_, check)| state.is_none_or(|state| check.status == state));
+        items.extend(wanted.map(|(id, _)| Item::new(node, id)));
+    }
+    Ok(items)
 }
 
-/// A member's liveness check followed by its other checks, filtered by the `wanted` status.
-fn checks_of<'a>(
-    directory: &'a Directory,
-    member: &'a Member,
-    wanted: Option<Status>,
-) -> impl Iterator<Item = Check<'a>> {
+/// A member's liveness check followed by its other checks.
+fn checks_of<'a>(directory: &'a Directory, member: &'a Member) -> impl Iterator<Item = Check<'a>> {
     let checks = directory.liveness_of(member).into_iter().chain(directory.checks_of(&member.name));
-    let checks = checks.filter(move |check| wanted.is_none_or(|wanted| check.status == wanted));
     checks.map(move |check| Check::of(directory, member, check))
 }
 

@@ -3,9 +3,9 @@
 //! external node of the same name.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use ovid_agent::hash::fnv;
-use ovid_agent::sorted::SortedMap;
 
 use super::{Directory, Entry, Host, ip, liveness};
 use crate::daemon::coordinate::Coordinate;
@@ -13,19 +13,8 @@ use crate::daemon::model::{Check, Member, MemberState};
 use crate::daemon::quorum::store::Node;
 
 impl Directory {
-    pub(in crate::daemon) fn set_external_nodes(&mut self, nodes: SortedMap<String, Node>) {
-        let gone = self
-            .entries
-            .iter()
-            .filter(|(name, entry)| entry.external.is_some() && !nodes.contains_key(*name));
-        for name in gone.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.forget(&name);
-        }
-        for (name, node) in nodes {
-            if self.entries.get(&name).is_none_or(|entry| entry.external.is_some()) {
-                self.set_external_node(&name, node);
-            }
-        }
+    pub(in crate::daemon) fn external_nodes(&self) -> impl Iterator<Item = &String> {
+        self.entries.iter().filter(|(_, entry)| entry.external.is_some()).map(|(name, _)| name)
     }
 
     /// Removes the external node `name`, if there is one, so that a member can use the name.
@@ -45,7 +34,14 @@ impl Directory {
         self.entries.get(&node.name).map_or(Host::Ip(ip(node)), |entry| entry.host_of(node))
     }
 
-    fn set_external_node(&mut self, name: &str, Node { address, meta, services, checks }: Node) {
+    pub(in crate::daemon) fn set_external_node(
+        &mut self,
+        name: &str,
+        Node { address, meta, services, checks }: Node,
+    ) {
+        if self.entries.get(name).is_some_and(|entry| entry.external.is_none()) {
+            return;
+        }
         let ip = address.parse().unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let member = Member {
             name: name.to_owned(),
@@ -57,7 +53,7 @@ impl Directory {
             tags: meta,
             coordinate: Coordinate::ORIGIN,
         };
-        let entry = self.entries.entry(name.to_owned()).or_default();
+        let entry = Arc::make_mut(self.entries.entry(name.to_owned()).or_default());
         entry.external = Some(address);
         let old_checks: Vec<String> =
             entry.checks.keys().filter(|id| !checks.contains_key(*id)).cloned().collect();

@@ -58,7 +58,7 @@ impl Directory {
 
     /// The nodes in the catalog: the members that have not left, and the external nodes.
     pub(in crate::daemon) fn nodes(&self) -> impl Iterator<Item = &Member> {
-        self.entries.values().filter_map(Entry::listed)
+        self.entries.values().filter_map(|entry| entry.listed())
     }
 
     pub(in crate::daemon) fn node(&self, name: &str) -> Option<&Member> {
@@ -97,12 +97,12 @@ impl Directory {
 
     /// The services of a member.
     pub fn services_of(&self, member: &str) -> impl Iterator<Item = Instance<'_>> {
-        self.entries.get(member).into_iter().flat_map(Instance::all_of)
+        self.entries.get(member).into_iter().flat_map(|entry| Instance::all_of(entry))
     }
 
     /// All service instances, grouped by member.
     pub fn all_instances(&self) -> impl Iterator<Item = Instance<'_>> {
-        self.entries.values().flat_map(Instance::all_of)
+        self.entries.values().flat_map(|entry| Instance::all_of(entry))
     }
 
     pub fn service(&self, member: &str, id: &str) -> Option<Instance<'_>> {
@@ -125,8 +125,8 @@ impl Directory {
 
     /// The indexes of a check, which may be the built-in [`liveness`] check.
     pub(in crate::daemon) fn check_indexes(&self, member: &str, id: &str) -> Indexes {
-        let of = |entry: &Entry| entry.checks.get(id).map_or(entry.liveness_indexes, |check| check.indexes);
-        self.entries.get(member).map(of).unwrap_or_default()
+        let Some(entry) = self.entries.get(member) else { return Indexes::default() };
+        entry.checks.get(id).map_or(entry.liveness_indexes, |check| check.indexes)
     }
 
     /// The stored events, in arrival order.

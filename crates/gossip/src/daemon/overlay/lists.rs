@@ -1,12 +1,25 @@
 //! The lists that `ovid gossip members` and `ovid gossip services` print.
 
+use std::collections::BTreeMap;
+
 use ovid_agent::time::Time;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Overlay;
 use crate::daemon::cluster::MemberId;
-use crate::daemon::directory::Instance;
-use crate::daemon::model::Member;
+use crate::daemon::model::{Member, Status};
+
+#[derive(Serialize)]
+pub(in crate::daemon) struct ListedService<'a> {
+    address: String,
+    health: Status,
+    id: &'a str,
+    member: &'a str,
+    meta: &'a BTreeMap<String, String>,
+    name: &'a str,
+    tags: &'a [String],
+}
 
 impl Overlay {
     pub(in crate::daemon) fn member_list(&self, now: Time) -> Vec<Value> {
@@ -25,20 +38,18 @@ impl Overlay {
         self.directory.members().map(view).collect()
     }
 
-    pub(in crate::daemon) fn service_list(&self) -> Vec<Value> {
+    pub(in crate::daemon) fn service_list(&self) -> Vec<ListedService<'_>> {
         let names = self.directory.names();
         let instances = names.flat_map(|name| self.directory.instances_of_name(name));
-        let view = |instance: Instance<'_>| {
-            json!({
-                "name": instance.service.name,
-                "id": instance.service.id,
-                "member": instance.member.name,
-                "address": instance.target(),
-                "health": instance.status(),
-                "tags": instance.service.tags,
-                "meta": instance.service.meta,
-            })
-        };
-        instances.map(view).collect()
+        let listed = instances.map(|it| ListedService {
+            address: it.target(),
+            health: it.status(),
+            id: &it.service.id,
+            member: &it.member.name,
+            meta: &it.service.meta,
+            name: &it.service.name,
+            tags: &it.service.tags,
+        });
+        listed.collect()
     }
 }

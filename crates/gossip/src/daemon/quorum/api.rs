@@ -20,7 +20,9 @@ pub(super) use self::voters::PendingChange;
 use super::packet::{Change, json_of};
 use super::store::{Command, Query, Read, Store};
 use super::{Caller, Quorum, Reply};
+use crate::daemon::consul::indenter::Indenter;
 use crate::daemon::consul::{self, NO_VOTERS, fields::FieldError};
+use crate::daemon::long_responses::LongResponse;
 use crate::daemon::overlay::Overlay;
 
 /// A parsed HTTP request.
@@ -182,7 +184,6 @@ impl Quorum {
         now: Time,
         exchange: Exchange,
         reply: Result<Reply, &Response>,
-        overlay: &mut Overlay,
         out: &mut Outbox<NoMessage>,
     ) {
         let Some(then) = self.pending.remove(&exchange) else { return };
@@ -190,15 +191,15 @@ impl Quorum {
             (Continuation::ShowNodes, reply) => {
                 // Ignore a failed read of the nodes. The change is already committed, and the long poll will
                 // deliver it later.
-                reply.map(|reply| self.show_nodes(&reply, overlay)).ok();
-                return out.respond(exchange, HttpResponse::json(&true));
+                reply.map(|reply| self.show_nodes(&reply)).ok();
+                return self.node_updates.acknowledge(exchange, out);
             }
             (_, Err(response)) => return out.respond(exchange, failure(response)),
             (Continuation::FetchNodes, Ok(reply)) if reply.status == 200 => {
                 (Read::Nodes, false, Continuation::ShowNodes)
             }
             (Continuation::FetchNodes, Ok(reply)) => {
-                return out.respond(exchange, self.response(now, reply, false, false));
+                return out.respond(exchange, self.response(now, reply, false));
             }
             (Continuation::RespondOrRead { read, is_stale, is_raw, is_pretty }, Ok(reply))
                 if reply.is_unchanged() =>
@@ -210,20 +211,25 @@ impl Quorum {
                 | Continuation::RespondOrRead { is_raw, is_pretty, .. },
                 Ok(reply),
             ) => {
-                return out.respond(exchange, self.response(now, reply, is_raw, is_pretty));
+                let is_json = !is_raw && !matches!(reply.body.first(), Some(b'n' | b'"'));
+                let response = self.response(now, reply, is_raw);
+                if is_pretty && is_json {
+                    let (exchanges, indenter) = (vec![exchange], Some(Indenter::default()));
+                    return self.to_indent.push(LongResponse {
+                        exchanges,
+                        response,
+                        listing: None,
+                        indenter,
+                    });
+                }
+                return out.respond(exchange, response);
             }
         };
         self.pending.insert(exchange, then);
         self.query(now, Caller::Http(exchange), &Query::Read { read, after: 0 }, is_stale, Duration::ZERO);
     }
 
-    fn response(
-        &self,
-        now: Time,
-        Reply { status, index, body }: Reply,
-        is_raw: bool,
-        is_pretty: bool,
-    ) -> HttpResponse {
+    fn response(&self, now: Time, Reply { status, index, body }: Reply, is_raw: bool) -> HttpResponse {
         let parsed = || serde_json::from_slice::<Value>(&body).unwrap_or_default();
         let response = match body.first() {
             Some(b'n') => HttpResponse::empty(status),
@@ -235,7 +241,6 @@ impl Quorum {
             _ if is_raw => consul_kv::raw(
                 STANDARD.decode(parsed()[0]["Value"].as_str().unwrap_or_default()).unwrap_or_default(),
             ),
-            _ if is_pretty => consul::pretty(HttpResponse::new("application/json", body).with_status(status)),
             _ => HttpResponse::new("application/json", body).with_status(status),
         };
         let mut response = with_index(response, index, self.has_leader());

@@ -7,38 +7,44 @@
 //!
 //! **Invariants.**
 //! - A key is locked by at most one session, and only by one that exists.
-//! - Commands are atomic.
+//! - Commands are atomic, even if their `jobs` take several turns of the event loop.
 //! - The state machine never expires a session by itself. The leader's [`reaper`](super::reaper) proposes
 //!   each expiry as a command.
 //!
 //! Commands and the state are stored as JSON, so field and variant names are part of the on-disk format.
 
 mod backup;
+mod jobs;
 mod keys;
+mod listing;
 mod nodes;
 mod sessions;
+mod summary;
 #[cfg(test)]
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::ops::Bound;
 
 use ovid_agent::health::Vitals;
 use ovid_service::consul_kv::{self, Entry};
 use ovid_service::schemars::{JsonSchema, Schema, SchemaGenerator};
-use ovid_service::{Context, StateMachine, Table};
+use ovid_service::{Context, Scan, Slice, StateMachine, Table};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::backup::LEAP;
 use self::backup::Staged;
 pub(crate) use self::backup::{Backup, Exported};
+use self::jobs::Job;
 use self::keys::Stored;
 pub(super) use self::keys::{Op, Verb, check_entry};
+use self::listing::Listing;
 pub(crate) use self::nodes::Node;
 pub(super) use self::nodes::Registration;
 pub(super) use self::sessions::{Lease, Leases, Session};
 use self::sessions::{LockDelay, SessionInfo};
+use self::summary::Summary;
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Store {
@@ -61,6 +67,10 @@ pub(super) struct Store {
     node_bytes: usize,
     nodes_index: u64,
     staged: Option<Staged>,
+    #[serde(skip)]
+    jobs: VecDeque<Job>,
+    #[serde(skip)]
+    summary: Summary,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -107,7 +117,7 @@ pub(super) enum Command {
     },
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Query {
     /// The reply is [`UNCHANGED`] unless the index of the result is above `after`.
@@ -147,7 +157,6 @@ enum Body {
     Done(bool),
     Error(String),
     Entries(Vec<Entry>),
-    Names(Vec<String>),
     Txn(keys::Outcome),
     Sessions(Vec<SessionInfo>),
     Created {
@@ -155,8 +164,7 @@ enum Body {
         id: String,
     },
     Leases(Leases),
-    Nodes(BTreeMap<String, Node>),
-    Backup(Backup),
+    Listed(serde_json::Value),
 }
 
 pub(super) const UNCHANGED: Reply = Reply(304, 0, Body::Nothing);
@@ -171,6 +179,7 @@ impl StateMachine for Store {
     type Reply = Reply;
 
     fn apply(&mut self, command: Command, cx: &mut Context<Command>) -> Reply {
+        assert!(self.jobs.is_empty(), "the last command is unfinished");
         // Clients take the index 1 to mean that nothing has happened yet.
         self.index = self.index.max(1);
         let result = match command {
@@ -181,27 +190,65 @@ impl StateMachine for Store {
             Command::Renew(id) => self.renew(&id),
             Command::Destroy(id) => Ok(self.destroy(&id, None, cx)),
             Command::Expire { id, renewals } => Ok(self.destroy(&id, Some(renewals), cx)),
-            Command::EndDelay(since) => Ok(self.end_delay(since)),
+            Command::EndDelay(since) => {
+                self.jobs.push_back(Job::EndDelay(since));
+                Ok(Body::Done(true))
+            }
             Command::Register(registration) => self.register(*registration, cx),
             Command::Deregister { node, service, check } => self.deregister(&node, &service, &check, cx),
             Command::Stage { id, part, contents } => self.stage(id, part, contents, cx),
             Command::Restore { id, parts, index } => self.restore(id, parts, index, cx),
-            Command::Abandon { id } => {
-                Ok(Body::Done(self.staged.take_if(|staged| staged.id == id).is_some()))
-            }
+            Command::Abandon { id } => Ok(self.abandon(id)),
         };
+        self.run_jobs(cx);
         Reply::of(self.index, result)
     }
 
     fn query(&self, query: Query) -> Reply {
-        match query {
-            Query::Read { read, after } => match self.index_of(&read).max(1) {
-                index if index <= after => UNCHANGED,
-                index => Reply::of(index, self.read(&read)),
+        let index = self.index_of(&query);
+        let body = match query {
+            Query::Read { after, .. } if index <= after => return UNCHANGED,
+            Query::Read { read: Read::Key(key), .. } => match self.keys.get(&key) {
+                Some(stored) => Body::Entries(vec![self.entry(&key, stored)]),
+                None => return Reply(404, index, Body::Nothing),
             },
-            Query::Txn(ops) => Reply::of(self.index, self.transact_reads(ops)),
-            Query::Leases => Reply(200, self.index, Body::Leases(self.leases())),
-            Query::Backup => Reply(200, self.index, Body::Backup(self.backup())),
+            Query::Read { read: Read::Session(id), .. } => {
+                Body::Sessions(self.sessions.get(&id).map(|it| it.info(&id)).into_iter().collect())
+            }
+            Query::Leases => Body::Leases(self.leases()),
+            query => return Listing::new(self, query, index).into_reply(self),
+        };
+        Reply(200, index, body)
+    }
+
+    fn scan(&self, query: &Query) -> Option<Box<dyn Scan<Self>>> {
+        if matches!(query, Query::Leases | Query::Read { read: Read::Key(_) | Read::Session(_), .. }) {
+            return None;
+        }
+        match (query, self.index_of(query)) {
+            (Query::Read { after, .. }, index) if index <= *after => None,
+            (_, index) => Some(Box::new(Listing::new(self, query.clone(), index))),
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        !self.jobs.is_empty() || !self.summary.is_complete()
+    }
+
+    fn resume(&mut self, cx: &mut Context<Command>) {
+        self.run_jobs(cx);
+    }
+
+    fn dismantle(&mut self, slice: &mut Slice) {
+        self.keys.dismantle(slice);
+        self.locks.dismantle(slice);
+        self.delays.dismantle(slice);
+        self.nodes.dismantle(slice);
+        if let Some(staged) = &mut self.staged {
+            staged.dismantle(slice);
+        }
+        while !slice.is_spent() && self.summary.delayed.pop_first().is_some() {
+            slice.spend(0);
         }
     }
 
@@ -266,46 +313,38 @@ impl Store {
         self.index
     }
 
-    fn index_of(&self, read: &Read) -> u64 {
-        match read {
+    fn index_of(&self, query: &Query) -> u64 {
+        let Query::Read { read, .. } = query else { return self.index };
+        let index = match read {
             Read::Key(key) => self.key_index(key),
             Read::Tree(prefix) | Read::Names { prefix, .. } => self.tree_index(prefix),
             Read::Session(_) | Read::Sessions(_) => self.sessions_index,
             Read::Nodes => self.nodes_index,
-        }
+        };
+        index.max(1)
     }
 
-    fn read(&self, read: &Read) -> Result<Body, Refusal> {
-        let body = match read {
-            Read::Key(key) => {
-                Body::Entries(self.keys.get(key).map(|stored| self.entry(key, stored)).into_iter().collect())
-            }
-            Read::Tree(prefix) => Body::Entries(
-                under(&self.keys, prefix).map(|(key, stored)| self.entry(key, stored)).collect(),
-            ),
-            Read::Names { prefix, separator } => {
-                let keys = under(&self.keys, prefix).map(|(key, _)| key.as_str());
-                let names = consul_kv::names(keys, prefix, separator);
-                if names.is_empty() && !prefix.is_empty() {
-                    return Err(Refusal(404, Body::Nothing));
-                }
-                Body::Names(names)
-            }
-            Read::Session(id) => Body::Sessions(self.session_info(id).into_iter().collect()),
-            Read::Sessions(node) => Body::Sessions(self.sessions_of(node.as_deref())),
-            Read::Nodes => Body::Nodes(BTreeMap::clone(&self.nodes)),
-        };
-        match body {
-            Body::Entries(entries) if entries.is_empty() => Err(Refusal(404, Body::Nothing)),
-            body => Ok(body),
-        }
+    fn first_key_under(&self, prefix: &str) -> Option<&String> {
+        let (key, _) = self.keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next()?;
+        key.starts_with(prefix).then_some(key)
     }
 }
 
 /// The entries of `map` whose keys start with `prefix`.
-fn under<'a, V>(map: &'a BTreeMap<String, V>, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a V)> {
-    let from = map.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-    from.take_while(move |(key, _)| key.starts_with(prefix))
+fn under<'a, V>(map: &'a BTreeMap<String, V>, prefix: &str) -> btree_map::Range<'a, String, V> {
+    map.range::<String, _>(range_of(prefix))
+}
+
+fn range_of(prefix: &str) -> (Bound<String>, Bound<String>) {
+    (Bound::Included(prefix.to_owned()), after(prefix).map_or(Bound::Unbounded, Bound::Excluded))
+}
+
+/// The first string after all those that start with `prefix`, if there is one.
+fn after(prefix: &str) -> Option<String> {
+    let mut next = prefix.trim_end_matches(char::MAX).to_owned();
+    let last = next.pop()?;
+    next.extend((last..=char::MAX).nth(1));
+    Some(next)
 }
 
 /// Clients use Consul's API instead of these types, so they need no JSON schema.

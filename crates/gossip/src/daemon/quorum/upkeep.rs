@@ -244,17 +244,17 @@ impl Quorum {
         self.group.own_status().filter(|status| status.leads && status.is_ready).map(|status| status.term)
     }
 
-    pub(super) fn on_nodes(&mut self, now: Time, reply: Option<Reply>, overlay: &mut Overlay) {
+    pub(super) fn on_nodes(&mut self, now: Time, reply: Option<Reply>) {
         self.upkeep.nodes_poll = None;
         // After an error, the next tick polls again.
-        if reply.is_some_and(|reply| reply.is_unchanged() || self.show_nodes(&reply, overlay)) {
+        if reply.is_some_and(|reply| reply.is_unchanged() || self.show_nodes(&reply)) {
             self.poll(now, false);
         }
     }
 
-    /// Puts the external nodes into the directory, unless it already has a newer version. Returns whether the
+    /// Queues the external nodes for the directory, unless it already has a newer version. Returns whether the
     /// reply is valid.
-    pub(super) fn show_nodes(&mut self, reply: &Reply, overlay: &mut Overlay) -> bool {
+    pub(super) fn show_nodes(&mut self, reply: &Reply) -> bool {
         let (log, (known, index)) = (self.target.and_then(|target| target.log), self.upkeep.nodes_seen);
         if log == known && reply.index <= index {
             return true;
@@ -262,7 +262,7 @@ impl Quorum {
         let nodes = serde_json::from_slice(&reply.body)
             .inspect_err(|error| warn!("gossip: cannot read the external nodes why=\"{error}\""));
         let Ok(nodes) = nodes else { return false };
-        overlay.directory.set_external_nodes(nodes);
+        self.node_updates.push(nodes, log != known || reply.index >= index + LEAP);
         self.upkeep.has_seen_other_log |= known.is_some() && log.is_some() && log != known;
         self.upkeep.nodes_seen = (log.or(known), reply.index);
         true

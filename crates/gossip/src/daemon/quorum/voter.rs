@@ -54,7 +54,7 @@ pub(crate) struct Voter {
 
 /// The route to the daemon.
 pub(crate) const DAEMON: &str = "daemon";
-/// Twice the log's default, because listing many keys blocks the event loop for a while.
+/// Twice the log's default, because a voter shares its event loop with the rest of the daemon.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -309,6 +309,11 @@ impl Voter {
             out.send(DAEMON, Local::Packet { link: 0, packet: Packet::Status(json_of(&status).into()) });
             self.reported = (status, now);
         }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_applying(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.service().is_busy())
     }
 
     pub(crate) fn status(&self) -> Status {

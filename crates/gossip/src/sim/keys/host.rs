@@ -67,6 +67,11 @@ impl Host {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn is_applying(&self) -> bool {
+        self.candidate().is_some_and(|candidate| candidate.voter.is_applying())
+    }
+
     pub(super) fn status(&self) -> Option<Status> {
         Some(self.candidate()?.voter.status())
     }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::HttpResponse;
-use ovid_service::{Context, Table};
+use ovid_service::{Context, Slice, Table};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{QUOTA_BYTES, Stored, check_entry, over_quota};
 use super::nodes::check_size;
-use super::{Body, Command, Node, Refusal, Store};
+use super::{Body, Command, Job, Node, Refusal, Store};
 
 /// All keys and external nodes, or a part of them. Sessions belong to running programs, and are left out.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub(crate) struct Exported {
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Staged {
-    pub(super) id: u64,
+    id: u64,
     parts: u64,
     keys: Table<String, Stored>,
     key_bytes: usize,
@@ -55,20 +55,33 @@ impl Exported {
     }
 }
 
-impl Store {
-    pub(super) fn backup(&self) -> Backup {
-        let exported = |(key, stored): (&String, &Stored)| Exported {
-            key: key.clone(),
-            flags: stored.flags,
-            value: stored.value.to_string(),
-        };
-        Backup {
-            index: self.index,
-            keys: self.keys.iter().map(exported).collect(),
-            nodes: BTreeMap::clone(&self.nodes),
-        }
+impl Staged {
+    pub(super) fn dismantle(&mut self, slice: &mut Slice) {
+        self.keys.dismantle(slice);
+        self.nodes.dismantle(slice);
     }
 
+    fn add(&mut self, contents: Backup) -> Result<(), Refusal> {
+        for Exported { key, flags, value } in contents.keys {
+            let stored = Stored { value: value.into(), flags, ..Stored::default() };
+            self.key_bytes += stored.bytes(&key);
+            self.key_bytes -= self.keys.insert(key.clone(), stored).map_or(0, |old| old.bytes(&key));
+        }
+        for (name, node) in contents.nodes {
+            let bytes = node.bytes(&name);
+            self.node_bytes += bytes;
+            self.node_bytes -= self.nodes.insert(name.clone(), node).map_or(0, |old| old.bytes(&name));
+            check_size(bytes, self.node_bytes)?;
+        }
+        if self.key_bytes > QUOTA_BYTES {
+            return Err(over_quota());
+        }
+        self.parts += 1;
+        Ok(())
+    }
+}
+
+impl Store {
     pub(super) fn stage(
         &mut self,
         id: u64,
@@ -77,25 +90,15 @@ impl Store {
         cx: &mut Context<Command>,
     ) -> Result<Body, Refusal> {
         if part == 0 {
-            self.staged = Some(Staged { id, ..Staged::default() });
+            let former = self.staged.replace(Staged { id, ..Staged::default() });
+            self.discard(former);
             cx.schedule(STAGING_TIME, Command::Abandon { id });
         }
         let mut staged = self.take_staged(id, part)?;
-        for Exported { key, flags, value } in contents.keys {
-            let stored = Stored { value: value.into(), flags, ..Stored::default() };
-            staged.key_bytes += stored.bytes(&key);
-            staged.key_bytes -= staged.keys.insert(key.clone(), stored).map_or(0, |old| old.bytes(&key));
+        if let Err(refusal) = staged.add(contents) {
+            self.discard(Some(staged));
+            return Err(refusal);
         }
-        for (name, node) in contents.nodes {
-            let bytes = node.bytes(&name);
-            staged.node_bytes += bytes;
-            staged.node_bytes -= staged.nodes.insert(name.clone(), node).map_or(0, |old| old.bytes(&name));
-            check_size(bytes, staged.node_bytes)?;
-        }
-        if staged.key_bytes > QUOTA_BYTES {
-            return Err(over_quota());
-        }
-        staged.parts += 1;
         self.staged = Some(staged);
         Ok(Body::Done(true))
     }
@@ -107,10 +110,10 @@ impl Store {
         index: u64,
         cx: &mut Context<Command>,
     ) -> Result<Body, Refusal> {
-        let Staged { keys, key_bytes, nodes, node_bytes, .. } = self.take_staged(id, parts)?;
+        let staged = self.take_staged(id, parts)?;
         self.index = self.index.max(index.min(INDEX_MAX));
         self.start_over(cx);
-        (self.keys, self.key_bytes, self.nodes, self.node_bytes) = (keys, key_bytes, nodes, node_bytes);
+        self.jobs.push_back(Job::Install(Box::new(staged)));
         Ok(Body::Done(true))
     }
 
@@ -129,9 +132,27 @@ impl Store {
             self.destroy(&id, None, cx);
         }
         self.index += LEAP;
-        (self.floor, self.restored, self.tombstones) = (self.index, self.index, Table::default());
+        self.jobs.push_back(Job::RaiseIndexes);
         (self.nodes_index, self.sessions_index) = (self.index, self.index);
         cx.changed("");
+    }
+
+    pub(super) fn abandon(&mut self, id: u64) -> Body {
+        let staged = self.staged.take_if(|staged| staged.id == id);
+        let body = Body::Done(staged.is_some());
+        self.discard(staged);
+        body
+    }
+
+    pub(super) fn swap_with(&mut self, staged: &mut Staged) {
+        std::mem::swap(&mut self.keys, &mut staged.keys);
+        std::mem::swap(&mut self.nodes, &mut staged.nodes);
+        (self.key_bytes, self.node_bytes) = (staged.key_bytes, staged.node_bytes);
+        self.summary.forget_keys();
+    }
+
+    fn discard(&mut self, staged: Option<Staged>) {
+        self.jobs.extend(staged.map(|staged| Job::Discard(Box::new(staged))));
     }
 
     fn take_staged(&mut self, id: u64, parts: u64) -> Result<Staged, Refusal> {

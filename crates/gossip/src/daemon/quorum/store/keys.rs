@@ -9,7 +9,7 @@ use ovid_service::consul_kv::{self, Entry, error};
 use ovid_service::{Context, Table};
 use serde::{Deserialize, Serialize};
 
-use super::{Body, Command, KEYS, Refusal, Store, under};
+use super::{Body, Command, Job, KEYS, Refusal, Store, after, under};
 
 /// A key's data.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -74,9 +74,9 @@ pub(super) struct Outcome {
 }
 
 #[derive(Serialize)]
-struct OpResult {
+pub(super) struct OpResult {
     #[serde(rename = "KV")]
-    entry: Entry,
+    pub(super) entry: Entry,
 }
 
 #[derive(Serialize)]
@@ -99,7 +99,11 @@ pub(super) type Writes = BTreeMap<String, Option<Stored>>;
 struct Draft<'s> {
     store: &'s Store,
     now_ms: u64,
+    /// The prefixes whose keys are deleted before `writes` apply. Each has keys, and none lies under another.
+    deleted: Vec<String>,
     writes: Writes,
+    /// The size of the results so far.
+    read_bytes: usize,
 }
 
 /// The maximum total size of all keys and values. Every voter keeps them in memory.
@@ -143,11 +147,12 @@ impl Stored {
 
 impl Store {
     pub(super) fn write(&mut self, op: Op, cx: &mut Context<Command>) -> Result<Body, Refusal> {
-        let mut draft = Draft { store: self, now_ms: cx.now_ms(), writes: Writes::new() };
+        let mut draft = Draft::new(self, cx.now_ms());
         match draft.execute(op, None) {
             Ok(()) => {
-                let writes = draft.writes;
-                self.commit_within_quota(writes, cx).map(|()| Body::Done(true))
+                let changes = draft.finish()?;
+                self.begin_commit(changes, cx);
+                Ok(Body::Done(true))
             }
             Err(Failure::Conflict(_)) => Ok(Body::Done(false)),
             // Clients depend on status 500 and on the prefix "invalid session".
@@ -156,14 +161,33 @@ impl Store {
     }
 
     pub(super) fn transact(&mut self, ops: Vec<Op>, cx: &mut Context<Command>) -> Result<Body, Refusal> {
-        let mut draft = Draft { store: self, now_ms: cx.now_ms(), writes: Writes::new() };
-        let body = draft.execute_all(ops, WRITE_RESULT_BYTES_MAX)?;
-        let writes = draft.writes;
-        self.commit_within_quota(writes, cx).map(|()| body)
+        let mut draft = Draft::new(self, cx.now_ms());
+        let body = draft.execute_all(ops);
+        cx.slice.spend(draft.read_bytes);
+        let (body, changes) = (body?, draft.finish()?);
+        self.begin_commit(changes, cx);
+        Ok(body)
     }
 
-    pub(super) fn transact_reads(&self, ops: Vec<Op>) -> Result<Body, Refusal> {
-        Draft { store: self, now_ms: 0, writes: Writes::new() }.execute_all(ops, QUOTA_BYTES)
+    /// Checks the conditions of a transaction without writes.
+    pub(super) fn check_reads(&self, ops: &[Op]) -> Result<(), Refusal> {
+        let draft = Draft::new(self, 0);
+        let errors = ops.iter().enumerate().filter_map(|(op_index, op)| {
+            let (Failure::Conflict(what) | Failure::UnknownSession(what)) = draft.check(op).err()?;
+            Some(OpError { op_index, what })
+        });
+        refuse_for(errors.collect())
+    }
+
+    /// What an operation on a single key returns in a transaction.
+    pub(super) fn result_of(&self, verb: Verb, key: &str, stored: Option<&Stored>) -> Option<Entry> {
+        match (verb, stored) {
+            (Verb::Get | Verb::GetOrEmpty, Some(stored)) => Some(self.entry(key, stored)),
+            (Verb::GetOrEmpty, None) => {
+                Some(Entry { create_index: 0, modify_index: 0, ..self.entry(key, &Stored::default()) })
+            }
+            (_, stored) => Some(self.entry_without_value(key, stored?)),
+        }
     }
 
     pub(super) fn entry(&self, key: &str, stored: &Stored) -> Entry {
@@ -195,60 +219,89 @@ impl Store {
     }
 
     pub(super) fn tree_index(&self, prefix: &str) -> u64 {
-        let modified = under(&self.keys, prefix).map(|(_, stored)| stored.modified);
+        let modified = self.indexes_under(prefix);
         modified.chain(under(&self.tombstones, prefix).map(|(_, index)| *index)).fold(self.floor, u64::max)
     }
 
-    fn commit_within_quota(&mut self, writes: Writes, cx: &mut Context<Command>) -> Result<(), Refusal> {
-        let added: usize = writes.iter().filter_map(|(key, new)| Some(new.as_ref()?.bytes(key))).sum();
-        let removed: usize = writes.keys().filter_map(|key| Some(self.keys.get(key)?.bytes(key))).sum();
-        if added > removed && self.key_bytes + added - removed > QUOTA_BYTES {
-            return Err(over_quota());
+    fn begin_commit(&mut self, (deleted, writes): (Vec<String>, Writes), cx: &mut Context<Command>) {
+        if deleted.is_empty() && writes.is_empty() {
+            return;
         }
-        if !writes.is_empty() {
-            self.next_index();
-            self.commit(writes, cx);
+        self.next_index();
+        for prefix in deleted {
+            cx.changed(format!("{KEYS}{prefix}"));
+            self.jobs.push_back(Job::DeleteTree(prefix));
         }
-        Ok(())
+        self.jobs.push_back(Job::Commit(writes));
     }
 
     /// Makes `writes` visible, at the current index.
     pub(super) fn commit(&mut self, writes: Writes, cx: &mut Context<Command>) {
         for (key, new) in writes {
             cx.changed(format!("{KEYS}{key}"));
-            let lock_of = |stored: &Stored| Some(format!("{}/{key}", stored.session.as_ref()?));
-            let lock = new.as_ref().and_then(lock_of);
-            let old = if let Some(new) = new {
-                self.key_bytes += new.bytes(&key);
-                self.tombstones.remove(&key);
-                self.keys.insert(key.clone(), new)
-            } else {
-                self.tombstones.insert(key.clone(), self.index);
-                self.keys.remove(&key)
-            };
-            if let Some(old) = old {
-                self.key_bytes -= old.bytes(&key);
-                lock_of(&old).and_then(|lock| self.locks.remove(&lock));
-            }
-            lock.and_then(|lock| self.locks.insert(lock, ()));
+            self.replace(&key, new, self.index);
         }
+        self.trim_tombstones(self.index);
+    }
+
+    /// Writes or deletes a key at `index`. [`Self::trim_tombstones`] has to follow the command's last write.
+    pub(super) fn replace(&mut self, key: &str, new: Option<Stored>, index: u64) {
+        let lock_of = |stored: &Stored| Some(format!("{}/{key}", stored.session.as_ref()?));
+        let (lock, exists) = (new.as_ref().and_then(lock_of), new.is_some());
+        let old = if let Some(new) = new {
+            self.key_bytes += new.bytes(key);
+            self.tombstones.remove(key);
+            self.keys.insert(key.to_owned(), new)
+        } else {
+            // A transaction cannot revive enough keys to save this many tombstones from being dropped.
+            if self.tombstones.len() < 2 * TOMBSTONES_MAX {
+                self.tombstones.insert(key.to_owned(), index);
+            }
+            self.keys.remove(key)
+        };
+        self.summary.on_write(&self.keys, key, index, isize::from(exists) - isize::from(old.is_some()));
+        if let Some(old) = old {
+            self.key_bytes -= old.bytes(key);
+            lock_of(&old).and_then(|lock| self.locks.remove(&lock));
+        }
+        lock.and_then(|lock| self.locks.insert(lock, ()));
+    }
+
+    pub(super) fn trim_tombstones(&mut self, index: u64) {
         if self.tombstones.len() > TOMBSTONES_MAX {
-            (self.tombstones, self.floor) = (Table::default(), self.index);
+            (self.tombstones, self.floor) = (Table::default(), index);
         }
     }
 }
 
-impl Draft<'_> {
-    fn execute_all(&mut self, ops: Vec<Op>, bytes_max: usize) -> Result<Body, Refusal> {
-        let (mut entries, mut errors, mut bytes) = (Vec::new(), Vec::new(), 0);
+impl<'s> Draft<'s> {
+    fn new(store: &'s Store, now_ms: u64) -> Self {
+        Self { store, now_ms, deleted: Vec::new(), writes: Writes::new(), read_bytes: 0 }
+    }
+
+    /// Returns the deleted prefixes and the writes, unless they would exceed the quota.
+    fn finish(self) -> Result<(Vec<String>, Writes), Refusal> {
+        let added: usize = self.writes.iter().filter_map(|(key, new)| Some(new.as_ref()?.bytes(key))).sum();
+        let needed = (self.store.key_bytes + added).saturating_sub(QUOTA_BYTES).min(added);
+        let keys = &self.store.keys;
+        let replaced = self
+            .writes
+            .keys()
+            .filter(|key| self.deleted_with(key).is_none())
+            .filter_map(|key| keys.get_key_value(key));
+        let removed = replaced.chain(self.deleted.iter().flat_map(|prefix| under(keys, prefix)));
+        if bytes_up_to(needed, removed) < needed {
+            return Err(over_quota());
+        }
+        Ok((self.deleted, self.writes))
+    }
+
+    fn execute_all(&mut self, ops: Vec<Op>) -> Result<Body, Refusal> {
+        let (mut entries, mut errors) = (Vec::new(), Vec::new());
         for (op_index, op) in ops.into_iter().enumerate() {
-            bytes += self.result_bytes(&op);
-            if bytes > bytes_max {
-                let why = format!(
-                    "the result is too large: the limit is {} MiB; nothing was changed",
-                    bytes_max >> 20
-                );
-                return Err(Refusal::new(413, why));
+            self.read_bytes += self.result_bytes(&op);
+            if self.read_bytes > WRITE_RESULT_BYTES_MAX {
+                return Err(too_large(WRITE_RESULT_BYTES_MAX));
             }
             if let Err(Failure::Conflict(what) | Failure::UnknownSession(what)) =
                 self.execute(op, Some(&mut entries))
@@ -256,16 +309,14 @@ impl Draft<'_> {
                 errors.push(OpError { op_index, what });
             }
         }
-        if !errors.is_empty() {
-            return Err(Refusal(409, Body::Txn(Outcome { results: None, errors: Some(errors) })));
-        }
+        refuse_for(errors)?;
         let results = entries.into_iter().map(|entry| OpResult { entry }).collect();
         Ok(Body::Txn(Outcome { results: Some(results), errors: None }))
     }
 
     fn result_bytes(&self, Op { verb, key, .. }: &Op) -> usize {
         match verb {
-            Verb::GetTree => self.tree(key).into_iter().map(|(key, stored)| stored.bytes(key)).sum(),
+            Verb::GetTree => bytes_up_to(WRITE_RESULT_BYTES_MAX + 1, self.tree(key)),
             Verb::Get | Verb::GetOrEmpty => self.get(key).map_or(0, |stored| stored.bytes(key)),
             _ => 0,
         }
@@ -281,30 +332,32 @@ impl Draft<'_> {
             Verb::Delete | Verb::DeleteCas if self.get(&key).is_some() => {
                 drop(self.writes.insert(key.clone(), None));
             }
-            Verb::DeleteTree => {
-                let keys: Vec<String> = self.tree(&key).into_keys().cloned().collect();
-                self.writes.extend(keys.into_iter().map(|key| (key, None)));
-            }
+            Verb::DeleteTree => self.delete_tree(&key),
             _ => {}
         }
         let Some(results) = results else { return Ok(()) };
-        match (verb, self.get(&key)) {
-            (Verb::GetTree, _) => {
-                results
-                    .extend(self.tree(&key).into_iter().map(|(key, stored)| self.store.entry(key, stored)));
-            }
-            (Verb::Get | Verb::GetOrEmpty, Some(stored)) => results.push(self.store.entry(&key, stored)),
-            (Verb::GetOrEmpty, None) => {
-                results.push(Entry {
-                    create_index: 0,
-                    modify_index: 0,
-                    ..self.store.entry(&key, &Stored::default())
-                });
-            }
-            (_, Some(stored)) => results.push(self.store.entry_without_value(&key, stored)),
-            (_, None) => {}
+        if verb == Verb::GetTree {
+            let sorted: BTreeMap<_, _> = self.tree(&key).collect();
+            results.extend(sorted.into_iter().map(|(key, stored)| self.store.entry(key, stored)));
+        } else {
+            results.extend(self.store.result_of(verb, &key, self.get(&key)));
         }
         Ok(())
+    }
+
+    fn delete_tree(&mut self, prefix: &str) {
+        for (_, new) in self.writes.iter_mut().filter(|(key, _)| key.starts_with(prefix)) {
+            *new = None;
+        }
+        if self.deleted_with(prefix).is_none() && self.store.first_key_under(prefix).is_some() {
+            self.deleted.retain(|other| !other.starts_with(prefix));
+            self.deleted.push(prefix.to_owned());
+        }
+    }
+
+    /// The deleted prefix under which `key` lies.
+    fn deleted_with(&self, key: &str) -> Option<&String> {
+        self.deleted.iter().find(|prefix| key.starts_with(*prefix))
     }
 
     fn check(&self, Op { verb, key, index, session, .. }: &Op) -> Result<(), Failure> {
@@ -357,13 +410,52 @@ impl Draft<'_> {
     }
 
     fn get(&self, key: &str) -> Option<&Stored> {
-        self.writes.get(key).map_or_else(|| self.store.keys.get(key), Option::as_ref)
+        self.writes.get(key).map_or_else(
+            || self.store.keys.get(key).filter(|_| self.deleted_with(key).is_none()),
+            Option::as_ref,
+        )
     }
 
-    fn tree<'a>(&'a self, prefix: &'a str) -> BTreeMap<&'a String, &'a Stored> {
-        let kept = under(&self.store.keys, prefix).filter(|(key, _)| !self.writes.contains_key(*key));
-        kept.chain(under(&self.writes, prefix).filter_map(|(key, new)| Some((key, new.as_ref()?)))).collect()
+    /// The keys under `prefix`, in no particular order. Deleted prefixes are skipped without a visit.
+    fn tree<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a Stored)> {
+        let mut rest = under(&self.store.keys, prefix);
+        let kept = std::iter::from_fn(move || {
+            loop {
+                let (key, stored) = rest.next().filter(|(key, _)| key.starts_with(prefix))?;
+                match self.deleted_with(key) {
+                    Some(deleted) => rest = self.store.keys.range(after(deleted)?..),
+                    None if self.writes.contains_key(key) => {}
+                    None => return Some((key, stored)),
+                }
+            }
+        });
+        kept.chain(under(&self.writes, prefix).filter_map(|(key, new)| Some((key, new.as_ref()?))))
     }
+}
+
+/// Adds up the sizes of keys, but stops once they reach `enough`.
+fn bytes_up_to<'a>(enough: usize, mut keys: impl Iterator<Item = (&'a String, &'a Stored)>) -> usize {
+    let mut bytes = 0;
+    while bytes < enough
+        && let Some((key, stored)) = keys.next()
+    {
+        bytes += stored.bytes(key);
+    }
+    bytes
+}
+
+fn refuse_for(errors: Vec<OpError>) -> Result<(), Refusal> {
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(Refusal(409, Body::Txn(Outcome { results: None, errors: Some(errors) })))
+}
+
+pub(super) fn too_large(bytes_max: usize) -> Refusal {
+    Refusal::new(
+        413,
+        format!("the result is too large: the limit is {} MiB; nothing was changed", bytes_max >> 20),
+    )
 }
 
 /// Validates a key and its value before they reach the store.

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use ovid_service::Context;
 use serde::{Deserialize, Serialize};
 
-use super::keys::{Stored, Writes};
-use super::{Body, Command, Refusal, SESSIONS, Store, under};
+use super::{Body, Command, Job, Refusal, SESSIONS, Store};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Session {
@@ -44,8 +43,8 @@ pub(crate) struct Leases {
 /// notice that it has lost the locks.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct LockDelay {
-    since: u64,
-    ms: u64,
+    pub(super) since: u64,
+    pub(super) ms: u64,
     /// When the delay ends, in the replicated wall-clock time of [`Context::now_ms`].
     until_ms: u64,
 }
@@ -101,7 +100,7 @@ impl Store {
         let unknown =
             || Refusal::new(404, format!("Session id '{id}' not found: it has ended or never existed"));
         self.sessions.get_mut(id).ok_or_else(unknown)?.lease.renewals += 1;
-        Ok(Body::Sessions(self.session_info(id).into_iter().collect()))
+        Ok(Body::Sessions(vec![self.sessions[id].info(id)]))
     }
 
     /// Ends a session. If `renewals` is given, the session ends only if its renewal count still has that
@@ -114,45 +113,30 @@ impl Store {
         self.sessions.remove(id);
         self.sessions_index = self.next_index();
         cx.changed(SESSIONS);
-        let prefix = format!("{id}/");
-        let released =
-            |key: &str| Some(Stored { session: None, modified: self.index, ..self.keys.get(key)?.clone() });
-        let held = under(&self.locks, &prefix).map(|(lock, ())| &lock[prefix.len()..]);
-        let writes: Writes = held.map(|key| (key.to_owned(), released(key).filter(|_| !deletes))).collect();
         let ms = lock_delay_ns.div_ceil(1_000_000).min(LOCK_DELAY_MS_MAX);
-        for key in writes.keys().filter(|_| ms > 0) {
-            self.delays.insert(key.clone(), LockDelay { since: self.index, ms, until_ms: cx.now_ms() + ms });
-        }
-        self.commit(writes, cx);
-        Body::Done(true)
-    }
-
-    pub(super) fn end_delay(&mut self, since: u64) -> Body {
-        let ending = self.delays.iter().filter(|(_, delay)| delay.since == since);
-        for key in ending.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.delays.remove(&key);
-        }
+        let delay = LockDelay { since: self.index, ms, until_ms: cx.now_ms() + ms };
+        self.jobs.push_back(Job::Release { prefix: format!("{id}/"), deletes, delay });
         Body::Done(true)
     }
 
     pub(super) fn leases(&self) -> Leases {
+        assert!(self.summary.is_complete() || self.delays.is_empty(), "a busy store gets no query");
+        let delayed = &self.summary.delayed;
+        let firsts = std::iter::successors(delayed.first(), |(since, _)| {
+            delayed.range((since + 1, String::new())..).next()
+        });
         Leases {
             sessions: self.sessions.iter().map(|(id, session)| (id.clone(), session.lease.clone())).collect(),
-            delays: self.delays.values().map(|delay| (delay.since, delay.ms)).collect(),
+            delays: firsts.map(|(since, key)| (*since, self.delays[key].ms)).collect(),
         }
     }
+}
 
-    pub(super) fn sessions_of(&self, node: Option<&str>) -> Vec<SessionInfo> {
-        let wanted =
-            self.sessions.iter().filter(|(_, session)| node.is_none_or(|node| session.lease.node == node));
-        wanted.filter_map(|(id, _)| self.session_info(id)).collect()
-    }
-
-    pub(super) fn session_info(&self, id: &str) -> Option<SessionInfo> {
-        let Session { name, ttl, lock_delay_ns, deletes, service_checks, lease, created } =
-            self.sessions.get(id)?.clone();
+impl Session {
+    pub(super) fn info(&self, id: &str) -> SessionInfo {
+        let Session { name, ttl, lock_delay_ns, deletes, service_checks, lease, created } = self.clone();
         let named = service_checks.iter().map(|check| BTreeMap::from([("ID", check.clone())]));
-        Some(SessionInfo {
+        SessionInfo {
             id: id.to_owned(),
             name,
             node: lease.node,
@@ -163,6 +147,6 @@ impl Store {
             node_checks: lease.checks.into_iter().filter(|check| !service_checks.contains(check)).collect(),
             create_index: created,
             modify_index: created,
-        })
+        }
     }
 }

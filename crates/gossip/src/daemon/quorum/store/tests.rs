@@ -1,3 +1,5 @@
+mod slices;
+
 use ovid_agent::rng::Rng;
 use ovid_service::Simulation;
 use serde_json::{Value, json};

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use ovid_agent::codec::Encoded as _;
 use ovid_service::message::{Message, Response};
 
 use crate::daemon::quorum::packet::{Packet, encode};
@@ -19,7 +20,10 @@ pub(super) struct Responses {
 struct Queued {
     link: u32,
     call: u64,
-    bytes: Bytes,
+    /// The encoded message is `head` followed by `body`, which is too long to be copied in one turn.
+    head: Vec<u8>,
+    body: Bytes,
+    /// The number of bytes of `body` that have been sent.
     sent: usize,
 }
 
@@ -46,9 +50,12 @@ impl Responses {
         }
         // A client resends its query if the answer is slow, so skip answers that are already queued.
         if !self.queue.iter().any(|queued| (queued.link, queued.call) == (link, *call)) {
-            let bytes = encode(message, len);
-            self.queued_bytes += bytes.len();
-            self.queue.push_back(Queued { link, call: *call, bytes, sent: 0 });
+            let empty = Response { status: response.status, body: Bytes::new() };
+            let mut head = Message::Answer { call: *call, key: key.clone(), response: empty }.encoded();
+            assert_eq!(head.pop(), Some(0), "an answer ends with the length of its body, and the body");
+            len.put(&mut head);
+            self.queued_bytes += len;
+            self.queue.push_back(Queued { link, call: *call, head, body: response.body.clone(), sent: 0 });
         }
         None
     }
@@ -58,14 +65,18 @@ impl Responses {
         let (mut packets, mut bytes_sent) = (Vec::new(), 0);
         self.turn_bytes = 0;
         while bytes_sent < PART_BYTES
-            && let Some(Queued { link, bytes, sent, .. }) = self.queue.front_mut()
+            && let Some(Queued { link, head, body, sent, .. }) = self.queue.front_mut()
         {
-            let (offset, total) = (*sent, bytes.len());
-            *sent = total.min(offset + PART_BYTES);
-            bytes_sent += *sent - offset;
-            packets.push((*link, Packet::Response { offset, total, bytes: bytes.slice(offset..*sent) }));
-            if *sent == total {
-                self.queued_bytes -= total;
+            let part = body.slice(*sent..body.len().min(*sent + PART_BYTES));
+            let (offset, bytes) = match *sent {
+                0 => (0, [&head[..], &part[..]].concat().into()),
+                sent => (head.len() + sent, part.clone()),
+            };
+            *sent += part.len();
+            bytes_sent += part.len();
+            packets.push((*link, Packet::Response { offset, total: head.len() + body.len(), bytes }));
+            if *sent == body.len() {
+                self.queued_bytes -= body.len();
                 self.queue.pop_front();
             }
         }
@@ -78,7 +89,7 @@ impl Responses {
 
     pub(super) fn forget(&mut self, link: u32) {
         self.queue.retain(|queued| queued.link != link);
-        self.queued_bytes = self.queue.iter().map(|queued| queued.bytes.len()).sum();
+        self.queued_bytes = self.queue.iter().map(|queued| queued.body.len()).sum();
     }
 }
 

@@ -1,5 +1,7 @@
 //! What happens to a cluster in ordinary operation, and what its operator is told.
 
+mod bulk;
+
 use serde_json::Value;
 
 use super::*;

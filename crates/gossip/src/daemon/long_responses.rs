@@ -1,0 +1,67 @@
+//! The HTTP responses that take several turns of the event loop to list or to indent. They take turns.
+
+use std::collections::VecDeque;
+
+use ovid_agent::time::Time;
+use ovid_agent::{Exchange, HttpResponse, NoMessage, Outbox};
+
+use super::consul::indenter::Indenter;
+use super::consul::listing::Listing;
+
+#[derive(Default)]
+pub(super) struct LongResponses {
+    queue: VecDeque<LongResponse>,
+    next_at: Time,
+}
+
+pub(super) struct LongResponse {
+    pub(super) exchanges: Vec<Exchange>,
+    pub(super) response: HttpResponse,
+    /// Produces the body, which then passes through the indenter.
+    pub(super) listing: Option<Listing>,
+    pub(super) indenter: Option<Indenter>,
+}
+
+impl LongResponses {
+    pub(super) fn push(&mut self, now: Time, response: LongResponse) {
+        self.next_at = now;
+        self.queue.push_back(response);
+    }
+
+    /// Whether further listings have to wait. Each holds its body so far in memory.
+    pub(super) fn is_full(&self) -> bool {
+        self.queue.iter().filter(|it| it.listing.is_some()).count() >= LISTINGS_MAX
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        (!self.queue.is_empty()).then_some(self.next_at)
+    }
+
+    pub(super) fn advance(&mut self, out: &mut Outbox<NoMessage>) {
+        let Some(mut long) = self.queue.pop_front() else { return };
+        if let Some(listing) = &mut long.listing {
+            match listing.advance() {
+                Ok(None) => {}
+                Ok(Some(body)) => (long.response.body, long.listing) = (body, None),
+                Err(refusal) => (long.response, long.listing, long.indenter) = (refusal, None, None),
+            }
+        } else if let Some(mut indenter) = long.indenter.take() {
+            let body = &mut long.response.body;
+            indenter.add(&body.split_to(body.len().min(INDENTED_BYTES_PER_TURN)));
+            if body.is_empty() {
+                *body = indenter.finish().into();
+            } else {
+                long.indenter = Some(indenter);
+            }
+        }
+        if long.listing.is_some() || long.indenter.is_some() {
+            return self.queue.push_back(long);
+        }
+        for exchange in long.exchanges {
+            out.respond(exchange, long.response.clone());
+        }
+    }
+}
+
+const LISTINGS_MAX: usize = 8;
+const INDENTED_BYTES_PER_TURN: usize = 512 * 1024;

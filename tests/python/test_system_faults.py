@@ -84,6 +84,21 @@ class Effects(InFolder):
         for top in ('faults = ["truncate", "delay"]', 'faults = ["truncate", "kill"]\nvictims = 1'):
             self.assertNotIn(" away", self.log(server, top, "count = 3", seed))
 
+    def test_a_cut_end_is_put_back_unless_the_log_has_continued_in_a_new_file(self):
+        server = """import os
+if not os.path.exists("1.log"):
+    time.sleep(1.5)
+    open("1.log", "wb", 0).write(b"x" * 99)
+elif os.path.getsize("1.log") < 99 and not os.path.exists(NEW):
+    open(NEW, "w")
+    os._exit(1)
+time.sleep(99)"""
+        for new, expected in (("2.log", "not repaired"), ("crash.log", "is repaired")):
+            program = f"NEW = {new!r}\n{server}"
+            logs = (self.log(program, 'faults = ["truncate"]', seed=seed) for seed in range(1, 30))
+            repairs = (line for log in logs for line in log.splitlines() if "the damaged file" in line)
+            self.assertIn(expected, next(repairs))
+
     def test_a_power_loss_takes_what_a_killed_process_has_not_synced(self):
         # Each process writes one byte.
         server = "time.sleep(0.02); open('f', 'ab', 0).write(b'x'); time.sleep(99)"

@@ -29,6 +29,7 @@ use super::error::StoreError;
 use super::files::{Files, Folder};
 use super::item::STATE_BYTES_MAX;
 use super::record::RECORD_BYTES_MAX;
+use super::replay::FaultKind;
 use super::rows::{self, RowWriter, Rows};
 use super::segments::{FileError, NO_STATE, Segments, Sizes};
 use super::slots::{Pair, Slots};
@@ -51,8 +52,8 @@ pub struct LogStore<F: Files = Folder> {
     /// backup.
     held: Option<(Index, u64)>,
     space: Space,
-    /// Whether the end of the log was unreadable or cut off when it was opened.
-    has_lost_end: bool,
+    /// The segments that superseded a part of their predecessor when the log was opened.
+    superseding: Vec<u64>,
 }
 
 /// The result of opening a store.
@@ -121,7 +122,12 @@ impl<F: Files> LogStore<F> {
             failed,
             held: None,
             space: Space::default(),
-            has_lost_end: report.has_lost_end,
+            superseding: report
+                .faults
+                .iter()
+                .filter(|it| it.what == FaultKind::Superseded)
+                .map(|it| it.segment)
+                .collect(),
         };
         let state_lost = store.recover_state(report.new, report.torn_bytes > 0, &mut faults)?;
         store.reopen_damaged_rows(&mut faults)?;
@@ -152,7 +158,8 @@ impl<F: Files> LogStore<F> {
         let lost = unsure && !all_intact;
         // If the log has a gap but the slots hold nothing newer, the lost item is unknown. It was either a
         // state that had not reached the slots yet, or another kind of item.
-        if end_lost || missed && !log_is_behind {
+        if (end_lost || missed && !log_is_behind) && !self.log.is_suspect() {
+            self.log.mark_unreported_loss()?;
             self.log.mark_suspect()?;
         }
         if lost {
@@ -213,7 +220,7 @@ impl<F: Files> LogStore<F> {
         } else if self.log.map().next() <= rows_end {
             let last = self.log.map().next().0 - 1;
             faults.push(format!("the log ends with entry {last}, but the rows extend to entry {rows_end}"));
-            self.has_lost_end = true;
+            self.log.mark_unreported_loss()?;
             self.log.restart(Index(rows_end.0 + 1), self.log.installs(), true)?;
         }
         let covered = self.log.map().damaged().iter().take_while(|(first, _)| *first <= rows_end).last();

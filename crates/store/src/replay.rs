@@ -13,6 +13,9 @@
 //!
 //! This computation fails only for damage at the end of the log, which has no intact item after it. The log
 //! is then marked as suspect, which means that entries with unknown indexes may have been lost.
+//!
+//! A segment's header says where the log ended when the segment was begun. If a lost end is put back later,
+//! the header therefore supersedes it, and the writes that were acknowledged since are kept.
 
 use std::{fmt, io};
 
@@ -41,6 +44,8 @@ pub(super) enum FaultKind {
     Unreadable,
     /// An intact item that does not belong at this location.
     OutOfPlace,
+    /// The items before this segment go beyond the point at which it continues the log.
+    Superseded,
     /// The log once continued after this offset.
     EndMissing,
     /// This many segments are missing before this one.
@@ -59,6 +64,12 @@ impl fmt::Display for Fault {
             }
             FaultKind::OutOfPlace => {
                 write!(f, "the item at byte {at_byte} of segment {segment} does not belong there")
+            }
+            FaultKind::Superseded => {
+                write!(
+                    f,
+                    "the last items before segment {segment} are ignored: the log continued without them"
+                )
             }
             FaultKind::EndMissing => write!(f, "the log is cut off at byte {at_byte} of segment {segment}"),
             FaultKind::SegmentsMissing(1) => write!(f, "the segment before segment {segment} is missing"),
@@ -120,6 +131,8 @@ pub(super) struct Replay {
     run: Option<Run>,
     /// The number of unreadable frames since the last intact item, across segments.
     frames_lost: u64,
+    /// The sequence number and the first removed entry of each truncation.
+    truncations: Vec<(u64, Index)>,
     /// A buffer for one decoded item.
     plain: Vec<u8>,
 }
@@ -215,8 +228,14 @@ impl Replay {
     fn item(&mut self, at_byte: u64, bytes: u64, item: &Item<'_>) {
         let location = Location { segment: self.segment, at_byte };
         if self.counting && item.seq <= self.seq {
-            self.faults.push(Fault { segment: self.segment, at_byte, bytes, what: FaultKind::OutOfPlace });
-            return;
+            let is_own_header = self.header_due
+                && matches!(item.kind, ItemKind::Segment(header) if header.number == self.segment);
+            let what = if is_own_header { FaultKind::Superseded } else { FaultKind::OutOfPlace };
+            self.faults.push(Fault { segment: self.segment, at_byte, bytes, what });
+            if !is_own_header {
+                return;
+            }
+            self.rewind(item);
         }
         self.end_run();
         let header = match item.kind {
@@ -237,11 +256,21 @@ impl Replay {
         self.take(location, item, header);
     }
 
+    /// Undoes the items that `header` supersedes. The entries that they have truncated count as lost.
+    fn rewind(&mut self, header: &Item<'_>) {
+        let undone = self.truncations.extract_if(.., |(seq, _)| *seq >= header.seq);
+        self.map.truncate(undone.map(|(_, from)| from).fold(header.next.min(self.map.next()), Index::min));
+        self.map.lose_until(header.next);
+        self.map.require_point();
+        self.seq = header.seq - 1;
+    }
+
     fn take(&mut self, location: Location, item: &Item<'_>, header: Option<Header<'_>>) {
         match item.kind {
             ItemKind::Entry { term, .. } => self.map.append(term, location),
             ItemKind::Truncate { from } => {
                 self.map.truncate(from);
+                self.truncations.push((item.seq, from));
                 self.suspect = false;
             }
             ItemKind::State { version, state } => self.set_state(version, state),

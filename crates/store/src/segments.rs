@@ -6,6 +6,7 @@
 //! overwritten in place. Instead, the file is truncated and then extended with zeros.
 
 mod end;
+mod failed_sync;
 mod sizes;
 
 use std::collections::VecDeque;
@@ -38,8 +39,6 @@ pub(super) struct Segments<F: Files> {
     unsure: bool,
     /// Encoded items that have not been written to the last segment yet.
     buffer: Vec<u8>,
-    /// Whether the last segment may have unsynced writes.
-    unsynced: bool,
     sizes: Sizes,
 }
 
@@ -49,6 +48,8 @@ struct Segment<H> {
     file: H,
     /// The number of bytes written.
     used: u64,
+    /// The number of bytes that are durable.
+    synced: u64,
     /// The length of the file.
     len: u64,
     /// The offset up to which the file's blocks have been written, with data or with zeros.
@@ -62,8 +63,6 @@ pub(super) struct OpenReport {
     pub(super) new: bool,
     /// The number of bytes of a torn write that were truncated.
     pub(super) torn_bytes: u64,
-    /// Whether the end of the log was unreadable or cut off.
-    pub(super) has_lost_end: bool,
     /// The damage in the log.
     pub(super) faults: Vec<Fault>,
 }
@@ -85,6 +84,9 @@ impl<F: Files> Segments<F> {
             files.remove(UNFINISHED).map_err(file_error("remove", UNFINISHED))?;
         }
         let (mut log, report, tail) = Self::replay_all(files, &names, sizes, F::open)?;
+        if tail == Tail::Damaged {
+            log.mark_unreported_loss()?;
+        }
         log.repair_end(tail)?;
         Ok((log, report))
     }
@@ -104,32 +106,29 @@ impl<F: Files> Segments<F> {
             let len = files.len(&file).map_err(file_error("get the size of", &name))?;
             let used =
                 replay_segment(&files, &file, number, &mut replay).map_err(file_error("read", &name))?;
-            all.push_back(Segment { number, file, used, len, blocks_written: used });
+            all.push_back(Segment { number, file, used, synced: used, len, blocks_written: used });
         }
         let (segment, len) = all.back().map_or((0, 0), |last| (last.number, last.len));
         let tail = End { segment, len }.finish(&mut replay, End::recorded(names));
         let report = OpenReport {
             new: all.is_empty(),
-            has_lost_end: tail == Tail::Damaged,
             torn_bytes: if let Tail::Torn(bytes) = tail { bytes } else { 0 },
             faults: std::mem::take(&mut replay.faults),
         };
         let Replay { map, seq, installs, version, state, suspect, state_unsure: unsure, .. } = replay;
         let version = version.max(NO_STATE);
-        let (buffer, unsynced) = (Vec::new(), false);
-        let log =
-            Self { files, all, map, seq, installs, version, state, suspect, unsure, buffer, unsynced, sizes };
+        let buffer = Vec::new();
+        let log = Self { files, all, map, seq, installs, version, state, suspect, unsure, buffer, sizes };
         Ok((log, report, tail))
     }
 
     /// Prepares the end of the log for new items.
     fn repair_end(&mut self, tail: Tail) -> Result<(), FileError> {
-        let Some(last) = self.all.back() else { return self.begin_segment(false, 0) };
+        let Some(last) = self.all.back_mut() else { return self.begin_segment(false, 0) };
         let name = name_of(last.number);
         // If the process crashed but the machine did not, the bytes just read may still be only in the page
         // cache. Make them durable before anything relies on them.
-        self.rewrite(last).map_err(file_error("write to", &name))?;
-        self.files.sync(&last.file).map_err(file_error("sync", &name))?;
+        last.sync_again(&self.files)?;
         self.files.sync_folder().map_err(file_error("sync", "the folder"))?;
         match tail {
             Tail::Damaged => return self.begin_segment(false, 0),
@@ -149,16 +148,14 @@ impl<F: Files> Segments<F> {
         End { segment: last.number, len: last.len }.record(&self.files)
     }
 
-    /// Writes a segment's bytes again. After a failed sync, Linux keeps the pages in its cache but counts
-    /// them as clean, so another sync alone would succeed without storing them.
-    fn rewrite(&self, segment: &Segment<F::File>) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        for at in (0..segment.used).step_by(READ_BYTES) {
-            bytes.resize(usize::try_from(segment.used - at).unwrap_or(usize::MAX).min(READ_BYTES), 0);
-            let read = self.files.read_at(&segment.file, &mut bytes, at)?;
-            self.files.write_at(&segment.file, &bytes[..read], at)?;
+    /// Durably notes that an unreplicated log may have lost its end. Call this before the repair, after which
+    /// the log no longer shows whether the loss is new.
+    pub(super) fn mark_unreported_loss(&self) -> Result<(), FileError> {
+        if self.version > NO_STATE {
+            return Ok(());
         }
-        Ok(())
+        self.files.create(UNREPORTED).map_err(file_error("create", UNREPORTED))?;
+        self.files.sync_folder().map_err(file_error("sync", "the folder"))
     }
 
     /// Returns the sparse index, which maps the log's entries to their locations.
@@ -275,13 +272,8 @@ impl<F: Files> Segments<F> {
     /// Makes all writes durable.
     pub(super) fn sync(&mut self) -> Result<(), FileError> {
         self.write_out()?;
-        if self.unsynced
-            && let Some(last) = self.all.back()
-        {
-            self.files.sync(&last.file).map_err(file_error("sync", &name_of(last.number)))?;
-            self.unsynced = false;
-        }
-        Ok(())
+        let unsynced = self.all.back_mut().filter(|last| last.synced < last.used);
+        unsynced.map_or(Ok(()), |last| last.sync(&self.files))
     }
 
     /// Reads consecutive entries in `from..=upto`, up to `bytes_max` bytes. Returns at least one entry if
@@ -408,7 +400,6 @@ impl<F: Files> Segments<F> {
         last.used = end;
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_MAX);
-        self.unsynced = true;
         Ok(())
     }
 
@@ -431,7 +422,7 @@ impl<F: Files> Segments<F> {
         self.seq = seq;
         self.map.require_point();
         let used = header.len() as u64;
-        self.all.push_back(Segment { number, file, used, len, blocks_written: used });
+        self.all.push_back(Segment { number, file, used, synced: used, len, blocks_written: used });
         End { segment: number, len }.record(&self.files)
     }
 
@@ -507,6 +498,8 @@ fn file_error(doing: &'static str, name: &str) -> impl FnOnce(io::Error) -> File
 const SUFFIX: &str = ".segment";
 /// The hard state's version while no state has been written yet.
 pub(super) const NO_STATE: u64 = 1;
+/// An empty file that exists from the discovery of a lost end until the loss has its notice.
+pub(super) const UNREPORTED: &str = "unreported";
 /// The temporary name of a segment that is being created.
 const UNFINISHED: &str = "unfinished";
 /// The buffer size above which items are written to the file.

@@ -76,6 +76,7 @@ struct Disk {
     seen: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Change>,
+    written_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -192,6 +193,13 @@ impl Memory {
         inner.files[inner.names[name]].seen.clone()
     }
 
+    /// Returns the number of bytes written to a file since the last call.
+    pub(super) fn take_written_bytes(&self, name: &str) -> usize {
+        let mut inner = self.inner();
+        let file = inner.names[name];
+        std::mem::take(&mut inner.files[file].written_bytes)
+    }
+
     /// Returns an independent copy of the folder.
     pub(super) fn copy(&self) -> Self {
         self.restart(Loss::Nothing, 0)
@@ -269,6 +277,7 @@ impl Files for Memory {
         let mut inner = self.inner();
         let disk = &mut inner.files[*file];
         if failed.is_ok() {
+            disk.written_bytes += bytes.len();
             Disk::change(&mut disk.seen, &change);
         }
         disk.pending.push(change);

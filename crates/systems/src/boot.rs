@@ -189,7 +189,8 @@ impl Cluster<'_> {
         self.stop(host);
         if let Some(damage) = self.conditions(host).damage.take() {
             let is_repaired = self.on_disk(host, (), move |_, files| damage.repair(files))?;
-            let how = if is_repaired { "is repaired" } else { "has changed since, so it is not repaired" };
+            let how =
+                if is_repaired { "is repaired" } else { "was changed or continued, so it is not repaired" };
             self.annotate(None, &format!("the damaged file of {} {how}", self.system.name(host)));
         }
         self.start_service(host)

@@ -1,6 +1,6 @@
 //! Flips a bit in a server's file, or cuts off its end, and repairs that for a server that has noticed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
@@ -22,6 +22,8 @@ pub(crate) struct Damage {
     original: Vec<u8>,
     /// The byte that has replaced the original, or `None` after a truncation.
     flipped: Option<u8>,
+    /// The [`series`] of the file when it was damaged.
+    series: BTreeSet<PathBuf>,
 }
 
 impl Inventory {
@@ -65,9 +67,9 @@ impl Damage {
         };
         let flipped = (!truncates).then(|| bytes[offset] ^ 1 << rng.below(8));
         let original = if truncates { &bytes[offset..] } else { &bytes[offset..=offset] }.to_vec();
-        let offset = offset as u64;
+        let (offset, series) = (offset as u64, series(files, path).ok()?);
         flipped.map_or_else(|| file.set_len(offset), |byte| file.write_all_at(&[byte], offset)).ok()?;
-        Some(Self { path: path.to_owned(), offset, original, flipped })
+        Some(Self { path: path.to_owned(), offset, original, flipped, series })
     }
 
     /// `shown` is the file's path on its host.
@@ -78,17 +80,27 @@ impl Damage {
         }
     }
 
-    /// Undoes the damage, unless the server has changed that part of the file since. Returns whether it did.
+    /// Undoes the damage, unless the server has changed that part of the file since, or has continued in a
+    /// new file, whose records a restored end would contradict. Returns whether it did.
     pub(crate) fn repair(&self, files: &Files) -> io::Result<bool> {
         let Ok(file) = files.open_on_disk(&self.path) else { return Ok(false) };
         let mut byte = [0];
         let is_unchanged = match self.flipped {
             Some(flipped) => file.read_exact_at(&mut byte, self.offset).is_ok() && byte == [flipped],
-            None => file.metadata()?.len() == self.offset,
+            None => {
+                file.metadata()?.len() == self.offset && series(files, &self.path)?.is_subset(&self.series)
+            }
         };
         is_unchanged.then(|| file.write_all_at(&self.original, self.offset)).transpose()?;
         Ok(is_unchanged)
     }
+}
+
+/// The files beside `path` whose names differ from its name only in a number, like the segments of a log.
+fn series(files: &Files, path: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let pattern = |path: &Path| path.to_string_lossy().replace(|it: char| it.is_ascii_hexdigit(), "");
+    let beside = files.changed_files(path.parent().unwrap_or(path))?;
+    Ok(beside.into_iter().filter(|other| pattern(other) == pattern(path)).collect())
 }
 
 const FILE_BYTES_MAX: u64 = 256 << 20;

@@ -1,7 +1,7 @@
 //! Remembers what an unreplicated log has lost, until the operator accepts the loss by deleting its notice.
 //!
 //! Damaged bytes stay in the log and are found at every start, so a second file lists the losses that have
-//! had a notice.
+//! had a notice. A lost end is found only once, so it leaves a marker until it has had its notice.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use ovid_agent::Recovered;
 
 use super::{FileError, Files, LogStore, StoreError};
+use crate::segments::UNREPORTED;
 
 impl<F: Files> LogStore<F> {
     /// Adds the new losses of a log that has just been opened to its notice. Returns the notice's path, if
@@ -24,21 +25,22 @@ impl<F: Files> LogStore<F> {
     fn update_notice(&self, recovered: &Recovered) -> io::Result<bool> {
         let (mut notice, noted) = (self.read_text(NOTICE)?, self.read_text(NOTED)?.unwrap_or_default());
         let ranges = recovered.damaged.iter().map(|(first, last)| format!("records {first} to {last}\n"));
-        let mut new: String = ranges.filter(|line| !noted.contains(line)).collect();
-        if self.has_lost_end || recovered.suspect && !noted.contains(UNKNOWN) {
-            new.push_str(UNKNOWN);
-        }
-        if new.is_empty() {
-            return Ok(notice.is_some());
-        }
-        // An agent that lacks its rows does not continue, and lacks nothing once they are back.
-        let lacks_rows = recovered.first.0 > recovered.applied.index.0 + 1;
-        if !lacks_rows || self.has_lost_end || !recovered.damaged.is_empty() {
+        let superseded = self.superseding.iter().map(|segment| {
+            format!("records that were put back before segment {segment}, or those that had replaced them\n")
+        });
+        let new: String = ranges.chain(superseded).filter(|line| !noted.contains(line)).collect();
+        let has_lost_end = self.read_text(UNREPORTED)?.is_some();
+        if has_lost_end || !new.is_empty() {
             let text = notice.get_or_insert_default();
             text.push_str(&new);
+            text.extend(has_lost_end.then_some(UNKNOWN));
             self.write_text(NOTICE, text)?;
+            self.write_text(NOTED, &(noted + &new))?;
         }
-        self.write_text(NOTED, &(noted + &new))?;
+        if has_lost_end {
+            self.files.remove(UNREPORTED)?;
+            self.files.sync_folder()?;
+        }
         Ok(notice.is_some())
     }
 

@@ -383,6 +383,98 @@ fn a_log_that_an_earlier_version_has_written_or_continued_is_whole() {
 }
 
 #[test]
+fn on_a_full_disk_a_log_writes_again_only_what_a_failed_sync_has_left() {
+    let (files, _) = filled(1, 100);
+    let name = &segments(&files)[0];
+    files.set_free(0);
+    files.take_written_bytes(name);
+    let mut store = open(&files).expect("opened").store;
+    assert_eq!(files.take_written_bytes(name), 0);
+    append(&mut store, 2, 10);
+    files.fail_at(2, false);
+    assert!(store.sync().is_err() && files.has_failed_sync());
+    files.mark_clean();
+    files.take_written_bytes(name);
+    for expected in [10..50, 0..1] {
+        open(&files).expect("opened");
+        assert!(expected.contains(&files.take_written_bytes(name)));
+        assert_eq!(open(&files.restart(Loss::All, 0)).expect("opened").recovered.last, Index(2));
+    }
+}
+
+/// Opens an unreplicated log as a server does. Returns whether it has a notice, or `None` after an error.
+fn has_notice(files: &Memory) -> Option<bool> {
+    let Opened { store, recovered, .. } = open(files).ok()?;
+    Some(store.note_losses(&recovered).ok()?.is_some())
+}
+
+/// Cuts the last segment just before its last item.
+fn cut_last_item(files: &Memory) {
+    files.damage(&segments(files).pop().expect("at least one"), |bytes| {
+        let end = bytes.iter().rposition(|byte| *byte != 0).expect("an item");
+        bytes.truncate(bytes[..end].iter().rposition(|byte| *byte == 0).expect("a delimiter"));
+    });
+}
+
+#[test]
+fn a_second_lost_end_gets_a_notice_wherever_the_recovery_crashes() {
+    let (files, _) = filled(2, 30);
+    cut_last_item(&files);
+    assert_eq!(has_notice(&files), Some(true));
+    files.remove("lost").expect("accepted");
+    assert_eq!(has_notice(&files), Some(false));
+    let mut store = open(&files).expect("opened").store;
+    append(&mut store, 2, 30);
+    store.sync().expect("synced");
+    cut_last_item(&files);
+    for call in 1.. {
+        let crashing = files.copy();
+        crashing.fail_at(call, true);
+        let has_finished = has_notice(&crashing).is_some();
+        for loss in [Loss::All, Loss::Nothing, Loss::Torn] {
+            assert_eq!(has_notice(&crashing.restart(loss, call)), Some(true), "{call} {loss:?}");
+        }
+        if has_finished {
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_log_that_an_earlier_version_has_left_suspect_gets_no_notice() {
+    let (files, mut store) = filled(2, 30);
+    store.log.mark_suspect().expect("marked");
+    assert_eq!(has_notice(&files), Some(false));
+}
+
+#[test]
+fn an_end_that_is_put_back_discards_no_later_write() {
+    for truncates in [false, true] {
+        let (files, mut store) = filled(4, 5);
+        if truncates {
+            store.write(&Write::Truncate { from: Index(1) }).expect("written");
+            append(&mut store, 1, 6);
+            store.sync().expect("synced");
+        }
+        let name = &segments(&files)[0];
+        let whole = files.bytes(name);
+        (0..3).for_each(|_| cut_last_item(&files));
+        assert_eq!(has_notice(&files), Some(true));
+        files.remove("lost").expect("accepted");
+        let Opened { mut store, recovered, .. } = open(&files).expect("opened");
+        (1..=2).for_each(|count| append(&mut store, recovered.last.0 + count, 9));
+        store.sync().expect("synced");
+        let mut expected = read_all(&mut open(&files).expect("opened")).entries;
+        expected.retain(|index, _| !truncates || *index > recovered.last.0);
+        files.damage(name, |bytes| *bytes = whole);
+        assert_eq!(read_all(&mut open(&files).expect("opened")).entries, expected);
+        assert_eq!(has_notice(&files), Some(true));
+        files.remove("lost").expect("accepted");
+        assert_eq!(has_notice(&files), Some(false));
+    }
+}
+
+#[test]
 fn what_a_log_finds_after_a_failed_sync_survives_a_power_failure() {
     let (files, mut store) = filled(1, 30);
     append(&mut store, 2, 30);

@@ -12,6 +12,8 @@
 )]
 
 #[doc(hidden)]
+pub mod budget;
+#[doc(hidden)]
 pub mod codec;
 mod commands;
 #[cfg(feature = "service")]

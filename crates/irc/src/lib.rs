@@ -40,6 +40,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::budget::Budget;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::wire::Cut;
@@ -72,6 +73,8 @@ pub struct Irc {
     check_at: Option<Time>,
     /// Events and results to forward to web clients.
     forwarded: Vec<Forwarded>,
+    /// Paces the [`QUERIES`] of all clients.
+    queries: Budget<Conn>,
 }
 
 /// Bytes to send to a client.
@@ -208,11 +211,12 @@ impl Irc {
     }
 
     pub fn deadline(&self) -> Option<Time> {
-        self.check_at
+        self.queries.deadline().or(self.check_at)
     }
 
     /// Pings idle clients, and disconnects clients that do not respond or do not register in time.
     pub fn timeout(&mut self, at: Moment, rules: &Rules) {
+        self.queries.renew();
         if self.check_at.is_none_or(|check_at| at.now < check_at) {
             return;
         }
@@ -235,8 +239,16 @@ impl Irc {
         self.check_at = (!self.clients.is_empty()).then_some(at.now + CHECK_INTERVAL);
     }
 
+    /// Continues with the clients whose queries have waited for this turn.
+    fn resume(&mut self, at: Moment, service: &mut dyn Service) {
+        while let Some(conn) = self.queries.resume() {
+            self.advance(at, conn, service);
+        }
+    }
+
     /// Takes the bytes to send.
     pub fn take_output(&mut self, at: Moment, service: &mut dyn Service) -> Vec<Output> {
+        self.resume(at, service);
         let mut outputs = Vec::new();
         // Removing a client creates output for other clients, so loop until all output is collected.
         while let Some(conn) = self.touched.pop_first() {
@@ -291,6 +303,13 @@ impl Irc {
             if client.sent_bytes + client.out.len() >= DRAINED_BYTES {
                 return;
             }
+            let is_query = |line: &Vec<u8>| Line::parse(line).is_ok_and(|it| QUERIES.contains(&&*it.command));
+            if self.queries.is_spent()
+                && client.lines.front().is_some_and(is_query)
+                && self.queries.defers(conn)
+            {
+                return;
+            }
             let Some(line) = client.lines.pop_front() else { return };
             client.lines_bytes -= line.len() + LINE_OVERHEAD_BYTES;
             self.line(at, conn, &line, service);
@@ -310,6 +329,9 @@ impl Irc {
                 };
             }
         };
+        if QUERIES.contains(&&*line.command) {
+            self.queries.spend(at.now, QUERY_COST);
+        }
         let unknown = self.clients.len() - self.users;
         let Some(client) = self.clients.get_mut(&conn) else { return };
         client.begin_response(line.tag("label"));
@@ -427,6 +449,10 @@ impl Client {
     }
 }
 
+/// The commands whose work can grow with the number of channels, users or messages.
+const QUERIES: [&str; 6] = ["CHATHISTORY", "LIST", "LUSERS", "NAMES", "WHO", "WHOIS"];
+/// The cost of a query, or of a page of a search, in a service at its limits.
+const QUERY_COST: usize = 2500;
 /// The maximum size of a client's queued lines.
 const LINES_BYTES_MAX: usize = 1024 * 1024;
 /// The memory overhead of a queued line.

@@ -41,7 +41,15 @@ impl Lab {
         Self { server, now, received, closed, works, exchanges, responses, streams, ended }
     }
 
+    /// Handles an input, and the timeouts that are due at once.
     pub(super) fn input(&mut self, input: Input<'_, ovid_agent::NoMessage>) {
+        self.turn(input);
+        while self.server.deadline().is_some_and(|at| at <= self.now) {
+            self.turn(Input::Timeout);
+        }
+    }
+
+    pub(super) fn turn(&mut self, input: Input<'_, ovid_agent::NoMessage>) {
         let mut out = Outbox::default();
         self.server.handle(self.now, input, &mut out);
         for output in out.drain() {
@@ -112,6 +120,21 @@ impl Lab {
         }
         self.now = until;
     }
+}
+
+#[test]
+fn many_queries_are_answered_in_order_over_several_turns() {
+    let mut lab = Lab::new();
+    let (conn, other) = (lab.user(1, "ann"), lab.user(2, "bob"));
+    let one = lab.say(conn, "WHOIS bob\nPING next");
+    let bytes = b"WHOIS bob\r\nPING next\r\n".repeat(50);
+    lab.turn(Input::Outside(NetworkEvent::Bytes { conn, bytes: &bytes }));
+    lab.turn(Input::Outside(NetworkEvent::Bytes { conn: other, bytes: b"PING now\r\n" }));
+    let mut lines = lab.lines(conn);
+    assert!(lines.len() <= 4 * one.len() && lab.lines(other).len() == 1);
+    lab.input(Input::Timeout);
+    lines.extend(lab.lines(conn));
+    assert_eq!(lines, vec![one; 50].concat());
 }
 
 #[test]

@@ -45,6 +45,7 @@ mod views;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ovid_agent::budget::Budget;
 use ovid_agent::health::Vitals;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
@@ -52,6 +53,7 @@ use ovid_agent::{Conn, Exchange, HttpRequest, HttpResponse, HttpSettings, Networ
 
 use self::jobs::{Answer, Job, Step};
 use self::routes::Plan;
+pub use self::session::EVENTS_MAX;
 use self::session::Session;
 use self::tokens::Tokens;
 use crate::{
@@ -70,6 +72,7 @@ pub struct WebFrontEnd {
     /// Events to forward to IRC clients.
     forwarded: Events,
     tick_at: Option<Time>,
+    searches: Budget<Conn>,
 }
 
 const SESSIONS_MAX: usize = 1000;
@@ -97,6 +100,7 @@ impl WebFrontEnd {
             output: Vec::new(),
             forwarded: Events::default(),
             tick_at: None,
+            searches: Budget::default(),
         }
     }
 
@@ -120,7 +124,7 @@ impl WebFrontEnd {
     }
 
     pub fn deadline(&self) -> Option<Time> {
-        self.tick_at
+        self.searches.deadline().or(self.tick_at)
     }
 
     /// Handles an HTTP request.
@@ -155,8 +159,12 @@ impl WebFrontEnd {
         }
     }
 
-    /// Sends heartbeats on open streams, and expires idle sessions.
+    /// Continues searches, sends heartbeats on open streams, and expires idle sessions.
     pub fn timeout(&mut self, at: Moment, service: &mut dyn Service) {
+        self.searches.renew();
+        while let Some(conn) = self.searches.resume() {
+            self.advance(at, conn, service);
+        }
         if self.tick_at.is_none_or(|tick_at| at.now < tick_at) {
             return;
         }
@@ -204,6 +212,7 @@ impl WebFrontEnd {
         irc: &mut Irc,
         service: &mut dyn Service,
     ) -> Vec<NetworkRequest> {
+        irc.resume(at, service);
         loop {
             let (forwarded, events) = (irc.take_forwarded(), std::mem::take(&mut self.forwarded));
             let is_done = forwarded.is_empty() && events.is_empty();
@@ -323,6 +332,12 @@ impl WebFrontEnd {
             let search = session.current.take_if(|job| matches!(job.answer, Answer::Search(_)));
             session.jobs.extend(search);
             let Some(mut job) = session.current.take().or_else(|| session.jobs.pop_front()) else { return };
+            if let Answer::Search(_) = job.answer {
+                if self.searches.defers(conn) {
+                    return session.jobs.push_front(job);
+                }
+                self.searches.spend(at.now, crate::QUERY_COST);
+            }
             let again = match &job.answer {
                 Answer::Posted(Some(id)) if job.replies.is_empty() => session.posted(id),
                 _ => None,

@@ -53,6 +53,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::warn;
+use ovid_agent::budget::Budget;
 use ovid_agent::health::{Refusals, Vitals};
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
@@ -114,6 +115,10 @@ pub(super) struct Front {
     scans: SortedMap<u64, PendingScan>,
     remote: remote::Remote,
     searches: Searches,
+    /// Paces the clients' backlogs, queries and searches.
+    budget: Budget<Conn>,
+    /// Paces the notifications about each user's presence.
+    presence_budget: Budget<UserId>,
     tokens: u64,
     other_servers: OtherServers,
     leads: bool,
@@ -195,6 +200,8 @@ impl Front {
             scans: SortedMap::new(),
             remote: remote::Remote::default(),
             searches: Searches::default(),
+            budget: Budget::default(),
+            presence_budget: Budget::default(),
             tokens: 0,
             other_servers: OtherServers::default(),
             leads: false,
@@ -347,6 +354,8 @@ impl Front {
         let delayed = self.delayed_steps.keys().next().map(|(at, _)| *at);
         let all = [
             self.flush_at,
+            self.budget.deadline(),
+            self.presence_budget.deadline(),
             self.proposals.deadline(),
             self.marks.deadline(),
             self.slow_readers.deadline(),
@@ -362,6 +371,7 @@ impl Front {
     }
 
     pub(super) fn timeout(&mut self, turn: &mut Turn<'_>) {
+        self.resume(turn);
         if self.listen_retry_at.is_some_and(|at| at <= turn.now) {
             self.start(turn);
         }
@@ -387,6 +397,19 @@ impl Front {
         self.slow_readers_due(turn);
         self.propose_marks(turn);
         self.other_servers.send_changes(turn.now, self.session_count, turn.out);
+    }
+
+    /// Continues the work that has waited for this turn.
+    fn resume(&mut self, turn: &mut Turn<'_>) {
+        self.budget.renew();
+        while let Some(conn) = self.budget.resume() {
+            self.process_held(turn, conn);
+            self.pump(turn, conn);
+        }
+        self.presence_budget.renew();
+        while let Some(user) = self.presence_budget.resume() {
+            self.notify_presence_of(turn.now, turn.state, [user].into());
+        }
     }
 
     /// Takes this server's presence changes, as (id, name, online).

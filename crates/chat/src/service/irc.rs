@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::warn;
+use ovid_agent::budget::Budget;
 use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
@@ -56,6 +57,8 @@ const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Interfaces {
     settings: Arc<Settings>,
     rules: Rules,
+    /// Paces the lists of members that IRC clients get when they log in.
+    greetings: Budget<Conn>,
     irc: Irc,
     web: WebFrontEnd,
     sessions: SortedMap<Conn, Session>,
@@ -74,6 +77,7 @@ struct Chat<'a, 't> {
     front: &'a mut Front,
     sessions: &'a mut SortedMap<Conn, Session>,
     rules: &'a Rules,
+    greetings: &'a mut Budget<Conn>,
 }
 
 impl Interfaces {
@@ -84,6 +88,7 @@ impl Interfaces {
             web: WebFrontEnd::new(secret, settings.tls),
             settings,
             rules,
+            greetings: Budget::default(),
             irc: Irc::default(),
             sessions: SortedMap::new(),
             filled: SortedSet::new(),
@@ -134,7 +139,10 @@ impl Interfaces {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        [self.listen_retry_at, self.irc.deadline(), self.web.deadline()].into_iter().flatten().min()
+        [self.listen_retry_at, self.greetings.deadline(), self.irc.deadline(), self.web.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(super) fn timeout(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
@@ -143,8 +151,15 @@ impl Interfaces {
         }
         let at = moment(turn);
         self.irc.timeout(at, &self.rules);
-        let Self { web, sessions, rules, .. } = self;
-        web.timeout(at, &mut Chat { turn, front, sessions, rules });
+        let Self { irc, web, sessions, rules, greetings, .. } = self;
+        let chat = &mut Chat { turn, front, sessions, rules, greetings };
+        web.timeout(at, chat);
+        chat.greetings.renew();
+        while let Some(client) = chat.greetings.resume() {
+            let mut events = Events::default();
+            chat.continue_greeting(client, &mut events);
+            irc.deliver(at, events, chat);
+        }
     }
 
     /// Handles a network event. Returns `false` if it is meant for another part of the server.
@@ -155,8 +170,8 @@ impl Interfaces {
         event: &NetworkEvent<'_>,
     ) -> bool {
         let at = moment(turn);
-        let Self { irc, web, sessions, rules, .. } = self;
-        let mut chat = Chat { turn, front, sessions, rules };
+        let Self { irc, web, sessions, rules, greetings, .. } = self;
+        let mut chat = Chat { turn, front, sessions, rules, greetings };
         match *event {
             NetworkEvent::Listening { port: PORT, .. } => self.is_listening = true,
             NetworkEvent::Listening { port: WEB_PORT, at } => self.serving = Some(at),
@@ -208,8 +223,8 @@ impl Interfaces {
                     }
                 }
             }
-            let Self { irc, web, sessions, rules, .. } = self;
-            let output = web.take_output(at, irc, &mut Chat { turn, front, sessions, rules });
+            let Self { irc, web, sessions, rules, greetings, .. } = self;
+            let output = web.take_output(at, irc, &mut Chat { turn, front, sessions, rules, greetings });
             let has_sent = !output.is_empty();
             for request in output {
                 turn.out.outside(request);
@@ -242,8 +257,8 @@ impl Interfaces {
         let mut routes: Vec<Route> = frames.filter_map(|frame| Some(read_route(frame).ok()?.0)).collect();
         let earlier = self.sessions.get(&conn).and_then(|session| session.take_earlier(&mut routes));
         for route in earlier.into_iter().chain(routes) {
-            let Self { irc, sessions, rules, .. } = self;
-            let mut chat = Chat { turn, front, sessions, rules };
+            let Self { irc, sessions, rules, greetings, .. } = self;
+            let mut chat = Chat { turn, front, sessions, rules, greetings };
             let mut events = Events::default();
             if chat.on_route(conn, route, &mut events) {
                 irc.finish(at, conn, events, &mut chat);

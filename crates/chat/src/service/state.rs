@@ -35,6 +35,7 @@ mod file_import;
 mod guests;
 mod imports;
 mod limits;
+mod lookups;
 mod membership;
 mod names;
 mod outcome;
@@ -48,7 +49,6 @@ mod sharding;
 mod tests;
 mod view;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -221,6 +221,10 @@ pub struct State {
     conversations: SortedMap<ConversationId, Conversation>,
     direct: SortedMap<(UserId, UserId), ConversationId>,
     foreign: SortedMap<ForeignName, ConversationId>,
+    /// The conversations with deleted users, by the remaining user and the letters of the other's name.
+    former: SortedSet<(UserId, String, ConversationId)>,
+    /// During a restore, the conversations of the users whose rows are still to come.
+    memberships: SortedMap<UserId, SortedSet<ConversationId>>,
     clients: Clients,
     imports: Imports,
     from_files: SortedMap<SourceKey, file_import::FromFile>,
@@ -339,20 +343,6 @@ impl State {
     /// A user's conversations, in id order.
     pub fn conversations_of(&self, user: UserId) -> impl Iterator<Item = ConversationId> {
         self.users.get(&user).into_iter().flat_map(|user| user.conversations.iter().copied())
-    }
-
-    /// The users who share a conversation with `user`. The search ends after [`ACQUAINTANCES_MAX`] of them.
-    pub fn acquaintances(&self, user: UserId) -> BTreeSet<UserId> {
-        let mut known = BTreeSet::new();
-        for id in self.conversations_of(user) {
-            let Some(conversation) = self.conversation(id) else { continue };
-            known.extend(conversation.members().take(ACQUAINTANCES_MAX));
-            if known.len() >= ACQUAINTANCES_MAX {
-                break;
-            }
-        }
-        known.remove(&user);
-        known
     }
 
     /// The conversation's name as `user` sees it: the name of the group or of the other user, which may be

@@ -229,6 +229,11 @@ impl Herd {
         &self.node
     }
 
+    #[cfg(test)]
+    pub(super) fn node_mut(&mut self) -> &mut Node {
+        &mut self.node
+    }
+
     /// Injects the bug that the simulation's checker for held mail must catch.
     #[cfg(test)]
     pub(crate) fn withdraw_mail(&mut self, now: Time) {

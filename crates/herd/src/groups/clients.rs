@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::{info, warn};
+use ovid_agent::budget::Budget;
 use ovid_agent::codec::{Encoded as _, Reader};
 use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
@@ -95,6 +96,8 @@ struct State {
     listed: Vec<String>,
     next_writer: u64,
     status: Status,
+    /// Paces the joins that IRC clients get when they connect.
+    greetings: Budget<Conn>,
 }
 
 struct Writer {
@@ -118,6 +121,8 @@ struct Session {
     is_registered: bool,
     /// The groups that are hidden in this client.
     hidden: SortedSet<GroupId>,
+    /// The groups that the greeting has yet to join.
+    unshown: SortedSet<GroupId>,
     /// Unseen messages that are queued for this client.
     missed: SortedSet<(Place, GroupId)>,
     /// Messages that have been sent but not yet confirmed.
@@ -181,6 +186,7 @@ impl Clients {
             self.irc.deadline(),
             self.web.deadline(),
             arriving.min(),
+            self.state.greetings.deadline(),
             self.state.status.deadline(),
         ]
         .into_iter()
@@ -196,6 +202,12 @@ impl Clients {
         let mut chat = Chat { node, state: &mut self.state, now };
         self.web.timeout(moment(chat.node, now), &mut chat);
         chat.show_backlog();
+        chat.state.greetings.renew();
+        while let Some(client) = chat.state.greetings.resume() {
+            let mut events = Events::default();
+            chat.continue_greeting(client, &mut events);
+            self.irc.deliver(moment(chat.node, now), events, &mut chat);
+        }
     }
 
     /// Handles an HTTP request. The response may be sent later.
@@ -269,7 +281,11 @@ impl Clients {
         for conn in waiting {
             irc.finish(at, conn, Events::default(), &mut chat);
         }
-        let lacking = chat.state.sessions.iter().filter(|(_, session)| !session.missed.is_empty());
+        let lacking = chat
+            .state
+            .sessions
+            .iter()
+            .filter(|(_, session)| !session.missed.is_empty() && session.unshown.is_empty());
         let lacking: Vec<Conn> =
             lacking.map(|(conn, _)| *conn).filter(|conn| !irc.is_draining(*conn)).collect();
         for conn in lacking {
@@ -317,15 +333,15 @@ impl State {
             listed: Vec::new(),
             next_writer: WRITERS_FROM,
             status: Status::default(),
+            greetings: Budget::default(),
         }
     }
 
     /// The clients in which a group is visible.
     fn viewers(&self, group: GroupId) -> Vec<Conn> {
-        let sessions = self
-            .sessions
-            .iter()
-            .filter(|(_, session)| session.is_registered && !session.hidden.contains(&group));
+        let sessions = self.sessions.iter().filter(|(_, session)| {
+            session.is_registered && !session.hidden.contains(&group) && !session.unshown.contains(&group)
+        });
         sessions.map(|(conn, _)| *conn).collect()
     }
 

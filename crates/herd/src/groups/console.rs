@@ -133,6 +133,7 @@ impl Node {
         let own = self.group(id).into_iter().flat_map(|group| group.messages(Unbounded, Unbounded));
         let undelivered = own.map(|(message, _)| message.id).filter(|message| {
             has_readers
+                && self.group(id).is_some_and(|group| !group.follower().has_receipt(*message))
                 && self.delivery(id, *message).is_some_and(|it| !matches!(it, Delivery::Delivered { .. }))
         });
         let (posted, lost): (Vec<_>, Vec<_>) = undelivered.partition(|message| self.is_posted(id, *message));

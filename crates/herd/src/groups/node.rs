@@ -25,6 +25,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ovid_agent::budget::Budget;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::health::{ProblemKind, Vitals};
 use ovid_agent::rng::Rng;
@@ -41,7 +42,7 @@ pub(super) use self::invitations::Limited;
 use self::relay_users::RelayUsers;
 pub(crate) use self::status::NOT_ADMITTED;
 pub use self::status::{Connection, Delivery, Membership, StatusEvent};
-use self::writes::Deferred;
+use self::writes::{Deferred, News};
 use super::clock::{Clock, Moment};
 use super::follower::{Me, WriteError};
 use super::group::{GroupRef, Invitation, InvitationError, NameError};
@@ -95,12 +96,17 @@ pub struct Node {
     clock: Clock,
     rng: Rng,
     secrets: Secrets,
-    groups: SortedMap<GroupId, Group>,
+    /// The groups are boxed because they are large, and a search would touch a new page at each step.
+    groups: SortedMap<GroupId, Box<Group>>,
     /// The groups by their local names.
     labels: SortedMap<Arc<str>, GroupId>,
     by_member: SortedMap<MemberId, GroupId>,
     /// The groups, ordered by deadline.
     due: SortedSet<(Time, GroupId)>,
+    /// The direct conversations, by the other user.
+    direct: SortedSet<(PersonId, GroupId)>,
+    /// Paces the groups' timers, and the news that the user has for all groups.
+    budget: Budget<(GroupId, News)>,
     members: Members,
     dht: Option<Dht>,
     lan: Option<Lan>,
@@ -268,6 +274,8 @@ impl Node {
             labels: SortedMap::new(),
             by_member: SortedMap::new(),
             due: SortedSet::new(),
+            direct: SortedSet::new(),
+            budget: Budget::default(),
             members: Members::default(),
             dht: None,
             lan: None,
@@ -355,7 +363,7 @@ impl Node {
 
     /// The counters for the server's status.
     pub fn counters(&self) -> Vec<(&'static str, u64)> {
-        let sum = |of: fn(&Group) -> u64| self.groups.values().map(of).sum();
+        let sum = |of: fn(&Group) -> u64| self.groups.values().map(|group| of(group)).sum();
         vec![
             ("groups", self.groups.len() as u64),
             ("messages", sum(|group| group.follower.history().len() as u64)),
@@ -422,12 +430,7 @@ impl Node {
             self.names.note(self.me.identity.id(), nick, unix_ms);
             self.stored.set("nick".to_owned(), Some(Bytes::copy_from_slice(nick.as_bytes())));
             self.announce(now);
-            let ids: Vec<GroupId> = self.groups.keys().copied().collect();
-            for id in ids {
-                // Update the nickname in the group's member list. Ignore errors, since only private groups
-                // have such a list.
-                let _ = self.introduce(now, id, None);
-            }
+            self.tell_all(now, News::Nick);
         }
         Ok(())
     }

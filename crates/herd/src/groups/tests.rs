@@ -137,6 +137,29 @@ impl Nodes {
 }
 
 #[test]
+fn a_new_nickname_reaches_many_groups_over_several_turns() {
+    use ovid_agent::time::Time;
+    use ovid_agent::{Agent as _, Input, Outbox};
+
+    let mut herd = Nodes::new(1, false).make(Peer(0), false);
+    herd.handle(Time::ZERO, Input::Start, &mut Outbox::default());
+    let node = herd.node_mut();
+    for number in 0..250 {
+        node.follow(Time::ZERO, &format!("g{number}")).expect("a valid name");
+    }
+    node.rename(Time::ZERO, "bea").expect("a valid name");
+    for expected in [100, 200, 250] {
+        let own =
+            node.groups().filter_map(|(_, group)| group.follower().people().get(node.me().identity.id()));
+        assert_eq!(
+            (own.filter(|own| own.nick == "bea").count(), node.deadline()),
+            (expected, Some(Time::ZERO))
+        );
+        node.timeout(Time::ZERO);
+    }
+}
+
+#[test]
 fn nodes_that_follow_a_group_find_each_other() {
     for is_lan in [false, true] {
         let mut nodes = Nodes::new(6, is_lan);

@@ -33,7 +33,7 @@ pub(super) struct Session {
 }
 
 /// The limits of the replay buffer.
-const EVENTS_MAX: usize = 1000;
+pub const EVENTS_MAX: usize = 1000;
 const EVENTS_BYTES_MAX: usize = 256 * 1024;
 const POSTED_MAX: usize = 100;
 

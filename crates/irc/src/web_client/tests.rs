@@ -315,3 +315,21 @@ fn a_service_without_the_optional_actions_refuses_them() {
     assert!(lab.say(bob, "SILENCE +ann")[0].contains(" 421 bob SILENCE "));
     assert!(lab.say(bob, "PASSWORD old new")[0].contains(" 421 bob PASSWORD "));
 }
+
+#[test]
+fn a_search_reads_a_few_pages_per_turn() {
+    let mut lab = Lab::with("{}");
+    let ann = lab.enter("ann");
+    for number in 0..10 {
+        lab.enter(&format!("u{number}"));
+        lab.post(&ann, &format!("people/u{number}"), "tea");
+    }
+    let request =
+        &HttpRequest::new("GET", "/v1/search?q=tea").with_header("authorization", format!("Bearer {ann}"));
+    let exchange = Exchange(0);
+    lab.turn(Input::Outside(NetworkEvent::HttpRequest { port: PortId(2), exchange, request }));
+    assert!(!lab.responses.contains_key(&exchange));
+    lab.input(Input::Timeout);
+    let found: Value = lab.responses[&exchange].read().expect("JSON");
+    assert_eq!(found["messages"].as_array().map(Vec::len), Some(10));
+}

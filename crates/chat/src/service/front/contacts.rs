@@ -19,8 +19,10 @@ impl Front {
     /// Answers a request for presence, for the user's conversations, or for both.
     pub(super) fn directory_request(&mut self, turn: &mut Turn<'_>, conn: Conn, request: &Route) {
         let Some(user) = self.session(conn).map(|session| session.user) else { return };
-        let presence = request.who.as_ref().map(|who| self.presence(turn.state, user, who));
+        let presence = request.who.as_ref().map(|who| self.presence(turn, user, who));
         let conversations = request.conversations_request.map(|_| conversations(turn.state, user));
+        let entries = conversations.iter().flat_map(|all| &all.entries);
+        self.budget.spend(turn.now, entries.map(|entry| entry.members.len()).sum());
         let payload =
             conversations.as_ref().and_then(|_| profile(turn.state, user)).map(route::Payload::User);
         let answer = if presence.is_none() && conversations.is_none() {
@@ -41,9 +43,14 @@ impl Front {
     /// Tells the acquaintances of each of `users` whether that user is online.
     pub(super) fn notify_presence_of(&mut self, now: Time, state: &State, users: Affected) {
         for user in users {
+            if self.sessions.is_empty() || self.presence_budget.defers(user) {
+                continue;
+            }
             let Some(name) = state.user(user).map(|user| Arc::clone(&user.name)) else { continue };
             let online = self.is_online(user);
-            self.notify(&state.acquaintances(user), |session| session.notify_presence(&name, online));
+            let (acquaintances, cost) = state.acquaintances_with_cost(user);
+            self.presence_budget.spend(now, cost);
+            self.notify(&acquaintances, |session| session.notify_presence(&name, online));
         }
         self.flush_soon(now);
     }
@@ -118,11 +125,13 @@ impl Front {
     }
 
     /// The presence of all acquaintances of `user`, or only of those named in the request.
-    fn presence(&self, state: &State, user: UserId, who: &WhoRequest) -> Presence {
+    fn presence(&mut self, turn: &Turn<'_>, user: UserId, who: &WhoRequest) -> Presence {
+        let state = turn.state;
         let named: BTreeSet<UserId> =
             who.users.iter().take(ACQUAINTANCES_MAX).filter_map(|name| state.find_user(name)).collect();
-        let known = state.acquaintances(user).into_iter();
-        let known = known.filter(|other| who.users.is_empty() || named.contains(other));
+        let (known, cost) = state.acquaintances_with_cost(user);
+        self.budget.spend(turn.now, cost);
+        let known = known.into_iter().filter(|other| who.users.is_empty() || named.contains(other));
         let entries = known.filter_map(|other| {
             let user = state.user(other)?.name.to_string();
             Some(presence::Entry { user, online: self.is_online(other) })

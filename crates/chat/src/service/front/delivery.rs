@@ -31,7 +31,7 @@ impl Front {
             Effect::Read { user, upto } => self.notify_read(turn, *user, *upto),
             Effect::Unregistered { user, name, acquaintances } => {
                 // The state has already dropped the user's acquaintances, so the effect lists them.
-                if self.is_online(*user) {
+                if self.is_online(*user) || self.presence_budget.is_waiting(*user) {
                     self.notify(acquaintances, |session| session.notify_presence(name, false));
                     self.flush_soon(turn.now);
                 }
@@ -141,6 +141,9 @@ impl Front {
             }
             let next = session.behind.range(session.backlog_from..).next();
             let Some((conversation, &behind)) = next.or(session.behind.first_key_value()) else { return };
+            if self.budget.defers(conn) {
+                return;
+            }
             let wanted = ReadRequest {
                 from: Sequence(behind.0 + 1),
                 messages_max: BACKLOG_READ_MAX,
@@ -200,6 +203,7 @@ impl Front {
 
     /// Sends messages of a session's backlog.
     fn send_backlog(&mut self, turn: &Turn<'_>, conn: Conn, wanted: &ReadRequest, read: &Messages) {
+        self.budget.spend(turn.now, read.cost());
         let id = wanted.conversation;
         let Self { clients, touched, counts, .. } = self;
         let Some(client) = clients.get_mut(&conn) else { return };

@@ -117,6 +117,7 @@ impl Front {
         mut query: Box<HistoryQuery>,
         read: Messages,
     ) {
+        self.budget.spend(turn.now, read.cost());
         let Messages { messages, next } = read;
         if let (Some(next), true) = (next, messages.is_empty()) {
             if query.wanted.backwards {

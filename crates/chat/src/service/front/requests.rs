@@ -30,6 +30,8 @@ impl Front {
         let (in_flight_max, is_class_client) = (self.settings.in_flight_max, client.is_class_client());
         let must_wait =
             client.is_on_hold || client.is_full(in_flight_max) || (is_class_client && client.held.len() > 0);
+        let is_paced = client.held.len() > 0 || is_query(&route);
+        let must_wait = must_wait || (is_paced && self.budget.defers(conn));
         // A ping is never held, even while an earlier request such as a password check is in progress.
         let waits = must_wait && !is_ping(&route);
         let held_max = in_flight_max * if is_class_client { 16 } else { 2 };
@@ -76,6 +78,11 @@ impl Front {
         let logged_in = matches!(self.clients.get(&conn), Some(Client { identity: Identity::User(_), .. }));
         if is_ping(&route) {
             return self.answer(turn.now, conn, &wire::done(id));
+        }
+        if is_query(&route)
+            && let Some(session) = self.session(conn)
+        {
+            self.budget.spend(turn.now, turn.state.conversation_count(session.user) / 2);
         }
         match route.payload.take() {
             Some(route::Payload::User(user)) => {
@@ -389,6 +396,11 @@ fn is_ping(route: &Route) -> bool {
         && route.payload.is_none()
         && route.acknowledged.is_empty()
         && !has_extension_request(route)
+}
+
+/// Whether a request reads messages, or may visit all of the user's conversations.
+fn is_query(route: &Route) -> bool {
+    has_extension_request(route) || matches!(route.payload, Some(route::Payload::MessagesRequest(_)))
 }
 
 /// Whether a `Route` carries a request in an extension field outside its payload.

@@ -146,7 +146,13 @@ impl Front {
                 return self.answer_search(turn, &running);
             };
             match self.begin_read(turn, &wanted) {
-                Reading::Done(messages) => running.search.on_read(messages),
+                Reading::Done(messages) => {
+                    self.budget.spend(turn.now, messages.cost());
+                    running.search.on_read(messages);
+                    if self.budget.is_spent() {
+                        break;
+                    }
+                }
                 Reading::Later(of_read, wanted) => {
                     (running.reading, running.resume_at) = (Some(wanted), running.until);
                     token = of_read;

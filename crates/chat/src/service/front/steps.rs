@@ -279,6 +279,8 @@ impl Front {
         while let Some(client) = self.clients.get_mut(&conn)
             && !client.is_on_hold
             && !client.is_full(self.settings.in_flight_max)
+            && client.held.len() > 0
+            && !self.budget.defers(conn)
             && let Some(route) = client.held.pop()
         {
             self.request(turn, conn, route, false);

@@ -237,6 +237,17 @@ impl TestCluster {
         }
     }
 
+    /// Like [`Self::settle`] for a client's server. Takes the bytes that the client got from each input.
+    pub(super) fn turns(&mut self, client: TestClient) -> Vec<Vec<u8>> {
+        let mut turns = Vec::new();
+        loop {
+            turns.extend(self.servers[client.server].received.remove(&client.conn));
+            if !self.step(client.server) {
+                return turns;
+            }
+        }
+    }
+
     /// Handles one pending event of this server. Returns false if there is none.
     fn step(&mut self, server: usize) -> bool {
         let host = &mut self.servers[server];

@@ -14,4 +14,5 @@ mod messages;
 mod passwords;
 mod search;
 mod shards;
+mod turns;
 mod web;

@@ -21,7 +21,7 @@ impl Chat<'_, '_> {
     pub(super) fn latest_former(&self, client: Conn, nick: &str) -> Option<ConversationId> {
         let is_match =
             |id: &_| self.deleted_nick(client, *id).is_some_and(|it| it.eq_ignore_ascii_case(nick));
-        self.turn.state.conversations_of(self.user(client)?).filter(is_match).last()
+        self.turn.state.former_like(self.user(client)?, nick).filter(is_match).last()
     }
 
     /// Warns the client if the message at `place` opens a conversation with the new owner of a name.

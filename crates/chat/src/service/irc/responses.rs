@@ -131,11 +131,28 @@ impl Chat<'_, '_> {
         };
         events.reply(Event::Entered(own));
         let groups = self.own_groups(client);
-        for (id, _) in groups.iter().take(GROUPS_MAX) {
-            self.show_group(client, *id, events);
-        }
         let Some(session) = self.sessions.get_mut(&client) else { return };
         session.hidden.extend(groups.iter().skip(GROUPS_MAX).map(|(id, _)| *id));
+        session.unshown = groups.iter().take(GROUPS_MAX).rev().map(|(id, _)| *id).collect();
+        self.continue_greeting(client, events);
+    }
+
+    /// Joins a client to as many of its groups as this turn allows, and ends the greeting after the last.
+    pub(super) fn continue_greeting(&mut self, client: Conn, events: &mut Events) {
+        let (is_irc, Some(user)) = (client < WEB_CLIENTS_FROM, self.user(client)) else { return };
+        while let Some(session) = self.sessions.get_mut(&client)
+            && let Some(id) = session.unshown.pop()
+        {
+            if is_irc && self.greetings.defers(client) {
+                return session.unshown.push(id);
+            }
+            let group = self.turn.state.conversation(id).filter(|group| group.is_member(user));
+            if let Some(group) = group.filter(|_| !session.hidden.contains(&id)) {
+                self.greetings.spend(self.turn.now, usize::from(is_irc) * group.members().len());
+                self.show_group(client, id, events);
+            }
+        }
+        let Some(session) = self.sessions.get_mut(&client) else { return };
         session.is_greeted = true;
         for route in std::mem::take(&mut session.held) {
             self.pushed(client, route, events);

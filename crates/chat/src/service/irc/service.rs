@@ -12,6 +12,7 @@ use ovid_irc::{
 
 use super::super::{Conversation, ConversationId, Kind, Registration as Mode, UserId};
 use super::Chat;
+use super::former::FORMER_MARK;
 use super::names::{self, Names};
 use super::session::Session;
 
@@ -26,7 +27,11 @@ impl Chat<'_, '_> {
     /// A user of this cluster, as seen by the client's user.
     pub(super) fn person(&self, client: Conn, user: UserId) -> Option<Arc<Person>> {
         let own = self.user(client);
-        self.seen(client, user, own.is_some_and(|own| own == user || self.share_conversation(own, user)))
+        self.seen(
+            client,
+            user,
+            own.is_some_and(|own| own == user || self.turn.state.share_conversation(own, user)),
+        )
     }
 
     /// Like [`Self::person`]. `is_known` says whether `user` is the client's user or shares a conversation
@@ -56,18 +61,12 @@ impl Chat<'_, '_> {
         }
     }
 
-    fn share_conversation(&self, one: UserId, other: UserId) -> bool {
-        let state = self.turn.state;
-        let mut conversations = state.conversations_of(one).filter_map(|id| state.conversation(id));
-        conversations.any(|conversation| conversation.is_member(other))
-    }
-
     /// The group for a channel name, if the client's user is a member.
     pub(super) fn own_group(&self, client: Conn, channel: &str) -> Option<(ConversationId, &Conversation)> {
         let (state, user) = (self.turn.state, self.user(client)?);
         let found = Names::of(client).find_group(state, channel).or_else(|| {
             let is_match = |name: String| name.eq_ignore_ascii_case(channel);
-            state.conversations_of(user).find(|id| self.channel_name(client, *id).is_some_and(is_match))
+            self.candidates(user, channel).find(|id| self.channel_name(client, *id).is_some_and(is_match))
         })?;
         let conversation = state.conversation(found)?;
         conversation.is_member(user).then_some((found, conversation))
@@ -86,8 +85,18 @@ impl Chat<'_, '_> {
         };
         direct.or_else(|| {
             let is_match = |name: String| name.eq_ignore_ascii_case(target);
-            state.conversations_of(user).find(|id| self.place_name(client, *id).is_some_and(is_match))
+            self.candidates(user, target).find(|id| self.place_name(client, *id).is_some_and(is_match))
         })
+    }
+
+    /// The conversations of `user`, after the one that `target` names if it is a deleted or remote partner.
+    fn candidates(&self, user: UserId, target: &str) -> impl Iterator<Item = ConversationId> {
+        let state = self.turn.state;
+        let former = target.rsplit_once(FORMER_MARK).and_then(|(_, id)| id.parse().ok()).map(ConversationId);
+        let remote = target.trim_start_matches('#').split_once('@');
+        let remote = remote.and_then(|(name, tag)| state.foreign(user, tag, name, target.starts_with('#')));
+        let named = former.or(remote).filter(|id| state.mark(user, *id).is_some());
+        named.into_iter().chain(state.conversations_of(user))
     }
 
     /// The IRC target of a conversation: its channel name, or the other user's nickname.

@@ -21,6 +21,8 @@ pub(super) struct Session {
     pub(super) token: Option<Secret>,
     /// Whether the client has been sent the IRC welcome. Until then it gets no messages.
     pub(super) is_greeted: bool,
+    /// The groups that the greeting has yet to join, last first.
+    pub(super) unshown: Vec<ConversationId>,
     /// The `Route`s that arrived before the welcome was sent.
     pub(super) held: Vec<Route>,
     /// The pending request and its id.

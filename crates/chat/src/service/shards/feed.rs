@@ -51,13 +51,21 @@ pub(super) struct Feed {
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// Downloading the summary (the shard's state without messages). Holds the bytes so far, and the time at
-    /// which the last part arrived.
-    Loading(Vec<u8>, Time),
+    /// Downloading the summary (the shard's state without messages). Also holds the time at which the last
+    /// part arrived.
+    Loading(Download, Time),
     /// The summary is complete, but cannot be merged until the view has reached this version of the
     /// directory.
     Loaded(Box<State>, u64),
     Following,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Download {
+    state: Box<State>,
+    /// The number of bytes received. `rest` holds the last of them, which are not a whole row yet.
+    offset: usize,
+    rest: Bytes,
 }
 
 impl Feed {
@@ -69,7 +77,7 @@ impl Feed {
             members: SortedMap::new(),
             levels: SortedMap::new(),
             current: None,
-            stage: Stage::Loading(Vec::new(), Time::ZERO),
+            stage: Stage::Loading(Download::default(), Time::ZERO),
             attempt: 0,
             position: 0,
             inbox: VecDeque::new(),
@@ -82,7 +90,7 @@ impl Feed {
 
     /// Starts over with a new summary.
     pub(super) fn reload(&mut self, now: Time) {
-        (self.stage, self.position) = (Stage::Loading(Vec::new(), now), 0);
+        (self.stage, self.position) = (Stage::Loading(Download::default(), now), 0);
         self.attempt += 1;
         self.inbox.clear();
         self.reads.clear();
@@ -174,8 +182,7 @@ impl Feed {
         });
         // Start over if the download has stalled: the member may have restarted, and then no longer has this
         // summary.
-        if matches!(&self.stage, Stage::Loading(bytes, at) if !bytes.is_empty() && *at + SUMMARY_TIMEOUT < now)
-        {
+        if matches!(&self.stage, Stage::Loading(it, at) if it.offset > 0 && *at + SUMMARY_TIMEOUT < now) {
             self.reload(now);
         }
     }
@@ -184,8 +191,8 @@ impl Feed {
     /// applied.
     pub(super) fn ask(&self, out: &mut Outbox<MessengerMessage>) {
         match &self.stage {
-            Stage::Loading(bytes, _) => {
-                self.send(Request::Summary { attempt: self.attempt, offset: bytes.len() }, out);
+            Stage::Loading(download, _) => {
+                self.send(Request::Summary { attempt: self.attempt, offset: download.offset }, out);
             }
             Stage::Following if self.inbox.is_empty() => {
                 self.send(Request::Fetch { after: self.position }, out);
@@ -201,16 +208,17 @@ impl Feed {
         (part, is_last): (&[u8], bool),
         out: &mut Outbox<MessengerMessage>,
     ) -> Result<(), WireError> {
-        let Stage::Loading(bytes, at) = &mut self.stage else { return Ok(()) };
-        if place != (self.attempt, bytes.len()) {
+        let Stage::Loading(download, at) = &mut self.stage else { return Ok(()) };
+        if place != (self.attempt, download.offset) {
             return Ok(());
         }
-        bytes.extend_from_slice(part);
+        download.offset += part.len();
+        download.rest = download.state.restore_summary([&download.rest, part].concat().into(), is_last)?;
         *at = now;
         if is_last {
-            let state = State::of_summary(&std::mem::take(bytes).into())?;
+            let state = std::mem::take(&mut download.state);
             let version = state.newest_copy();
-            self.stage = Stage::Loaded(Box::new(state), version);
+            self.stage = Stage::Loaded(state, version);
         }
         self.ask(out);
         Ok(())

@@ -75,6 +75,8 @@ struct Follower {
     fetch: Option<u64>,
     /// The summary that the front is downloading, with its attempt number and the time of its last request.
     summary: Option<(u64, Bytes, Time)>,
+    /// The attempt and the offset of the part of a summary that the front waits for.
+    wanted_part: Option<(u64, usize)>,
 }
 
 impl Follower {
@@ -89,6 +91,7 @@ impl Follower {
             next_probe: None,
             fetch: None,
             summary: None,
+            wanted_part: None,
         };
         let front = fronts.entry(peer).or_insert_with(new);
         if front.life != life {
@@ -149,6 +152,7 @@ impl Agent for Member {
                     self.tick(now, out);
                 }
                 self.flush(out);
+                self.send_summaries(now, out);
             }
             Input::Message {
                 from,
@@ -318,15 +322,8 @@ impl Member {
             // cannot apply records from before that point.
             Request::Summary { .. } if self.shard == 0 && self.state.shards().is_none() => {}
             Request::Summary { attempt, offset } => {
-                let summary = match front.summary.take() {
-                    Some((known, summary, _)) if known == attempt => summary,
-                    _ if offset == 0 => self.state.summary(),
-                    _ => return,
-                };
-                let end = summary.len().min(offset.saturating_add(REPLY_BYTES));
-                let (bytes, is_last) = (summary.slice(offset.min(end)..end), end == summary.len());
-                front.summary = Some((attempt, summary, now));
-                reply(self.shard, from, Reply::Summary { attempt, offset, bytes, is_last }, out);
+                front.wanted_part = Some((attempt, offset));
+                self.flush_at = Some(now);
             }
             Request::Read { position, .. }
                 if position > self.state.position() || self.scans.len() >= SCANS_MAX => {}
@@ -342,6 +339,24 @@ impl Member {
                     }
                 }
             }
+        }
+    }
+
+    /// Sends each waiting front one part of its summary. A front in the same box would otherwise fetch all parts
+    /// in one turn.
+    fn send_summaries(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
+        let mut current = None;
+        for (peer, front) in &mut self.fronts {
+            let Some((attempt, offset)) = front.wanted_part.take() else { continue };
+            let summary = match front.summary.take() {
+                Some((known, summary, _)) if known == attempt => summary,
+                _ if offset == 0 => current.get_or_insert_with(|| self.state.summary()).clone(),
+                _ => continue,
+            };
+            let end = summary.len().min(offset.saturating_add(SUMMARY_PART_BYTES));
+            let (bytes, is_last) = (summary.slice(offset.min(end)..end), end == summary.len());
+            front.summary = Some((attempt, summary, now));
+            reply(self.shard, (*peer, front.life), Reply::Summary { attempt, offset, bytes, is_last }, out);
         }
     }
 
@@ -418,6 +433,7 @@ const RECORD_OVERHEAD_BYTES: usize = 96;
 /// No more records are added to a reply once it reaches this size, so a reply can exceed it by at most one
 /// record.
 const REPLY_BYTES: usize = 1024 * 1024;
+const SUMMARY_PART_BYTES: usize = 256 * 1024;
 const SCANS_MAX: usize = 4096;
 /// The highest allowed value of `members_max`, because a chat group's member list must fit into one record.
 const MEMBERS_LIMIT: usize = 50_000;

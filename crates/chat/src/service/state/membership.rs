@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ovid_agent::sorted::SortedSet;
 
 use super::conversation::Conversation;
+use super::lookups::letters;
 use super::{
     ClusterKey, ConversationId, EMAIL_BYTES_MAX, Effect, ForeignName, GroupChange, Kind, Limits, NameOwner,
     Refused, State, User, UserId, is_name,
@@ -96,10 +97,7 @@ impl State {
             return Err(Refused::TooMany);
         }
         self.check_name(name)?;
-        let name: Arc<str> = Arc::from(name);
-        let kind = Kind::Group { name: Arc::clone(&name), maker: by };
-        let group = self.begin_conversation(kind, &[by]);
-        self.names.insert(name, NameOwner::Group(group));
+        let group = self.begin_conversation(Kind::Group { name: name.into(), maker: by }, &[by]);
         Ok(vec![Effect::Group { group, change: GroupChange::Created }])
     }
 
@@ -161,14 +159,7 @@ impl State {
     pub(super) fn begin_conversation(&mut self, kind: Kind, members: &[UserId]) -> ConversationId {
         self.numbers.conversations += 1;
         let id = ConversationId(self.numbers.conversations);
-        match &kind {
-            Kind::Direct(one, other) => drop(self.direct.insert((*one, *other), id)),
-            Kind::Foreign { user, cluster, name, is_group } => {
-                let (cluster, name) = (Arc::clone(cluster), Arc::clone(name));
-                self.foreign.insert(ForeignName { user: *user, cluster, name, is_group: *is_group }, id);
-            }
-            Kind::Former { .. } | Kind::Group { .. } => {}
-        }
+        self.index_conversation(id, &kind);
         self.conversations.insert(id, Conversation::new(kind));
         self.place_conversation(id);
         for user in members {
@@ -208,6 +199,7 @@ impl State {
         match &mut conversation.kind {
             Kind::Direct(one, other) => {
                 self.direct.remove(&(*one, *other));
+                self.former.insert((left, letters(&name), id));
                 conversation.kind = Kind::Former { user: left, name };
             }
             Kind::Group { maker, .. } if *maker == user => *maker = left,
@@ -233,7 +225,7 @@ impl State {
                 let (cluster, name) = (Arc::clone(cluster), Arc::clone(name));
                 self.foreign.remove(&ForeignName { user: *user, cluster, name, is_group: *is_group });
             }
-            Kind::Former { .. } => {}
+            Kind::Former { user, name } => drop(self.former.remove(&(*user, letters(name), id))),
         }
         self.pages.remove_later(id, &mut conversation);
         self.dirty.conversation(id, None);

@@ -54,6 +54,14 @@ pub struct Messages {
     pub next: Option<Sequence>,
 }
 
+impl Messages {
+    /// The cost of reading the messages and of sending or searching them, for a
+    /// [`Budget`](ovid_agent::budget::Budget).
+    pub(in crate::service) fn cost(&self) -> usize {
+        self.messages.iter().fold(10, |cost, message| cost + 3 + message.payload.len() / 100)
+    }
+}
+
 impl ReadRequest {
     /// A request for all messages that `reader` may see, oldest first, in results of up to 1,000 messages or
     /// 1 MiB.

@@ -25,7 +25,7 @@
 //!   progress, and the places of unread messages.
 //!
 //! Numbers in keys are eight bytes, big-endian. Restoring relies on the key order: pages come after their
-//! conversations.
+//! conversations, and users after the members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ use super::changes::DirtyUsers;
 use super::conversation::{Conversation, Member};
 use super::imports::{ImportKey, Source};
 use super::page::{OpenPage, PageStart, page_time};
-use super::{ConversationId, ForeignName, IdCounters, Kind, NameOwner, Sequence, State, User, UserId};
+use super::{ConversationId, IdCounters, Kind, NameOwner, Sequence, State, User, UserId};
 use crate::service::is_log_metadata;
 
 /// The keys that have changed since the last snapshot. Their values are looked up when the rows are taken.
@@ -154,23 +154,13 @@ impl State {
     /// clusters are omitted.
     pub(in crate::service) fn summary(&self) -> Bytes {
         let mut bytes = Vec::new();
-        let mut put = |key: Vec<u8>, value: Vec<u8>| (Bytes::from(key), Bytes::from(value)).put(&mut bytes);
+        let mut put = |key: Vec<u8>, value: Vec<u8>| put_row(&key, &value, &mut bytes);
         put(vec![b'n'], self.numbers_row());
         put(vec![b'l'], self.limits.encoded());
         self.access.all_rows(&mut put);
         self.sharding.all_rows(&mut put);
-        for (id, conversation) in &self.conversations {
-            put(
-                key(b'c', &[id.0]),
-                (conversation.last, conversation.time_ms, 0_u64, conversation.kind.clone()).encoded(),
-            );
-            if let Some(page) = conversation.pages.front() {
-                put(page_key(*id, page.first), page.time_ms.encoded());
-            }
-            for member in &conversation.members {
-                put(key(b'r', &[id.0, member.user.0]), (member.mark, member.since).encoded());
-            }
-        }
+        self.summarise_conversations(&mut bytes);
+        let mut put = |key: Vec<u8>, value: Vec<u8>| put_row(&key, &value, &mut bytes);
         for ((user, instance), client) in self.clients.all() {
             put([&key(b'i', &[user.0])[..], &instance.0].concat(), client.encoded());
         }
@@ -189,14 +179,44 @@ impl State {
         bytes.into()
     }
 
-    pub(in crate::service) fn of_summary(summary: &Bytes) -> Result<Self, WireError> {
-        let (mut state, mut reader) = (Self::new(), Reader::new(summary));
-        while !reader.is_empty() {
-            let (key, value) = reader.read()?;
-            state.restore_row(&key, &value)?;
+    /// Members are most of a summary's rows, so they reuse two buffers.
+    fn summarise_conversations(&self, bytes: &mut Vec<u8>) {
+        for (id, conversation) in &self.conversations {
+            let mut value =
+                (conversation.last, conversation.time_ms, 0_u64, conversation.kind.clone()).encoded();
+            put_row(&key(b'c', &[id.0]), &value, bytes);
+            if let Some(page) = conversation.pages.front() {
+                put_row(&page_key(*id, page.first), &page.time_ms.encoded(), bytes);
+            }
+            let mut row_key = key(b'r', &[id.0, 0]);
+            for member in &conversation.members {
+                *row_key.last_chunk_mut().expect("it ends with a user") = member.user.0.to_be_bytes();
+                value.clear();
+                (member.mark, member.since).put(&mut value);
+                put_row(&row_key, &value, bytes);
+            }
         }
-        state.restored()?;
-        Ok(state)
+    }
+
+    /// Restores the whole rows in the next bytes of a summary, and returns the start of the row after them.
+    pub(in crate::service) fn restore_summary(
+        &mut self,
+        mut bytes: Bytes,
+        is_last: bool,
+    ) -> Result<Bytes, WireError> {
+        while !bytes.is_empty() {
+            let mut reader = Reader::new(&bytes);
+            match reader.read() {
+                Ok((key, value)) => self.restore_row(&key, &value)?,
+                Err(error) if is_last => return Err(error),
+                Err(_) => break,
+            }
+            bytes = reader.rest();
+        }
+        if is_last {
+            self.restored()?;
+        }
+        Ok(bytes)
     }
 
     fn take_marks(&mut self, put: &mut impl FnMut(Vec<u8>, Option<Vec<u8>>)) {
@@ -246,7 +266,9 @@ impl State {
             b'F' => _ = self.from_files.insert(key.read()?, value.read()?),
             super::sharding::ROW => self.sharding.restore_row(&mut key, &mut value)?,
             b'c' => {
-                self.conversations.insert(ConversationId(key.word()?), read_conversation(&mut value)?);
+                let (id, conversation) = (ConversationId(key.word()?), read_conversation(&mut value)?);
+                self.index_conversation(id, &conversation.kind);
+                self.conversations.insert(id, conversation);
             }
             b'h' => {
                 self.homes.insert(UserId(key.word()?), value.read()?);
@@ -269,10 +291,17 @@ impl State {
                 if let Some(conversation) = self.conversations.get_mut(&id) {
                     // Rows are in the order of their keys, so members stay sorted.
                     conversation.members.push(Member { user, mark, since, dirty: false });
+                    // Shards other than the first hold copies of conversations, but no users.
+                    if self.sharding.copies.is_empty() {
+                        self.memberships.entry(user).or_default().insert(id);
+                    }
                 }
             }
             b'u' => {
-                self.users.insert(UserId(key.word()?), read_user(&mut value)?);
+                let (id, (name, email, hash)) = (UserId(key.word()?), value.read()?);
+                self.names.insert(Arc::clone(&name), NameOwner::User(id));
+                let conversations = self.memberships.remove(&id).unwrap_or_default();
+                self.users.insert(id, User { name, email, hash, conversations });
             }
             b'x' => {
                 let (user, there) = (UserId(key.word()?), ConversationId(key.word()?));
@@ -312,32 +341,12 @@ impl State {
         Ok(())
     }
 
-    /// Builds the indexes once all rows have been restored.
+    /// Reopens the last pages once all rows have been restored.
     fn restored(&mut self) -> Result<(), WireError> {
-        for (id, user) in &self.users {
-            self.names.insert(Arc::clone(&user.name), NameOwner::User(*id));
+        if !self.memberships.is_empty() {
+            return Err(WireError::new("a conversation has a member who is not a registered user"));
         }
         for (id, conversation) in &mut self.conversations {
-            // Add the conversation to its members' user entries, except in shards other than the first, which
-            // hold copies of conversations but no users.
-            for member in conversation.members.iter().filter(|_| self.sharding.copies.is_empty()) {
-                let user = self.users.get_mut(&member.user);
-                user.ok_or_else(|| {
-                    WireError::new("a conversation has a member who is not a registered user")
-                })?
-                .conversations
-                .insert(*id);
-            }
-            match &conversation.kind {
-                Kind::Direct(one, other) => drop(self.direct.insert((*one, *other), *id)),
-                Kind::Group { name, .. } => self.names.insert(Arc::clone(name), NameOwner::Group(*id)),
-                Kind::Foreign { user, cluster, name, is_group } => {
-                    let (cluster, name) = (Arc::clone(cluster), Arc::clone(name));
-                    let foreign = ForeignName { user: *user, cluster, name, is_group: *is_group };
-                    self.foreign.insert(foreign, *id);
-                }
-                Kind::Former { .. } => {}
-            }
             if let Some(page) = &mut conversation.open {
                 let first = conversation.pages.back().map_or(1, |page| page.first.0);
                 let messages = (conversation.last.0 + 1).checked_sub(first);
@@ -358,9 +367,12 @@ fn user_row(user: &User) -> Vec<u8> {
     row
 }
 
-fn read_user(value: &mut Reader<'_>) -> Result<User, WireError> {
-    let (name, email, hash) = value.read()?;
-    Ok(User { name, email, hash, conversations: SortedSet::new() })
+/// Encodes a row of a summary like a pair of `Bytes`.
+fn put_row(key: &[u8], value: &[u8], bytes: &mut Vec<u8>) {
+    for part in [key, value] {
+        part.len().put(bytes);
+        bytes.extend_from_slice(part);
+    }
 }
 
 fn conversation_row(conversation: &Conversation) -> Vec<u8> {

@@ -1,6 +1,7 @@
 //! Executes the requests of a Herd node's IRC and web clients.
 
 use ovid_agent::Conn;
+use ovid_irc::web_client::EVENTS_MAX;
 use ovid_irc::wire::{beginning, matches_mask};
 use ovid_irc::{Action, Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
 
@@ -150,27 +151,39 @@ impl Chat<'_> {
         }
         let mut session = Session { is_registered: true, ..Session::default() };
         let me = self.me();
-        let groups: Vec<GroupId> = self.node.groups().map(|(id, _)| id).collect();
-        for id in &groups {
-            if self.node.group(*id).is_some_and(|group| group.follower().policy().is_removed(me)) {
-                session.hidden.insert(*id);
-            }
-        }
+        let removed = self.node.groups().filter(|(_, group)| group.follower().policy().is_removed(me));
+        session.hidden = removed.map(|(id, _)| id).collect();
+        let groups = self.node.groups().map(|(id, _)| id).filter(|id| !session.hidden.contains(id));
+        let groups: Vec<GroupId> = groups.collect();
         if client >= WEB_CLIENTS_FROM {
             for (id, read_state) in &self.state.read_states {
                 session.listed.extend(read_state.unseen().map(|place| (place, *id)));
             }
+            // Web clients fetch the groups and their history themselves, and keep only the latest events.
+            for id in &groups[groups.len().saturating_sub(EVENTS_MAX)..] {
+                self.show_group(client, *id, events);
+            }
         } else {
             self.greet_with_status(client, events);
+            session.unshown = groups.into_iter().collect();
         }
         self.state.sessions.insert(client, session);
-        for id in groups {
-            if self.state.viewers(id).contains(&client) {
+        self.continue_greeting(client, events);
+    }
+
+    /// Joins an IRC client to as many groups as this turn allows, and queues their unseen messages.
+    pub(super) fn continue_greeting(&mut self, client: Conn, events: &mut Events) {
+        while let Some(session) = self.state.sessions.get_mut(&client)
+            && !self.state.greetings.defers(client)
+            && let Some(id) = session.unshown.pop_first()
+        {
+            if let Some(group) = self.node.group(id).filter(|_| !session.hidden.contains(&id)) {
+                let cost = 30
+                    + 2 * group.follower().people().online().count()
+                    + group.follower().history().len() / 4;
+                self.state.greetings.spend(self.now, cost);
                 self.show_group(client, id, events);
-                // Web clients fetch the history themselves.
-                if client < WEB_CLIENTS_FROM {
-                    self.catch_up(client, id);
-                }
+                self.catch_up(client, id);
             }
         }
     }

@@ -84,7 +84,7 @@ impl Chat<'_> {
 
     /// Reports changes in the connection state and the delivery states, and sends the notices that are due.
     pub(super) fn report_status(&mut self, web: &mut WebFrontEnd, events: &mut Events) {
-        let mut groups = std::mem::take(&mut self.state.status.written);
+        let mut groups = SortedSet::new();
         while let Some(event) = self.node.next_status() {
             if let StatusEvent::Delivery(group) = event {
                 groups.insert(group);
@@ -98,8 +98,11 @@ impl Chat<'_> {
         if former.is_some_and(|former| former.is_connected != connection.is_connected) {
             events.send(self.irc_clients(), Event::Remark(connection.to_string()));
         }
+        for group in std::mem::take(&mut self.state.status.written) {
+            self.update_page(group, true, web);
+        }
         for group in groups {
-            self.update_page(group, web);
+            self.update_page(group, false, web);
         }
         let due = self.state.status.notice_at.iter().filter(|(_, at)| **at <= self.now);
         for group in due.map(|(group, _)| *group).collect::<Vec<_>>() {
@@ -148,10 +151,14 @@ impl Chat<'_> {
         overview
     }
 
-    fn update_page(&mut self, group: GroupId, web: &mut WebFrontEnd) {
+    /// Finding a delivery state hashes the message, so a write updates `only_new` messages.
+    fn update_page(&mut self, group: GroupId, only_new: bool, web: &mut WebFrontEnd) {
         let Status { watched, notice_at, .. } = &mut self.state.status;
         let Some(messages) = watched.get_mut(&group) else { return };
         messages.retain_mut(|message| {
+            if only_new && message.delivery.is_some() {
+                return true;
+            }
             let delivery = self.node.delivery(group, message.id);
             if std::mem::replace(&mut message.delivery, delivery) != delivery {
                 web.delivery_changed(&message_ids::format(group, message.id), delivery.map(shown));

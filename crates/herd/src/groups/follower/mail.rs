@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ovid_agent::codec::Encoded;
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use super::{Follower, Me};
 use crate::groups::clock::Moment;
@@ -80,22 +80,30 @@ impl Follower {
 
     /// The recipients who have not confirmed one of the local user's messages.
     pub(in crate::groups) fn lacking(&self, id: MessageId) -> impl Iterator<Item = PersonId> {
+        self.confirmed_runs(id.stream.author)
+            .filter(move |(_, runs)| !covers(runs, id))
+            .map(|(person, _)| person)
+    }
+
+    /// Each recipient of the local user's messages, with the messages that the recipient has confirmed.
+    pub(super) fn confirmed_runs(&self, me: PersonId) -> impl Iterator<Item = (PersonId, &[Run])> {
         let pair = match self.group.access() {
             Access::Direct { people, .. } => Some([people.0, people.1]),
             _ => None,
         };
-        pair.into_iter().flatten().chain(self.policy.recipients()).filter(move |person| {
-            *person != id.stream.author && self.mail.receipts.get(person).is_none_or(|runs| !covers(runs, id))
-        })
+        let others = pair.into_iter().flatten().chain(self.policy.recipients()).filter(move |it| *it != me);
+        others.map(|person| (person, self.mail.receipts.get(&person).map_or(&[][..], Vec::as_slice)))
     }
 
-    pub(super) fn has_receipt(&self, id: MessageId) -> bool {
+    pub(in crate::groups) fn has_receipt(&self, id: MessageId) -> bool {
         self.mail.receipts.values().any(|runs| covers(runs, id))
     }
 
-    /// Whether a message has at least one receipt, and all other members have confirmed it.
-    pub(super) fn is_delivered(&self, id: MessageId) -> bool {
-        matches!(self.readers(id), (1.., 0))
+    /// Returns a test for whether a message has at least one receipt, and all other members have confirmed it.
+    pub(super) fn delivered(&self, me: PersonId) -> impl Fn(MessageId) -> bool {
+        // Most members have confirmed the same messages.
+        let distinct: SortedSet<&[Run]> = self.confirmed_runs(me).map(|(_, runs)| runs).collect();
+        move |id| distinct.iter().all(|runs| covers(runs, id)) && self.has_receipt(id)
     }
 
     /// The unencrypted items that describe this follower's state, by the rank of the items that they replace.

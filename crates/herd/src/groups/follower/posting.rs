@@ -8,6 +8,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use super::mail::Class;
 use super::{Follower, Me};
+use crate::groups::history::covers;
 use crate::groups::keys::{Envelope, KeyId};
 use crate::groups::message::{Message, MessageId};
 use crate::groups::packet::{Extension, Packet};
@@ -79,14 +80,15 @@ impl Follower {
 
     fn post_messages(&mut self, post: &mut Post<'_>) {
         let redated = std::mem::take(&mut self.mail.redated);
+        let is_delivered = self.delivered(post.me);
         post.outbox.retire(post.topic, |_, entry| match entry.purpose {
-            Purpose::Message { id, .. } => self.is_delivered(id) || redated.contains(&id),
+            Purpose::Message { id, .. } => is_delivered(id) || redated.contains(&id),
             _ => false,
         });
         self.enforce_budgets(post);
         let posted: SortedSet<MessageId> = post.messages().map(|(id, _)| id).collect();
         let waiting = self.history.written_by(post.me);
-        let waiting = waiting.filter(|it| !posted.contains(&it.id) && !self.is_delivered(it.id));
+        let waiting = waiting.filter(move |it| !posted.contains(&it.id) && !is_delivered(it.id));
         let (new, mut old): (Vec<&Message>, _) = waiting.partition(|it| !self.has_receipt(it.id));
         // The history for a newcomer, who may never return, must leave room for new messages.
         old.sort_by_key(|message| Reverse(message.place()));
@@ -123,11 +125,11 @@ impl Follower {
             return;
         }
         confirmed.sort_unstable();
-        let (mut used, mut excess) = (SortedMap::<PersonId, usize>::new(), SortedSet::new());
+        let recipients: Vec<_> = self.confirmed_runs(post.me).collect();
+        let (mut used, mut excess) = (vec![0; recipients.len()], SortedSet::new());
         for (_, id, slot, size) in confirmed.into_iter().rev() {
             let mut is_kept = false;
-            for person in self.lacking(id) {
-                let used = used.entry(person).or_default();
+            for (_, used) in recipients.iter().zip(&mut used).filter(|((_, runs), _)| !covers(runs, id)) {
                 *used += size;
                 is_kept |= *used <= budget;
             }

@@ -73,11 +73,11 @@ impl Group {
 
 impl Node {
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
-        self.groups.iter().map(|(id, group)| (*id, group))
+        self.groups.iter().map(|(id, group)| (*id, &**group))
     }
 
     pub fn group(&self, id: GroupId) -> Option<&Group> {
-        self.groups.get(&id)
+        self.groups.get(&id).map(Box::as_ref)
     }
 
     /// Looks up a followed group by its label, or a direct conversation by the other user's name.
@@ -105,7 +105,7 @@ impl Node {
 
     /// The direct conversation with a user, if there is one.
     pub fn find_direct(&self, person: PersonId) -> Option<GroupId> {
-        let me = self.me.identity.id();
-        self.groups.iter().find(|(_, group)| group.other(me) == Some(person)).map(|(id, _)| *id)
+        let (other, id) = self.direct.range((person, GroupId([0; 32]))..).next()?;
+        (*other == person).then_some(*id)
     }
 }

@@ -14,6 +14,7 @@ use ovid_overlay::{MemberEvent, Reason};
 use super::discovery::SEARCH_BACKOFF_FIRST;
 use super::relaying::MAIL_DELAY;
 use super::subscriptions::{held_name, keys_name, message_name};
+use super::writes::GROUP_COST;
 use super::{Contact, DHT_PORT, LAN, Node, NodeEvent, StatusEvent};
 use crate::dht::Dht;
 use crate::groups::follower::{FollowerEvent, Transmission};
@@ -74,6 +75,10 @@ impl Node {
     }
 
     pub fn timeout(&mut self, now: Time) {
+        self.budget.renew();
+        while let Some((id, news)) = self.budget.resume() {
+            self.tell(now, id, news);
+        }
         self.dht_timeout(now);
         self.relay.timeout(self.clock.at(now), &mut self.stored);
         self.relays.timeout(now);
@@ -103,13 +108,15 @@ impl Node {
             }
             let at = self.at(now);
             if let Some(group) = self.groups.get_mut(&id) {
+                self.budget.spend(now, GROUP_COST + group.follower.history().len() / 2);
                 group.follower.timeout(at, &self.me);
                 if group.mail_at.take_if(|due| *due <= now).is_some() {
                     self.update_mail(now, id);
                 }
             }
             self.settle_group(now, id);
-            if self.due.first().is_some_and(|first| first.1 == id && first.0 <= now) {
+            if self.budget.is_spent() || self.due.first().is_some_and(|first| first.1 == id && first.0 <= now)
+            {
                 // Leave the remaining work for the next input.
                 break;
             }
@@ -123,7 +130,12 @@ impl Node {
         let lan = self.lan.as_ref().map(Lan::deadline);
         [group, table, lan, self.members.deadline(), Some(self.call_at), self.redate_at, self.store_at]
             .into_iter()
-            .chain([Some(self.relay.deadline()), self.relays.deadline(), self.list_at])
+            .chain([
+                Some(self.relay.deadline()),
+                self.relays.deadline(),
+                self.list_at,
+                self.budget.deadline(),
+            ])
             .flatten()
             .min()
     }

@@ -201,7 +201,8 @@ impl Node {
             mail_at: None,
             limited: Vec::new(),
         };
-        self.groups.insert(id, group);
+        self.direct.extend(group.other(self.me.identity.id()).map(|other| (other, id)));
+        self.groups.insert(id, Box::new(group));
         self.due.insert((now, id));
         self.publish_group(now, id);
         self.subscribe(now, id);
@@ -217,6 +218,9 @@ impl Node {
         self.settle_group(now, id);
         self.post_mail(now, id);
         let group = self.groups.remove(&id).expect("the group was found above");
+        if let Some(other) = group.other(self.me.identity.id()) {
+            self.direct.remove(&(other, id));
+        }
         self.left.insert(id, group.follower.written());
         self.due.remove(&(group.due_at, id));
         self.members.remove(now, group.member);

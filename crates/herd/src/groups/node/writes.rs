@@ -27,6 +27,14 @@ pub(super) enum Deferred {
     Receipt(GroupId, Signed<Vec<Run>>),
 }
 
+/// A change that concerns all groups. Each group needs a signature of its own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum News {
+    Presence,
+    /// The nickname in the list of members.
+    Nick,
+}
+
 impl Node {
     /// Writes a message. Once it is persisted and broadcast, the node emits an event that carries the
     /// caller's token `writer`.
@@ -264,9 +272,25 @@ impl Node {
 
     /// Announces the user's presence in all groups.
     pub(super) fn announce(&mut self, now: Time) {
-        let ids: Vec<GroupId> = self.groups.keys().copied().collect();
-        for id in ids {
-            self.announce_in(now, id);
+        self.tell_all(now, News::Presence);
+    }
+
+    pub(super) fn tell_all(&mut self, now: Time, news: News) {
+        for id in self.groups.keys().copied().collect::<Vec<_>>() {
+            self.tell(now, id, news);
+        }
+    }
+
+    /// Tells a group now, or in a later turn.
+    pub(super) fn tell(&mut self, now: Time, id: GroupId, news: News) {
+        if self.budget.defers((id, news)) {
+            return;
+        }
+        self.budget.spend(now, GROUP_COST);
+        match news {
+            News::Presence => self.announce_in(now, id),
+            // Ignore errors, since only private groups have a list of members.
+            News::Nick => _ = self.introduce(now, id, None),
         }
     }
 
@@ -312,7 +336,7 @@ impl Node {
         let ids: Vec<GroupId> =
             self.groups.iter().filter(|(_, group)| is_new && knows(group)).map(|(id, _)| *id).collect();
         for id in ids {
-            self.announce_in(now, id);
+            self.tell(now, id, News::Presence);
         }
     }
 
@@ -324,6 +348,8 @@ impl Node {
     }
 }
 
+/// The cost of signing and sending one packet in a group.
+pub(super) const GROUP_COST: usize = 100;
 /// During a burst, timestamps may run ahead of the clock. Up to this lead, they are kept increasing across
 /// all groups.
 const BURST_MS: u64 = 1_000;

@@ -1,6 +1,8 @@
 //! JSON serialization that rejects values that could not be deserialized again. There are two cases:
 //! `serde_json` writes NaN and infinity as `null`, and it cannot parse more than 128 levels of nesting.
 
+use std::io;
+
 use serde::Serialize;
 use serde::ser::{self, Error as _};
 use serde_json::{Error, Result, Value};
@@ -13,6 +15,28 @@ pub(crate) const DEPTH_MAX: usize = 120;
 pub(crate) fn to_string(value: &impl Serialize) -> Result<String> {
     check(value, DEPTH_MAX)?;
     serde_json::to_string(value)
+}
+
+/// The length of [`to_string`]'s result. Fails as soon as it exceeds `bytes_max`.
+pub(crate) fn len(value: &impl Serialize, bytes_max: usize) -> Result<usize> {
+    let mut room = Room(bytes_max);
+    serde_json::to_writer(&mut room, value)?;
+    check(value, DEPTH_MAX)?;
+    Ok(bytes_max - room.0)
+}
+
+/// A writer that only counts down the bytes that it may still take.
+struct Room(usize);
+
+impl io::Write for Room {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 = self.0.checked_sub(bytes.len()).ok_or(io::ErrorKind::FileTooLarge)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Converts `value` to the JSON value that a client would parse from its text. `serde_json::to_value` gives a
@@ -130,4 +154,27 @@ compound! {
     SerializeMap { serialize_key(); serialize_value(); }
     SerializeStruct { serialize_field(&'static str); }
     SerializeStructVariant { serialize_field(&'static str); }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Endless;
+
+    impl Serialize for Endless {
+        fn serialize<S: ser::Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+            serializer
+                .collect_seq((0..u32::MAX).inspect(|count| assert!(*count < 100, "too many were visited")))
+        }
+    }
+
+    #[test]
+    fn a_length_is_exact_and_is_counted_only_up_to_its_limit() {
+        assert_eq!(
+            [len(&[1, 2], 5).ok(), len(&[1, 2], 4).ok(), len(&f64::NAN, 9).ok()],
+            [Some(5), None, None]
+        );
+        assert!(len(&Endless, 100).is_err());
+    }
 }

@@ -41,13 +41,15 @@ encoded! { struct MovedTimer { due_ms, command } }
 
 impl<S: StateMachine> State<S> {
     /// The keys from `first` on, each with the size of its data. A key that cannot be exported counts as too
-    /// large to move, so it stays in service on this shard.
+    /// large to move, so it stays in service on this shard. Counting stops once a key is too large.
     pub(crate) fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
         self.states.iter_from(first).map(|(key, state)| {
-            let timers: usize = self.timers.of(key).map(|(_, command)| command.len() + 10).sum();
-            let replies: usize =
-                self.remembered.of(key).map(|(at, reply)| idempotency::size(at, reply)).sum();
-            (&**key, json::to_string(state).map_or(MOVED_BYTES_MAX + 1, |json| json.len()) + timers + replies)
+            let timers = self.timers.of(key).map(|(_, command)| command.len() + 10);
+            let replies = self.remembered.of(key).map(|(at, reply)| idempotency::size(at, reply));
+            let add = |sum: usize, bytes| Some(sum + bytes).filter(|sum| *sum <= MOVED_BYTES_MAX);
+            let bytes =
+                json::len(state, MOVED_BYTES_MAX).ok().and_then(|it| timers.chain(replies).try_fold(it, add));
+            (&**key, bytes.unwrap_or(MOVED_BYTES_MAX + 1))
         })
     }
 

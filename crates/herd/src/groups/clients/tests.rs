@@ -447,3 +447,23 @@ fn a_late_backlog_does_not_resend_messages_that_a_web_client_fetched() {
     let shown = format!("{:?}", lab.world.happened().replies);
     assert!(shown.contains("belated") && !shown.contains("question"), "{shown}");
 }
+
+#[test]
+fn a_greeting_of_several_turns_joins_each_group_once_before_the_unseen_messages() {
+    let (mut lab, ann, bob) = Lab::in_mercury();
+    lab.close(ann);
+    lab.say(bob, "PRIVMSG #mercury :hello");
+    lab.world.crash(Peer(1));
+    lab.world.crash(Peer(2));
+    for number in 0..400 {
+        lab.command(0, &format!("follow g{number}"));
+    }
+    let ann = lab.connect(0);
+    let lines = lab.ask(ann, "PASS x\nNICK ann\nUSER u 0 * :u\nPING early");
+    let joins_before = |text| {
+        let end = lines.iter().position(|line| line.ends_with(text)).expect("it has arrived");
+        lines[..end].iter().filter(|line| line.contains(" JOIN ")).count()
+    };
+    assert!(joins_before("early") < 400);
+    assert_eq!(joins_before(":hello"), 401);
+}

@@ -16,8 +16,10 @@ mod job;
 mod tests;
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
+use ovid_agent::budget::Budget;
 use ovid_agent::health::Vitals;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
@@ -47,6 +49,8 @@ pub(crate) struct Gateway {
     free_slots: SortedSet<u32>,
     /// The writes that wait for a slot.
     queued: VecDeque<Exchange>,
+    /// Paces the encoding of listings.
+    budget: Budget<Exchange>,
     timeouts: u64,
 }
 
@@ -77,6 +81,7 @@ impl Gateway {
             calls: Calls::new(id, timeout),
             free_slots: (0..SLOTS_MAX).collect(),
             queued: VecDeque::new(),
+            budget: Budget::default(),
             timeouts: 0,
         }
     }
@@ -91,6 +96,10 @@ impl Gateway {
             }
             Input::Outside(NetworkEvent::HttpClosed { exchange }) => self.end(now, *exchange, out),
             Input::Timeout => {
+                self.budget.renew();
+                while let Some(exchange) = self.budget.resume() {
+                    self.encode(now, exchange, out);
+                }
                 for (exchange, why) in self.calls.sweep(now, out) {
                     if exchange == PROBE {
                         self.end(now, PROBE, out);
@@ -130,6 +139,7 @@ impl Gateway {
         self.bytes += job.bytes();
         match next {
             Next::Respond(response) => self.finish(now, exchange, response, out),
+            Next::Encode => self.encode(now, exchange, out),
             Next::Call(_) if job.is_listing() && self.bytes > BYTES_MAX => {
                 self.finish(now, exchange, error(429, BUSY), out);
             }
@@ -146,7 +156,7 @@ impl Gateway {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.calls.deadline().into_iter().chain(self.port.deadline()).min()
+        self.calls.deadline().into_iter().chain(self.port.deadline()).chain(self.budget.deadline()).min()
     }
 
     pub(crate) fn add_vitals(&self, vitals: &mut Vitals) {
@@ -167,6 +177,17 @@ impl Gateway {
             self.calls.send(now, exchange, 0, job.request(job.first_action()), out);
         }
         self.jobs.insert(exchange, job);
+    }
+
+    /// Encodes as much of a complete listing as this turn allows, and responds after its last item.
+    fn encode(&mut self, now: Time, exchange: Exchange, out: &mut Outbox<Message>) {
+        let Some(job) = self.jobs.get_mut(&exchange) else { return };
+        while !self.budget.defers(exchange) {
+            match job.encode_next() {
+                ControlFlow::Continue(cost) => self.budget.spend(now, cost),
+                ControlFlow::Break(response) => return self.finish(now, exchange, response, out),
+            }
+        }
     }
 
     fn finish(&mut self, now: Time, exchange: Exchange, response: HttpResponse, out: &mut Outbox<Message>) {

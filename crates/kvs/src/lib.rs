@@ -176,7 +176,10 @@ impl Kvs {
             Input::Committed { index, record } => self.committed(index, record, out),
             Input::NotCommitted { record, why } => self.not_committed(record, why, out),
             Input::Barrier { token } => self.on_barrier(now, token, out),
-            Input::Timeout => self.expire_watches(now, out),
+            Input::Timeout => {
+                self.expire_watches(now, out);
+                self.resume_reads(now, out);
+            }
             Input::Restore { rows, first, last } => self.restore(rows, first, last),
             _ => {}
         }
@@ -278,6 +281,7 @@ impl Kvs {
             self.quota.forget_pending();
             self.state.begin_restoring();
         }
+        self.state.free_replaced();
         for row in rows {
             if !self.state.restore(row) {
                 self.halted = Some(unknown_data::error(format_args!("the row {:?}", row.key)));
@@ -359,6 +363,10 @@ impl Agent for Kvs {
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.state.take_rows()
+    }
+
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        self.state.take_some_rows(rows)
     }
 
     fn vitals(&self, vitals: &mut Vitals) {

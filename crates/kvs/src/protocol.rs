@@ -137,6 +137,13 @@ encoded! {
 encoded! { enum Verdict { 1 => Applied, 2 => Conflict, 3 => Full } }
 encoded! { struct Item { key, value, flags, created, modified } }
 
+impl Item {
+    /// The cost of copying and encoding the item, for a [`Budget`](ovid_agent::budget::Budget).
+    pub(crate) fn cost(&self) -> usize {
+        1 + (self.key.len() + self.value.len()) / 200
+    }
+}
+
 impl Wire for Message {
     fn encode(&self, bytes: &mut Vec<u8>) {
         match self {

@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
+use ovid_agent::budget::Budget;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_agent::{Outbox, Peer};
 
 use crate::Kvs;
 use crate::message::KvsMessage;
-use crate::protocol::{Action, HttpMessage, Message, Reply, Request};
+use crate::protocol::{Action, HttpMessage, Item, Message, Reply, Request};
 
 /// The longest time for which a replica holds a watch.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
@@ -25,6 +26,9 @@ pub(crate) struct Reads {
     expiries: SortedSet<(Time, WatchId)>,
     /// The end of the current rate limit window, and the total size of the large replies sent in it.
     large_replies: (Time, usize),
+    /// Paces the reads of prefixes. `deferred` holds those that wait, by sender and call.
+    budget: Budget<(Peer, u64)>,
+    deferred: SortedMap<(Peer, u64), Request>,
     pub(crate) answered: u64,
 }
 
@@ -53,7 +57,7 @@ impl Reads {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.expiries.first().map(|(until, _)| *until)
+        self.expiries.first().map(|(until, _)| *until).into_iter().chain(self.budget.deadline()).min()
     }
 
     fn hold(&mut self, until: Time, from: Peer, request: Request) {
@@ -117,9 +121,22 @@ impl Kvs {
 
     /// Answers a read from the current state, or holds a watch.
     pub(crate) fn read(&mut self, now: Time, from: Peer, request: Request, out: &mut Outbox<Message>) {
+        // A single key is never deferred, because it could move to another shard meanwhile.
+        if request.is_prefix {
+            if self.reads.deferred.len() >= PENDING_MAX {
+                return;
+            } else if self.reads.budget.defers((from, request.call)) {
+                self.reads.deferred.insert((from, request.call), request);
+                return;
+            }
+            self.reads.budget.spend(now, 10 + self.state.keys() / 5000);
+        }
         let reply = match &request.action {
             Action::Read { with_values, from, .. } => {
                 let found = self.state.read(&request, *with_values, from.as_deref());
+                if let (Reply::Found { items, .. }, true) = (&found, request.is_prefix) {
+                    self.reads.budget.spend(now, items.iter().map(Item::cost).sum());
+                }
                 if self.reads.admits(now, &found) {
                     self.reads.answered += 1;
                     found
@@ -134,6 +151,14 @@ impl Kvs {
             Action::Write { .. } => return,
         };
         self.reply(from, request.call, reply, out);
+    }
+
+    pub(crate) fn resume_reads(&mut self, now: Time, out: &mut Outbox<Message>) {
+        self.reads.budget.renew();
+        while let Some((from, call)) = self.reads.budget.resume() {
+            let request = self.reads.deferred.remove(&(from, call)).expect("it was deferred");
+            self.read(now, from, request, out);
+        }
     }
 
     /// Answers the watches that a write may affect. The write is to `key`, or to all keys with that prefix if

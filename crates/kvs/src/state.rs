@@ -12,7 +12,7 @@ use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::{Index, StateDigest, hash};
 use serde::{Deserialize, Serialize};
 
-use self::entries::Entries;
+use self::entries::{Chunk, Entries};
 use self::indexes::Indexes;
 use self::rows::Changed;
 use self::writers::Writers;
@@ -25,6 +25,8 @@ const DIGEST_KEYS_MAX: usize = 2048;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct State {
     entries: Entries,
+    /// During a restore, the entries of the former state, which are freed as the new ones arrive.
+    replaced: Vec<Chunk>,
     /// `None` until a client port is used.
     indexes: Option<Indexes>,
     writers: Writers,
@@ -79,6 +81,7 @@ impl State {
     pub(super) fn new(clients_max: usize) -> Self {
         Self {
             entries: Entries::default(),
+            replaced: Vec::new(),
             indexes: None,
             writers: Writers::default(),
             clients: SortedMap::new(),

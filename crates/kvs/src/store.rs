@@ -115,6 +115,10 @@ impl Agent for Store {
         self.kvs.take_rows()
     }
 
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        self.kvs.take_some_rows(rows)
+    }
+
     fn visible_state(&self) -> Vec<(&'static str, String)> {
         self.kvs.visible_state()
     }
@@ -225,5 +229,50 @@ impl Agent for Console {
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
         self.gateway.iter().flat_map(Gateway::counters).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ovid_agent::{Exchange, HttpRequest, Index, NetworkEvent, NetworkRequest, PortId};
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Lists a store with 25,000 keys in one folder. Returns the list, and the numbers of turns and of pages.
+    fn list(query: &str) -> (Vec<Value>, usize, u64) {
+        let mut store = Store { kvs: Kvs::new(1), gateway: Some(Gateway::new(1, Duration::from_secs(1))) };
+        let keys =
+            (0..25_000).map(|number| format!("ka/{number}")).chain(["ka/\u{10ffff}x".into(), "ka0".into()]);
+        let rows: Vec<_> = keys.map(|key| Row { key: key.into(), value: Some("v".into()) }).collect();
+        store.kvs.restore(&rows, true, Some(Index(1)));
+        store.kvs.state.start_indexes(0);
+        let request = &HttpRequest::new("GET", &format!("/v1/kv/?stale&{query}"));
+        let event = NetworkEvent::HttpRequest { port: PortId(1), exchange: Exchange(1), request };
+        let (mut input, mut out) = (Some(Input::Outside(event)), Outbox::default());
+        for turns in 1..100 {
+            let before = store.kvs.reads.answered;
+            store.handle(Time::ZERO, input.take().unwrap_or(Input::Timeout), &mut out);
+            assert!(store.kvs.reads.answered <= before + 2, "a turn reads at most two pages");
+            if let Some(Output::Outside(NetworkRequest::Respond { response, .. })) = out.drain().next() {
+                return (response.read().expect("a list"), turns, store.kvs.reads.answered);
+            }
+            assert_eq!(store.deadline(), Some(Time::ZERO));
+        }
+        panic!("no response");
+    }
+
+    #[test]
+    fn a_listing_is_read_and_encoded_over_several_turns() {
+        let (entries, turns, _) = list("recurse");
+        assert!(entries.len() == 25_002 && entries.is_sorted_by_key(|entry| entry["Key"].as_str()));
+        assert!(turns >= 4, "{turns}");
+    }
+
+    #[test]
+    fn a_folder_in_a_listing_costs_at_most_one_page() {
+        assert_eq!(list("keys&separator=/"), (vec!["a/".into(), "a0".into()], 1, 2));
     }
 }

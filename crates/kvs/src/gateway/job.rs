@@ -1,6 +1,8 @@
 //! The progress of one HTTP request. A blocking query alternates between reading its result and watching the
 //! shards, until the result's index is higher than the client's.
 
+use std::ops::ControlFlow;
+
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_agent::{HttpRequest, HttpResponse};
@@ -35,13 +37,18 @@ struct Read {
     wait_until: Time,
     /// The index reported by each shard that has been read. Their sum is the index of the result.
     indexes: Vec<u64>,
+    /// The items by the name under which they are listed.
     items: SortedMap<String, Item>,
     bytes: usize,
+    /// The JSON of a complete listing, up to the first item that is still in `items`.
+    body: Vec<u8>,
 }
 
 /// What a job does after a reply.
 pub(super) enum Next {
     Respond(HttpResponse),
+    /// Encodes its listing with [`Job::encode_next`].
+    Encode,
     /// Calls these shards.
     Call(Vec<(u32, Action)>),
     /// Cancels its calls, and reads again.
@@ -79,6 +86,7 @@ impl Job {
                     indexes: Vec::new(),
                     items: SortedMap::new(),
                     bytes: 0,
+                    body: Vec::new(),
                 };
                 (is_prefix, Task::Read(read))
             }
@@ -131,12 +139,7 @@ impl Job {
                 if read.indexes.len() == shard as usize {
                     read.indexes.push(index);
                 }
-                for item in items {
-                    read.bytes += item.key.len() + item.value.len() + ITEM_OVERHEAD_BYTES;
-                    // A key that migrates during the listing may appear twice. The copy that is read later is
-                    // newer, so it wins.
-                    read.items.insert(item.key.clone(), item);
-                }
+                let next = read.add_page(&self.key, items, next);
                 if read.bytes > LISTING_BYTES_MAX {
                     let why = format!("the listing exceeds {LISTING_BYTES_MAX} bytes: use a longer prefix");
                     return Next::Respond(error(413, why));
@@ -166,6 +169,24 @@ impl Job {
         Next::Call(vec![(shard + 1, self.first_action())])
     }
 
+    /// Encodes one item of a complete listing and returns its cost, or returns the response after the last.
+    pub(super) fn encode_next(&mut self) -> ControlFlow<HttpResponse, usize> {
+        let Task::Read(read) = &mut self.task else { unreachable!("only a read has a listing") };
+        let Some((name, item)) = read.items.pop_first() else {
+            read.body.push(b']');
+            let body = std::mem::take(&mut read.body).into();
+            return ControlFlow::Break(read.with_index(HttpResponse { body, ..HttpResponse::json(&()) }));
+        };
+        read.body.push(if read.body.is_empty() { b'[' } else { b',' });
+        let cost = item.cost();
+        let written = match read.shape {
+            Shape::Names { .. } => serde_json::to_writer(&mut read.body, &name),
+            _ => serde_json::to_writer(&mut read.body, &entry(item)),
+        };
+        written.expect("numbers and texts only");
+        ControlFlow::Continue(cost)
+    }
+
     pub(super) fn timed_out(&self, why: &str) -> HttpResponse {
         match self.task {
             Task::Read(_) => error(503, format!("the read failed, because {why}")),
@@ -191,22 +212,48 @@ impl Read {
         (shard, Action::Watch { is_stale: self.is_stale, index: self.indexes[shard as usize], hold_ms })
     }
 
+    /// Adds a page, and returns where the shard's next page starts. It skips the rest of a listed folder.
+    fn add_page(&mut self, prefix: &str, items: Vec<Item>, next: Option<String>) -> Option<String> {
+        let separator = if let Shape::Names { separator } = &self.shape { separator.as_str() } else { "" };
+        let mut folder: Option<String> = None;
+        for item in items {
+            if folder.as_ref().is_some_and(|folder| item.key.starts_with(folder)) {
+                continue;
+            }
+            let found = item
+                .key
+                .get(prefix.len()..)
+                .filter(|_| !separator.is_empty())
+                .and_then(|it| it.find(separator));
+            folder = found.map(|at| item.key[..prefix.len() + at + separator.len()].to_owned());
+            self.bytes += item.key.len() + item.value.len() + ITEM_OVERHEAD_BYTES;
+            // A key that migrates during the listing may appear twice. The copy that is read later is newer, so
+            // it wins.
+            self.items.insert(folder.as_ref().unwrap_or(&item.key).clone(), item);
+        }
+        Some(next?).max(folder.map(|folder| format!("{folder}{}", char::MAX)))
+    }
+
     /// Responds with the result that has been read, or starts to watch all shards.
     fn complete(&mut self, now: Time, prefix: &str) -> Next {
-        let (items, index) = (std::mem::take(&mut self.items), self.indexes.iter().sum());
-        self.bytes = 0;
-        if index <= self.index && now < self.wait_until {
+        if self.indexes.iter().sum::<u64>() <= self.index && now < self.wait_until {
+            (self.items, self.bytes) = (SortedMap::new(), 0);
             return Next::Call((0..).take(self.indexes.len()).map(|shard| self.watch(now, shard)).collect());
         }
-        let response = match (&self.shape, items.values().next()) {
-            (Shape::Names { separator }, first) if first.is_some() || prefix.is_empty() => {
-                HttpResponse::json(&consul_kv::names(items.keys().map(String::as_str), prefix, separator))
-            }
+        let response = match (&self.shape, self.items.values().next()) {
+            (Shape::Names { .. }, None) if prefix.is_empty() => HttpResponse::json(&[""; 0]),
             (_, None) => HttpResponse::empty(404),
             (Shape::Raw, Some(item)) => consul_kv::raw(item.value.clone()),
-            _ => HttpResponse::json(&items.into_values().map(entry).collect::<Vec<_>>()),
+            (Shape::Entry, Some(_)) => {
+                HttpResponse::json(&[self.items.pop_first().map(|(_, item)| entry(item))])
+            }
+            (Shape::Tree | Shape::Names { .. }, Some(_)) => return Next::Encode,
         };
-        Next::Respond(consul_kv::with_index(response, index, !self.is_stale))
+        Next::Respond(self.with_index(response))
+    }
+
+    fn with_index(&self, response: HttpResponse) -> HttpResponse {
+        consul_kv::with_index(response, self.indexes.iter().sum(), !self.is_stale)
     }
 }
 

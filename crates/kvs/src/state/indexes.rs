@@ -109,6 +109,11 @@ impl State {
             }
             Change::Put { value, flags, .. } => self.put(key, value, *flags),
             Change::Delete { .. } => {
+                let chunks = if request.is_prefix { self.entries.detach(key) } else { Vec::new() };
+                if !chunks.is_empty() {
+                    self.chunks_deleted(chunks);
+                    self.raise_floor();
+                }
                 for key in self.matches(request, key).map(|(key, _)| key.to_owned()).collect::<Vec<_>>() {
                     self.remove(&key);
                 }
@@ -120,8 +125,10 @@ impl State {
     /// The index of the key or prefix of a request.
     pub(crate) fn index_of(&self, request: &Request) -> u64 {
         let floor = self.indexes.map_or(UNINDEXED, |indexes| indexes.floor);
-        let mut indexes = self.matches(request, &request.key).map(|(_, entry)| entry.modified);
-        if request.is_prefix { indexes.fold(floor, u64::max) } else { indexes.next().unwrap_or(floor) }
+        if request.is_prefix {
+            return self.entries.newest(&request.key, floor);
+        }
+        self.entries.get(&request.key).map_or(floor, |entry| entry.modified)
     }
 
     /// Reads one page of the entries of a request.

@@ -61,7 +61,7 @@ impl State {
         // opened at the first shard, so if it lacks a session with an applied index, it has evicted the
         // session.
         let evicted = newest.fold(self.evicted_max.unwrap_or(self.applied.0), u64::max);
-        let items = keys.iter().filter_map(|key| Some(self.entries.get(*key)?.to_item(key, true)));
+        let items = keys.iter().filter_map(|key| Some(self.entries.get(key)?.to_item(key, true)));
         let (entries, indexed) = if self.has_indexes() {
             let (index, writers) = (self.current_index(), self.writers.clone());
             (Vec::new(), Some(Indexed { items: items.collect(), index, writers }))

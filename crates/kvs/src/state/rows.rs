@@ -6,17 +6,20 @@
 //! state of Consul's indexes. The rest of the state is derived from these rows.
 
 use bytes::Bytes;
+use ovid_agent::budget::TURN_COST;
 use ovid_agent::codec::{Encoded, Reader};
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::{Index, Row};
 
 use super::State;
-use super::entries::Entry;
+use super::entries::{Chunk, Entry};
 
 /// The changes since the last call of [`State::take_rows`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Changed {
     keys: SortedSet<Box<str>>,
+    /// The entries that went with a prefix. Those that were also written are in `keys` too.
+    deleted: Vec<Chunk>,
     clients: SortedSet<u64>,
     writers: SortedSet<u64>,
     indexes: bool,
@@ -28,15 +31,46 @@ impl State {
     /// Returns the rows that have changed since the last call or the last restore. The first call on a state
     /// that was never restored returns all rows.
     pub(crate) fn take_rows(&mut self) -> Vec<Row> {
-        let changed = self.changed.replace(Changed::default()).unwrap_or_else(|| Changed {
-            keys: self.entries.keys().cloned().collect(),
+        let mut rows = Vec::new();
+        while !self.take_some_rows(&mut rows) {}
+        rows
+    }
+
+    /// Adds a part of [`Self::take_rows`] to `rows`. Returns whether it was the last.
+    pub(crate) fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        let mut changed = self.changed.take().unwrap_or_else(|| self.everything());
+        let mut cost = 0;
+        while cost < TURN_COST {
+            if let Some(chunk) = changed.deleted.pop() {
+                cost += chunk.values.values().map(|entry| 1 + entry.value.len() / 4096).sum::<usize>();
+                let keys = chunk.values.into_keys().filter(|key| !changed.keys.contains(key));
+                rows.extend(keys.map(|key| row_of_key(&key, None)));
+            } else if let Some(key) = changed.keys.pop_first() {
+                cost += 1;
+                rows.push(row_of_key(&key, self.entries.get(&key)));
+            } else {
+                self.add_other_rows(&changed, rows);
+                self.changed = Some(Changed::default());
+                return true;
+            }
+        }
+        self.changed = Some(changed);
+        false
+    }
+
+    fn everything(&self) -> Changed {
+        Changed {
+            keys: self.entries.starting_at("").map(|(key, _)| key.into()).collect(),
+            deleted: Vec::new(),
             clients: self.clients.keys().copied().collect(),
             writers: self.writers.0.keys().copied().collect(),
             indexes: self.has_indexes(),
             missing: !self.missing.is_empty(),
             shards: self.divided.is_some() || self.evicted_max.is_some_and(|evicted| evicted > 0),
-        });
-        let keys = changed.keys.iter().map(|key| self.row_of_key(key));
+        }
+    }
+
+    fn add_other_rows(&self, changed: &Changed, rows: &mut Vec<Row>) {
         let clients = changed.clients.iter().map(|index| self.row_of_client(*index));
         let missing = changed.missing.then(|| Row { key: MISSING.into(), value: Some(json(&self.missing)) });
         let shards = (self.divided, self.evicted_max.unwrap_or_default());
@@ -48,13 +82,20 @@ impl State {
         let indexes = self.indexes.filter(|_| changed.indexes);
         let indexes =
             indexes.map(|indexes| Row { key: INDEXES.into(), value: Some(indexes.encoded().into()) });
-        keys.chain(clients).chain(writers).chain(indexes).chain(missing).chain(shards).collect()
+        rows.extend(clients.chain(writers).chain(indexes).chain(missing).chain(shards));
     }
 
     /// Clears the state before it is restored from rows.
     pub(crate) fn begin_restoring(&mut self) {
         let evicted_max = self.evicted_max.map(|_| 0);
-        *self = Self { evicted_max, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
+        let replaced = self.entries.detach("");
+        *self =
+            Self { replaced, evicted_max, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
+    }
+
+    /// Frees some entries of the former state. Call this for each part of a snapshot.
+    pub(crate) fn free_replaced(&mut self) {
+        self.replaced.truncate(self.replaced.len().saturating_sub(CHUNKS_FREED_MAX));
     }
 
     /// Restores a row. Returns `false` if the row is invalid.
@@ -82,12 +123,19 @@ impl State {
     /// Finishes a restore whose rows cover the records up to `last`.
     pub(crate) fn end_restoring(&mut self, last: Index) {
         self.applied = last;
+        self.replaced.clear();
     }
 
     /// Marks a key's row as changed.
     pub(super) fn key_changed(&mut self, key: &str) {
         if let Some(changed) = self.changed.as_mut().filter(|changed| !changed.keys.contains(key)) {
             changed.keys.insert(key.into());
+        }
+    }
+
+    pub(super) fn chunks_deleted(&mut self, chunks: Vec<Chunk>) {
+        if let Some(changed) = &mut self.changed {
+            changed.deleted.extend(chunks.into_iter().rev());
         }
     }
 
@@ -124,11 +172,6 @@ impl State {
         }
     }
 
-    fn row_of_key(&self, key: &str) -> Row {
-        let value = self.entries.get(key).map(Entry::to_row);
-        Row { key: [&[KEY], key.as_bytes()].concat().into(), value }
-    }
-
     fn row_of_client(&self, index: u64) -> Row {
         let key = [&[CLIENT][..], &index.to_be_bytes()].concat().into();
         Row { key, value: self.clients.get(&index).map(json) }
@@ -155,10 +198,15 @@ impl State {
     }
 }
 
+fn row_of_key(key: &str, entry: Option<&Entry>) -> Row {
+    Row { key: [&[KEY], key.as_bytes()].concat().into(), value: entry.map(Entry::to_row) }
+}
+
 fn json(value: &impl serde::Serialize) -> Bytes {
     serde_json::to_vec(value).expect("numbers and texts only").into()
 }
 
+const CHUNKS_FREED_MAX: usize = 256;
 /// The prefix of a key's row.
 const KEY: u8 = b'k';
 /// The prefix of a client's row. The session index follows it.
@@ -294,6 +342,29 @@ mod tests {
             other.put("x", b"y", 0);
             prop_assert_eq!(kept.restored(other, state.applied()), state);
         }
+    }
+
+    #[test]
+    fn a_prefix_is_gone_at_once_and_its_rows_follow_in_parts() {
+        let (mut state, mut kept) = (State::new(3), StoredRows::default());
+        (0..25_000).for_each(|number| state.put(&format!("a/{number}"), b"v", 0));
+        state.put("b", b"v", 0);
+        kept.take(state.take_rows());
+        for number in 1..=2 {
+            let action = Action::Write { number, slot: 0, change: Change::Delete { cas: None } };
+            state.write(
+                Index(number),
+                &Request { call: number, is_prefix: true, key: "a/".into(), action },
+                false,
+            );
+            assert_eq!(state.keys(), 1);
+            assert!(state.changed.as_ref().is_some_and(|it| it.keys.len() < 40), "few keys were visited");
+            (0..30 / number).for_each(|number| state.put(&format!("a/{number}"), b"again", 0));
+        }
+        let mut rows = Vec::new();
+        assert_eq!([(); 3].map(|()| state.take_some_rows(&mut rows)), [false, false, true]);
+        kept.take(rows);
+        assert_eq!(kept.restored(State::new(3), Index(2)), state);
     }
 
     #[test]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 from consul_support import CONSUL, LIMIT_SECONDS, OVID, AgentCase, needs_consul, run
 from grading_support import wait_for
@@ -59,3 +61,45 @@ class KvsPort(AgentCase):
         self.ok(self.consul("kv delete", "other"))
         exported = json.loads(self.ok(self.consul("kv export")))
         self.assertEqual(exported, [{"key": "app/a%2Fb c", "flags": 7, "value": "/wAK"}])
+
+
+class LargeDeletion(AgentCase):
+    """The rows of a deleted prefix take several turns, while further writes arrive."""
+
+    def start(self, entry: dict[str, object]) -> subprocess.Popen[bytes]:
+        box = f"{self.host.ip}:{self.host.base}"
+        settings = {"data": str(self.folder / "data"), "control": f"{self.host.ip}:{self.host.base + 2}"}
+        entries = {"store": {**entry, "box": box}, "box": {"type": "box", "box": box, "attrs": settings}}
+        (self.folder / "grid.json").write_text(json.dumps(entries))
+        process = self.host.spawn("log", OVID, "grid", "run", self.folder / "grid.json", box)
+        self.assertTrue(wait_for(self.is_ready, LIMIT_SECONDS), self.host.output())
+        return process
+
+    def is_ready(self) -> bool:
+        with contextlib.suppress(OSError):
+            return self.host.request("GET", "kv/none")[0] == 404
+        return False
+
+    def put_all(self, keys: list[str]) -> None:
+        with ThreadPoolExecutor(16) as pool:
+            replies = pool.map(lambda key: self.host.request("PUT", f"kv/{key}", b"x" * 64_000)[1], keys)
+            self.assertEqual(set(replies), {True})
+
+    def check(self, log: object) -> None:
+        self.host = self.agent(1, "unused")
+        entry: dict[str, object] = {"type": "kvs", "attrs": {"log": log, "http": self.host.http}}
+        process = self.start(entry)
+        keys = [f"a/{number:03}" for number in range(700)]
+        self.put_all(keys)
+        self.assertIs(self.host.request("DELETE", "kv/a/?recurse")[1], True)
+        self.put_all(keys[::7])
+        process.kill()
+        process.wait()
+        self.start(entry)
+        self.assertEqual(self.host.request("GET", "kv/?keys")[1], keys[::7])
+
+    def test_with_a_local_log(self) -> None:
+        self.check("local")
+
+    def test_with_a_replicated_log(self) -> None:
+        self.check({"members": ["store"]})

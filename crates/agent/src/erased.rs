@@ -37,6 +37,13 @@ pub trait ErasedAgent: Send {
     /// See [`Agent::take_rows`].
     fn take_rows(&mut self) -> Vec<Row>;
 
+    /// See [`Agent::take_some_rows`].
+    #[doc(hidden)]
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        rows.append(&mut self.take_rows());
+        true
+    }
+
     /// See [`Agent::counters`].
     fn counters(&self) -> Vec<(&'static str, u64)>;
 
@@ -143,6 +150,10 @@ where
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.agent.take_rows()
+    }
+
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        self.agent.take_some_rows(rows)
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
@@ -264,6 +275,10 @@ impl Agent for AnyAgent {
 
     fn take_rows(&mut self) -> Vec<Row> {
         self.agent.take_rows()
+    }
+
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        self.agent.take_some_rows(rows)
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

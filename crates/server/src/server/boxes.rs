@@ -399,12 +399,14 @@ impl Role for BoxRole {
     }
 
     fn timeout(core: &mut Core<Self>, now: Time) {
+        core.continue_snapshots(now);
         core.send_delayed(now);
         core.status_port_timeout(now);
     }
 
     fn deadline(&self) -> Option<Time> {
-        let all = [self.experiment.deadline(), self.status_port.deadline()];
+        let snapshots = (!self.logs.snapshots.is_empty()).then_some(Time::ZERO);
+        let all = [self.experiment.deadline(), self.status_port.deadline(), snapshots];
         all.into_iter().flatten().min()
     }
 }

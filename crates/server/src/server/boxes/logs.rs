@@ -58,6 +58,7 @@ pub(super) struct Logs {
     pub(super) space: SortedMap<Peer, DiskSpace>,
     /// The file that lists what an agent's log has lost, until the operator accepts the loss.
     pub(super) loss_notices: SortedMap<Peer, PathBuf>,
+    pub(super) snapshots: SortedMap<LogId, super::stores::Snapshot>,
     ids_used: u64,
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered, Write, log_throttle, unknown_data,
+    Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered, Row, Write, log_throttle, unknown_data,
 };
 
 use super::BoxRole;
@@ -13,6 +13,14 @@ use super::local_log::StartInput;
 use crate::server::agents::QueuedInput;
 use crate::server::core::{Core, Role};
 use crate::server::outputs::LogId;
+
+/// The changed rows of a local log, while its agent hands them over in several turns.
+#[derive(Debug, Default)]
+pub(super) struct Snapshot {
+    rows: Vec<Row>,
+    /// The records that have become durable meanwhile, which the rows must not reflect.
+    held: Vec<(Index, Bytes)>,
+}
 
 impl Core<BoxRole> {
     /// Proposes an agent's record to its log.
@@ -91,24 +99,54 @@ impl Core<BoxRole> {
 
     /// Delivers a record to an agent. If a snapshot is due, also writes the agent's rows.
     pub(super) fn deliver_record(&mut self, agent: Peer, index: Index, record: &Bytes, now: Time) {
+        if !self.role.logs.snapshots.is_empty()
+            && let Some(log) = self.role.logs.local(agent).map(|local| local.id())
+            && let Some(snapshot) = self.role.logs.snapshots.get_mut(&log)
+        {
+            return snapshot.held.push((index, record.clone()));
+        }
         self.deliver(agent, Input::Committed { index, record }, now);
         if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len())) {
             self.write_rows(agent);
         }
     }
 
-    /// Writes an agent's changed rows to its local log.
+    /// Starts to write an agent's changed rows to its local log, unless that is in progress.
     pub(super) fn write_rows(&mut self, agent: Peer) {
-        // The rows of a halted agent would claim to cover a record that it has not applied.
-        if self.agents.halted(agent).is_some() {
-            return;
+        let Some(log) = self.role.logs.local(agent).map(|local| local.id()) else { return };
+        let mut snapshot = Snapshot::default();
+        if !self.role.logs.snapshots.contains_key(&log) && !self.take_rows(agent, &mut snapshot.rows) {
+            self.role.logs.snapshots.insert(log, snapshot);
         }
-        let rows = self.agents.get_mut(agent).map(|hosted| hosted.agent.take_rows());
-        // An agent halts if it cannot produce its rows. The snapshot must then not advance.
-        let rows = rows.filter(|_| self.agents.halted(agent).is_none());
-        if let (Some(rows), Some(local)) = (rows, self.role.logs.local(agent)) {
-            local.keep(rows, &mut self.outputs);
+    }
+
+    pub(super) fn continue_snapshots(&mut self, now: Time) {
+        for (log, mut snapshot) in std::mem::take(&mut self.role.logs.snapshots) {
+            let Some(agent) = self.role.logs.agent_of(log) else { continue };
+            if self.take_rows(agent, &mut snapshot.rows) {
+                for (index, record) in snapshot.held {
+                    self.deliver_record(agent, index, &record, now);
+                }
+            } else {
+                self.role.logs.snapshots.insert(log, snapshot);
+            }
         }
+    }
+
+    /// Takes the next part of an agent's rows, and writes them after the last. Returns whether it is done.
+    fn take_rows(&mut self, agent: Peer, rows: &mut Vec<Row>) -> bool {
+        let Some(hosted) = self.agents.get_mut(agent) else { return true };
+        while hosted.agent.halted().is_none() && !hosted.agent.take_some_rows(rows) {
+            // No record may be held during the replay, because the agent would start without it.
+            if hosted.started {
+                return false;
+            }
+        }
+        // The rows of a halted agent are incomplete, or would claim a record that it has not applied.
+        if let (None, Some(local)) = (self.agents.halted(agent), self.role.logs.local(agent)) {
+            local.keep(std::mem::take(rows), &mut self.outputs);
+        }
+        true
     }
 
     /// Runs a range scan over the rows in an agent's local log.

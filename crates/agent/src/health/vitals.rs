@@ -20,11 +20,16 @@ pub struct Vitals {
 }
 
 /// The longest turn of the event loop within a period.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Turn {
     clock: &'static str,
     window: &'static str,
+    #[serde(rename = "seconds", serialize_with = "as_seconds")]
     length: Duration,
+}
+
+fn as_seconds<S: serde::Serializer>(length: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(length.as_secs_f64())
 }
 
 #[derive(Clone, Debug)]
@@ -49,7 +54,7 @@ pub struct Report {
     pub limits: Vec<Limit>,
     /// The certificates on which the process depends.
     pub certificates: Vec<Certificate>,
-    #[serde(skip)]
+    #[serde(rename = "longest_turns", skip_deserializing, skip_serializing_if = "Vec::is_empty")]
     turns: Vec<Turn>,
 }
 

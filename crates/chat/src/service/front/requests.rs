@@ -23,6 +23,8 @@ use crate::service::{
     TIMESTAMP_BYTES_MAX, Target, UserId,
 };
 
+const OVERLOADED: &str = "too many responses are unread: read them before sending more requests";
+
 impl Front {
     /// Handles a request now, or holds it until an earlier request has finished.
     pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route, bytes: usize) {
@@ -43,7 +45,7 @@ impl Front {
             } else if client.unanswered > in_flight_max {
                 Some(format!("at most {} requests may be in flight", self.settings.in_flight_max))
             } else if client.is_overloaded() {
-                Some("too many responses are unread: read them before sending more requests".to_owned())
+                Some(OVERLOADED.to_owned())
             } else if waits && !client.may_hold(bytes) {
                 Some("too many requests are queued behind an earlier one".to_owned())
             } else {
@@ -62,6 +64,14 @@ impl Front {
             return self.hang_up(turn, conn);
         }
         client.held.push(route, bytes);
+    }
+
+    /// Handles a request that was held. The responses to earlier queries may have piled up meanwhile.
+    pub(super) fn held_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route) {
+        if is_query(&route) && self.clients.get(&conn).is_some_and(Client::is_overloaded) {
+            return self.answer_mistake(turn.now, conn, &wire::failed(route.id, ErrorCode::Busy, OVERLOADED));
+        }
+        self.request(turn, conn, route, false);
     }
 
     /// Handles a request. An unknown user or group is an error only if `is_up_to_date`; otherwise the request

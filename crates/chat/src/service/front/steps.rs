@@ -283,7 +283,7 @@ impl Front {
             && !self.budget.defers(conn)
             && let Some(route) = client.held.pop()
         {
-            self.request(turn, conn, route, false);
+            self.held_request(turn, conn, route);
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Tests that large jobs are spread over turns, and lose nothing.
 
+use ovid_agent::wire::LengthFrames;
 use ovid_agent::{Epoch, Input, Peer, Port, Why};
 
 use super::super::test_cluster::*;
-use crate::proto::{Route, WhoRequest};
+use crate::proto::{Route, WhoRequest, read_route};
 use crate::service::{Command, ConversationId, MessengerMessage, State, Target, UserId};
 
 const OTHERS: usize = 500;
@@ -58,7 +59,11 @@ fn pipelined_queries_take_several_turns_and_are_not_overtaken() {
         cluster.send(ann, &Route { id, who: Some(WhoRequest::default()), ..Route::default() });
     }
     cluster.send(ann, &Route { id: 101, ..access("not a name", PASSWORD, None) });
-    assert_paced(&cluster.turns(ann), "other500", 100, 20);
+    let turns = cluster.turns(ann);
+    assert_paced(&turns, "other500", 100, 20);
+    let bytes = turns.concat();
+    let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("whole frames");
+    assert!(frames.map(|frame| read_route(frame).expect("a Route").0.id).eq(1..=101));
 }
 
 #[test]

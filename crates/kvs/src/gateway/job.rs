@@ -227,8 +227,8 @@ impl Read {
                 .and_then(|it| it.find(separator));
             folder = found.map(|at| item.key[..prefix.len() + at + separator.len()].to_owned());
             self.bytes += item.key.len() + item.value.len() + ITEM_OVERHEAD_BYTES;
-            // A key that migrates during the listing may appear twice. The copy that is read later is newer, so
-            // it wins.
+            // A key that migrates during the listing may appear twice. The copy that is read later is newer,
+            // so it wins.
             self.items.insert(folder.as_ref().unwrap_or(&item.key).clone(), item);
         }
         Some(next?).max(folder.map(|folder| format!("{folder}{}", char::MAX)))

@@ -342,8 +342,8 @@ impl Member {
         }
     }
 
-    /// Sends each waiting front one part of its summary. A front in the same box would otherwise fetch all parts
-    /// in one turn.
+    /// Sends each waiting front one part of its summary. A front in the same box would otherwise fetch all
+    /// parts in one turn.
     fn send_summaries(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         let mut current = None;
         for (peer, front) in &mut self.fronts {

@@ -46,7 +46,7 @@ impl State {
         self.direct(one, other).is_some() || sets[0].iter().any(|id| sets[1].contains(id))
     }
 
-    /// The conversations of `user` with deleted users whose names have the [`letters`] of `name`, in id order.
+    /// The conversations of `user` with deleted users whose names have the [`letters`] of `name`, by id.
     pub(in crate::service) fn former_like(
         &self,
         user: UserId,

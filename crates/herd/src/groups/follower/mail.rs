@@ -99,7 +99,7 @@ impl Follower {
         self.mail.receipts.values().any(|runs| covers(runs, id))
     }
 
-    /// Returns a test for whether a message has at least one receipt, and all other members have confirmed it.
+    /// Returns a test for whether a message has a receipt, and all other members have confirmed it.
     pub(super) fn delivered(&self, me: PersonId) -> impl Fn(MessageId) -> bool {
         // Most members have confirmed the same messages.
         let distinct: SortedSet<&[Run]> = self.confirmed_runs(me).map(|(_, runs)| runs).collect();

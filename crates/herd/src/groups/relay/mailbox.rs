@@ -59,6 +59,8 @@ pub(super) const ALL_BYTES_MAX: usize = 128 << 20;
 pub(super) const AGE_MS_MAX: u64 = 30 * 86_400_000;
 /// The bytes charged for an item in addition to its body. This also bounds the number of items.
 pub(super) const ITEM_OVERHEAD: usize = 512;
+/// The most items that expire in one turn.
+pub(super) const EXPIRED_MAX: usize = 2_000;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 impl Mailbox {
@@ -127,9 +129,10 @@ impl Mailbox {
         fitting.collect()
     }
 
+    /// Up to [`EXPIRED_MAX`] of the items that are too old.
     pub(super) fn expired(&self, unix_ms: u64) -> Vec<ItemKey> {
         let old = self.items.values().filter(|item| item.time_ms.saturating_add(AGE_MS_MAX) <= unix_ms);
-        old.map(|item| item.key).collect()
+        old.take(EXPIRED_MAX).map(|item| item.key).collect()
     }
 }
 
@@ -170,5 +173,27 @@ impl Source {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
             IpAddr::V6(ip) => (ip.to_bits() >> 64 << 64).to_be_bytes(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_mail_expires_in_parts() {
+        let (mut mailbox, first) = (Mailbox::default(), ItemKey::first(Topic(PersonId([1; 32]))));
+        for number in (0_u128..).take(EXPIRED_MAX + 1) {
+            let key = ItemKey { slot: Slot(number.to_be_bytes()), ..first };
+            assert!(
+                mailbox.insert(Item { key, source: Source([0; 16]), time_ms: 0, body: "".into() }).is_ok()
+            );
+        }
+        for count in [EXPIRED_MAX, 1, 0] {
+            assert_eq!(
+                mailbox.expired(AGE_MS_MAX).into_iter().filter(|key| mailbox.remove(*key)).count(),
+                count
+            );
+        }
     }
 }

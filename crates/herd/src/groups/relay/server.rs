@@ -17,7 +17,7 @@ use ovid_agent::time::Time;
 use ovid_agent::wire::length_frame;
 use ovid_agent::{Carries, Conn, NetworkRequest};
 
-use super::mailbox::{self, Account, Item, ItemKey, Mailbox, Source};
+use super::mailbox::{self, Account, EXPIRED_MAX, Item, ItemKey, Mailbox, Source};
 use super::{
     HANDSHAKE_TIMEOUT, NEIGHBOURS_MAX, OWN, PACKET_BYTES_MAX, PORT, PORT_NAME, Refusal, Reply, Request,
     SILENCE_MAX, TOPICS_MAX, Topic, frame, proof, stream,
@@ -211,8 +211,9 @@ impl Relay {
 
     pub(in crate::groups) fn timeout(&mut self, at: Moment, stored: &mut Stored) {
         if self.expire_at <= at.now {
-            self.expire_at = at.now + EXPIRE_PERIOD;
-            for key in self.mailbox.expired(at.unix_ms) {
+            let expired = self.mailbox.expired(at.unix_ms);
+            self.expire_at = at.now + if expired.len() < EXPIRED_MAX { EXPIRE_PERIOD } else { TICK };
+            for key in expired {
                 self.delete(stored, key);
                 self.refuse(key, Refusal::Expired);
             }

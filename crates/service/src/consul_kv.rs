@@ -200,20 +200,6 @@ pub fn raw(value: impl Into<Bytes>) -> HttpResponse {
         .with_header("content-security-policy", "sandbox")
 }
 
-/// Truncates each key after the first `separator` that follows `prefix`, and removes duplicates. `keys` must
-/// be sorted and must all start with `prefix`.
-pub fn names<'a>(keys: impl Iterator<Item = &'a str>, prefix: &str, separator: &str) -> Vec<String> {
-    let mut names: Vec<String> = Vec::new();
-    for key in keys {
-        let found = key[prefix.len()..].find(separator).filter(|_| !separator.is_empty());
-        let name = found.map_or(key, |at| &key[..prefix.len() + at + separator.len()]);
-        if names.last().is_none_or(|last| last != name) {
-            names.push(name.to_owned());
-        }
-    }
-    names
-}
-
 /// The value of an [`Entry`].
 pub fn encode(value: &[u8]) -> Option<String> {
     (!value.is_empty()).then(|| STANDARD.encode(value))
@@ -277,13 +263,5 @@ mod tests {
             parse(&HttpRequest::new("GET", &sent).with_header(":path", sent)).ok().map(|request| request.key)
         };
         assert_eq!(["a%2Fb", "a%252Fb", "a%ff"].map(key), [Some("a/b".into()), Some("a%2Fb".into()), None]);
-    }
-
-    #[test]
-    fn names_end_after_the_first_separator_behind_the_prefix() {
-        let keys = ["a/b", "a/c/d", "a/c/e", "a/f"];
-        assert_eq!(names(keys.into_iter(), "a/", "/"), ["a/b", "a/c/", "a/f"]);
-        assert_eq!(names(keys.into_iter(), "a", "/"), ["a/"]);
-        assert_eq!(names(keys.into_iter(), "", ""), keys);
     }
 }

@@ -93,8 +93,8 @@ pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Sen
         None
     }
 
-    /// Whether a command or deserialization has left work for [`Self::resume`]. Until that is done, the replica
-    /// holds back the reply, and all commands, queries and snapshots.
+    /// Whether a command or deserialization has left work for [`Self::resume`]. Until that is done, the
+    /// replica holds back the reply, and all commands, queries and snapshots.
     #[doc(hidden)]
     fn is_busy(&self) -> bool {
         false

@@ -83,8 +83,8 @@ impl<K: Serialize + Ord + Clone, V> Table<K, V> {
         self.entries_mut().get_or_default(key)
     }
 
-    /// Does a part of the work of dropping a table that has been taken out of its state. The table is empty if
-    /// some of the slice is left.
+    /// Does a part of the work of dropping a table that has been taken out of its state. The table is empty
+    /// if some of the slice is left.
     #[doc(hidden)]
     pub fn dismantle(&mut self, slice: &mut Slice) {
         let garbage = self.garbage();
@@ -276,7 +276,8 @@ impl TableStore {
     }
 
     /// Deserializes a state. `ids` lists its tables, whose rows must already have been passed to
-    /// [`Self::restore_row`]. Each table gets one `slice`. The flag says whether [`Self::load_some`] has to follow.
+    /// [`Self::restore_row`]. Each table gets one `slice`. The flag says whether [`Self::load_some`] has to
+    /// follow.
     pub(crate) fn load_state<S: DeserializeOwned>(
         &mut self,
         json: &[u8],

@@ -130,6 +130,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
 /// The size of an output that the service must get in order, or `None` for any other output.
 fn service_bytes<M>(output: &LogOutput<M>) -> Option<usize> {
     match output {
+        // An audit is short, but hashes a part of the state. A member that catches up meets many in a row.
+        LogOutput::Committed { index: Index(0), .. } => Some(TURN_BYTES / 2),
         LogOutput::Committed { record, .. } => Some(record.len()),
         LogOutput::Restore { rows, .. } => {
             Some(rows.iter().map(|row| row.key.len() + row.value.as_ref().map_or(0, bytes::Bytes::len)).sum())

@@ -26,8 +26,8 @@ impl<S: StateMachine> State<S> {
         (self.turn, self.slice) = (Slice::TURN, Slice::TURN);
     }
 
-    /// Whether the last call ran out of its slice. [`Self::resume`] has to follow in the next turn, and then the
-    /// same batch or tick again.
+    /// Whether the last call ran out of its slice. [`Self::resume`] has to follow in the next turn, and then
+    /// the same batch or tick again.
     pub(crate) fn is_busy(&self) -> bool {
         self.unfinished.is_interrupted
     }

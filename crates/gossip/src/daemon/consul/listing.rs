@@ -1,4 +1,5 @@
-//! The catalog's lists that can span all nodes. A long one is written in slices, from a copy of the directory.
+//! The catalog's lists that can span all nodes. A long one is written in slices, from a copy of the
+//! directory.
 
 use bytes::Bytes;
 use ovid_agent::sorted::{SortedMap, SortedSet};

@@ -252,8 +252,8 @@ impl Quorum {
         }
     }
 
-    /// Queues the external nodes for the directory, unless it already has a newer version. Returns whether the
-    /// reply is valid.
+    /// Queues the external nodes for the directory, unless it already has a newer version. Returns whether
+    /// the reply is valid.
     pub(super) fn show_nodes(&mut self, reply: &Reply) -> bool {
         let (log, (known, index)) = (self.target.and_then(|target| target.log), self.upkeep.nodes_seen);
         if log == known && reply.index <= index {

@@ -1,8 +1,8 @@
 //! Data that is derived from the store, so that no query has to visit all keys or all lock delays. It is not
 //! stored, but rebuilt in slices.
 //!
-//! The keys are divided into blocks, each of which knows the highest index among its keys. A deletion need not
-//! lower that index, because the key's tombstone or the store's `floor` is higher still.
+//! The keys are divided into blocks, each of which knows the highest index among its keys. A deletion need
+//! not lower that index, because the key's tombstone or the store's `floor` is higher still.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};

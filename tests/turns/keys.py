@@ -217,7 +217,7 @@ def measure_catalog(voters: Voters, _keys: int) -> None:
     with voters.row("50 DNS queries at once for that service"), socket.socket(type=socket.SOCK_DGRAM) as link:
         link.settimeout(TIMEOUT_SECONDS)
         for _ in range(50):
-            link.sendto(b"\0\1\1\0\0\1\0\0\0\0\0\0\3web\7service\6consul\0\0\1\0\1", (HOSTS[0], DNS))
+            link.sendto(b"\0\1\1\0\0\1\0\0\0\0\0\0\3web\7service\4ovid\0\0\1\0\1", (HOSTS[0], DNS))
         for _ in range(50):
             expect(link.recv(4096), socket.inet_aton("127.0.0.1"), 1)
     with voters.row("create and list 9,999 sessions"), ThreadPoolExecutor(16) as pool:

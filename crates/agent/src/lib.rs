@@ -164,9 +164,9 @@ pub trait Agent {
         Vec::new()
     }
 
-    /// Like [`take_rows`](Self::take_rows), but adds only as many rows as fit into a turn, and returns whether
-    /// they were the last. The host applies no record until then, and stores all parts in one atomic write.
-    /// Range scans do not see the rows before that write.
+    /// Like [`take_rows`](Self::take_rows), but adds only as many rows as fit into a turn, and returns
+    /// whether they were the last. The host applies no record until then, and stores all parts in one atomic
+    /// write. Range scans do not see the rows before that write.
     #[doc(hidden)]
     fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
         rows.append(&mut self.take_rows());

@@ -139,9 +139,14 @@ impl Reactor {
         let Some(http) = &mut self.threads.http else { return };
         http.accept(now);
         for listener in http.ports.keys().copied().collect::<Vec<_>>() {
-            for _ in 0..EVENTS_PER_TURN {
-                if !server.may_take_requests(self.now()) {
+            let until = self.now() + super::PORT_TIME_PER_TURN;
+            for taken in 0..EVENTS_PER_TURN {
+                let now = self.now();
+                if !server.may_take_requests(now) {
                     return;
+                }
+                if taken > 0 && now >= until {
+                    break;
                 }
                 let Some(event) = self.threads.http.as_mut().and_then(|http| http.next_event(listener))
                 else {

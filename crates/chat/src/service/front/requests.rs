@@ -23,6 +23,8 @@ use crate::service::{
     TIMESTAMP_BYTES_MAX, Target, UserId,
 };
 
+const OVERLOADED: &str = "too many responses are unread: read them before sending more requests";
+
 impl Front {
     /// Handles a request now, or holds it until an earlier request has finished.
     pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route, bytes: usize) {
@@ -30,6 +32,8 @@ impl Front {
         let (in_flight_max, is_class_client) = (self.settings.in_flight_max, client.is_class_client());
         let must_wait =
             client.is_on_hold || client.is_full(in_flight_max) || (is_class_client && client.held.len() > 0);
+        let is_paced = client.held.len() > 0 || is_query(&route);
+        let must_wait = must_wait || (is_paced && self.budget.defers(conn));
         // A ping is never held, even while an earlier request such as a password check is in progress.
         let waits = must_wait && !is_ping(&route);
         let held_max = in_flight_max * if is_class_client { 16 } else { 2 };
@@ -41,7 +45,7 @@ impl Front {
             } else if client.unanswered > in_flight_max {
                 Some(format!("at most {} requests may be in flight", self.settings.in_flight_max))
             } else if client.is_overloaded() {
-                Some("too many responses are unread: read them before sending more requests".to_owned())
+                Some(OVERLOADED.to_owned())
             } else if waits && !client.may_hold(bytes) {
                 Some("too many requests are queued behind an earlier one".to_owned())
             } else {
@@ -62,6 +66,14 @@ impl Front {
         client.held.push(route, bytes);
     }
 
+    /// Handles a request that was held. The responses to earlier queries may have piled up meanwhile.
+    pub(super) fn held_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route) {
+        if is_query(&route) && self.clients.get(&conn).is_some_and(Client::is_overloaded) {
+            return self.answer_mistake(turn.now, conn, &wire::failed(route.id, ErrorCode::Busy, OVERLOADED));
+        }
+        self.request(turn, conn, route, false);
+    }
+
     /// Handles a request. An unknown user or group is an error only if `is_up_to_date`; otherwise the request
     /// is retried after a barrier.
     pub(super) fn request(&mut self, turn: &mut Turn<'_>, conn: Conn, mut route: Route, is_up_to_date: bool) {
@@ -76,6 +88,11 @@ impl Front {
         let logged_in = matches!(self.clients.get(&conn), Some(Client { identity: Identity::User(_), .. }));
         if is_ping(&route) {
             return self.answer(turn.now, conn, &wire::done(id));
+        }
+        if is_query(&route)
+            && let Some(session) = self.session(conn)
+        {
+            self.budget.spend(turn.now, turn.state.conversation_count(session.user) / 2);
         }
         match route.payload.take() {
             Some(route::Payload::User(user)) => {
@@ -389,6 +406,11 @@ fn is_ping(route: &Route) -> bool {
         && route.payload.is_none()
         && route.acknowledged.is_empty()
         && !has_extension_request(route)
+}
+
+/// Whether a request reads messages, or may visit all of the user's conversations.
+fn is_query(route: &Route) -> bool {
+    has_extension_request(route) || matches!(route.payload, Some(route::Payload::MessagesRequest(_)))
 }
 
 /// Whether a `Route` carries a request in an extension field outside its payload.

@@ -216,6 +216,10 @@ impl Agent for Messenger {
         self.state.take_rows()
     }
 
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        self.state.take_some_rows(rows)
+    }
+
     fn vitals(&self, vitals: &mut Vitals) {
         self.front.add_vitals(vitals);
         self.interfaces.add_vitals(vitals);

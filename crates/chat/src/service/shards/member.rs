@@ -215,6 +215,10 @@ impl Agent for Member {
         self.state.take_rows()
     }
 
+    fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        self.state.take_some_rows(rows)
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let own = [("posted", self.posted), ("records_not_understood", self.not_understood)];
         own.into_iter().chain(self.state.counters()).collect()

@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ovid_agent::budget::TURN_COST;
 use ovid_agent::codec::{Encoded, Reader, encoded};
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::{Row, WireError};
@@ -121,7 +122,7 @@ impl State {
         });
         self.access.take_rows(&mut put);
         self.sharding.take_rows(&mut put);
-        self.take_marks(&mut put);
+        self.take_marks(usize::MAX, &mut put);
         self.take_conversations(&mut put);
         for ((id, first), bytes) in self.pages.take_closed() {
             rows.push(Row { key: page_key(id, first).into(), value: Some(bytes) });
@@ -131,6 +132,19 @@ impl State {
         }
         rows.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         rows
+    }
+
+    /// Adds a part of [`Self::take_rows`] to `rows`, and returns whether it was the last. Only members can be
+    /// many. Pages must be in the last part, because they are unreadable from then until they are written.
+    pub(in crate::service) fn take_some_rows(&mut self, rows: &mut Vec<Row>) -> bool {
+        if self.dirty.marks.len() <= TURN_COST {
+            rows.append(&mut self.take_rows());
+            return true;
+        }
+        self.take_marks(TURN_COST, &mut |key, value| {
+            rows.push(Row { key: key.into(), value: value.map(Bytes::from) })
+        });
+        false
     }
 
     /// Replaces the whole state with a snapshot from this server or another. The rows arrive in parts, sorted
@@ -219,11 +233,11 @@ impl State {
         Ok(bytes)
     }
 
-    fn take_marks(&mut self, put: &mut impl FnMut(Vec<u8>, Option<Vec<u8>>)) {
-        let mut marks = std::mem::take(&mut self.dirty.marks);
+    fn take_marks(&mut self, count_max: usize, put: &mut impl FnMut(Vec<u8>, Option<Vec<u8>>)) {
+        let marks = &mut self.dirty.marks;
         marks.sort_unstable();
         marks.dedup();
-        for (id, user) in marks {
+        for (id, user) in marks.split_off(marks.len().saturating_sub(count_max)) {
             let conversation = self.conversations.get_mut(&id);
             let member = conversation.and_then(|conversation| conversation.member_mut(user));
             let value = member.map(|member| {

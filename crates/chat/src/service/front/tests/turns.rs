@@ -97,3 +97,13 @@ fn a_summary_is_restored_as_its_parts_arrive_wherever_they_are_cut() {
     }
     assert!(State::new().restore_summary(summary.slice(..summary.len() - 1), true).is_err());
 }
+
+#[test]
+fn the_rows_of_many_members_are_taken_in_parts() {
+    let (mut cluster, mut rows) = (crowd(50).0, Vec::new());
+    let state = &mut cluster.servers[0].messenger.state;
+    let all = state.clone().take_rows();
+    assert_eq!([(); 3].map(|()| state.take_some_rows(&mut rows)), [false, false, true]);
+    rows.sort_by(|one, other| one.key.cmp(&other.key));
+    assert_eq!(rows, all);
+}

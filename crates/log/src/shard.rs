@@ -201,7 +201,7 @@ impl<A: Divisible> Shard<A> {
             number,
             ownership: Ownership::default(),
             is_changed: false,
-            batch_size: BatchSize { keys: 20_000, bytes: 512 * 1024 },
+            batch_size: BatchSize { keys: 5_000, bytes: 512 * 1024 },
             has_started: false,
             leads: log != LogKeeper::Members,
             fronts: BTreeSet::new(),

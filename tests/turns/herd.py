@@ -33,7 +33,9 @@ def measure(bench: Bench) -> None:
             web.ok("POST", "command", command.encode())
     server.kill()
     server = bench.start(IRC, *words)
-    print(f"| Herd: restart, until its ports open | | {server.cpu_ms():.0f} |", flush=True)
+    # Loading the groups and starting their overlays is not sliced, so this row has no limit.
+    irc(bench.connect(IRC))
+    print(f"| Herd: restart, until its first answer | | {server.cpu_ms():.0f} |", flush=True)
     with bench.row("Herd: the timers of the next 22 s", server, settle=22):
         pass
 

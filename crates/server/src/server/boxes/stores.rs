@@ -18,8 +18,8 @@ use crate::server::outputs::LogId;
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     rows: Vec<Row>,
-    /// The records that have become durable meanwhile, which the rows must not reflect. A barrier may overtake
-    /// them, because nobody has seen them commit.
+    /// The records that have become durable meanwhile, which the rows must not reflect. A barrier may
+    /// overtake them, because nobody has seen them commit.
     held: Vec<(Index, Bytes)>,
 }
 

@@ -27,6 +27,8 @@ CRASHES = {
 READING_MS = 100
 # In a chain of this length, an update can be in flight for longer than a JVM takes to exit.
 LONGEST = 9
+# How often a chain of two loses its tail, and how long that server may take to exit.
+TAIL_CRASHES, EXIT_MS = 3, 400
 
 
 class ChainEpisodes(Episodes):
@@ -147,9 +149,8 @@ class ChainEpisodes(Episodes):
         self.prepare()
         super().finish()
         self._may_snapshot = False
-        while self.situation.cluster == "6" and len(self._living) < LONGEST and self._started < SERVERS_MAX:
-            self._start()
-            self._wait()
+        if self.situation.cluster == "6":
+            self._grow(LONGEST)
         self.situation = self.situation._replace(links=SLOW)
         while len(self._living) > 2:
             place = self.rng.randrange(1, max(2, len(self._living) // 3))
@@ -174,12 +175,26 @@ class ChainEpisodes(Episodes):
         self.settle()
         for _ in range(self.LULLS):
             self.lull()  # With two servers, an acknowledgement returns before most holds end.
-        while len(self._living) > 1:
-            self._living.pop()
-            self.add(f"crash {len(self._living)}")
+        for _ in range(TAIL_CRASHES):
+            if self._grow(2):
+                self._lose_tail()
+
+    def _grow(self, count: int) -> bool:
+        """Whether the ids suffice for so many servers."""
+        while len(self._living) < count and self._started < SERVERS_MAX:
+            self._start()
             self._wait()
-            for song in SONGS:
-                self.add(f"get {song}", f"sleep {READING_MS}")
+        return len(self._living) >= count
+
+    def _lose_tail(self) -> None:
+        """The head gets one update while it becomes the tail. No later one makes up for it."""
+        self._living.pop()
+        self.add("crash 1")
+        self.await_hold(self._living[0], EXIT_MS)
+        self.command(self._living[0])
+        self.settle()
+        for song in SONGS:
+            self.add(f"get {song}", f"sleep {READING_MS}")
 
     def _crash(self, place: int) -> None:
         self.add(f"crash {place}")

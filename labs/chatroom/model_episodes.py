@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from episodes import ALONE, BEFORE, BURST, LARGE, NONE, PLAIN, SLOW, SMALL, Episodes, Situation
-from model_scripts import MASTER_BASE_PORT, ODD_TEXTS, WORDS
+from model_scripts import DOWN_MS, MASTER_BASE_PORT, ODD_TEXTS, WORDS
 
 NEW, REPEATED = "new text", "repeated text"
 LOWEST, HIGHEST = "lowest id", "highest id"
@@ -155,6 +155,19 @@ class ChatEpisodes(Episodes):
             self.volley()
             self.add(f"{self.rng.choice(self.available)} alive", "sleep 2")
         self.settle()
+        self._desert()
+
+    def _desert(self) -> None:
+        """One server waits long for the others. Each returns at another point of its period for dialling."""
+        self.add("heal")
+        self._kill(self._ids[:-1])
+        self.sleep(DOWN_MS.high - 2 * START_MS * len(self._victims))
+        for server in self._victims:
+            self.sleep(self.rng.uniform(0, START_MS))
+            self._start([server])
+            self.available.append(server)
+            self.sleep(START_MS)
+            self._ask_all("alive")
 
     def _kill(self, victims: list[int]) -> None:
         self._victims = victims

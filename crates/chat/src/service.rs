@@ -373,7 +373,7 @@ impl Messenger {
                 self.front.frame_too_long(turn, conn, bytes_max);
             }
             NetworkEvent::Drained { conn } => self.front.drained(turn, conn),
-            NetworkEvent::Closed { conn, .. } => self.front.closed(now, turn.state, conn),
+            NetworkEvent::Closed { conn, .. } => self.front.client_left(turn, conn),
             _ => {}
         }
     }

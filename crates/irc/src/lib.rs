@@ -141,8 +141,21 @@ impl Irc {
         self.clients.get(&conn).is_some_and(|client| client.sent_bytes + client.out.len() >= DRAINED_BYTES)
     }
 
+    /// Discards the queries of a client whose connection has closed, and runs the commands behind them.
+    pub fn skip_queries(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        client.lines.retain(|line| !is_query(line));
+        client.lines_bytes = client.lines.iter().map(|line| line.len() + LINE_OVERHEAD_BYTES).sum();
+        // The earlier output will never drain.
+        if self.queries.is_waiting(conn) || client.waits {
+            client.sent_bytes = 0;
+        }
+        self.advance(at, conn, service);
+    }
+
     /// Handles a closed connection.
     pub fn closed(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
+        self.skip_queries(at, conn, service);
         if let Some(client) = self.clients.get_mut(&conn) {
             client.closing.get_or_insert_with(|| "The connection was closed".to_owned());
             self.remove(at, conn, service);
@@ -173,6 +186,11 @@ impl Irc {
     /// Delivers events that are not the result of a request.
     pub fn deliver(&mut self, at: Moment, events: Events, service: &mut dyn Service) {
         self.show(at, None, events, service);
+    }
+
+    /// Delivers a part of the response to an IRC client's request, which stays pending.
+    pub fn answer_partly(&mut self, at: Moment, conn: Conn, events: Events, service: &mut dyn Service) {
+        self.show(at, Some(conn), events, service);
     }
 
     /// Completes a request for which the service returned [`Progress::Later`].
@@ -303,9 +321,8 @@ impl Irc {
             if client.sent_bytes + client.out.len() >= DRAINED_BYTES {
                 return;
             }
-            let is_query = |line: &Vec<u8>| Line::parse(line).is_ok_and(|it| QUERIES.contains(&&*it.command));
             if self.queries.is_spent()
-                && client.lines.front().is_some_and(is_query)
+                && client.lines.front().is_some_and(|line| is_query(line))
                 && self.queries.defers(conn)
             {
                 return;
@@ -447,6 +464,10 @@ impl Client {
             self.lines.push_back(line);
         }
     }
+}
+
+fn is_query(line: &[u8]) -> bool {
+    Line::parse(line).is_ok_and(|line| QUERIES.contains(&&*line.command))
 }
 
 /// The commands whose work can grow with the number of channels, users or messages.

@@ -138,6 +138,17 @@ fn many_queries_are_answered_in_order_over_several_turns() {
 }
 
 #[test]
+fn commands_behind_waiting_queries_run_when_the_connection_closes() {
+    let mut lab = Lab::new();
+    let (conn, bob) = (lab.user(1, "ann"), lab.user(2, "bob"));
+    let lines = "NAMES #a\r\n".repeat(50) + "PRIVMSG bob :bye\r\nQUIT\r\n";
+    lab.turn(Input::Outside(NetworkEvent::Bytes { conn, bytes: lines.as_bytes() }));
+    assert!(lab.lines(bob).is_empty());
+    lab.input(Input::Outside(NetworkEvent::Closed { conn, why: Why::Broken }));
+    assert!(lab.lines(bob).concat().ends_with("PRIVMSG bob :bye"));
+}
+
+#[test]
 fn two_clients_talk_in_a_channel() {
     let mut lab = Lab::new();
     let (ann, bob) = (lab.user(1, "ann"), lab.user(2, "bob"));

@@ -57,7 +57,8 @@ const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct Interfaces {
     settings: Arc<Settings>,
     rules: Rules,
-    /// Paces the lists of members that IRC clients get when they log in.
+    /// Paces the lists of members that IRC clients get when they log in. A waiting client's registration
+    /// stays pending.
     greetings: Budget<Conn>,
     irc: Irc,
     web: WebFrontEnd,
@@ -158,7 +159,11 @@ impl Interfaces {
         while let Some(client) = chat.greetings.resume() {
             let mut events = Events::default();
             chat.continue_greeting(client, &mut events);
-            irc.deliver(at, events, chat);
+            if chat.greetings.is_waiting(client) {
+                irc.answer_partly(at, client, events, chat);
+            } else {
+                irc.finish(at, client, events, chat);
+            }
         }
     }
 
@@ -195,7 +200,14 @@ impl Interfaces {
             }
             NetworkEvent::Bytes { conn, bytes } => irc.received(at, conn, bytes, &mut chat),
             NetworkEvent::Drained { conn } if irc.serves(conn) => irc.drained(at, conn, &mut chat),
-            NetworkEvent::Closed { conn, .. } if irc.serves(conn) => irc.closed(at, conn, &mut chat),
+            NetworkEvent::Closed { conn, .. } if irc.serves(conn) => {
+                // Run the commands that waited only for the greeting.
+                if chat.greetings.is_waiting(conn) {
+                    irc.skip_queries(at, conn, &mut chat);
+                    irc.finish(at, conn, Events::default(), &mut chat);
+                }
+                irc.closed(at, conn, &mut chat);
+            }
             NetworkEvent::HttpRequest { exchange, request, .. } => {
                 web.request(at, exchange, request, &mut chat);
             }
@@ -262,6 +274,8 @@ impl Interfaces {
             let mut events = Events::default();
             if chat.on_route(conn, route, &mut events) {
                 irc.finish(at, conn, events, &mut chat);
+            } else if chat.greetings.is_waiting(conn) {
+                irc.answer_partly(at, conn, events, &mut chat);
             } else {
                 irc.deliver(at, events, &mut chat);
             }

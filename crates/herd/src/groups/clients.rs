@@ -96,7 +96,7 @@ struct State {
     listed: Vec<String>,
     next_writer: u64,
     status: Status,
-    /// Paces the joins that IRC clients get when they connect.
+    /// Paces the joins that IRC clients get when they connect. A waiting client's registration stays pending.
     greetings: Budget<Conn>,
 }
 
@@ -206,7 +206,12 @@ impl Clients {
         while let Some(client) = chat.state.greetings.resume() {
             let mut events = Events::default();
             chat.continue_greeting(client, &mut events);
-            self.irc.deliver(moment(chat.node, now), events, &mut chat);
+            let at = moment(chat.node, now);
+            if chat.state.greetings.is_waiting(client) {
+                self.irc.answer_partly(at, client, events, &mut chat);
+            } else {
+                self.irc.finish(at, client, events, &mut chat);
+            }
         }
     }
 
@@ -245,7 +250,18 @@ impl Clients {
             NetworkEvent::HttpClosed { exchange } => self.web.closed(exchange),
             NetworkEvent::Bytes { conn, bytes } => irc.received(at, conn, bytes, &mut chat),
             NetworkEvent::Drained { conn } if irc.serves(conn) => irc.drained(at, conn, &mut chat),
-            NetworkEvent::Closed { conn, .. } if irc.serves(conn) => irc.closed(at, conn, &mut chat),
+            NetworkEvent::Closed { conn, .. } if irc.serves(conn) => {
+                // Run the commands that waited only for a later turn.
+                irc.skip_queries(at, conn, &mut chat);
+                if chat.state.greetings.is_waiting(conn) {
+                    irc.finish(at, conn, Events::default(), &mut chat);
+                }
+                while chat.state.waiting.back() == Some(&conn) {
+                    chat.state.waiting.pop_back();
+                    irc.finish(at, conn, Events::default(), &mut chat);
+                }
+                irc.closed(at, conn, &mut chat);
+            }
             _ => return false,
         }
         true

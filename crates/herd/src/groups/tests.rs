@@ -160,6 +160,64 @@ fn a_new_nickname_reaches_many_groups_over_several_turns() {
 }
 
 #[test]
+fn an_outdated_nickname_in_a_private_group_is_replaced_at_the_start() {
+    let mut nodes = Nodes::new(2, false);
+    nodes.tea(0, &[1]);
+    nodes.attrs.insert(1, json!({ "nick": "bea" }));
+    nodes.restart(1);
+    nodes.run(60);
+    let groups = nodes.world.agent(Peer(0)).expect("running").node().groups();
+    let mut members = groups.flat_map(|(_, group)| group.follower().policy().members().values());
+    assert!(members.any(|member| member.nick == "bea"));
+}
+
+#[test]
+fn a_client_that_is_being_greeted_gets_new_messages_and_loses_no_command() {
+    use ovid_agent::time::Time;
+    use ovid_agent::{
+        Agent as _, Conn, Input, NetworkEvent, NetworkRequest, Opening, Outbox, Output, PortId, Why,
+    };
+
+    let mut herd = Nodes::new(1, false).make(Peer(0), false);
+    herd.handle(Time::ZERO, Input::Start, &mut Outbox::default());
+    let groups = (0..400)
+        .map(|number| (herd.node_mut().follow(Time::ZERO, &format!("g{number}")).expect("valid"), number));
+    let (_, last) = groups.max().expect("groups");
+    // Delivers no timeout, so the greetings never end. Returns what the first client receives.
+    let mut turn = |event: NetworkEvent<'_>| {
+        let (mut out, mut text) = (Outbox::default(), String::new());
+        herd.handle(Time::ZERO, Input::Outside(event), &mut out);
+        let mut outputs: std::collections::VecDeque<_> = out.drain().collect();
+        while let Some(output) = outputs.pop_front() {
+            match output {
+                Output::Propose { record } => {
+                    let index = ovid_agent::Index(1);
+                    herd.handle(Time::ZERO, Input::Committed { index, record: &record }, &mut out);
+                    outputs.extend(out.drain());
+                }
+                Output::Outside(NetworkRequest::Frames { conn: Conn(1), bytes }) => {
+                    text.push_str(&String::from_utf8_lossy(&bytes))
+                }
+                _ => {}
+            }
+        }
+        text
+    };
+    for conn in [Conn(1), Conn(2)] {
+        turn(NetworkEvent::Opened {
+            conn,
+            by: Opening::Accepted(PortId(17)),
+            peer: ([127, 0, 0, 1], 1).into(),
+        });
+        let lines = format!("NICK n0\nUSER u 0 * u\nJOIN #g{last}\nPRIVMSG #g{last} :bye\n");
+        let text = turn(NetworkEvent::Bytes { conn, bytes: lines.as_bytes() });
+        assert!(text.matches(" JOIN ").count() < 400 && !text.contains(":bye"));
+    }
+    let text = turn(NetworkEvent::Closed { conn: Conn(2), why: Why::Broken });
+    assert!(text.split_once(":bye").is_some_and(|(before, _)| before.contains(" JOIN ")), "{text}");
+}
+
+#[test]
 fn nodes_that_follow_a_group_find_each_other() {
     for is_lan in [false, true] {
         let mut nodes = Nodes::new(6, is_lan);

@@ -63,7 +63,13 @@ mod tests {
         let shown = [1, 30, 61].map(|seconds| {
             let (mut vitals, mut page) = (Vitals::default(), Page::default());
             turns.report(Time::ZERO + Duration::from_secs(seconds), &mut vitals);
-            vitals.report(Vec::new()).add_metrics(&mut page);
+            let report = vitals.report(Vec::new());
+            let longest = if seconds == 1 { 0.5 } else { 0.0 };
+            assert_eq!(
+                serde_json::json!(report)["longest_turns"][0],
+                serde_json::json!({ "clock": "wall", "window": "2s", "seconds": longest })
+            );
+            report.add_metrics(&mut page);
             let text = page.finish();
             let samples = text.lines().filter(|line| line.starts_with("ovid_longest_turn_seconds"));
             samples.filter_map(|line| line.rsplit(' ').next()).collect::<Vec<_>>().join(" ")

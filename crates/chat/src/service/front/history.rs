@@ -71,8 +71,7 @@ impl Front {
                 self.answer(turn.now, conn, &wire::failed(id, ErrorCode::NotFound, why));
             }
             (None, Some(found)) => {
-                let unread: Vec<_> = turn.state.unread(user).filter(|(id, _)| *id == found).collect();
-                self.resend_unread(turn, conn, &unread);
+                self.resend_unread_of(turn, conn, found);
                 self.answer_messages(turn, conn, id, of, &[], None);
             }
             (Some(history), Some(found)) => {
@@ -81,6 +80,18 @@ impl Front {
                 self.read_history(turn, Box::new(HistoryQuery { conn, id, of, wanted }));
             }
         }
+    }
+
+    /// Resends the unread messages of one conversation. Its new messages queue behind them.
+    pub(in crate::service) fn resend_unread_of(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        of: ConversationId,
+    ) {
+        let Some(session) = self.session(conn) else { return };
+        let unread: Vec<_> = turn.state.unread(session.user).filter(|(id, _)| *id == of).collect();
+        self.resend_unread(turn, conn, &unread);
     }
 
     /// Resends the unread messages of these conversations.

@@ -74,6 +74,24 @@ impl Front {
         self.request(turn, conn, route, false);
     }
 
+    /// Handles a connection that the client has closed. The requests that waited only for the budget still
+    /// take effect. Of a query, only the acknowledgements do.
+    pub(in crate::service) fn client_left(&mut self, turn: &mut Turn<'_>, conn: Conn) {
+        while let Some(client) = self.clients.get_mut(&conn)
+            && !client.is_on_hold
+            && !client.is_full(self.settings.in_flight_max)
+            && let Some(route) = client.held.pop()
+        {
+            if is_query(&route) {
+                client.unanswered = client.unanswered.saturating_sub(1);
+                self.record_read_marks(turn, conn, acknowledged(&route));
+            } else {
+                self.request(turn, conn, route, false);
+            }
+        }
+        self.closed(turn.now, turn.state, conn);
+    }
+
     /// Handles a request. An unknown user or group is an error only if `is_up_to_date`; otherwise the request
     /// is retried after a barrier.
     pub(super) fn request(&mut self, turn: &mut Turn<'_>, conn: Conn, mut route: Route, is_up_to_date: bool) {
@@ -82,8 +100,7 @@ impl Front {
         if turn.state.shards().is_some() && !turn.state.is_view() {
             return self.hang_up(turn, conn);
         }
-        let place = |at: &Position| (ConversationId(at.conversation), Sequence(at.sequence));
-        self.record_read_marks(turn, conn, route.acknowledged.iter().map(place));
+        self.record_read_marks(turn, conn, acknowledged(&route));
         let id = route.id;
         let logged_in = matches!(self.clients.get(&conn), Some(Client { identity: Identity::User(_), .. }));
         if is_ping(&route) {
@@ -406,6 +423,11 @@ fn is_ping(route: &Route) -> bool {
         && route.payload.is_none()
         && route.acknowledged.is_empty()
         && !has_extension_request(route)
+}
+
+/// The positions up to which a request marks messages as read.
+fn acknowledged(route: &Route) -> impl Iterator<Item = (ConversationId, Sequence)> {
+    route.acknowledged.iter().map(|at: &Position| (ConversationId(at.conversation), Sequence(at.sequence)))
 }
 
 /// Whether a request reads messages, or may visit all of the user's conversations.

@@ -85,7 +85,7 @@ impl Chat<'_, '_> {
     pub(super) fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) -> Progress {
         if self.user(client).is_some() {
             self.greet(client, events);
-            return Progress::Done;
+            return if self.greetings.is_waiting(client) { Progress::Later } else { Progress::Done };
         }
         let Some(password) = entry.password.clone() else {
             events.reply(Event::Rejected(NO_ACCOUNT.to_owned()));

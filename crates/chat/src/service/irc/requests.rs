@@ -14,7 +14,7 @@ use super::Chat;
 use super::former::FORMER_MARK;
 use super::names::Names;
 use super::session::Pending;
-use crate::proto::{Group, Message, MessagesRequest, Route, group, message, messages_request, route, user};
+use crate::proto::{Group, Message, Route, group, message, route, user};
 
 /// The error for a nickname such as `ann[west]` if the local user `ann` is not a guest from `west`.
 const OTHER_USER: &str = "This name belongs to another user here";
@@ -132,15 +132,9 @@ impl Chat<'_, '_> {
         if let Some((id, _)) = self.own_group(client, &channel) {
             if self.sessions.get_mut(&client).is_some_and(|session| session.hidden.remove(&id)) {
                 self.show_group(client, id, events);
-                // Request the messages that arrived while the group was hidden. They are still unread.
-                if let Some(name) = self.conversation_name(id) {
-                    let request = MessagesRequest { r#type: messages_request::Type::Group.into(), id: name };
-                    let payload = Some(route::Payload::MessagesRequest(request));
-                    self.send(
-                        client,
-                        Route { path: route::Path::MessagesRequest.into(), payload, ..Route::default() },
-                    );
-                }
+                // The messages that arrived while the group was hidden are still unread. A request for them
+                // could be held, and a new message would then overtake them.
+                self.front.resend_unread_of(self.turn, client, id);
             }
             return Progress::Done;
         }

@@ -41,7 +41,8 @@ impl Chat<'_, '_> {
         false
     }
 
-    /// Handles the response to a pending request. Returns `false` if a follow-up request was needed.
+    /// Handles the response to a pending request. Returns `false` if a follow-up request was needed, or if
+    /// the greeting continues in a later turn.
     fn answered(&mut self, client: Conn, mut pending: Pending, route: Route, events: &mut Events) -> bool {
         let error = match &route.payload {
             Some(route::Payload::Response(response)) => error(response),
@@ -69,7 +70,7 @@ impl Chat<'_, '_> {
             (pending, None) => self.succeeded(client, pending, &route, events),
             (pending, Some(error)) => failed(client, pending, error, events),
         }
-        true
+        !self.greetings.is_waiting(client)
     }
 
     /// The message to retransmit after this response, if any.

@@ -248,6 +248,6 @@ impl Service for Chat<'_, '_> {
 
     fn left(&mut self, _: Moment, client: Conn, _: &str, _: &mut Events) {
         self.sessions.remove(&client);
-        self.front.closed(self.turn.now, self.turn.state, client);
+        self.front.client_left(self.turn, client);
     }
 }

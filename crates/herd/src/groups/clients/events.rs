@@ -86,6 +86,7 @@ impl Chat<'_> {
         }
         for session in self.state.sessions.values_mut() {
             session.hidden.remove(&id);
+            session.unshown.remove(&id);
             session.missed.retain(|(_, group)| *group != id);
             session.listed.retain(|(_, group)| *group != id);
             session.sent.remove(&id);
@@ -114,6 +115,7 @@ impl Chat<'_> {
     ) -> Option<Conn> {
         let (author, place) = (message.id.stream.author, message.place());
         self.show_name(author, events);
+        self.greet_early(id, events);
         if message.id.stream == self.node.me().stream() {
             return self.own_message(id, message, content, writer, events);
         }
@@ -134,6 +136,24 @@ impl Chat<'_> {
             self.show_new(id, place, &said, events);
         }
         None
+    }
+
+    /// Prepares the clients that are still being greeted for a new message in a group. The message cannot
+    /// wait, because it is skipped once the user has seen it in another client.
+    fn greet_early(&mut self, id: GroupId, events: &mut Events) {
+        let greeted = self.state.sessions.iter().filter(|(_, session)| !session.unshown.is_empty());
+        for conn in greeted.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            self.greet_in(conn, id, events);
+            self.send_few_missed(conn, events);
+        }
+    }
+
+    /// Sends a client its missed messages if they fit into one batch. A client that is further behind catches
+    /// up in batches, as fast as it reads.
+    fn send_few_missed(&mut self, conn: Conn, events: &mut Events) {
+        if self.state.sessions.get(&conn).is_some_and(|session| session.missed.len() <= MISSED_BATCH) {
+            self.send_missed(conn, events);
+        }
     }
 
     /// Handles a message that the local user wrote, once it is on disk and has been broadcast. The client
@@ -174,12 +194,7 @@ impl Chat<'_> {
             if is_arriving {
                 self.catch_up(conn, id);
             }
-            // Send the messages now only if they fit into one batch. A client that is further behind catches
-            // up in batches, as fast as it reads.
-            let session = self.state.sessions.get(&conn);
-            if session.is_some_and(|session| session.missed.len() <= MISSED_BATCH) {
-                self.send_missed(conn, events);
-            }
+            self.send_few_missed(conn, events);
         }
     }
 

@@ -30,6 +30,9 @@ impl Chat<'_> {
         let result = match request {
             Request::Enter(entry) => {
                 self.enter(client, &entry, events);
+                if self.state.greetings.is_waiting(client) {
+                    return Progress::Later;
+                }
                 Ok(())
             }
             Request::Say { to, kind, text, .. } => return self.say(client, &to, kind, &text, events),
@@ -173,18 +176,25 @@ impl Chat<'_> {
 
     /// Joins an IRC client to as many groups as this turn allows, and queues their unseen messages.
     pub(super) fn continue_greeting(&mut self, client: Conn, events: &mut Events) {
-        while let Some(session) = self.state.sessions.get_mut(&client)
+        while let Some(&id) = self.state.sessions.get(&client).and_then(|session| session.unshown.first())
             && !self.state.greetings.defers(client)
-            && let Some(id) = session.unshown.pop_first()
         {
-            if let Some(group) = self.node.group(id).filter(|_| !session.hidden.contains(&id)) {
-                let cost = 30
-                    + 2 * group.follower().people().online().count()
-                    + group.follower().history().len() / 4;
-                self.state.greetings.spend(self.now, cost);
-                self.show_group(client, id, events);
-                self.catch_up(client, id);
-            }
+            self.greet_in(client, id, events);
+        }
+    }
+
+    /// Joins a client to a group, if its greeting has yet to do so.
+    pub(super) fn greet_in(&mut self, client: Conn, id: GroupId, events: &mut Events) {
+        if let Some(session) = self.state.sessions.get_mut(&client)
+            && session.unshown.remove(&id)
+            && !session.hidden.contains(&id)
+            && let Some(group) = self.node.group(id)
+        {
+            let cost =
+                30 + 2 * group.follower().people().online().count() + group.follower().history().len() / 4;
+            self.state.greetings.spend(self.now, cost);
+            self.show_group(client, id, events);
+            self.catch_up(client, id);
         }
     }
 

@@ -464,6 +464,6 @@ fn a_greeting_of_several_turns_joins_each_group_once_before_the_unseen_messages(
         let end = lines.iter().position(|line| line.ends_with(text)).expect("it has arrived");
         lines[..end].iter().filter(|line| line.contains(" JOIN ")).count()
     };
-    assert!(joins_before("early") < 400);
+    assert_eq!(joins_before("early"), 401);
     assert_eq!(joins_before(":hello"), 401);
 }

@@ -15,6 +15,7 @@ use ovid_overlay::{MemberSettings, Options};
 use super::discovery::SEARCH_BACKOFF_FIRST;
 use super::invitations::limited_name;
 use super::relaying::receipts_name;
+use super::writes::News;
 use super::{CommandError, Contact, GROUPS_MAX, Group, GroupRecord, Limited, Node, NodeEvent, StatusEvent};
 use crate::groups::follower::Follower;
 use crate::groups::group::{Access, GroupRef, GroupSecret, INVITATION_PREFIX, Invitation, InvitationError};
@@ -272,6 +273,14 @@ impl Node {
             if self.add(now, record.group, record.label, &[]).is_ok() {
                 self.restore_group(now, id, former);
             }
+        }
+        // The node may have stopped before a new nickname had reached all private groups.
+        let outdated = self.groups().filter(|(_, group)| {
+            let own = group.follower.policy().members().get(&self.me.identity.id());
+            self.has_own_nick && own.is_some_and(|own| own.nick != self.me.nick)
+        });
+        for id in outdated.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.tell(now, id, News::Nick);
         }
     }
 

@@ -83,6 +83,57 @@ fn an_irc_client_gets_its_groups_over_several_turns_and_its_whole_backlog() {
     assert_paced(&turns, "hello", 10 * OTHERS, 10 * OTHERS);
 }
 
+/// Starts ann's log-in over IRC, followed by `lines`.
+fn enter(cluster: &mut TestCluster, lines: &str) -> TestClient {
+    let client = cluster.connect_irc(0);
+    cluster.send_irc(client, &format!("PASS :{PASSWORD}\nNICK ann\nUSER ann 0 * ann\n{lines}"));
+    client
+}
+
+/// Sends queries that cost more than one turn's budget.
+fn spend_budget(cluster: &mut TestCluster, client: TestClient) {
+    for id in 1..=50 {
+        cluster.send(client, &Route { id, who: Some(WhoRequest::default()), ..Route::default() });
+    }
+}
+
+#[test]
+fn an_irc_client_s_commands_wait_for_its_greeting() {
+    let (mut cluster, _) = crowd(50);
+    let client = enter(&mut cluster, "PING early");
+    let text = String::from_utf8(cluster.bytes(client)).expect("text");
+    let (before, _) = text.split_once(" PONG ").expect("an answer");
+    assert_eq!([" 001 ", " JOIN "].map(|word| before.matches(word).count()), [1, 50]);
+}
+
+#[test]
+fn a_new_message_does_not_overtake_the_unread_ones_of_a_rejoined_channel() {
+    let (mut cluster, ann) = crowd(1);
+    let bob = cluster.user(0, "bob");
+    let state = &mut cluster.servers[0].messenger.state;
+    let user = state.find_user("bob").expect("registered");
+    state.apply(0, Command::AddMember { group: ConversationId(1), by: UserId(1), user });
+    let client = enter(&mut cluster, "PART #g1");
+    cluster.bytes(client);
+    cluster.ask(bob, post_group("g1", "old"));
+    cluster.bytes(client);
+    cluster.send(bob, &Route { id: 1000, ..post_group("g1", "new") });
+    spend_budget(&mut cluster, ann);
+    let lines = cluster.irc(client, "JOIN #g1");
+    let texts = lines.iter().filter_map(|line| Some(line.split_once(" PRIVMSG #g1 :")?.1));
+    assert_eq!(texts.collect::<Vec<_>>(), ["old", "new"]);
+}
+
+#[test]
+fn a_post_behind_waiting_queries_is_sent_when_the_connection_closes() {
+    let (mut cluster, ann) = crowd(1);
+    let bob = cluster.user(0, "bob");
+    spend_budget(&mut cluster, ann);
+    cluster.send(ann, &Route { id: 1000, ..post("bob", "bye", None) });
+    cluster.close(ann);
+    assert_eq!(cluster.texts(bob), ["bye"]);
+}
+
 #[test]
 fn a_summary_is_restored_as_its_parts_arrive_wherever_they_are_cut() {
     let summary = crowd(2).0.servers[0].messenger.state.summary();

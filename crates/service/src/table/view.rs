@@ -1,5 +1,9 @@
 //! Consistent reads of a table that keeps changing. Before the table changes an entry that a view has yet to
 //! read, it gives the view the old value. So opening a view copies nothing.
+//!
+//! Views share an old value, but each lists its key. If these lists grow too long, the table detaches all
+//! views, and the readers have to start again. The longest list does not count, so that no rate of writes can
+//! keep a single reader from finishing.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds as _};
@@ -15,7 +19,8 @@ pub struct View<K, V>(Arc<Mutex<Unread<K, V>>>);
 pub(super) struct Unread<K, V> {
     range: (Bound<K>, Bound<K>),
     /// The former values of the keys that have changed. `None` if the key did not exist.
-    former: BTreeMap<K, Option<V>>,
+    /// The mutex keeps a table `Send` even if its values are not `Sync`.
+    former: BTreeMap<K, Option<Arc<Mutex<V>>>>,
     copy: fn(&V) -> V,
 }
 
@@ -40,19 +45,28 @@ impl<K: Serialize + Ord + Clone, V> Table<K, V> {
 
     /// Must be called before the entry of `key` changes.
     pub(super) fn preserve(&self, key: &K) {
-        self.views.borrow_mut().retain(|view| {
+        let mut views = self.views.borrow_mut();
+        let (mut shared, mut total, mut longest) = (None, 0, 0);
+        views.retain(|view| {
             let Some(view) = view.upgrade() else { return false };
             let Unread { range, former, copy } = &mut *lock(&view);
             if range.contains(key) {
-                former.entry(key.clone()).or_insert_with(|| self.get(key).map(*copy));
+                let old = || self.get(key).map(|value| Arc::new(Mutex::new(copy(value))));
+                former.entry(key.clone()).or_insert_with(|| shared.get_or_insert_with(old).clone());
             }
+            (total, longest) = (total + former.len(), former.len().max(longest));
             true
         });
+        if total - longest > PRESERVED_MAX {
+            for view in views.drain(..).filter_map(|view| view.upgrade()) {
+                lock(&view).former.clear();
+            }
+        }
     }
 }
 
 impl<K: Serialize + Ord + Clone, V> View<K, V> {
-    /// Whether the view was opened on this table, and not on one that it has replaced.
+    /// Whether the view was opened on this table and is still attached. Otherwise it must not be read.
     pub fn is_of(&self, table: &Table<K, V>) -> bool {
         table.views.borrow().iter().any(|view| view.as_ptr() == Arc::as_ptr(&self.0))
     }
@@ -66,7 +80,7 @@ impl<K: Serialize + Ord + Clone, V> View<K, V> {
             let (key, value) = first.remove_entry();
             if range.contains(&key) {
                 if let Some(value) = value {
-                    read(&key, &value);
+                    read(&key, &*lock(&value));
                 }
                 range.0 = Bound::Excluded(key);
             }
@@ -83,6 +97,8 @@ impl<K: Serialize + Ord + Clone, V> View<K, V> {
         lock(&self.0).range.0 = Bound::Included(key);
     }
 }
+
+const PRESERVED_MAX: usize = 65_536;
 
 #[cfg(test)]
 mod tests {
@@ -110,5 +126,29 @@ mod tests {
             assert_eq!(seen, expected);
             assert!(view.is_of(&table) && !view.is_of(&table.clone()) && table.views() == 1);
         }
+    }
+
+    #[test]
+    fn many_views_share_old_values_and_are_detached_by_a_bulk_change() {
+        let value = Arc::new(());
+        let mut table =
+            Table::from((0..1000).map(|key| (key, Arc::clone(&value))).collect::<BTreeMap<_, _>>());
+        let views: Vec<_> = (0..128).map(|_| table.view((Bound::Unbounded, Bound::Unbounded))).collect();
+        for key in 0..1000_usize {
+            table.remove(&key);
+            assert!(Arc::strong_count(&value) <= 1001);
+            assert_eq!(views[0].is_of(&table), 127 * (key + 1) <= PRESERVED_MAX);
+        }
+        assert_eq!(Arc::strong_count(&value), 1);
+    }
+
+    #[test]
+    fn a_single_view_is_never_detached() {
+        let mut table = Table::<usize, ()>::default();
+        let view = table.view((Bound::Unbounded, Bound::Unbounded));
+        for key in 0..=PRESERVED_MAX {
+            table.insert(key, ());
+        }
+        assert!(view.is_of(&table));
     }
 }

@@ -72,7 +72,8 @@ impl Listing {
         self.json.value(&Reply::of(self.index, Err(refusal)));
     }
 
-    /// Whether a restore, a recovery or the leader's snapshot has replaced what is being listed.
+    /// Whether a restore, a recovery or the leader's snapshot has replaced what is being listed, or a table
+    /// has detached a view.
     fn is_outdated(&self, store: &Store) -> bool {
         self.restored != store.restored
             || self.parts.iter().any(|part| match part {

@@ -197,6 +197,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn continue_work(&mut self, now: Time, out: &mut Outbox<Message>) -> Result<(), String> {
+        self.reads.was_log_paused = true;
         self.state.resume()?;
         if let Some((index, record)) = self.record.take() {
             self.apply(now, index, record, out)?;
@@ -291,6 +292,7 @@ impl<S: StateMachine> Agent for Replica<S> {
             Ok(mut part) => rows.append(&mut part),
             Err(why) => self.halted = Some(why),
         }
+        self.reads.was_log_paused |= slice.is_spent();
         self.halted.is_some() || !slice.is_spent()
     }
 

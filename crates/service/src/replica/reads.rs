@@ -22,6 +22,9 @@ pub(super) struct Reads<S> {
     last_token: u64,
     /// The queries that wait for a barrier, by token.
     unconfirmed: BTreeMap<u64, Read>,
+    /// Barriers wait while the replica works in slices, so no query expires until some time after that.
+    pub(super) was_log_paused: bool,
+    grace_until: Time,
     /// The long polls by token, each with the name of the part that it watches.
     polls: BTreeMap<u64, (Read, String)>,
     poll_deadlines: BTreeSet<(Time, u64)>,
@@ -59,6 +62,9 @@ impl<S: StateMachine> Reads<S> {
         state: &State<S>,
         out: &mut Outbox<Message>,
     ) {
+        if self.scans.renew(now, front, &query) {
+            return;
+        }
         if self.unconfirmed.len() + self.polls.len() + self.deferred.len() + self.scans.callers()
             >= PENDING_MAX
         {
@@ -103,7 +109,13 @@ impl<S: StateMachine> Reads<S> {
         if state.is_busy() {
             return;
         }
-        while let Some(first) = self.unconfirmed.first_entry().filter(|first| first.get().until <= now) {
+        if std::mem::take(&mut self.was_log_paused) {
+            self.grace_until = now + BARRIER_TIMEOUT;
+        }
+        self.scans.cancel_abandoned(now);
+        while self.grace_until <= now
+            && let Some(first) = self.unconfirmed.first_entry().filter(|first| first.get().until <= now)
+        {
             first.remove();
         }
         self.slice = Slice::TURN;
@@ -154,14 +166,15 @@ impl<S: StateMachine> Reads<S> {
             {
                 match response {
                     Some(response) => self.answer(read, response, out),
-                    None => self.scans.add(read.front, read.query),
+                    None => self.scans.add(now, read.front, read.query),
                 }
             }
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        let unconfirmed = self.unconfirmed.first_key_value().map(|(_, read)| read.until);
+        let unconfirmed =
+            self.unconfirmed.first_key_value().map(|(_, read)| read.until.max(self.grace_until));
         let poll = self.poll_deadlines.first().map(|(until, _)| *until);
         [unconfirmed, poll, self.check_at, self.resume_at].into_iter().flatten().min()
     }
@@ -199,7 +212,7 @@ impl<S: StateMachine> Reads<S> {
         }
         let Some(response) = self.evaluate_once(now, &read.query, state) else {
             self.resume_at = Some(now);
-            return self.scans.add(read.front, read.query);
+            return self.scans.add(now, read.front, read.query);
         };
         if read.query.wait_ms == 0 || read.query.etag != Some(response.etag()) {
             return self.answer(read, response, out);
@@ -259,12 +272,54 @@ const CHECK_DELAY: Duration = Duration::from_millis(2);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counter::Counter;
+
+    fn query(call: u64) -> Query {
+        let (key, json) = (call.to_string().into(), "null".to_owned());
+        Query { call, key, json, is_stale: false, etag: None, wait_ms: 0 }
+    }
+
+    fn at(seconds: u64) -> Time {
+        Time::ZERO + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_query_expires_only_after_a_pause_of_the_log_is_over() {
+        let (mut reads, state, mut out) =
+            (Reads::<Counter>::default(), State::new(1, true), Outbox::new(false));
+        for call in [1, 2] {
+            reads.start(at(0), Peer(1), query(call), &state, &mut out);
+        }
+        reads.was_log_paused = true;
+        reads.on_timeout(at(10), &state, &mut out);
+        reads.on_barrier(at(11), 1, &state, &mut out);
+        assert_eq!((reads.answered, reads.deadline()), (1, Some(at(13))));
+        reads.on_timeout(at(13), &state, &mut out);
+        assert_eq!(reads.deadline(), None);
+    }
+
+    #[test]
+    fn a_scan_is_cancelled_unless_its_query_is_resent() {
+        let (mut reads, state, mut out) =
+            (Reads::<Counter>::default(), State::new(1, true), Outbox::new(false));
+        for call in [1, 2, 3] {
+            reads.scans.add(at(0), Peer(1), query(call));
+        }
+        reads.start(at(10), Peer(1), query(2), &state, &mut out);
+        reads.on_timeout(at(20), &state, &mut out);
+        let sent: Vec<_> = out.drain().collect();
+        assert!(matches!(
+            sent[..],
+            [ovid_agent::Output::Send { message: Message::Answer { call: 2, .. }, .. }]
+        ));
+        assert_eq!(reads.deadline(), None);
+    }
 
     #[test]
     fn a_change_wakes_the_polls_of_the_parts_that_contain_it_or_lie_inside_it() {
         let key: Arc<str> = "k".into();
         let woken = |names: &[&str]| {
-            let mut reads = Reads::<crate::counter::Counter>::default();
+            let mut reads = Reads::<Counter>::default();
             let parts = ["", "a", "a/é", "a/é/1", "a/f", "b"].map(|part| (part.to_owned(), BTreeSet::new()));
             reads.watchers.insert(Arc::clone(&key), parts.into());
             reads.on_change(Time::ZERO, &key, names.iter().map(|name| (*name).to_owned()));

@@ -71,6 +71,7 @@ impl<S: StateMachine> State<S> {
             rows.push(Row { key: Bytes::from_static(&[CLOCK]), value: Some(self.now_ms.encoded().into()) });
         }
         self.long_rows.split(&mut rows);
+        share_keys(&mut rows);
         Ok(rows)
     }
 
@@ -155,6 +156,15 @@ fn row(tag: u8, key: &impl Encoded, value: Option<Bytes>) -> Row {
     let mut bytes = vec![tag];
     key.put(&mut bytes);
     Row { key: bytes.into(), value }
+}
+
+/// Moves the keys into one buffer. The rows of all slices are freed together, and a million small blocks
+/// would stall the allocator.
+fn share_keys(rows: &mut [Row]) {
+    let mut buffer = Bytes::from(rows.iter().map(|row| &row.key[..]).collect::<Vec<_>>().concat());
+    for row in rows {
+        row.key = buffer.split_to(row.key.len());
+    }
 }
 
 fn decode<T: Encoded>(bytes: &[u8]) -> Result<T, String> {

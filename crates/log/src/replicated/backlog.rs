@@ -31,6 +31,12 @@ impl<M> Backlog<M> {
         let (outputs, record, rows, resume_at) = Default::default();
         Self { can_pause, is_paused: false, outputs, turn_bytes: 0, record, rows, resume_at }
     }
+
+    /// A record has to fit into the rest of the turn. One that never fits gets a turn of its own.
+    fn has_room_for(&self, output: &LogOutput<M>) -> bool {
+        let bytes = if let LogOutput::Committed { record, .. } = output { record.len() } else { 0 };
+        self.turn_bytes + bytes < TURN_BYTES
+    }
 }
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
@@ -41,7 +47,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
         if let Some(bytes) = service_bytes(&output).filter(|_| self.backlog.can_pause) {
-            if self.has_backlog() || self.backlog.turn_bytes >= TURN_BYTES {
+            if self.has_backlog() || !self.backlog.has_room_for(&output) {
                 return self.backlog.outputs.push_back(output);
             }
             self.backlog.turn_bytes += bytes;
@@ -51,7 +57,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
 
     /// Starts a turn, and does one slice of the waiting work.
     pub(super) fn work_off_backlog(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
-        self.backlog.turn_bytes = 0;
+        // A slice leaves room for short records only.
+        self.backlog.turn_bytes = if self.is_occupied() { TURN_BYTES / 2 } else { 0 };
         if let Some(rows) = self.backlog.rows.take() {
             self.collect_rows(now, rows, out);
         } else if self.service.is_busy() {
@@ -60,7 +67,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             self.finish_record();
         }
         while !self.is_occupied()
-            && self.backlog.turn_bytes < TURN_BYTES
+            && let Some(next) = self.backlog.outputs.front()
+            && (self.backlog.turn_bytes == 0 || self.backlog.has_room_for(next))
             && let Some(output) = self.backlog.outputs.pop_front()
         {
             self.backlog.turn_bytes += service_bytes(&output).unwrap_or(0);

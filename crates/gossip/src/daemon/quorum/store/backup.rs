@@ -1,7 +1,7 @@
 //! Backups. A backup can be larger than a log record, so a restore stages it in parts and then applies them
 //! atomically.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ovid_agent::HttpResponse;
@@ -36,6 +36,9 @@ pub(super) struct Staged {
     id: u64,
     parts: u64,
     keys: Table<String, Stored>,
+    /// The keys that [`Job::Stage`] has yet to insert. `key_bytes` includes them.
+    #[serde(skip)]
+    pending: VecDeque<(String, Stored)>,
     key_bytes: usize,
     nodes: Table<String, Node>,
     node_bytes: usize,
@@ -61,14 +64,32 @@ impl Staged {
         self.nodes.dismantle(slice);
     }
 
-    fn add(&mut self, contents: Backup) -> Result<(), Refusal> {
+    /// Inserts pending keys until the slice is spent.
+    pub(super) fn insert_pending(&mut self, slice: &mut Slice) {
+        while !slice.is_spent()
+            && let Some((key, stored)) = self.pending.pop_front()
+        {
+            slice.spend(stored.bytes(&key));
+            self.key_bytes -= self.keys.insert(key.clone(), stored).map_or(0, |old| old.bytes(&key));
+        }
+    }
+
+    fn add(&mut self, contents: Backup, slice: &mut Slice) -> Result<(), Refusal> {
         for Exported { key, flags, value } in contents.keys {
             let stored = Stored { value: value.into(), flags, ..Stored::default() };
+            // The key has been parsed in this turn.
+            slice.spend(stored.bytes(&key));
             self.key_bytes += stored.bytes(&key);
-            self.key_bytes -= self.keys.insert(key.clone(), stored).map_or(0, |old| old.bytes(&key));
+            self.pending.push_back((key, stored));
+        }
+        // Only in this case does the reply depend on which keys are repeated.
+        if self.key_bytes > QUOTA_BYTES {
+            let mut unlimited = Slice::UNLIMITED;
+            self.insert_pending(&mut unlimited);
         }
         for (name, node) in contents.nodes {
             let bytes = node.bytes(&name);
+            slice.spend(bytes);
             self.node_bytes += bytes;
             self.node_bytes -= self.nodes.insert(name.clone(), node).map_or(0, |old| old.bytes(&name));
             check_size(bytes, self.node_bytes)?;
@@ -95,11 +116,12 @@ impl Store {
             cx.schedule(STAGING_TIME, Command::Abandon { id });
         }
         let mut staged = self.take_staged(id, part)?;
-        if let Err(refusal) = staged.add(contents) {
+        if let Err(refusal) = staged.add(contents, &mut cx.slice) {
             self.discard(Some(staged));
             return Err(refusal);
         }
         self.staged = Some(staged);
+        self.jobs.push_back(Job::Stage);
         Ok(Body::Done(true))
     }
 

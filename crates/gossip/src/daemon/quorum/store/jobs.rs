@@ -22,6 +22,8 @@ pub(super) enum Job {
     EndDelay(u64),
     /// Raises the indexes of all keys to the current one.
     RaiseIndexes,
+    /// Inserts the keys of the latest part of a restore.
+    Stage,
     /// Replaces all keys and nodes.
     Install(Box<Staged>),
     Discard(Box<Staged>),
@@ -69,6 +71,10 @@ impl Store {
             }
             Job::RaiseIndexes => {
                 (self.floor, self.restored, self.tombstones) = (self.index, self.index, Table::default());
+            }
+            Job::Stage => {
+                self.staged.as_mut().expect("a part was just staged").insert_pending(&mut cx.slice);
+                return cx.slice.is_spent().then_some(job);
             }
             Job::Install(mut staged) => {
                 self.swap_with(&mut staged);

@@ -81,7 +81,10 @@ fn a_bulk_change_takes_many_turns_and_has_the_same_result_as_in_one() {
     for tester in [&mut whole, &mut sliced] {
         tester.apply(stage(1, 0, "z"));
     }
+    let keys: Value =
+        (0..6000).map(|number| json!({"key": format!("{}", number % 5000), "value": ""})).collect();
     for command in [
+        json!({"stage": {"id": 1, "part": 0, "contents": {"keys": keys, "nodes": {}}}}),
         json!({"destroy": "s"}),
         json!({"end_delay": 4}),
         json!({"txn": [op("delete-tree", "app/1", json!({})), op("set", "app/1", json!({}))]}),
@@ -96,4 +99,17 @@ fn a_bulk_change_takes_many_turns_and_has_the_same_result_as_in_one() {
         assert_eq!(json!(reply), whole.apply(command));
         assert!(sliced.store == whole.store);
     }
+}
+
+#[test]
+fn a_transaction_with_many_trees_starts_again_after_a_bulk_change() {
+    let mut tester = filled();
+    let query = Query::Txn(vec![Op { verb: Verb::GetTree, key: "app/1".to_owned(), ..Op::default() }; 128]);
+    let mut scan = tester.store.scan(&query).unwrap();
+    assert!(scan.advance(&tester.store, &mut turn().slice).is_none());
+    tester.write("delete-tree", "app/1", json!({}));
+    assert_eq!(tester.store.keys.views(), 0);
+    tester.write("set", "app/1", json!({}));
+    let json = scan.advance(&tester.store, &mut turn().slice).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&json).unwrap(), json!(tester.store.query(query)));
 }

@@ -35,7 +35,7 @@ use ovid_agent::health::Report;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
+use ovid_agent::{Exchange, HttpRequest, NetworkEvent, NoMessage, Outbox, Port, Wire as _};
 use ovid_service::client::{Client, Event, Timing};
 use ovid_service::message::{self, Message, Needs, Response};
 
@@ -71,6 +71,8 @@ pub(super) struct Quorum {
     filtered: SortedSet<u32>,
     upkeep: Upkeep,
     node_updates: NodeUpdates,
+    /// The requests for new sessions that wait until the directory has all external nodes.
+    held: SortedMap<Exchange, HttpRequest>,
     witness: Witness,
     /// The health report of this process, without its log.
     process: Report,
@@ -138,6 +140,7 @@ impl Quorum {
             filtered: SortedSet::new(),
             upkeep: Upkeep::default(),
             node_updates: NodeUpdates::default(),
+            held: SortedMap::new(),
             witness: Witness::default(),
             process: Report::default(),
             secret: secret.derived(b"sessions"),
@@ -170,6 +173,7 @@ impl Quorum {
 
     pub(super) fn client_disconnected(&mut self, exchange: Exchange) {
         self.pending.remove(&exchange);
+        self.held.remove(&exchange);
         self.client.cancel(Caller::Http(exchange));
     }
 
@@ -178,9 +182,9 @@ impl Quorum {
         self.node_updates.begin_turn();
     }
 
-    /// Whether the directory has only a part of a restore, so that reads of the catalog have to wait.
-    pub(super) fn is_restoring_nodes(&self) -> bool {
-        self.node_updates.is_restoring()
+    /// Whether the directory has only a part of an update, so that reads of the catalog have to wait.
+    pub(super) fn has_incomplete_nodes(&self) -> bool {
+        self.node_updates.is_incomplete()
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -214,6 +218,11 @@ impl Quorum {
             }
         }
         self.node_updates.advance(now, &mut overlay.directory, out);
+        while !self.has_incomplete_nodes()
+            && let Some((exchange, request)) = self.held.pop_first()
+        {
+            self.request(now, exchange, &request, overlay, out);
+        }
         self.links.requests.drain(..).for_each(|request| out.outside(request));
     }
 

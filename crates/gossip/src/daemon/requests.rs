@@ -206,7 +206,7 @@ impl Gossip {
     /// Computes one response, and sends it to all clients that wait for it.
     pub(super) fn answer_read(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.long_responses.advance(out);
-        if self.long_responses.is_full() || self.quorum.is_restoring_nodes() {
+        if self.long_responses.is_full() || self.quorum.has_incomplete_nodes() {
             return;
         }
         let Some((request, exchanges)) = self.reads.pop(now) else { return };

@@ -78,6 +78,10 @@ impl Quorum {
         overlay: &Overlay,
         out: &mut Outbox<NoMessage>,
     ) {
+        if self.has_incomplete_nodes() && matches!(request.segments()[..], ["v1", "session", "create"]) {
+            self.held.insert(exchange, request.clone());
+            return;
+        }
         let started =
             if self.has_voters() { self.parse(request, overlay) } else { Err(error(501, NO_VOTERS)) };
         let is_pretty = request.param("pretty").is_some();

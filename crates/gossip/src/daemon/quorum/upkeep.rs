@@ -259,10 +259,11 @@ impl Quorum {
         if log == known && reply.index <= index {
             return true;
         }
-        let nodes = serde_json::from_slice(&reply.body)
-            .inspect_err(|error| warn!("gossip: cannot read the external nodes why=\"{error}\""));
-        let Ok(nodes) = nodes else { return false };
-        self.node_updates.push(nodes, log != known || reply.index >= index + LEAP);
+        if reply.status != 200 {
+            warn!("gossip: cannot read the external nodes status={}", reply.status);
+            return false;
+        }
+        self.node_updates.push(reply.body.clone(), log != known || reply.index >= index + LEAP);
         self.upkeep.has_seen_other_log |= known.is_some() && log.is_some() && log != known;
         self.upkeep.nodes_seen = (log.or(known), reply.index);
         true

@@ -29,6 +29,8 @@ use crate::json;
 use crate::slice::Slice;
 use crate::tracked::Tracked;
 
+type OpenView<K, V> = Weak<Mutex<Unread<K, V>>>;
+
 /// An ordered map for large states. A snapshot writes only the entries that have changed, whereas it writes
 /// the rest of a changed state in full.
 ///
@@ -37,7 +39,7 @@ pub struct Table<K: Serialize, V> {
     /// Empty while `loading` is set.
     entries: OnceCell<Tracked<K, V>>,
     loading: RefCell<Option<Box<Loading<K, V>>>>,
-    views: RefCell<Vec<Weak<Mutex<Unread<K, V>>>>>,
+    views: RefCell<Vec<OpenView<K, V>>>,
     /// During the table's first snapshot, the number of entries at its end that have no row yet.
     unsaved: Cell<usize>,
     /// Set once the table has rows in the snapshot. Holds the table's ID, and the list to which the table

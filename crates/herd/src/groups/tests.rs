@@ -196,7 +196,7 @@ fn a_client_that_is_being_greeted_gets_new_messages_and_loses_no_command() {
                     outputs.extend(out.drain());
                 }
                 Output::Outside(NetworkRequest::Frames { conn: Conn(1), bytes }) => {
-                    text.push_str(&String::from_utf8_lossy(&bytes))
+                    text.push_str(&String::from_utf8_lossy(&bytes));
                 }
                 _ => {}
             }

@@ -142,7 +142,7 @@ impl State {
             return true;
         }
         self.take_marks(TURN_COST, &mut |key, value| {
-            rows.push(Row { key: key.into(), value: value.map(Bytes::from) })
+            rows.push(Row { key: key.into(), value: value.map(Bytes::from) });
         });
         false
     }

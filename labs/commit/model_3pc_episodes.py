@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from episodes import INSTANT, LARGE, NONE, SMALL, THROUGHOUT, Episodes, Situation
-from model_3pc_run import COORDINATOR_POINTS, PARTICIPANT_POINTS
+from episodes import INSTANT, LARGE, NONE, SMALL, THROUGHOUT, Episodes, Situation, ids
+from model_3pc_run import COORDINATOR_POINTS, PARTICIPANT_POINTS, PRECOMMIT
 from model_3pc_scripts import DOWN_MS, SONG_BYTES, SONGS
 
 NEW_SONG, OVERWRITE, REFUSED = "add a song", "overwrite and delete", "add a refused URL"
@@ -27,6 +27,8 @@ CHANGE_MS, START_MS = 2100, 3100
 # Many designs log their whole playlist, so names are reused. The rush pauses for reads before that happens.
 SONGS_MAX, RUSHES = 24, 3
 RELAYS = 2
+# Who dials whom often depends on the ids, so the roles rotate.
+WITNESSES = 2
 
 
 class CommitEpisodes(Episodes):
@@ -132,6 +134,8 @@ class CommitEpisodes(Episodes):
         """After the rush, all servers die in a transaction, and restart with what their threads have logged."""
         for _ in range(RUSHES):
             super().finish()
+        for _ in range(WITNESSES):
+            self._return_with_news()
         self._return_during_takeover()
         rng = self.rng
         self._add(SONGS[0])
@@ -145,6 +149,22 @@ class CommitEpisodes(Episodes):
         self._wait(CHANGE_MS)
         self._read_all([*self._songs[-5:], *rng.sample(self._songs, 10)])
         self._migrate()
+
+    def _return_with_news(self) -> None:
+        """The only server that got the coordinator's last message restarts before the survivors decide."""
+        coordinator, *survivors, witness = self.available
+        self._wait(500)
+        self.add(f"delay {coordinator} {ids(survivors)} {self.DELAY_MS}")
+        self.add(f"{coordinator} {PRECOMMIT} {witness}", "sleep 100")
+        self._add(SONGS[0])
+        self.sleep(self.rng.uniform(1.2, 1.5) * self.DELAY_MS)
+        self.add(f"kill {coordinator}", f"kill {witness}", "sleep 1")
+        self._start(witness)
+        self.add(f"sleep {START_MS + CHANGE_MS}", "heal")
+        self._victims = [self.available.pop(0)]
+        self._read_all([SONGS[0]])
+        self._start(coordinator)
+        self.settle()
 
     def _return_during_takeover(self) -> None:
         """The news of the coordinator's death is slower than a restart. Any server may coordinate afterwards."""

@@ -75,7 +75,8 @@ def pin():
     print(
         "affinity:",
         os.sched_getaffinity(0) == {cpu},
-        libc.sched_getcpu() == cpu,
+        {libc.sched_getcpu() for _ in range(200)} == {cpu},
+        hasattr(ctypes.CDLL("linux-vdso.so.1"), "__vdso_getcpu"),
         f"_list:\t{cpu}\n" in status,
     )
 

@@ -1,11 +1,15 @@
 //! A replacement for the kernel's vDSO, the small library through which programs read the clock. Its
-//! functions jump to the guest.
+//! functions jump to the guest, or make the system call.
 
-use super::arch::{self, ELF_MACHINE, VDSO_FUNCTIONS, VDSO_VERSION};
+use super::arch::{self, ELF_MACHINE, VDSO_CALLS, VDSO_FUNCTIONS, VDSO_VERSION};
 
-/// Builds a minimal ELF shared object that exports three functions with the kernel's version.
+/// Builds a minimal ELF shared object that exports the functions with the kernel's version.
 pub(super) fn image() -> Vec<u8> {
-    let names = ["", LIBRARY, VDSO_VERSION].into_iter().chain(VDSO_FUNCTIONS.map(|(name, _)| name));
+    let jumps = VDSO_FUNCTIONS.map(|(name, entry)| (name, arch::jump_to(entry)));
+    let functions = [&jumps[..], &VDSO_CALLS.map(|(name, code)| (name, code.to_vec()))].concat();
+    let count = functions.len() as u64;
+    assert!(count <= 4, "the tables have no room for more");
+    let names = ["", LIBRARY, VDSO_VERSION].into_iter().chain(functions.iter().map(|it| it.0));
     let text: Vec<u8> = names.clone().flat_map(|name| name.bytes().chain([0])).collect();
     let offset_of =
         |wanted| names.clone().take_while(|&name| name != wanted).map(|it| it.len() as u64 + 1).sum();
@@ -14,9 +18,9 @@ pub(super) fn image() -> Vec<u8> {
     let dynamic = 256;
     let hash = 448;
     let symbols = 480;
-    let versions = 576;
-    let definitions = 592;
-    let strings = 656;
+    let versions = 608;
+    let definitions = 624;
+    let strings = 688;
     let code = 1024;
     let mut image = vec![0; 4096];
     // Writes integers, given as (size in bytes, value), one after the other.
@@ -42,17 +46,15 @@ pub(super) fn image() -> Vec<u8> {
         (0x6fff_fffd, 2),           // DT_VERDEFNUM
     ];
     put(dynamic, entries.map(|(tag, value)| [(8, tag), (8, value)]).as_flattened());
-    // One hash bucket, whose chain has the symbols 1 to 3: global functions with version 2.
-    put(hash, &[1, 4, 1, 0, 2, 3, 0].map(|word| (4, word)));
-    for (index, (name, entry)) in (1..).zip(VDSO_FUNCTIONS) {
+    // One hash bucket, whose chain has all symbols: global functions with version 2.
+    put(hash, &[1, count + 1, 1].map(|word| (4, word)));
+    for (index, (name, bytes)) in (1..).zip(functions.clone()) {
+        put(hash + 12 + 4 * index, &[(4, (index + 1) % (count + 1))]);
         put(
             symbols + 24 * index,
             &[(4, offset_of(name)), (1, 0x12), (1, 0), (2, 1), (8, code + 16 * index), (8, 16)],
         );
-        put(
-            code + 16 * index,
-            &arch::jump_to(entry).into_iter().map(|byte| (1, byte.into())).collect::<Vec<_>>(),
-        );
+        put(code + 16 * index, &bytes.into_iter().map(|byte| (1, byte.into())).collect::<Vec<_>>());
         put(versions + 2 * index, &[(2, 2)]);
     }
     // The definitions of the library itself and of the version.

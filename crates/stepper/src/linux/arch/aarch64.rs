@@ -199,6 +199,7 @@ pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
     ("__kernel_gettimeofday", entry::GETTIMEOFDAY),
     ("__kernel_rt_sigreturn", entry::THIRD),
 ];
+pub(super) const VDSO_CALLS: [(&str, &[u8]); 0] = [];
 pub(super) const TRAP_CALL_END: u64 = 12;
 pub(super) const BREAKPOINT: (&[u8], u64) = (&[0, 0, 0x20, 0xd4], 0);
 pub(super) const TIME_PADDING: &[u64] = &[];

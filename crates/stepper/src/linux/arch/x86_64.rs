@@ -217,6 +217,9 @@ pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [
     ("__vdso_gettimeofday", entry::GETTIMEOFDAY),
     ("__vdso_time", entry::THIRD),
 ];
+/// Libraries such as rustix insist on this function. Its code is `mov eax, 309; syscall; ret`.
+pub(super) const VDSO_CALLS: [(&str, &[u8]); 1] =
+    [("__vdso_getcpu", &[0xb8, 0x35, 1, 0, 0, 0x0f, 0x05, 0xc3])];
 /// The offset in the guest's trap after its system call.
 pub(super) const TRAP_CALL_END: u64 = 10;
 /// The instruction, and how far past its start the thread stops.

@@ -37,6 +37,11 @@ def preempted(case: Case, lab: labs.Lab | lab_file.LabFile) -> Case:
     return replace(case, script="\n".join(lines))
 
 
+def has_holds(case: Case) -> bool:
+    """Whether the script has a `preempt` line."""
+    return _place(case.script.split("\n")) is not None
+
+
 def count(events: Events) -> int:
     """How many holds a run has had."""
     return max((event["number"] for event in events if event["event"] == report.LAST_HOLD), default=0)

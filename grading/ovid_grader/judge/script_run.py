@@ -153,7 +153,8 @@ class ScriptTester(Tester):
         if needs.faults and not relay:
             return Attempt.unavailable("this test injects faults, but the relay is unavailable")
         limits = replace(self.settings.limits, seconds=limit_seconds or self._limit_seconds(case))
-        traces_to = self.new_trace_folder(logs_calls) if is_traced else None
+        # The master looks for deadlocks in a traced run, even if only the model sees a failure.
+        traces_to = self.new_trace_folder(logs_calls or holds.has_holds(case)) if is_traced else None
         with self._ports(case, relay) as held:
             if held:
                 return Attempt.unavailable(f"port {held[0]} is in use by {ports.holder(held[0])}")

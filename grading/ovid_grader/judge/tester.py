@@ -154,9 +154,9 @@ class Tester(ABC):
         self.submission = submission
         self.settings = replace(settings, limits=container.fit(settings.limits, container.memory_max()))
 
-    def new_trace_folder(self, logs_calls: bool = False) -> str | None:
+    def new_trace_folder(self, is_needed: bool = False) -> str | None:
         """A place for the files of one attempt, if they are wanted."""
-        is_wanted = logs_calls or self.settings.traces or self.settings.runs
+        is_wanted = is_needed or self.settings.traces or self.settings.runs
         return tempfile.mkdtemp(prefix="trace-", dir=self.submission.work) if is_wanted else None
 
     @abstractmethod

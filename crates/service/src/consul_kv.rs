@@ -49,7 +49,7 @@ pub enum Shape {
     Raw,
     /// The entries with the prefix.
     Tree,
-    /// The keys with the prefix ([`names`]).
+    /// The keys with the prefix, each up to the next separator.
     Names { separator: String },
 }
 

@@ -226,9 +226,10 @@ def measure(bug: Bug, seeds: range, hints: list[str], progress: Progress) -> tup
     count, seconds = sum(caught.values()), cpu_seconds() - began
     is_found = count >= bug.required(len(seeds))
     row = f"{'found ' if is_found else 'MISSED'} {count:2}/{count + len(missed):<2} {seconds:6.1f} CPU s"
-    row += f"  by {', '.join(name for name, _ in caught.most_common())}" * bool(
-        caught
-    ) + f"  not with --seed {', '.join(missed)}" * bool(missed)
+    if caught:
+        row += f"  by {', '.join(name for name, _ in caught.most_common())}"
+    if missed:
+        row += f"  not with --seed {', '.join(missed)}"
     return is_found, row, hints
 
 

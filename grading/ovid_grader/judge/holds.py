@@ -24,7 +24,7 @@ Events = list[dict[str, Any]]
 def preempted(case: Case, lab: labs.Lab | lab_file.LabFile) -> Case:
     """The script with `preempt` after its first starts, which it then still shares with other scripts."""
     lines = case.script.split("\n")
-    if _place(lines) is not None or (not lab.has_ids and faults.PREEMPT in lab.verbs):
+    if has_holds(case) or (not lab.has_ids and faults.PREEMPT in lab.verbs):
         return case
     commands = read_through(encode(case.script), lab)
     later = (

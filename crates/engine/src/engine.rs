@@ -1,5 +1,6 @@
 //! The clock and the scheduler. When all programs wait, the clock jumps to the next deadline or packet.
 
+mod commands;
 mod deadlocks;
 mod holds;
 mod snapshot;
@@ -48,6 +49,9 @@ pub struct Engine {
     starts: SortedMap<u32, u64>,
     /// The stepper's digest of each program that has been started.
     digests: Vec<u64>,
+    /// The host of each command that runs.
+    commands: SortedMap<u64, u32>,
+    commands_started: u64,
     stalls: Rng,
     holds: Holds,
     steps: u64,
@@ -75,6 +79,10 @@ pub enum Event {
     Exited(ExitStatus),
     /// All processes have exited.
     Ended,
+    /// The command with this number has printed something.
+    CommandOutput(u64, Stream, Vec<u8>),
+    /// Its first process has exited, or has been killed with its host. This happens once for each command.
+    CommandExited(u64, ExitStatus),
     Notice(Notice),
     /// While the run is watched: a step has sent messages or used the disk. The messages are still on the
     /// wire.
@@ -128,6 +136,8 @@ impl Engine {
             places: SortedMap::new(),
             starts: SortedMap::new(),
             digests: Vec::new(),
+            commands: SortedMap::new(),
+            commands_started: 0,
             stalls: Rng::new(hash(&(settings.seed, "stalls"))),
             holds: Holds::default(),
             steps: 0,
@@ -206,7 +216,14 @@ impl Engine {
     /// Kills all processes of a host, and closes their sockets. What they have not synced stays unsynced.
     pub fn kill(&mut self, host: u32) {
         let now = self.now;
-        self.events.retain(|&(at, _), (other, _)| *other != host || at <= now);
+        self.events.retain(|&(at, _), (other, event)| {
+            let stays = *other != host || at <= now;
+            if !stays && let Event::CommandExited(number, _) = event {
+                // The kill comes first after all.
+                self.commands.insert(*number, host);
+            }
+            stays
+        });
         self.remove(host);
     }
 
@@ -251,9 +268,8 @@ impl Engine {
 
     /// Asks a host's program to shut down, with SIGTERM.
     pub fn terminate(&mut self, host: u32) {
-        if let Some(process) = self.running.get_mut(&host) {
-            process.stepper.terminate();
-            process.due = Some(self.now);
+        if let Some(stepper) = self.wake(host) {
+            stepper.terminate();
         }
     }
 
@@ -264,9 +280,8 @@ impl Engine {
 
     /// Appends to the standard input of a host's program, if it has one.
     pub fn write(&mut self, host: u32, bytes: &[u8]) {
-        if let Some(process) = self.running.get_mut(&host) {
-            process.stepper.push_input(bytes);
-            process.due = Some(self.now);
+        if let Some(stepper) = self.wake(host) {
+            stepper.push_input(bytes);
         }
     }
 
@@ -429,7 +444,14 @@ impl Engine {
         }
         let status = step.first_exit.filter(|_| !std::mem::replace(&mut process.has_exited, true));
         for output in step.output {
-            self.emit(Time::from_nanos(output.at_ns), host, Event::Output(output.stream, output.bytes));
+            let event = match output.command {
+                Some(number) => Event::CommandOutput(number, output.stream, output.bytes),
+                None => Event::Output(output.stream, output.bytes),
+            };
+            self.emit(Time::from_nanos(output.at_ns), host, event);
+        }
+        for (number, status) in step.command_exits {
+            self.end_command(end, number, status);
         }
         for (process, bytes) in step.reports {
             self.emit(end, host, Event::Report(process, bytes));
@@ -464,6 +486,7 @@ impl Engine {
     }
 
     fn remove(&mut self, host: u32) {
+        self.end_commands_of(host);
         let Some(process) = self.running.remove(&host) else { return };
         self.failed_calls.insert(host, process.stepper.failed_calls());
         self.holds.add(host, process.stepper.unreported_holds());

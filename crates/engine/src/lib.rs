@@ -23,8 +23,8 @@ pub mod remote;
 mod shape;
 
 pub use ovid_stepper::{
-    EPOCH_NS, Error, Files, FixedHasher, Hold, Host, Image, Mount, Notice, PowerLoss, Preemption, Program,
-    Resource, Stream, pin_thread, without_session,
+    Command, EPOCH_NS, Error, FileAttributes, Files, FixedHasher, Hold, Host, Image, Mount, MountSource,
+    Notice, PowerLoss, Preemption, Program, Resource, Root, RootMount, Stream, pin_thread, without_session,
 };
 
 pub use self::call_log::{CallLog, Comparison};

@@ -95,6 +95,21 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn signal(&mut self, _: i32) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn execute(&mut self, _: u64, _: &crate::Command) -> Result<(), Error> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn kill_command(&mut self, _: u64) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn set_failing_syncs(&mut self, _: bool) {
         match self.0 {}
     }

@@ -4,6 +4,7 @@
 //! of these folders starts as an [`image`] that many hosts share, and an entry gets an inode when it is first
 //! used. The [`contents`] of a file stay in a real file, so that the kernel can read, map, lock and execute
 //! them. That file is the image's until the host changes it, and is then copied into the host's [`store`].
+//! A container's only folder is `/`, with its [`mounts`] inside.
 //!
 //! [`durability`] decides what a power loss takes. It undoes changes to metadata with the [`journal`], and
 //! changes to data with the [`page_cache`]. [`watches`] are the state of inotify. [`orphans`] frees deleted
@@ -31,6 +32,7 @@ mod handle;
 mod image;
 pub(crate) mod inode;
 mod journal;
+pub(crate) mod mounts;
 pub(crate) mod names;
 mod orphans;
 mod page_cache;
@@ -56,12 +58,17 @@ use self::orphans::Orphans;
 use self::store::Store;
 use self::watches::Watches;
 use crate::errno::Errno;
+use crate::{EPOCH_NS, MountSource, RootMount};
 
 #[derive(Clone)]
 pub(crate) struct FileSystem {
     inodes: BTreeMap<Ino, Inode>,
     next_inode: Ino,
     roots: BTreeMap<Ino, Root>,
+    /// A container's mounts, by their tops.
+    mounts: BTreeMap<Ino, Rc<RootMount>>,
+    /// The real folders of its earlier roots, from which its volumes may still have files.
+    former_images: BTreeSet<PathBuf>,
     store: Rc<Store>,
     /// The files of images that programs have been given, by their real paths.
     lent: BTreeMap<PathBuf, Ino>,
@@ -110,8 +117,10 @@ impl FileSystem {
             inodes: BTreeMap::new(),
             next_inode: FIRST_INODE,
             roots: BTreeMap::new(),
+            mounts: BTreeMap::new(),
             store: Rc::new(Store::new(temporary)?),
             lent: BTreeMap::new(),
+            former_images: BTreeSet::new(),
             superseded: Vec::new(),
             used_pages: 0,
             pages_max: u64::MAX,
@@ -128,7 +137,7 @@ impl FileSystem {
         if self.roots.values().any(|root| nominal.starts_with(&root.nominal)) {
             return Ok(());
         }
-        let mut inode = Inode::of_image(&image.root())?;
+        let mut inode = Inode::of_image(&image.root(), None)?;
         inode.is_in_memory = shown == Path::new("/dev/shm");
         if ["/tmp", "/var/tmp", "/dev/shm"].map(Path::new).contains(&shown) {
             inode.attributes.mode = 0o1777;
@@ -148,7 +157,13 @@ impl FileSystem {
 
     /// The real folder of this file system and of all its copies, and those of its images.
     pub(crate) fn real_folders(&self) -> (PathBuf, Vec<PathBuf>) {
-        let images = self.roots.values().map(|root| root.image.real_folder().to_owned());
+        let copies = self.mounts.values().filter_map(|mount| match &mount.source {
+            MountSource::Copy(image) => Some(image),
+            _ => None,
+        });
+        let images = self.roots.values().map(|root| &root.image).chain(copies);
+        let images =
+            images.map(|image| image.real_folder().to_owned()).chain(self.former_images.iter().cloned());
         (self.store.family().to_owned(), images.collect())
     }
 
@@ -185,8 +200,11 @@ impl FileSystem {
         self.adopt(folder, name, &node).map(Some)
     }
 
-    /// The file at a nominal path that has no links, `.` or `..`.
+    /// The file at a nominal path that has no links, `.` or `..`. A container's path may have them.
     pub(crate) fn find(&mut self, nominal: &Path) -> Result<Ino, Errno> {
+        if self.has_root() {
+            return self.resolve(nominal, false)?.inode.ok_or(Errno::NOENT);
+        }
         let (mut inode, rest) = self.split_root(nominal).ok_or(Errno::NOENT)?;
         for name in rest {
             inode = self.look_up(inode, name.as_bytes())?.ok_or(Errno::NOENT)?;
@@ -219,6 +237,12 @@ impl FileSystem {
         self.inode(inode).names.is_empty() && !self.roots.contains_key(&inode)
     }
 
+    /// ovid itself, which is root in a container.
+    fn operator(&self) -> Caller {
+        let caller = Caller::operator(EPOCH_NS.into());
+        if self.has_root() { Caller { user: 0, group: 0, umask: 0, ..caller } } else { caller }
+    }
+
     fn split_root<'a>(&self, nominal: &'a Path) -> Option<(Ino, &'a Path)> {
         self.roots.iter().find_map(|(&inode, root)| Some((inode, nominal.strip_prefix(&root.nominal).ok()?)))
     }
@@ -242,8 +266,9 @@ impl FileSystem {
 
     /// Gives an inode to an entry of the image. This is no change, so nothing records it.
     fn adopt(&mut self, folder: Ino, name: &[u8], node: &Arc<image::Node>) -> Result<Ino, Errno> {
-        let mut inode = self.or_trouble(Inode::of_image(node))?;
-        inode.is_in_memory = self.inode(folder).is_in_memory;
+        let owner = self.mount_of(folder).map(|mount| mount.owner);
+        let mut inode = self.or_trouble(Inode::of_image(node, owner))?;
+        inode.join_mount_of(self.inode(folder));
         let number = self.insert(inode);
         self.inode_mut(folder).entries.hide_in_image(name, node);
         self.set_entry(folder, name, Some(number));

@@ -20,6 +20,8 @@
 
 pub(crate) mod affinity;
 pub(crate) mod call;
+pub(crate) mod elf;
+pub(crate) mod execution;
 pub(crate) mod filter;
 pub(crate) mod injection;
 pub(crate) mod landlock;
@@ -40,6 +42,7 @@ use std::io;
 use libc::c_int;
 
 use self::call::Call;
+use self::execution::Execution;
 use self::injection::Inbox;
 use self::network::Network;
 use self::sockets::AddressBuffer;
@@ -55,7 +58,9 @@ pub(crate) struct Interceptor {
     /// Whose permissions apply to the paths in the host's table of files.
     pub(crate) caller: Caller,
     executed_name: Option<Vec<u8>>,
-    name: Option<String>,
+    /// In a container, what the latest `execve` leaves to the stepper.
+    pub(crate) execution: Option<Execution>,
+    pub(crate) name: Option<String>,
     pub(crate) network: Option<Network>,
     /// What precedes the names of the host's abstract Unix sockets, if they are private.
     socket_prefix: Option<[u8; 8]>,
@@ -84,6 +89,14 @@ pub(crate) trait ProcessIds {
     fn caller(&self, call: &Call) -> i32 {
         self.shown(call.tracee)
     }
+    /// The real path of a process's program, if the kernel takes its loader for that.
+    fn loaded_program(&self, _: Tracee) -> Option<std::path::PathBuf> {
+        None
+    }
+    /// Whether the caller may follow a process's links in /proc, as far as the kernel does not decide that.
+    fn may_inspect(&self, _: Tracee) -> bool {
+        true
+    }
 }
 
 /// The changes to one call.
@@ -111,9 +124,10 @@ impl Interceptor {
     pub(crate) fn new(host: &Host, has_own_sockets: bool, files: Option<Files>) -> io::Result<Self> {
         let socket_prefix = has_own_sockets.then(|| (sys::random() << 8).to_le_bytes());
         Ok(Self {
-            view: View::new(&host.mounts, files),
+            view: View::new(host, files),
             caller: Caller::operator(0),
             executed_name: None,
+            execution: None,
             name: host.name.clone(),
             network: host.network.as_ref().map(Network::open).transpose()?,
             socket_prefix,
@@ -194,6 +208,11 @@ impl Interceptor {
     /// The path under which the program sees a real one.
     pub(crate) fn shown(&self, real: &std::path::Path) -> std::path::PathBuf {
         self.view.shown(real)
+    }
+
+    /// The real folder that stands for one which the program sees.
+    pub(crate) fn real_folder(&self, shown: &std::path::Path) -> io::Result<std::path::PathBuf> {
+        self.view.real_folder(shown)
     }
 
     /// Forgets a thread that has died or has replaced its program.

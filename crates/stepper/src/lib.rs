@@ -24,6 +24,8 @@
 )]
 
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
+mod capabilities;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod channels;
 mod errno;
 #[cfg_attr(
@@ -43,6 +45,7 @@ mod host;
 )]
 mod linux;
 pub mod net;
+mod root;
 mod session;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod shared;
@@ -63,6 +66,7 @@ pub use self::files::{Files, Image};
 pub use self::hash::FixedHasher;
 pub use self::host::supervise;
 pub use self::linux::{Stepper, pin_thread};
+pub use self::root::{Command, FileAttributes, MountSource, Root, RootMount};
 pub use self::session::without_session;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
@@ -74,11 +78,13 @@ pub struct Program {
     pub path: PathBuf,
     /// The arguments after the program's name.
     pub arguments: Vec<OsString>,
-    /// An existing working directory. A program without a `host` sees it as [`WORKING_DIRECTORY`].
+    /// An existing working directory. A program without a `host` sees it as [`WORKING_DIRECTORY`]. One with a
+    /// [`Root`] does not use it.
     pub folder: PathBuf,
     /// Determines random numbers and thread scheduling.
     pub seed: u64,
-    /// The program's process id, from 2 to 32,000. Its threads and children get the following ids.
+    /// The program's process id, from 2 to 32,000. Its threads and children get the following ids. In a [`Root`],
+    /// the ids start at 1.
     pub pid: u32,
     /// The calendar time at virtual time 0, which is [`EPOCH_NS`] by default.
     pub epoch_ns: u64,
@@ -205,6 +211,8 @@ pub struct Host {
     /// The longest matching mount applies to a path. If two have the same real path, the server is told the
     /// first one's. Without a mount for `/`, the remaining paths are writable.
     pub mounts: Vec<Mount>,
+    /// In virtual time, this makes the host a container, which has no `mounts`.
+    pub root: Option<Root>,
     /// In real time, the server's loopback network, or `None` for the machine's.
     pub network: Option<NetworkPlan>,
     /// In virtual time, the address of the interface `eth0`, if the host has one. Any user may then bind
@@ -286,6 +294,8 @@ pub struct Step {
     pub exit: Option<ExitStatus>,
     /// The status of the first process, even if others still run.
     pub first_exit: Option<ExitStatus>,
+    /// The number and the status of each [`Command`] whose first process has exited in this step.
+    pub command_exits: Vec<(u64, ExitStatus)>,
     /// Whether a server's thread is about to change a file, or waits for a sync.
     pub is_using_disk: bool,
     /// Whether a server's thread is about to rename or delete a file.
@@ -315,6 +325,8 @@ pub struct Output {
     pub at_ns: u64,
     /// The stream that was written to.
     pub stream: Stream,
+    /// The number of the [`Command`] whose stream it is, or `None` for the program's.
+    pub command: Option<u64>,
     /// Not necessarily whole lines.
     pub bytes: Vec<u8>,
 }

@@ -18,6 +18,9 @@
 //! The host's own files are in [`Files`], which outlive the program. Its use of them is in [`storage`], and
 //! [`sharing`] keeps its descriptors in step with them.
 //!
+//! [`commands`] starts the first process, and further ones from outside. In a container, these have virtual
+//! [`credentials`] from its [`accounts`], and [`loading`] gives each program the image's own loader.
+//!
 //! The [`table`] lists every system call. [`signals`] are emulated, and so are the [`descriptors`] of
 //! sockets, [`channels`](crate::channels), epoll sets and signalfds. To wait for any other file, the stepper
 //! polls its own duplicate of the thread's descriptor. Only [`arch`] depends on the architecture.
@@ -29,6 +32,7 @@
     reason = "registers hold C integers of every width and sign, which the kernel truncates in the same way"
 )]
 
+mod accounts;
 mod addresses;
 #[cfg_attr(target_arch = "x86_64", path = "linux/arch/x86_64.rs")]
 #[cfg_attr(target_arch = "aarch64", path = "linux/arch/aarch64.rs")]
@@ -36,8 +40,10 @@ mod arch;
 mod area;
 mod call_log;
 mod calls;
+mod commands;
 mod core_file;
 mod counters;
+mod credentials;
 mod delivery;
 mod descriptors;
 mod environment;
@@ -48,6 +54,7 @@ mod inspection;
 mod interfaces;
 mod lifecycle;
 mod limits;
+mod loading;
 mod logging;
 mod mailboxes;
 mod memory;
@@ -82,9 +89,6 @@ mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use self::addresses::LatestSpace;
 use self::area::Area;
@@ -100,6 +104,7 @@ use self::preemption::Holds;
 use self::processes::Processes;
 use self::redials::Redials;
 use self::scheduler::Progress;
+pub(crate) use self::setup::CPUS;
 use self::setup::Private;
 use self::shared_words::SharedWords;
 use self::signals::Signals;
@@ -124,7 +129,8 @@ use crate::{Error, Files, Notice, Program, Resource, Step};
 /// Only the thread that started a program can trace it. That thread may own many steppers. It must not start
 /// other child processes while it owns one, because a stepper reaps any child of the thread.
 pub struct Stepper {
-    settings: Settings,
+    /// With the real paths of its folder and its report file.
+    program: Rc<Program>,
     is_server: bool,
     epoch_ns: u64,
     host: Interceptor,
@@ -171,14 +177,6 @@ pub struct Stepper {
     failure: Option<Error>,
 }
 
-/// The fields of the [`Program`] that matter after its start.
-#[derive(Clone)]
-struct Settings {
-    stall_limit: Duration,
-    cancel: Arc<AtomicBool>,
-    patches_calls: bool,
-}
-
 impl Stepper {
     /// Starts a program. It executes its first instruction in the first step. A program with a host needs a
     /// network.
@@ -192,29 +190,26 @@ impl Stepper {
         watchdog.begin(&program.cancel, program.stall_limit, shared.mapping());
         let host = private.host(program).map_err(unavailable)?;
         let program = &setup::with_real_paths(program, &host, &files).map_err(unavailable)?;
-        let mut host = Interceptor::new(&host, false, Some(files.clone())).map_err(unavailable)?;
+        let host = Interceptor::new(&host, false, Some(files.clone())).map_err(unavailable)?;
         let (streams, standard_files) = Streams::open(program).map_err(unavailable)?;
-        let filter = filter::program(program.host.is_some(), program.logs_calls);
-        let launch = setup::launch(program, &files, standard_files, filter).map_err(unavailable)?;
-        let first = host.launch(program, launch)?;
+        let first_id = match program.host.as_ref().and_then(|host| host.root.as_ref()) {
+            Some(root) => 1 + i32::from(root.has_init),
+            None => program.pid.clamp(2, 32_000) as i32,
+        };
         let storage = Storage::new(files.clone(), &shared.schedule);
-        let stepper = Self {
+        let mut stepper = Self {
             memory_limit: MemoryLimit::new(program.memory_bytes_max),
             host,
             private: Rc::new(private),
             watchdog,
-            settings: Settings {
-                stall_limit: program.stall_limit,
-                cancel: Arc::clone(&program.cancel),
-                patches_calls: program.patches_calls,
-            },
+            program: Rc::new(program.clone()),
             streams,
             entropy: Random::new(shared.schedule.number()),
             shared: shared.clone(),
             tasks: BTreeMap::new(),
             current: 0,
             processes: Processes::default(),
-            ids: Ids::new(program.pid.clamp(2, 32_000) as i32),
+            ids: Ids::new(first_id),
             descriptors: Descriptors::default(),
             is_server: network.is_some(),
             epoch_ns: program.epoch_ns,
@@ -237,7 +232,7 @@ impl Stepper {
             notices: BTreeSet::new(),
             failure: None,
         };
-        stepper.begin(first)
+        stepper.begin(standard_files).map(|()| stepper)
     }
 
     /// Appends to the program's standard input. The program sees the bytes in the next step.
@@ -251,7 +246,7 @@ impl Stepper {
         self.share_cpu();
         self.shared.clock.advance_to(now_ns);
         self.progress.step_end_ns = self.shared.clock.now() + STEP_NS_MAX;
-        self.watchdog.begin(&self.settings.cancel, self.settings.stall_limit, self.shared.mapping());
+        self.watchdog.begin(&self.program.cancel, self.program.stall_limit, self.shared.mapping());
         self.maintain_files();
         // Hosts can share files.
         self.progress.are_files_stale = true;
@@ -295,6 +290,7 @@ impl Stepper {
             },
             exit: self.processes.first_status().filter(|_| self.tasks.is_empty()),
             first_exit: self.processes.first_status(),
+            command_exits: self.processes.take_command_exits(),
             is_using_disk: activity.is_using_disk,
             has_failed_sync: activity.has_failed_sync,
             is_replacing_file: activity.is_replacing_file,
@@ -352,21 +348,13 @@ impl Stepper {
         self.call_log.as_ref().map(CallLog::failures).unwrap_or_default()
     }
 
-    /// Takes charge of the first process, which is stopped before its first instruction.
-    fn begin(mut self, first: Tracee) -> Result<Self, Error> {
-        let id = self.ids.add(first);
-        self.processes.add_first(id, first);
-        self.signals.add_process(id, None);
-        self.storage.add_process(id, None);
-        self.announce_processes();
-        self.add_task(Task::new(id, id, first), 0);
+    fn begin(&mut self, streams: Vec<std::os::fd::OwnedFd>) -> Result<(), Error> {
         self.shared.chosen.set(usize::MAX);
         self.shared.clock.refill_budget();
         self.set_calendar_offset(0);
-        arch::describe_cpu(first, &self.shared);
-        self.prepare_image(first);
+        let started = self.spawn((*self.program).clone(), None, streams);
         self.watchdog.idle();
-        self.failure.take().map_or(Ok(self), Err)
+        started.inspect_err(|_| self.storage.detach())
     }
 
     /// Makes the switches between this thread and the program cheap.

@@ -62,6 +62,7 @@ impl Engine {
             places: self.places.clone(),
             starts: self.starts.clone(),
             digests: self.digests.clone(),
+            commands: self.commands.clone(),
             stalls: self.stalls.clone(),
             events: self.events.clone(),
             holds: self.holds.clone(),

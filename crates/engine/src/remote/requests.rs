@@ -206,7 +206,11 @@ impl<'a> Master<'a> {
                     (if stream == Stream::Out { "out" } else { "err" }, text_of(&bytes))
                 }
                 Event::Exited(status) => ("exited", ovid_stepper::exit_code(status).into()),
-                Event::Report(..) | Event::SyncFailed | Event::ReplacingFile => continue,
+                Event::Report(..)
+                | Event::SyncFailed
+                | Event::CommandOutput(..)
+                | Event::CommandExited(..)
+                | Event::ReplacingFile => continue,
                 Event::Ended => {
                     // Where a lab's servers can lose power, every end of a server is such a loss.
                     self.engine.lose_power(host);

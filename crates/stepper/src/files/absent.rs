@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::Mount;
+use crate::{FileAttributes, Mount, Root};
 
 /// The files with which a host's folder would start.
 #[derive(Clone, Debug)]
@@ -23,6 +23,16 @@ impl Image {
 
     /// Reads nothing.
     pub fn of_project(_: &Path, _: &Path, _: impl Fn(&Path) -> bool) -> io::Result<Self> {
+        Ok(Self(()))
+    }
+
+    /// Reads nothing.
+    pub fn of_root(_: &Path, _: impl Fn(&Path) -> Option<FileAttributes>) -> io::Result<Self> {
+        Ok(Self(()))
+    }
+
+    /// Reads nothing.
+    pub fn part(&self, _: &Path) -> io::Result<Self> {
         Ok(Self(()))
     }
 
@@ -81,6 +91,21 @@ impl Files {
 
     /// Cannot be called.
     pub fn sync(&self) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn mount_root(&self, _: &Root) -> io::Result<()> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn remove_root(&self) -> bool {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn list(&self, _: &Path) -> io::Result<Vec<(std::ffi::OsString, u32)>> {
         match self.0 {}
     }
 

@@ -1,10 +1,11 @@
 //! Reading and changing modes, owners, times and extended attributes.
 
-use libc::{ENODATA, S_ISGID, S_ISUID, S_IXGRP, XATTR_CREATE, XATTR_REPLACE};
+use libc::{ENODATA, S_ISGID, S_ISVTX, XATTR_CREATE, XATTR_REPLACE};
 
 use super::inode::{Attributes, Caller, Kind, READ, WRITE};
 use super::journal::{Undo, What};
 use super::{FileSystem, Ino, PAGE};
+use crate::capabilities::{CHOWN, SETFCAP, SYS_ADMIN};
 use crate::errno::Errno;
 
 /// What `stat` tells about a file.
@@ -26,9 +27,27 @@ pub(crate) enum NewTime {
     At(i128),
 }
 
+impl Attributes {
+    pub(crate) fn check_new_owner(
+        &self,
+        caller: &Caller,
+        user: Option<u32>,
+        group: Option<u32>,
+    ) -> Result<(), Errno> {
+        let is_owner = caller.user == self.user;
+        let is_allowed = user.is_none_or(|user| is_owner && user == self.user)
+            && group.is_none_or(|group| is_owner && (group == self.group || caller.is_in_group(group)));
+        if is_allowed || caller.may(CHOWN) { Ok(()) } else { Err(Errno::PERM) }
+    }
+}
+
 impl FileSystem {
     pub(crate) fn check_access(&self, caller: &Caller, inode: Ino, wanted: u32) -> Result<(), Errno> {
-        if self.inode(inode).permits(caller, wanted) { Ok(()) } else { Err(Errno::ACCES) }
+        let file = self.inode(inode);
+        if wanted & WRITE != 0 && matches!(file.kind, Kind::Regular | Kind::Folder | Kind::Link) {
+            self.check_writable(caller, inode)?;
+        }
+        if file.attributes.permit(caller, file.kind, wanted) { Ok(()) } else { Err(Errno::ACCES) }
     }
 
     pub(crate) fn device(&self, inode: Ino) -> (u32, u32) {
@@ -43,7 +62,7 @@ impl FileSystem {
             Kind::Folder => (if self.is_deleted(inode) { 0 } else { 2 + folders }, 1),
             // Writes through a mapping are not known yet, and `tar` takes a file without blocks for empty.
             _ if self.mapped.contains(&inode) => (file.names.len() as u64, length.div_ceil(PAGE)),
-            _ => (file.names.len() as u64, file.allocated.count()),
+            _ => (file.names.len() as u64 + file.links_in_image(), file.allocated.count()),
         };
         let attributes = file.attributes.clone();
         Ok(Status {
@@ -67,13 +86,14 @@ impl FileSystem {
     }
 
     pub(crate) fn set_mode(&mut self, caller: &Caller, inode: Ino, mode: u32) -> Result<(), Errno> {
+        self.check_writable(caller, inode)?;
         let file = self.inode(inode);
         if file.kind == Kind::Link {
             return Err(Errno::OPNOTSUPP);
         } else if !file.is_owned_by(caller) {
             return Err(Errno::PERM);
         }
-        let may_set_group = caller.is_privileged || caller.is_in_group(file.attributes.group);
+        let may_set_group = caller.may_set_group_bit(file.attributes.group);
         let mode = mode & 0o7777 & if may_set_group { !0 } else { !S_ISGID };
         // The kernel also checks the real file, which may have its old mode in an image.
         if file.kind == Kind::Regular && mode & !file.attributes.mode & 0o111 != 0 {
@@ -90,20 +110,16 @@ impl FileSystem {
         user: Option<u32>,
         group: Option<u32>,
     ) -> Result<(), Errno> {
+        self.check_writable(caller, inode)?;
         let file = self.inode(inode);
-        let is_owner = file.is_owned_by(caller);
-        let is_allowed = user.is_none_or(|user| is_owner && user == file.attributes.user)
-            && group.is_none_or(|group| {
-                is_owner && (group == file.attributes.group || caller.is_in_group(group))
-            });
-        if !is_allowed && !caller.is_privileged {
+        file.attributes.check_new_owner(caller, user, group)?;
+        let mut cleared = if file.kind == Kind::Folder { 0 } else { file.fragile_bits(caller) };
+        // Clearing a bit is a change of the mode, with the rules for that.
+        if cleared != 0 && !file.is_owned_by(caller) {
             return Err(Errno::PERM);
+        } else if cleared != 0 && !caller.may_set_group_bit(group.unwrap_or(file.attributes.group)) {
+            cleared |= S_ISGID;
         }
-        let cleared = match file.kind {
-            Kind::Folder => 0,
-            _ if file.attributes.mode & S_IXGRP != 0 => S_ISUID | S_ISGID,
-            _ => S_ISUID,
-        };
         self.change_attributes(caller, inode, |attributes| {
             attributes.user = user.unwrap_or(attributes.user);
             attributes.group = group.unwrap_or(attributes.group);
@@ -121,7 +137,9 @@ impl FileSystem {
     ) -> Result<(), Errno> {
         if times == [NewTime::Unchanged; 2] {
             return Ok(());
-        } else if !self.inode(inode).is_owned_by(caller) {
+        }
+        self.check_writable(caller, inode)?;
+        if !self.inode(inode).is_owned_by(caller) {
             // Anybody who may write to a file may touch it.
             if times != [NewTime::Now; 2] {
                 return Err(Errno::PERM);
@@ -171,6 +189,7 @@ impl FileSystem {
         value: Option<Vec<u8>>,
         flags: i32,
     ) -> Result<(), Errno> {
+        self.check_writable(caller, inode)?;
         self.check_extended(caller, inode, name, WRITE)?;
         let mut all = self.inode(inode).attributes.extended.clone();
         let existed = all.remove(name).is_some();
@@ -191,12 +210,17 @@ impl FileSystem {
     fn check_extended(&self, caller: &Caller, inode: Ino, name: &[u8], wanted: u32) -> Result<(), Errno> {
         let refusal = if wanted == WRITE { Errno::PERM } else { Errno(ENODATA) };
         if name.starts_with(b"user.") {
-            if !matches!(self.kind(inode), Kind::Regular | Kind::Folder) {
+            let file = self.inode(inode);
+            let is_sticky = file.kind == Kind::Folder && file.attributes.mode & S_ISVTX != 0;
+            if !matches!(file.kind, Kind::Regular | Kind::Folder)
+                || wanted == WRITE && is_sticky && !file.is_owned_by(caller)
+            {
                 return Err(refusal);
             }
             self.check_access(caller, inode, wanted)
         } else if name.starts_with(b"trusted.") || name.starts_with(b"security.") {
-            if caller.is_privileged { Ok(()) } else { Err(refusal) }
+            let needed = if name == b"security.capability" { SETFCAP } else { SYS_ADMIN };
+            if caller.may(needed) { Ok(()) } else { Err(refusal) }
         } else if name.starts_with(b"system.") {
             // Access control lists, as on a file system that is mounted without them.
             Err(Errno::OPNOTSUPP)

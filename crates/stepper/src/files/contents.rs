@@ -12,6 +12,7 @@ use super::inode::{Caller, Content, Kind, READ, Source, WRITE};
 use super::names::Entry;
 use super::page_cache::pages_of;
 use super::{FileSystem, Ino, PAGE, SECTOR_BYTES, Trouble, store};
+use crate::capabilities::FSETID;
 use crate::errno::Errno;
 
 /// An `open` that has passed its checks. It changes nothing until the kernel has made a descriptor.
@@ -81,6 +82,9 @@ impl FileSystem {
         } else {
             let inode = self.existing(entry)?;
             self.check_opening(caller, inode, flags)?;
+            if has(libc::O_NOATIME) && !self.inode(inode).is_owned_by(caller) {
+                return Err(Errno::PERM);
+            }
             self.note_use(entry);
             inode
         };
@@ -109,6 +113,10 @@ impl FileSystem {
         let (path, is_of_image) = (source.path(inode), matches!(source, Source::Image(_)));
         let path = self.or_trouble(path)?;
         if is_of_image {
+            // If two mounts show one file, its real path can stand for only one of the inodes.
+            if self.inode_of(&path).is_some_and(|other| other != inode) {
+                return self.own_path(inode);
+            }
             self.lent.insert(path.clone(), inode);
         }
         Ok(path)
@@ -118,6 +126,12 @@ impl FileSystem {
     pub(crate) fn own_path(&mut self, inode: Ino) -> Result<PathBuf, Errno> {
         let path = self.make_own(inode);
         self.or_trouble(path)
+    }
+
+    /// Whether a container still shares the contents of a file with its image.
+    pub(crate) fn is_in_image(&self, inode: Ino) -> bool {
+        self.has_root()
+            && matches!(self.inode(inode).content, Content::Shared { source: Source::Image(_), .. })
     }
 
     /// Whether a real path is the [`Self::own_path`] of an inode.
@@ -284,6 +298,9 @@ impl FileSystem {
     fn note_modification(&mut self, caller: &Caller, inode: Ino) {
         let file = self.inode_mut(inode);
         file.attributes.note_modification(caller.now_ns);
+        if !caller.may(FSETID) {
+            file.attributes.mode &= !file.fragile_bits(caller);
+        }
         file.version += 1;
         self.charge(inode);
         self.notify(inode, libc::IN_MODIFY);

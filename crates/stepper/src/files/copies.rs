@@ -94,7 +94,7 @@ impl FileSystem {
                 ))?;
                 sparse::copy_all(&File::open(self.readable_path(inode)?)?, &copy).map(drop)
             }
-            Kind::Pipe | Kind::Socket => Ok(()),
+            Kind::Pipe | Kind::Socket | Kind::Device => Ok(()),
         }
     }
 }

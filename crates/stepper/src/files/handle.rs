@@ -1,7 +1,8 @@
-//! The file system as other crates see it. Their paths are nominal: below the real path of a mount.
+//! The file system as other crates see it. Their paths are nominal: below the real path of a mount. In a
+//! container, they are those that its programs use, and their links are followed.
 
 use std::cell::{RefCell, RefMut};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,13 +11,13 @@ use std::rc::Rc;
 
 use super::contents::Change;
 use super::durability::Scope;
-use super::inode::{Caller, Kind};
+use super::inode::Kind;
 use super::names::Entry;
 use super::{FileSystem, Image, Ino, Trouble};
 use crate::channels::Channels;
 use crate::errno::Errno;
 use crate::shared::random::Random;
-use crate::{EPOCH_NS, Mount};
+use crate::{Mount, Root};
 
 /// The files of a host. They outlive its programs, and clones refer to the same files.
 #[derive(Clone)]
@@ -40,6 +41,39 @@ impl Files {
         Ok(())
     }
 
+    /// Gives the host the tree of a container, unless it has one.
+    pub fn mount_root(&self, root: &Root) -> io::Result<()> {
+        let mounted = self.table().mount_root(root);
+        self.with(|_| Ok(())).and(mounted)
+    }
+
+    /// Discards a container's changes, except those to its volumes and to its copies of the machine's files.
+    /// No program may be running. Returns whether the host is a container that has such mounts.
+    pub fn remove_root(&self) -> bool {
+        let mut table = self.table();
+        if table.has_root() {
+            table.remove_root();
+        }
+        table.has_root()
+    }
+
+    /// The names in a folder in order, each with its `st_mode`.
+    pub fn list(&self, folder: &Path) -> io::Result<Vec<(OsString, u32)>> {
+        self.with(|table| {
+            let inode = table.find(folder)?;
+            let all: Vec<_> = table.list(inode, 2)?.collect();
+            let mut entries = Vec::new();
+            for listed in all {
+                let name = OsStr::from_bytes(&listed.name);
+                let inode = table.find(&folder.join(name)).unwrap_or(Ino(listed.inode));
+                entries
+                    .push((name.to_owned(), table.kind(inode).bits() | table.inode(inode).attributes.mode));
+            }
+            entries.sort();
+            Ok(entries)
+        })
+    }
+
     /// Opens a regular file for reading. No link is followed, since a program may have put one in the way.
     pub fn open(&self, path: &Path) -> io::Result<File> {
         File::open(self.with(|table| find_regular(table, path).and_then(|inode| table.readable_path(inode)))?)
@@ -58,10 +92,19 @@ impl Files {
     pub fn write(&self, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         let inode = self.with(|table| {
             let entry = make_way(table, path)?;
-            remove_tree(table, &entry)?;
-            let inode = table.create(&operator(), &Entry { inode: None, ..entry }, Kind::Regular, mode)?;
+            let inode = match entry.inode {
+                // A mounted file cannot be replaced.
+                Some(inode) if table.mounts.contains_key(&inode) && table.kind(inode) == Kind::Regular => {
+                    table.set_length(&table.operator(), inode, 0)?;
+                    inode
+                }
+                _ => {
+                    remove_tree(table, &entry)?;
+                    table.create(&table.operator(), &Entry { inode: None, ..entry }, Kind::Regular, mode)?
+                }
+            };
             table.own_path(inode)?;
-            table.change(&operator(), inode, &Change::Write(0..bytes.len() as u64), 0)?;
+            table.change(&table.operator(), inode, &Change::Write(0..bytes.len() as u64), 0)?;
             Ok(inode)
         })?;
         let mut table = self.table();
@@ -72,7 +115,9 @@ impl Files {
 
     /// Empties a regular file.
     pub fn truncate(&self, path: &Path) -> io::Result<()> {
-        self.with(|table| find_regular(table, path).and_then(|inode| table.set_length(&operator(), inode, 0)))
+        self.with(|table| {
+            find_regular(table, path).and_then(|inode| table.set_length(&table.operator(), inode, 0))
+        })
     }
 
     /// Deletes a file or a whole folder, if it exists.
@@ -174,10 +219,6 @@ impl Files {
     }
 }
 
-fn operator() -> Caller {
-    Caller::operator(EPOCH_NS.into())
-}
-
 fn find_regular(table: &mut FileSystem, path: &Path) -> Result<Ino, Errno> {
     let inode = table.find(path)?;
     if table.kind(inode) == Kind::Regular { Ok(inode) } else { Err(Errno::INVAL) }
@@ -185,6 +226,9 @@ fn find_regular(table: &mut FileSystem, path: &Path) -> Result<Ino, Errno> {
 
 /// Creates the folders above a path, following the links that stay inside its mount.
 fn make_way(table: &mut FileSystem, path: &Path) -> Result<Entry, Errno> {
+    if table.has_root() {
+        return table.resolve(path, true);
+    }
     let (root, rest) = table.split_root(path).ok_or(Errno::NOENT)?;
     let (mut folder, mut rest, mut links) = (root, rest.to_owned(), 0);
     loop {
@@ -198,14 +242,15 @@ fn make_way(table: &mut FileSystem, path: &Path) -> Result<Entry, Errno> {
                 if after.as_os_str().is_empty() {
                     return Ok(entry);
                 }
-                let inode =
-                    entry.inode.map_or_else(|| table.create(&operator(), &entry, Kind::Folder, 0o755), Ok)?;
+                let inode = entry
+                    .inode
+                    .map_or_else(|| table.create(&table.operator(), &entry, Kind::Folder, 0o755), Ok)?;
                 if let Some(target) = table.target(inode).filter(|_| links < super::SYMBOLIC_LINKS_MAX) {
                     links += 1;
                     rest = Path::new(OsStr::from_bytes(target)).join(after);
                     continue;
                 }
-                folder = table.enter(&operator(), Some(inode))?;
+                folder = table.enter(&table.operator(), Some(inode))?;
             }
             _ => return Err(Errno(libc::EXDEV)),
         }
@@ -223,9 +268,9 @@ fn remove_tree(table: &mut FileSystem, entry: &Entry) -> Result<(), Errno> {
                     unfinished.push(table.entry(inode, &first.name)?);
                     continue;
                 }
-                table.remove_folder(&operator(), entry)?;
+                table.remove_folder(&table.operator(), entry)?;
             }
-            Some(_) => table.unlink(&operator(), entry)?,
+            Some(_) => table.unlink(&table.operator(), entry)?,
             None => {}
         }
         unfinished.pop();

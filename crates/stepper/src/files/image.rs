@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, FileType, Metadata};
-use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -13,6 +13,7 @@ use std::{fmt, io};
 
 use super::Name;
 use super::store::{self, Scratch, explain};
+use crate::FileAttributes;
 
 /// The files with which one of a host's own folders starts.
 #[derive(Clone)]
@@ -34,6 +35,13 @@ pub(super) struct Facts {
     pub(super) modified_ns: i128,
     /// Set for a symbolic link.
     pub(super) target: Option<Vec<u8>>,
+    /// The mode and the target in a container, where nothing has to be adapted to the host's paths.
+    pub(super) literal_mode: u32,
+    pub(super) literal_target: Option<Vec<u8>>,
+    /// The user and the group, if the image has a table.
+    pub(super) owner: Option<(u32, u32)>,
+    /// Its further names in such an image. As in overlayfs, a change affects only one of them.
+    pub(super) other_links: u64,
     real_modified_ns: i128,
 }
 
@@ -47,13 +55,16 @@ struct Origin {
     /// For a project, the copies of the files that have been used.
     copies: Option<Scratch>,
     omits: Box<dyn Fn(&Path) -> bool + Send + Sync>,
+    table: Option<Box<Table>>,
 }
+
+type Table = dyn Fn(&Path) -> Option<FileAttributes> + Send + Sync;
 
 impl Image {
     /// A folder that does not change while hosts use it, without the paths that `omits` selects. Its files
     /// keep their modes and their modification times, which caches of compiled code depend on.
     pub fn of_folder(folder: &Path, omits: impl Fn(&Path) -> bool + Send + Sync + 'static) -> Self {
-        Self::new(Origin { folder: folder.to_owned(), copies: None, omits: Box::new(omits) })
+        Self::new(Origin { folder: folder.to_owned(), copies: None, omits: Box::new(omits), table: None })
     }
 
     /// A folder that its user may edit meanwhile. Files are copied into `temporary` when they are first used,
@@ -65,10 +76,41 @@ impl Image {
         omits: impl Fn(&Path) -> bool + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let copies = Some(Scratch::new(&temporary.canonicalize()?, "image-")?);
-        let image = Self::new(Origin { folder: folder.canonicalize()?, copies, omits: Box::new(omits) });
+        let image =
+            Self::new(Origin { folder: folder.canonicalize()?, copies, omits: Box::new(omits), table: None });
         image.0.listing()?;
         image.copy_first_files();
         Ok(image)
+    }
+
+    /// An unpacked container image, whose files must all be readable and executable. `table` gives the
+    /// attributes for a relative path. A file that it does not know is root's, with the mode 755.
+    pub fn of_root(
+        folder: &Path,
+        table: impl Fn(&Path) -> Option<FileAttributes> + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let folder = folder.canonicalize().map_err(|error| explain(folder, &error))?;
+        Ok(Self::new(Origin {
+            folder,
+            copies: None,
+            omits: Box::new(|_| false),
+            table: Some(Box::new(table)),
+        }))
+    }
+
+    /// The file or folder at a relative path. No link is followed.
+    pub fn part(&self, path: &Path) -> io::Result<Self> {
+        let mut node = &self.0;
+        for name in path.iter().filter(|&name| name != ".") {
+            let next = if node.is_folder { node.listing()?.nodes.get(name.as_bytes()) } else { None };
+            node = next.ok_or_else(|| explain(&self.0.path.join(path), &io::ErrorKind::NotFound.into()))?;
+        }
+        Ok(Self(Arc::clone(node)))
+    }
+
+    /// The file or folder of the machine that it shows.
+    pub(super) fn source(&self) -> &Path {
+        &self.0.path
     }
 
     pub(super) fn root(&self) -> Arc<Node> {
@@ -151,17 +193,29 @@ impl Node {
     fn read_facts(&self) -> io::Result<Facts> {
         let metadata = self.path.symlink_metadata()?;
         let is_project = self.origin.copies.is_some();
+        let target = metadata.is_symlink().then(|| fs::read_link(&self.path)).transpose()?;
         let mut facts = Facts {
             mode: metadata.mode() & 0o777,
             length: metadata.len(),
             modified_ns: MODIFIED_NS,
             target: None,
+            literal_mode: metadata.mode() & 0o1777,
+            literal_target: target.clone().map(|it| it.into_os_string().into_vec()),
+            owner: None,
+            other_links: 0,
             real_modified_ns: modified_ns(&metadata),
         };
-        if self.is_folder {
+        if let Some(table) = &self.origin.table {
+            let given = self.path.strip_prefix(&self.origin.folder).ok().and_then(table);
+            let given = given.unwrap_or(FileAttributes::new(0o755, 0, 0, 0));
+            facts.literal_mode = if target.is_some() { 0o777 } else { given.mode & 0o7777 };
+            facts.other_links = metadata.nlink().saturating_sub(1);
+            facts.owner = Some((given.user, given.group));
+            facts.modified_ns = i128::from(given.modified_seconds) * 1_000_000_000;
+            facts.target.clone_from(&facts.literal_target);
+        } else if self.is_folder {
             facts.mode = if self.is_closed() { 0 } else { 0o755 };
-        } else if metadata.is_symlink() {
-            let target = fs::read_link(&self.path)?;
+        } else if let Some(target) = target {
             let target = if is_project { self.portable(target) } else { target };
             facts.target = Some(target.into_os_string().into_vec());
         } else {

@@ -10,6 +10,7 @@ use super::folder::Entries;
 use super::image::Node;
 use super::store::Store;
 use super::{Ino, Name, PAGE};
+use crate::capabilities::{self, DAC_OVERRIDE, DAC_READ_SEARCH, FOWNER, FSETID};
 
 #[derive(Clone)]
 pub(super) struct Inode {
@@ -21,7 +22,9 @@ pub(super) struct Inode {
     pub(super) place: Option<(Ino, Name)>,
     /// Whether it has never had a name, and may get one.
     pub(super) is_linkable: bool,
-    /// Whether it is in /dev/shm.
+    /// In a container, the top of its mount.
+    pub(super) mount: Option<Ino>,
+    /// Whether it is in /dev/shm or in another tmpfs.
     pub(super) is_in_memory: bool,
     /// Empty unless it is a folder.
     pub(super) entries: Entries,
@@ -49,6 +52,8 @@ pub(crate) enum Kind {
     Link,
     Pipe,
     Socket,
+    /// Only listings see it, since its path leads to the machine's character device.
+    Device,
 }
 
 /// Times are in nanoseconds since 1970.
@@ -88,8 +93,8 @@ pub(crate) struct Caller {
     pub(crate) user: u32,
     pub(crate) group: u32,
     pub(crate) other_groups: Rc<[u32]>,
-    /// Whether it overrides permissions and owners, as root does.
-    pub(crate) is_privileged: bool,
+    /// The effective ones.
+    pub(crate) capabilities: u64,
     pub(crate) umask: u32,
     /// The host's calendar.
     pub(crate) now_ns: i128,
@@ -105,6 +110,7 @@ impl Inode {
             names: BTreeSet::new(),
             place: None,
             is_linkable: false,
+            mount: None,
             is_in_memory: false,
             entries: Entries::default(),
             target: None,
@@ -119,22 +125,37 @@ impl Inode {
         }
     }
 
-    pub(super) fn of_image(node: &Arc<Node>) -> io::Result<Self> {
+    /// In a container, `owner` is that of the mount.
+    pub(super) fn of_image(node: &Arc<Node>, owner: Option<(u32, u32)>) -> io::Result<Self> {
         let facts = node.facts()?;
-        let attributes = Attributes::new(facts.mode, &Caller::operator(facts.modified_ns));
+        let mut attributes = Attributes::new(facts.mode, &Caller::operator(facts.modified_ns));
+        if let Some(owner) = owner {
+            (attributes.user, attributes.group) = facts.owner.unwrap_or(owner);
+            attributes.mode = facts.literal_mode;
+        }
         let mut inode = Self::new(Kind::Regular, attributes);
         if node.is_folder() {
             inode.kind = Kind::Folder;
             inode.entries = Entries::of_image(Arc::clone(node));
         } else if facts.target.is_some() {
             inode.kind = Kind::Link;
-            inode.target.clone_from(&facts.target);
+            inode.target.clone_from(if owner.is_some() { &facts.literal_target } else { &facts.target });
         } else {
             inode.content = Content::Shared { source: Source::Image(Arc::clone(node)), is_lent: false };
             inode.allocated.insert(0..facts.length.div_ceil(PAGE));
             inode.written = inode.allocated.clone();
         }
         Ok(inode)
+    }
+
+    pub(super) fn links_in_image(&self) -> u64 {
+        let Content::Shared { source: Source::Image(node), .. } = &self.content else { return 0 };
+        node.facts().map_or(0, |facts| facts.other_links)
+    }
+
+    pub(super) fn join_mount_of(&mut self, folder: &Self) {
+        self.mount = folder.mount;
+        self.is_in_memory = folder.is_in_memory;
     }
 
     pub(super) fn add_name(&mut self, place: (Ino, Name)) {
@@ -157,25 +178,15 @@ impl Inode {
         }
     }
 
-    /// `wanted` is a union of [`READ`], [`WRITE`] and [`EXECUTE`].
-    pub(super) fn permits(&self, caller: &Caller, wanted: u32) -> bool {
-        let Attributes { mode, user, group, .. } = self.attributes;
-        if caller.is_privileged {
-            // Even root can execute only a file that somebody may execute.
-            return wanted & EXECUTE == 0 || self.kind == Kind::Folder || mode & 0o111 != 0;
-        }
-        let granted = if caller.user == user {
-            mode >> 6
-        } else if caller.is_in_group(group) {
-            mode >> 3
-        } else {
-            mode
-        };
-        wanted & !granted == 0
+    /// The set-id bits that a write or a new owner takes away.
+    pub(super) fn fragile_bits(&self, caller: &Caller) -> u32 {
+        let Attributes { mode, group, .. } = self.attributes;
+        let keeps_group = mode & libc::S_IXGRP == 0 && caller.may_set_group_bit(group);
+        mode & (libc::S_ISUID | if keeps_group { 0 } else { libc::S_ISGID })
     }
 
     pub(super) fn is_owned_by(&self, caller: &Caller) -> bool {
-        caller.is_privileged || caller.user == self.attributes.user
+        caller.may(FOWNER) || caller.user == self.attributes.user
     }
 }
 
@@ -188,6 +199,7 @@ impl Kind {
             Self::Link => libc::S_IFLNK,
             Self::Pipe => libc::S_IFIFO,
             Self::Socket => libc::S_IFSOCK,
+            Self::Device => libc::S_IFCHR,
         }
     }
 }
@@ -207,6 +219,15 @@ impl Attributes {
         }
     }
 
+    /// `wanted` is a union of [`READ`], [`WRITE`] and [`EXECUTE`].
+    pub(crate) fn permit(&self, caller: &Caller, kind: Kind, wanted: u32) -> bool {
+        let is_folder = kind == Kind::Folder;
+        wanted & !caller.share_of(self.mode, self.user, self.group) == 0
+|| caller.may(DAC_READ_SEARCH) && (wanted == READ || is_folder && wanted & WRITE == 0)
+// Even root can execute only a file that somebody may execute.
+|| caller.may(DAC_OVERRIDE) && (wanted & EXECUTE == 0 || is_folder || self.mode & 0o111 != 0)
+    }
+
     pub(super) fn note_modification(&mut self, now_ns: i128) {
         self.modified_ns = now_ns;
         self.changed_ns = now_ns;
@@ -222,14 +243,34 @@ impl Caller {
             user,
             group,
             other_groups: Rc::default(),
-            is_privileged: true,
+            capabilities: capabilities::ALL,
             umask: UMASK,
             now_ns,
             program: 0,
         }
     }
 
-    pub(super) fn is_in_group(&self, group: u32) -> bool {
+    pub(crate) fn may(&self, capability: u64) -> bool {
+        self.capabilities & capability != 0
+    }
+
+    /// The three bits of a mode that apply to the caller.
+    pub(crate) fn share_of(&self, mode: u32, user: u32, group: u32) -> u32 {
+        let shift = if self.user == user {
+            6
+        } else if self.is_in_group(group) {
+            3
+        } else {
+            0
+        };
+        mode >> shift & 7
+    }
+
+    pub(super) fn may_set_group_bit(&self, group: u32) -> bool {
+        self.is_in_group(group) || self.may(FSETID)
+    }
+
+    pub(crate) fn is_in_group(&self, group: u32) -> bool {
         self.group == group || self.other_groups.contains(&group)
     }
 }
@@ -237,5 +278,7 @@ impl Caller {
 pub(crate) const READ: u32 = 4;
 pub(crate) const WRITE: u32 = 2;
 pub(crate) const EXECUTE: u32 = 1;
+/// A program runs with the group of its file only if it has both bits.
+pub(crate) const SETS_GROUP: u32 = libc::S_ISGID | libc::S_IXGRP;
 /// Every program starts with it, since the terminal's would change a run.
 pub(crate) const UMASK: u32 = 0o022;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use libc::{EBUSY, ENOTEMPTY, IN_ATTRIB, IN_CREATE, IN_DELETE, S_ISGID, S_ISVTX};
 
-use super::inode::{Attributes, Caller, EXECUTE, Inode, Kind, WRITE};
+use super::inode::{Attributes, Caller, EXECUTE, Inode, Kind, READ, SETS_GROUP, WRITE};
 use super::journal::{Undo, What};
 use super::{FileSystem, Ino, Name};
 use crate::errno::Errno;
@@ -131,11 +131,15 @@ impl FileSystem {
     }
 
     pub(crate) fn link(&mut self, caller: &Caller, inode: Ino, to: &Entry) -> Result<(), Errno> {
-        let (folder, name) = self.check_new_name(caller, to, Kind::Regular)?;
+        let (folder, name) = self.check_free_name(caller, to, Kind::Regular)?;
         let file = self.inode(inode);
-        if file.is_in_memory != self.inode(folder).is_in_memory {
+        if (file.mount, file.is_in_memory) != (self.inode(folder).mount, self.inode(folder).is_in_memory) {
             return Err(Errno(libc::EXDEV));
-        } else if file.kind == Kind::Folder {
+        } else if !file.is_owned_by(caller) && !self.is_safe_to_link(caller, inode) {
+            return Err(Errno::PERM);
+        }
+        self.check_access(caller, folder, WRITE | EXECUTE)?;
+        if file.kind == Kind::Folder {
             return Err(Errno::PERM);
         } else if file.names.is_empty() && !file.is_linkable {
             return Err(Errno::NOENT);
@@ -149,6 +153,7 @@ impl FileSystem {
 
     pub(crate) fn unlink(&mut self, caller: &Caller, entry: &Entry) -> Result<(), Errno> {
         let (folder, name) = entry.name().ok_or(Errno::ISDIR)?;
+        self.check_writable(caller, folder)?;
         let inode = self.existing(entry)?;
         if entry.has_slash {
             return Err(Errno::ISDIR);
@@ -165,6 +170,7 @@ impl FileSystem {
             Ending::DotDot => return Err(Errno(ENOTEMPTY)),
             Ending::Other => return Err(Errno(EBUSY)),
         };
+        self.check_writable(caller, folder)?;
         let inode = entry.occupant()?.ok_or(Errno::NOENT)?;
         self.check_removal(caller, folder, inode, true)?;
         self.check_empty(inode)?;
@@ -182,6 +188,10 @@ impl FileSystem {
         let (old_folder, old_name) = from.name().ok_or(Errno(EBUSY))?;
         let (new_folder, new_name) =
             to.name().ok_or(if how == Rename::NoReplace { Errno::EXIST } else { Errno(EBUSY) })?;
+        if self.inode(old_folder).mount != self.inode(new_folder).mount {
+            return Err(Errno(libc::EXDEV));
+        }
+        self.check_writable(caller, old_folder)?;
         let moved = from.occupant()?.ok_or(Errno::NOENT)?;
         to.occupant()?;
         match how {
@@ -266,13 +276,33 @@ impl FileSystem {
         entry: &'a Entry,
         kind: Kind,
     ) -> Result<(Ino, &'a [u8]), Errno> {
+        let (folder, name) = self.check_free_name(caller, entry, kind)?;
+        self.check_access(caller, folder, WRITE | EXECUTE)?;
+        Ok((folder, name))
+    }
+
+    fn check_free_name<'a>(
+        &self,
+        caller: &Caller,
+        entry: &'a Entry,
+        kind: Kind,
+    ) -> Result<(Ino, &'a [u8]), Errno> {
         let is_free = entry.occupant()?.is_none();
         let (folder, name) = entry.name().filter(|_| is_free).ok_or(Errno::EXIST)?;
         if entry.has_slash && kind != Kind::Folder || self.is_deleted(folder) {
             return Err(Errno::NOENT);
         }
-        self.check_access(caller, folder, WRITE | EXECUTE)?;
+        self.check_writable(caller, folder)?;
         Ok((folder, name))
+    }
+
+    /// The rule of `fs.protected_hardlinks`, which the common distributions turn on.
+    fn is_safe_to_link(&self, caller: &Caller, inode: Ino) -> bool {
+        let mode = self.inode(inode).attributes.mode;
+        self.kind(inode) == Kind::Regular
+            && mode & libc::S_ISUID == 0
+            && mode & SETS_GROUP != SETS_GROUP
+            && self.check_access(caller, inode, READ | WRITE).is_ok()
     }
 
     /// A new inode that belongs in a folder, but has no name yet.
@@ -289,10 +319,14 @@ impl FileSystem {
         let parent = self.inode(folder);
         if parent.attributes.mode & S_ISGID != 0 {
             attributes.group = parent.attributes.group;
-            attributes.mode |= if kind == Kind::Folder { S_ISGID } else { 0 };
+            if kind == Kind::Folder {
+                attributes.mode |= S_ISGID;
+            } else if mode & SETS_GROUP == SETS_GROUP && !caller.may_set_group_bit(attributes.group) {
+                attributes.mode &= !S_ISGID;
+            }
         }
         let mut inode = Inode::new(kind, attributes);
-        inode.is_in_memory = parent.is_in_memory;
+        inode.join_mount_of(parent);
         inode.place = Some((folder, format!("#{}", self.next_inode.0).into_bytes()));
         let inode = self.insert(inode);
         self.charge(inode);
@@ -350,6 +384,7 @@ impl FileSystem {
         match (wants_folder, file.kind == Kind::Folder) {
             (true, false) => Err(Errno::NOTDIR),
             (false, true) => Err(Errno::ISDIR),
+            _ if file.mount == Some(inode) => Err(Errno(EBUSY)),
             _ => Ok(()),
         }
     }

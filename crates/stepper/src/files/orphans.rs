@@ -57,6 +57,9 @@ impl FileSystem {
         self.orphans.processes.remove(&program);
         self.drop_shadows(program);
         self.notify_closed();
+        if self.orphans.processes.is_empty() {
+            self.empty_memory_mounts();
+        }
         self.free_orphans();
     }
 
@@ -113,7 +116,7 @@ impl FileSystem {
         used
     }
 
-    fn free(&mut self, number: Ino) {
+    pub(super) fn free(&mut self, number: Ino) {
         let inode = self.inodes.remove(&number).expect("an orphan is in the table");
         assert!(inode.names.is_empty() && inode.entries.starting_at(0).next().is_none());
         self.orphans.remove(number);

@@ -1,7 +1,8 @@
 //! A Landlock ruleset that keeps a program inside its mounts even if it deceives the interceptor.
 //!
 //! The program may read all files except those that a mount covers, and change only the writable mounts.
-//! Names stay visible: a rule that allows listing a folder would allow it for all folders inside.
+//! Names stay visible: a rule that allows listing a folder would allow it for all folders inside. A container
+//! has no mount for the machine's `/`, so it may read nothing but its images.
 
 use std::fs::{self, File};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -9,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::sys;
+use crate::files::mounts::DEVICES;
 use crate::{Files, Host, Mount};
 
 struct Ruleset {
@@ -96,4 +98,3 @@ const READ_FILE: u64 = 4;
 const READ_DIR: u64 = 8;
 const TRUNCATE: u64 = 1 << 14;
 const OF_FILES: u64 = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE;
-const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];

@@ -4,6 +4,7 @@ use std::ffi::{CString, OsStr, OsString};
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 use std::ptr::null;
 
 use libc::{c_char, c_int, c_long};
@@ -19,6 +20,8 @@ pub(crate) struct Launch {
     /// Standard input, and the following streams. The program inherits the remaining ones.
     pub(crate) streams: Vec<OwnedFd>,
     pub(crate) environment: Vec<(OsString, OsString)>,
+    /// Where the program may be, in order. Without any, it is looked up in this process's `PATH`.
+    pub(crate) paths: Vec<PathBuf>,
     pub(crate) filter: Vec<libc::sock_filter>,
     /// Replaces the ruleset of the program's host.
     pub(crate) landlock: Option<OwnedFd>,
@@ -31,6 +34,7 @@ struct Plan {
     launch: Launch,
     path: CString,
     arguments: Strings,
+    paths: Vec<CString>,
     environment: Strings,
     folder: CString,
     landlock: Option<RawFd>,
@@ -62,8 +66,9 @@ impl Interceptor {
             return Err(unavailable("use ptrace", error));
         }
         release.write_all(&[0]).map_err(cannot_start)?;
-        if self.follow_to_exec(first).is_some() {
-            self.forget(first);
+        let executed = self.follow_to_exec(first);
+        self.forget(first);
+        if executed.is_some() {
             return Ok(first);
         }
         let mut report = Vec::new();
@@ -131,6 +136,11 @@ impl Plan {
             launch.environment.iter().map(|(name, value)| [bytes(name), bytes(value)].join(&b'='));
         Ok(Self {
             path: CString::new(name.clone())?,
+            paths: launch
+                .paths
+                .iter()
+                .map(|it| CString::new(bytes(it.as_os_str())))
+                .collect::<Result<_, _>>()?,
             arguments: Strings::new(std::iter::once(name).chain(arguments))?,
             environment: Strings::new(variables)?,
             folder: CString::new(bytes(program.folder.as_os_str()))?,
@@ -204,7 +214,18 @@ impl Plan {
             }
             libc::chdir(c".".as_ptr());
             let (arguments, environment) = (&self.arguments.pointers, &self.environment.pointers);
-            libc::execvpe(self.path.as_ptr(), arguments.as_ptr(), environment.as_ptr());
+            if self.paths.is_empty() {
+                libc::execvpe(self.path.as_ptr(), arguments.as_ptr(), environment.as_ptr());
+            }
+            let mut errno = libc::ENOENT;
+            for path in &self.paths {
+                libc::execve(path.as_ptr(), arguments.as_ptr(), environment.as_ptr());
+                // A file that cannot be executed says more than a missing one.
+                if errno == libc::ENOENT {
+                    errno = *libc::__errno_location();
+                }
+                *libc::__errno_location() = errno;
+            }
         }
         self.give_up(EXECUTE)
     }

@@ -1,9 +1,6 @@
 //! The system calls that take or return a path, or the host's name.
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::Read as _;
-use std::os::unix::ffi::OsStrExt as _;
+use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -254,7 +251,9 @@ impl Interceptor {
         for (&Argument(index, _, access, _), Target { name, mut file }) in
             arguments(call.number()).iter().zip(targets)
         {
-            if name.is_empty() {
+            if self.view.has_root() && [SYS_execve, SYS_execveat].contains(&call.number()) {
+                return self.execute_in_root(rewrite, index, Target { name, file }, ids).map(|()| None);
+            } else if name.is_empty() {
                 continue;
             }
             self.find_contents(&call, &mut file)?;
@@ -278,22 +277,19 @@ impl Interceptor {
                 continue;
             }
             let real = if file.entry.is_some() { self.reachable(&call, &file.real) } else { file.real };
-            let mut real = bytes(&real).to_vec();
-            if self.view.files.is_some() && [SYS_execve, SYS_execveat].contains(&call.number()) {
-                // The path goes onto the new stack, so its length must not depend on the machine.
-                let length = real.len().max(name.len()).next_multiple_of(EXECUTED_PATH_BYTES);
-                let slash = real.iter().position(|&byte| byte == b'/').unwrap_or(0);
-                real.splice(slash..slash, vec![b'/'; length - real.len()]);
-                self.executed_name = Some(name);
-            }
-            rewrite.arguments[index] = self.stash_string(rewrite, &real)?;
+            rewrite.arguments[index] =
+                if self.view.files.is_some() && [SYS_execve, SYS_execveat].contains(&call.number()) {
+                    self.stash_executed_path(rewrite, &real, name)?
+                } else {
+                    self.stash_string(rewrite, bytes(&real))?
+                };
         }
         Ok(None)
     }
 
     /// Replaces the nominal path of a file in the table by a real one. The stepper emulates all calls on such
     /// a path, except those that enter or execute it.
-    fn find_contents(&self, call: &Call, file: &mut Resolved) -> Result<(), Errno> {
+    pub(super) fn find_contents(&self, call: &Call, file: &mut Resolved) -> Result<(), Errno> {
         let (Some(entry), Some(files)) = (&file.entry, &self.view.files) else { return Ok(()) };
         assert!([SYS_chdir, SYS_execve, SYS_execveat].contains(&call.number()), "the call is emulated");
         let mut table = files.table();
@@ -314,10 +310,14 @@ impl Interceptor {
     /// files, so it gets there from its working directory if that is one of them.
     fn reachable(&self, call: &Call, real: &Path) -> PathBuf {
         static OWN_USER: LazyLock<u32> = LazyLock::new(|| Caller::operator(0).user);
-        if self.caller.user == *OWN_USER { real.to_owned() } else { relative(call, real) }
+        if self.caller.user == *OWN_USER || self.view.has_root() {
+            real.to_owned()
+        } else {
+            relative(call, real)
+        }
     }
 
-    fn stash_string(&mut self, rewrite: &mut Rewrite, text: &[u8]) -> Result<u64, Errno> {
+    pub(super) fn stash_string(&mut self, rewrite: &mut Rewrite, text: &[u8]) -> Result<u64, Errno> {
         self.stash(rewrite, &[text, b"\0"].concat())
     }
 
@@ -350,49 +350,6 @@ impl Interceptor {
         };
         let text = &bytes(&target)[..bytes(&target).len().min(capacity as usize)];
         call.tracee.write(buffer, text).map(|()| Some(text.len() as i64))
-    }
-
-    /// Starts a script's interpreter directly. The kernel would look for it outside the view, and would pass
-    /// it the script's real path. Returns the file that the kernel must execute.
-    fn rewrite_script(
-        &mut self,
-        rewrite: &mut Rewrite,
-        name: &[u8],
-        mut file: Resolved,
-        ids: &dyn ProcessIds,
-    ) -> Result<Resolved, Errno> {
-        let (call, mut words, mut scripts) = (rewrite.call, vec![name.to_vec()], 0);
-        // An interpreter can be a script too.
-        while let Some(line) = shebang(&file.real) {
-            scripts += 1;
-            if scripts > SCRIPTS_MAX {
-                return Err(Errno(ELOOP));
-            }
-            let mut interpreter = self.locate(&call, AT_FDCWD, &line[0], Last::Follow, ids)?;
-            self.find_contents(&call, &mut interpreter)?;
-            interpreter.is_native &= file.is_native;
-            file = interpreter;
-            words.splice(0..0, line);
-        }
-        if scripts == 0 || file.is_native {
-            return Ok(file);
-        }
-        let mut vector = Vec::new();
-        for word in words {
-            vector.extend(self.stash_string(rewrite, &word)?.to_ne_bytes());
-        }
-        let given = call.arguments()[1];
-        for index in 0.. {
-            let [pointer] = if given == 0 { [0] } else { call.tracee.read_words(given + 8 * index)? };
-            if index > 0 || pointer == 0 {
-                vector.extend(pointer.to_ne_bytes());
-            }
-            if pointer == 0 {
-                break;
-            }
-        }
-        rewrite.arguments[1] = self.stash(rewrite, &vector)?;
-        Ok(file)
     }
 }
 
@@ -444,27 +401,8 @@ fn unshare(file: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The interpreter of an executable script, and its argument if it has one.
-fn shebang(path: &Path) -> Option<Vec<Vec<u8>>> {
-    let is_program = |found: fs::Metadata| found.is_file() && found.mode() & 0o111 != 0;
-    if path.starts_with("/proc") || !path.metadata().is_ok_and(is_program) {
-        return None;
-    }
-    let mut head = [0; 256];
-    let length = File::open(path).and_then(|mut file| file.read(&mut head)).ok()?;
-    let line = head[..length].strip_prefix(b"#!")?.split(|&byte| byte == b'\n').next()?;
-    // Unlike `trim`, the kernel keeps a carriage return.
-    let blank = [' ', '\t'];
-    let line = OsStr::from_bytes(line).to_str()?.trim_matches(blank);
-    let words = line.splitn(2, blank).map(|word| word.trim_matches(blank).as_bytes().to_vec());
-    (!line.is_empty()).then(|| words.collect())
-}
-
 /// `COPY_BYTES_MAX` in the master's hosts.py.
 const SHARED_BYTES_MIN: u64 = 1 << 18;
-const EXECUTED_PATH_BYTES: usize = 1023;
-/// As in Linux.
-const SCRIPTS_MAX: usize = 5;
 pub(crate) const FCHMODAT2: c_long = 452;
 #[cfg(target_arch = "x86_64")]
 const RENAMEAT: c_long = SYS_renameat;

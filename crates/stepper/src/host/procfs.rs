@@ -31,6 +31,15 @@ impl Procfs<'_> {
         Ok(real)
     }
 
+    /// Where a process's link leads, for which the kernel has this `target`.
+    pub(crate) fn magic_target(&self, link: &Path, target: PathBuf) -> Result<PathBuf, Errno> {
+        match owner(link) {
+            Some(owner) if !self.ids.may_inspect(owner) => Err(Errno::ACCES),
+            Some(owner) if link.ends_with("exe") => Ok(self.ids.loaded_program(owner).unwrap_or(target)),
+            _ => Ok(target),
+        }
+    }
+
     /// The path by which the supervisor reaches the file that the thread reaches by `real`.
     pub(crate) fn for_supervisor(&self, real: &Path) -> PathBuf {
         let Call { process, tracee, .. } = self.call;
@@ -65,8 +74,12 @@ pub(super) fn is_deleted(link: &Path, target: &Path) -> bool {
 /// Whether a link belongs to a process, so that the kernel follows it without reading it. The others in
 /// /proc, such as /proc/net, are ordinary links.
 pub(super) fn is_magic_link(link: &Path) -> bool {
-    let owner = link.strip_prefix("/proc").ok().and_then(|rest| rest.iter().next()?.to_str());
-    owner.is_some_and(|owner| owner.parse::<u32>().is_ok())
+    owner(link).is_some()
+}
+
+/// The process that a real path in /proc belongs to.
+pub(crate) fn owner(real: &Path) -> Option<Tracee> {
+    real.strip_prefix("/proc").ok()?.iter().next()?.to_str()?.parse().ok().map(Tracee)
 }
 
 /// Whether a link stands for a descriptor that is open for writing.

@@ -84,6 +84,7 @@ fn start(program: &Program, is_controlled: bool) -> Result<(Interceptor, Tracee)
     let signals = SIGNALS.into_iter().map(|number| (number, Rule::Stop));
     let rules = paths::rules().chain(sockets::rules()).chain(signals).chain(filter::escapes());
     let launch = Launch {
+        paths: Vec::new(),
         streams: if is_controlled {
             vec![File::open("/dev/null").map_err(cannot_start)?.into()]
         } else {

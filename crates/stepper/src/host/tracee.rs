@@ -304,6 +304,11 @@ impl Status {
         self.field(name)?.parse().ok()
     }
 
+    pub(crate) fn numbers(&self, name: &str) -> Vec<u32> {
+        let line = self.0.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+        line.split_whitespace().filter_map(|word| word.parse().ok()).collect()
+    }
+
     pub(crate) fn kilobytes(&self, name: &str) -> u64 {
         let line = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
         line.and_then(|digits| digits.trim().parse().ok()).unwrap_or(0)

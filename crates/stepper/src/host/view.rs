@@ -1,7 +1,8 @@
 //! Translates between the paths that a program sees and the real ones.
 //!
 //! In virtual time, the host's own mounts are in its [`Files`]. A path there leads to an [`Entry`], and its
-//! real path is only nominal.
+//! real path is only nominal. In a container, that holds for `/`, and only /proc and a few devices are the
+//! machine's.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +14,10 @@ use std::path::{Path, PathBuf};
 use super::ProcessIds;
 use super::procfs::{self, Procfs};
 use super::tracee::Errno;
-use crate::Mount;
 use crate::files::inode::Caller;
 use crate::files::names::{Ending, Entry};
 use crate::files::{DELETED, Files, Ino, SYMBOLIC_LINKS_MAX};
+use crate::{Host, Mount};
 
 #[derive(Clone)]
 pub(super) struct View {
@@ -68,23 +69,35 @@ struct Walk<'a> {
 }
 
 impl View {
-    pub(super) fn new(given: &[Mount], files: Option<Files>) -> Self {
+    pub(super) fn new(host: &Host, files: Option<Files>) -> Self {
+        let given = &host.mounts;
         let root = given.iter().find(|mount| mount.shown == Path::new("/"));
         let is_in_files = |mount: &Mount| files.is_some() && mount.is_own();
-        let mut mounts = vec![(root.cloned().unwrap_or_else(|| Mount::new("/", "/", true)), false)];
+        let mut mounts =
+            vec![(root.cloned().unwrap_or_else(|| Mount::new("/", "/", true)), host.root.is_some())];
         mounts.extend(given.iter().map(|mount| (mount.clone(), is_in_files(mount))));
-        // Real paths that reach the program keep working.
-        mounts
-            .extend(given.iter().map(|it| (Mount::new(&it.real, &it.real, it.is_writable), is_in_files(it))));
+        if host.root.is_none() {
+            // Real paths that reach the program keep working.
+            mounts.extend(
+                given.iter().map(|it| (Mount::new(&it.real, &it.real, it.is_writable), is_in_files(it))),
+            );
+        }
         let places = mounts.iter().enumerate().rev();
         let by_shown = places.map(|(place, (mount, _))| (bytes(&mount.shown).to_vec(), place)).collect();
         Self { mounts, by_shown, plain: RefCell::default(), files }
+    }
+
+    pub(super) fn has_root(&self) -> bool {
+        self.mounts[0].1
     }
 
     /// The path under which the program sees a real one.
     pub(super) fn shown(&self, real: &Path) -> PathBuf {
         let nominal = self.own_file(real).map(|(files, inode)| files.table().nominal_path(inode));
         let real = nominal.as_deref().unwrap_or(real);
+        if self.has_root() && nominal.is_some() {
+            return real.to_owned();
+        }
         let mounts = self.mounts.iter().rev().map(|(mount, _)| mount);
         let containing = mounts.filter(|mount| is_within(bytes(real), bytes(&mount.real)));
         match containing.max_by_key(|mount| bytes(&mount.real).len()) {
@@ -135,6 +148,8 @@ impl View {
             walk.jump_to(base);
             // A base in /proc has the ids that the program sees, which the kernel does not know.
             walk.is_native = self.real(walk.mount, &walk.shown) == base && !base.starts_with("/proc");
+        } else if self.has_root() {
+            walk.find_place();
         }
         while let Some(component) = walk.rest.pop() {
             walk.step(&component, last)?;
@@ -147,6 +162,16 @@ impl View {
         let is_native = entry.is_none() && (walk.is_native || bytes(&real) == name);
         let is_writable = walk.may_reopen.unwrap_or(self.mounts[walk.mount].0.is_writable);
         Ok(Resolved { shown: path(walk.shown), real, entry, mount: walk.mount, is_writable, is_native })
+    }
+
+    pub(super) fn real_folder(&self, shown: &Path) -> std::io::Result<PathBuf> {
+        let mount = if self.has_root() { 0 } else { self.mount_of(bytes(shown)) };
+        let real = self.real(mount, bytes(shown));
+        let Some(files) = self.files_of(mount) else { return real.join(".").canonicalize() };
+        files.with(|table| {
+            let found = table.find(&real)?;
+            table.own_path(table.enter(&Caller::operator(0), Some(found))?)
+        })
     }
 
     fn own_file(&self, real: &Path) -> Option<(&Files, Ino)> {
@@ -221,6 +246,12 @@ impl Walk<'_> {
                 self.shown.push(b'/');
                 self.shown.extend(component);
                 self.mount = view.by_shown.get(&self.shown).copied().unwrap_or(before);
+                if view.has_root()
+                    && self.mount != before
+                    && let Err(errno) = self.place
+                {
+                    return Err(errno);
+                }
             }
         }
         self.is_native &= self.mount == before || view.is_native(self.mount) && view.is_native(before);
@@ -271,7 +302,9 @@ impl Walk<'_> {
         let Some(target) = found.ok().flatten().filter(|_| follows) else { return Ok(()) };
         if !procfs::is_magic_link(&link) {
             return self.follow(bytes(&target), None);
-        } else if view.own_file(&target).is_some() {
+        }
+        let target = self.procfs.magic_target(&link, target)?;
+        if view.own_file(&target).is_some() {
             self.jump_to(&target);
             return Ok(());
         } else if self.rest.is_empty() && !link.is_dir() {

@@ -2,6 +2,7 @@
 
 pub(super) mod aio;
 pub(super) mod channels;
+mod container;
 mod control;
 mod copying;
 mod disk;
@@ -9,6 +10,7 @@ pub(super) mod epoll;
 pub(super) mod files;
 pub(super) mod ids;
 mod inotify;
+mod ipc;
 pub(super) mod layout;
 mod limits;
 mod listings;
@@ -34,6 +36,7 @@ mod status;
 mod terminals;
 mod timers;
 mod transfers;
+pub(super) mod users;
 
 use super::Stepper;
 use super::arch::libc;
@@ -143,7 +146,8 @@ fn handler_without_files(number: i64) -> Option<Handler> {
         SYS_prlimit64 | limits::GETRLIMIT | limits::SETRLIMIT => Stepper::access_limit,
         number if priorities::CALLS.contains(&number) => Stepper::priority_call,
         number if machine::CALLS.contains(&number) => Stepper::describe_machine,
-        number if ids::CREDENTIALS.contains(&number) => |stepper, call| Ok(stepper.change_credentials(call)),
+        number if ids::CREDENTIALS.contains(&number) => Stepper::change_credentials,
+        number if users::QUERIES.contains(&number) => Stepper::show_credentials,
         // The interceptor answers these when they are passed.
         SYS_getcwd | SYS_uname => |stepper, _| {
             stepper.shared.charge_file_call();
@@ -175,6 +179,7 @@ fn is_bookkeeping(call: &Call) -> bool {
         || matches!(number, libc::SYS_pipe | libc::SYS_pipe2 | libc::SYS_eventfd | libc::SYS_eventfd2)
         || requests::ON_DESCRIPTORS.contains(&number)
         || ids::CREDENTIALS.contains(&number)
+        || users::QUERIES.contains(&number)
 }
 
 impl Call {

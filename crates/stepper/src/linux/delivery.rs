@@ -40,6 +40,9 @@ impl Stepper {
             return Some(info);
         } else if code <= 0 {
             info.0[4] = self.ids.shown(Tracee(info.0[4]));
+            if self.has_root() {
+                info.0[5] = self.processes.get(info.0[4]).map_or(0, |sender| sender.user as i32);
+            }
         }
         // The watchdog's signal may arrive late. The other two answer a call of the running thread.
         if signal != libc::SIGSTOP {
@@ -92,7 +95,7 @@ impl Stepper {
             let signal = info.signal();
             let id = self.task().process;
             let handler = self.signals.handler(self.task().process, signal);
-            if handler.ignores(signal) {
+            if handler.ignores_in(id, signal) {
                 continue;
             }
             if !handler.is_set() {

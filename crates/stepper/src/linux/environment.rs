@@ -7,7 +7,9 @@ use crate::{Program, WORKING_DIRECTORY};
 
 pub(super) fn variables(program: &Program) -> BTreeMap<OsString, OsString> {
     let given = program.environment.clone().unwrap_or_else(|| std::env::vars_os().collect());
-    let mut variables = crate::without_session(given);
+    // A container inherits nothing from the session.
+    let has_root = program.host.as_ref().is_some_and(|host| host.root.is_some());
+    let mut variables = if has_root { given.into_iter().collect() } else { crate::without_session(given) };
     if program.host.is_some() {
         variables.remove(OsStr::new("PWD"));
     } else {

@@ -5,31 +5,36 @@
 use super::arch::libc::*;
 
 use super::addresses;
-use super::calls::{channels, files, ids, locks, options, processes};
-use super::{arch, table};
+use super::calls::{channels, files, ids, locks, options, processes, users};
+use super::{arch, credentials, table};
+use crate::Program;
 use crate::host::filter::{self, Rule};
 
-pub(super) fn program(is_server: bool, logs_calls: bool) -> Vec<sock_filter> {
+pub(super) fn program(Program { host, logs_calls, .. }: &Program) -> Vec<sock_filter> {
     let commands =
         [&ids::OWNER_COMMANDS[..], &files::COMMANDS, &locks::COMMANDS, &channels::COMMANDS].concat();
     let requests = [&options::REQUESTS[..], &super::interfaces::REQUESTS].concat();
     let mut allowed: Vec<_> = table::passed().collect();
-    allowed.extend((!is_server).then_some(SYS_msync));
-    let mut rules = vec![
-        (SYS_fcntl, Rule::StopIfAny(1, &commands)),
-        (SYS_prctl, Rule::StopIfAny(0, &processes::OPTIONS)),
-    ];
+    allowed.extend(host.is_none().then_some(SYS_msync));
+    let mut options = processes::OPTIONS.to_vec();
+    if host.as_ref().is_some_and(|host| host.root.is_some()) {
+        options.extend(credentials::OPTIONS);
+    } else {
+        allowed.extend(users::QUERIES);
+    }
+    let mut rules =
+        vec![(SYS_fcntl, Rule::StopIfAny(1, &commands)), (SYS_prctl, Rule::StopIfAny(0, &options))];
     rules.push((SYS_ioctl, Rule::StopIfAny(1, &requests)));
     allowed.extend([SYS_mremap, SYS_brk]);
     let executable = if *arch::SHOWS_HARDWARE_RANDOM { PROT_EXEC } else { 0 };
     rules.push((SYS_mmap, Rule::StopWith([(2, executable), (3, MAP_SHARED)])));
     rules.extend(allowed.into_iter().map(|call| (call, Rule::Allow)));
     rules.extend(
-        PROBED.map(|(call, errno)| (call, if logs_calls { Rule::Allow } else { Rule::Refuse(errno) })),
+        PROBED.map(|(call, errno)| (call, if *logs_calls { Rule::Allow } else { Rule::Refuse(errno) })),
     );
     let mut program = if *addresses::IS_RANDOM { stops_for_layout(&rules) } else { Vec::new() };
     program.extend(filter::assemble(rules.into_iter(), Rule::Stop));
-    if logs_calls {
+    if *logs_calls {
         stop_instead_of_passing(&mut program, ONLY_LOGGED);
     }
     program

@@ -63,9 +63,9 @@ impl ProcessIds for Ids {
         self.real.get(&id).copied()
     }
 
-    /// All other processes appear as init.
+    /// All other processes appear as init, or as 0 if the program is init itself.
     fn shown(&self, tracee: Tracee) -> i32 {
-        self.shown.get(&tracee).copied().unwrap_or(1)
+        self.shown.get(&tracee).copied().unwrap_or((self.first > 1).into())
     }
 
     fn caller(&self, _: &Call) -> i32 {

@@ -8,18 +8,21 @@ use super::switching::TRAP;
 use super::trace_error::TraceError;
 use super::{Stepper, arch, area};
 use crate::host::call;
+use crate::host::execution::Execution;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::BASE;
 
 impl Stepper {
     /// Prepares a process that is stopped at the end of `execve`, before its first instruction.
     pub(super) fn prepare_image(&mut self, tracee: Tracee) {
-        if let Err(error) = self.prepare_memory(tracee) {
-            self.fail(error);
+        match self.prepare_memory(tracee) {
+            Err(TraceError::Died) if self.has_root() && !self.tasks.contains_key(&self.current) => return,
+            Err(error) => self.fail(error),
+            Ok(()) => {}
         }
-        let executable = self.host.shown(&std::fs::read_link(tracee.proc_path("exe")).unwrap_or_default());
+        let executable = self.host.shown(&self.executable_of(tracee).1);
         let name = executable.file_name().unwrap_or_default().to_string_lossy();
-        self.shared.thread().is_interpreted.set(INTERPRETERS.iter().any(|it| name.starts_with(it)));
+        self.shared.slot(self.current).is_interpreted.set(INTERPRETERS.iter().any(|it| name.starts_with(it)));
     }
 
     /// The kernel has put the real path at `address` and named the process after it, so both are corrected.
@@ -44,7 +47,11 @@ impl Stepper {
         let first = tracee.read(start, TRAP_BYTES)?;
         tracee.patch(start, &area::GUEST[..TRAP_BYTES])?;
         self.process_of(tracee)?.trap = start;
-        let file = self.give_files(tracee, &[self.shared.file.as_raw_fd()], stack - 2048)?[0];
+        let execution = self.host.execution.take();
+        let program = execution.iter().flat_map(|it| &it.program).map(|it| it.file.as_raw_fd());
+        let given: Vec<_> = std::iter::once(self.shared.file.as_raw_fd()).chain(program).collect();
+        let numbers = self.give_files(tracee, &given, stack - 2048)?;
+        let file = numbers[0];
         let code = libc::PROT_READ | libc::PROT_EXEC;
         let all = libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC;
         let arguments = [BASE, area::BYTES, all as u64, libc::MAP_SHARED as u64, file];
@@ -56,7 +63,7 @@ impl Stepper {
         tracee.patch(start, &first)?;
         self.relocate(tracee, &mut registers)?;
         let vector = auxiliary_vector(tracee, *call::sp(&mut registers))?;
-        for (entry, kind, value) in vector {
+        for &(entry, kind, value) in &vector {
             let new = match kind {
                 libc::AT_EXECFN => {
                     self.restore_name(tracee, value)?;
@@ -80,6 +87,9 @@ impl Stepper {
             }
         }
         self.inject(tracee, libc::SYS_close, &[file])?;
+        if let Some(execution) = execution {
+            self.finish_execution(tracee, execution, numbers.get(1).copied(), &vector)?;
+        }
         // Where this is refused, a program that reads the CPU's counter gives different runs, which the
         // callers detect. On aarch64, it does not outlast an `execve`.
         self.try_inject(tracee, libc::SYS_prctl, &[libc::PR_SET_TSC as u64, libc::PR_TSC_SIGSEGV as u64]);
@@ -88,6 +98,50 @@ impl Stepper {
         self.process_of(tracee)?.loaded = Some(self.current);
         self.progress.is_kernel_due = false;
         self.insist(call::leave_kernel(tracee, registers))
+    }
+
+    /// Does what the kernel cannot do for a container. `number` is the process's descriptor for its program.
+    fn finish_execution(
+        &mut self,
+        tracee: Tracee,
+        execution: Execution,
+        number: Option<u64>,
+        vector: &[(u64, u64, u64)],
+    ) -> Result<(), TraceError> {
+        let old = self.task().credentials();
+        let (new, is_secure) = old.executed(execution.attributes.as_ref());
+        let mut entries = vec![
+            (libc::AT_UID, new.user.real.into()),
+            (libc::AT_EUID, new.user.effective.into()),
+            (libc::AT_GID, new.group.real.into()),
+            (libc::AT_EGID, new.group.effective.into()),
+            (libc::AT_SECURE, is_secure.into()),
+        ];
+        self.process_mut().is_dumpable =
+            (old.user.real, old.group.real) == (old.user.effective, old.group.effective);
+        self.commit_credentials(new);
+        let find = |kind| {
+            vector
+                .iter()
+                .find(|it| it.1 == kind)
+                .ok_or(TraceError::Unexpected("its auxiliary vector is incomplete"))
+        };
+        let (loader_headers, start) = (find(libc::AT_PHDR)?.2, vector[0].0);
+        let loaded =
+            execution.program.zip(number).map(|(elf, number)| self.load_program(tracee, elf, number, start));
+        let loaded = match loaded.transpose() {
+            // Linux does the same with a damaged program, since the old one is gone.
+            Err(TraceError::Call { .. } | TraceError::Memory(_)) => {
+                self.kill_process(self.task().process, libc::SIGSEGV);
+                return Err(TraceError::Died);
+            }
+            result => result?,
+        };
+        entries.extend(loaded.iter().flat_map(|it| it.auxiliary_entries(loader_headers)));
+        for (kind, value) in entries {
+            tracee.write_words(find(kind)?.0 + 8, &[value])?;
+        }
+        self.register_program(tracee, loaded.as_ref(), start..start + 16 * (vector.len() as u64 + 1))
     }
 }
 

@@ -88,7 +88,7 @@ impl Stepper {
             let threads: Vec<_> =
                 threads.iter().map(|(slot, task)| (task.id, self.saved_registers(*slot))).collect();
             core_file::write(tracee, &threads, &path("core"))?;
-            std::fs::copy(tracee.proc_path("exe"), path("exe"))?;
+            std::fs::copy(self.executable_of(tracee).0, path("exe"))?;
             paths.push(path("core"));
         }
         Ok(paths)
@@ -100,7 +100,11 @@ impl Stepper {
         for process in self.working_processes() {
             let is_caught = |&signal: &i32| self.signals.handler(process, signal).is_set();
             if let Some(signal) = [libc::SIGQUIT, libc::SIGABRT].into_iter().find(is_caught) {
-                self.post(process, None, Info::of_process(signal, libc::SI_USER, 1, 0));
+                self.post(
+                    process,
+                    None,
+                    Info::of_process(signal, libc::SI_USER, (1, self.processes[&process].user), 0),
+                );
             }
         }
     }

@@ -134,6 +134,12 @@ impl Stepper {
         for (receiver, info) in signals {
             self.post(receiver, None, info);
         }
+        if self.has_root() && self.processes.first() == Some(id) {
+            // A container ends with its main process.
+            for other in self.processes.ids().collect::<Vec<_>>() {
+                self.kill_process(other, libc::SIGKILL);
+            }
+        }
     }
 
     /// Handles an `execve`, after which the calling thread is the only one and has the id of its process.
@@ -147,7 +153,9 @@ impl Stepper {
         }
         debug!("stepper: program executed process={id}");
         let old = self.task().id;
-        *self.task_mut() = Task { priorities: self.task().priorities, ..Task::new(id, id, tracee) };
+        let credentials = self.task_mut().credentials.take();
+        *self.task_mut() =
+            Task { priorities: self.task().priorities, credentials, ..Task::new(id, id, tracee) };
         if old != id {
             self.ids.remove(old);
         }

@@ -127,8 +127,7 @@ impl Kind {
             let interpreter = HotSpot::of(tracee, &jvm).map(Rc::new).map(Interpreter::HotSpot);
             return Some(interpreter.map_or(Self::Unknown(hotspot::NAME), Self::Starting));
         }
-        let link = tracee.proc_path("exe");
-        let path = link.read_link().ok()?;
+        let (link, path) = stepper.executable_of(tracee);
         let program = library("libpython3")
             .or_else(|| Loaded::open(&link, mappings.iter().find(|it| it.path == path)?))?;
         if program.export(python::INTERPRETER).is_some() {

@@ -4,7 +4,8 @@
 //! copy of the processes can take their place.
 //!
 //! **Invariants.** The parent of a process is alive and older, or is the host's init. The parent of a zombie
-//! is alive, because init reaps its children at once.
+//! is alive, because init reaps its children at once. A container's first process can be init itself. It
+//! then has to reap orphans, and the parent of a process that starts from outside is 0.
 
 use std::collections::BTreeMap;
 use std::ops::Index;
@@ -27,6 +28,7 @@ pub(super) struct Processes {
     zombies: Vec<Zombie>,
     first: Option<i32>,
     first_status: Option<ExitStatus>,
+    command_exits: Vec<(u64, ExitStatus)>,
     exits: u64,
 }
 
@@ -40,6 +42,12 @@ pub(super) struct Process {
     pub(super) orphan_signal: c_int,
     pub(super) adopts_orphans: bool,
     pub(super) tracee: Tracee,
+    /// The number of the command whose first process it is.
+    pub(super) command: Option<u64>,
+    /// The user that its signals name.
+    pub(super) user: u32,
+    /// Where its program begins, if the stepper has loaded that.
+    pub(super) program_address: Option<u64>,
     /// The signal of which it has died, if the stepper has killed it for one.
     pub(super) fatal_signal: Option<c_int>,
     /// What the program believes. The kernel would hide the files of an undumpable process from the stepper.
@@ -78,15 +86,19 @@ pub(super) struct Relations {
 pub(super) struct Zombie {
     pub(super) id: i32,
     pub(super) status: c_int,
+    user: u32,
     relations: Relations,
 }
 
 impl Processes {
-    /// Adds a child of the host's init that leads a session.
-    pub(super) fn add_first(&mut self, id: i32, tracee: Tracee) {
-        assert!(self.first.is_none() && id > INIT, "there is one first process, and it is not init");
-        self.first = Some(id);
-        self.alive.insert(id, Process::new(tracee, Relations { parent: INIT, group: id, session: id }));
+    /// Adds the first process of the program or of a command. It leads a session.
+    pub(super) fn add_leader(&mut self, id: i32, tracee: Tracee, command: Option<u64>) {
+        assert_eq!(self.first.is_some(), command.is_some(), "the program starts once, before any command");
+        self.first.get_or_insert(id);
+        let relations = Relations { parent: self.outsider(), group: id, session: id };
+        // SAFETY: the call takes no arguments and cannot fail.
+        let user = unsafe { libc::getuid() };
+        self.alive.insert(id, Process { command, user, ..Process::new(tracee, relations) });
     }
 
     /// `flags` are those of `clone`.
@@ -98,6 +110,8 @@ impl Processes {
         }
         let child = Process {
             exit_signal: flags & 0xff,
+            user: self.alive[&creator].user,
+            program_address: self.alive[&creator].program_address,
             mapping_ceiling,
             places: self.alive[&creator].places.clone(),
             stops_at_ioctl: self.alive[&creator].stops_at_ioctl,
@@ -115,23 +129,28 @@ impl Processes {
         status: c_int,
         discards_zombies: impl Fn(i32) -> bool,
     ) -> Vec<(i32, Info)> {
-        let adopter = self.ancestors(id).find(|it| self.alive[it].adopts_orphans).unwrap_or(INIT);
+        let adopter = self.ancestors(id).find(|it| self.alive[it].adopts_orphans);
         let process = self.alive.remove(&id).expect("a process dies only once");
+        let adopter = adopter.unwrap_or(if self.alive.contains_key(&INIT) { INIT } else { self.outsider() });
         let status = process.fatal_signal.unwrap_or(status);
         self.exits += 1;
         if self.first == Some(id) {
             self.first_status = Some(ExitStatus::from_raw(status));
         }
+        self.command_exits.extend(process.command.map(|number| (number, ExitStatus::from_raw(status))));
         let mut dead = Vec::new();
         for mut zombie in self.zombies.extract_if(.., |zombie| zombie.relations.parent == id) {
             zombie.relations.parent = adopter;
             dead.push((zombie, SIGCHLD));
         }
-        dead.push((Zombie { id, status, relations: process.relations }, process.exit_signal));
+        dead.push((
+            Zombie { id, status, user: process.user, relations: process.relations },
+            process.exit_signal,
+        ));
         let mut signals = Vec::new();
         for (zombie, signal) in dead {
             let parent = zombie.relations.parent;
-            if parent == INIT {
+            if parent == self.outsider() {
                 continue;
             }
             assert!(self.alive.contains_key(&parent), "an orphan is adopted when its parent dies");
@@ -146,7 +165,10 @@ impl Processes {
             orphan.relations.parent = adopter;
             orphan.exit_signal = SIGCHLD;
             if orphan.orphan_signal != 0 {
-                signals.push((child, Info::of_process(orphan.orphan_signal, libc::SI_USER, id, 0)));
+                signals.push((
+                    child,
+                    Info::of_process(orphan.orphan_signal, libc::SI_USER, (id, process.user), 0),
+                ));
             }
         }
         if let Some(group) = process.hung_up_group {
@@ -183,6 +205,15 @@ impl Processes {
         self.alive.values().map(|process| process.tracee)
     }
 
+    /// The id of the program's first process, even if it has died.
+    pub(super) fn first(&self) -> Option<i32> {
+        self.first
+    }
+
+    pub(super) fn take_command_exits(&mut self) -> Vec<(u64, ExitStatus)> {
+        std::mem::take(&mut self.command_exits)
+    }
+
     pub(super) fn first_status(&self) -> Option<ExitStatus> {
         self.first_status
     }
@@ -192,9 +223,9 @@ impl Processes {
         self.exits
     }
 
-    /// From the parent upwards, without init.
+    /// From the parent upwards, as far as they belong to the program.
     pub(super) fn ancestors(&self, id: i32) -> impl Iterator<Item = i32> {
-        let parent = |id: &i32| Some(self.alive[id].relations.parent).filter(|&it| it != INIT);
+        let parent = |id: &i32| Some(self.alive[id].relations.parent).filter(|&it| it != self.outsider());
         std::iter::successors(parent(&id), parent)
     }
 
@@ -275,11 +306,16 @@ impl Processes {
     /// Whether `target`, the first argument of `kill` or `waitpid`, covers a process.
     fn selects(&self, caller: i32, target: i32, id: i32, relations: Relations) -> bool {
         match target {
-            -1 => id != caller,
+            -1 => id != caller && id != INIT,
             0 => relations.group == self.alive[&caller].relations.group,
             ..0 => relations.group == target.wrapping_neg(),
             _ => id == target,
         }
+    }
+
+    /// The parent of the processes that have none in the program.
+    fn outsider(&self) -> i32 {
+        if self.first == Some(INIT) { 0 } else { INIT }
     }
 
     fn all(&self) -> impl Iterator<Item = (i32, Relations)> {
@@ -304,6 +340,9 @@ impl Process {
             orphan_signal: 0,
             adopts_orphans: false,
             tracee,
+            command: None,
+            user: 0,
+            program_address: None,
             fatal_signal: None,
             is_dumpable: true,
             limits: Limits::default(),
@@ -328,6 +367,7 @@ impl Process {
     pub(super) fn executed(&mut self) {
         self.sites.clear();
         self.places = None;
+        self.program_address = None;
         self.is_dumpable = true;
     }
 }
@@ -338,11 +378,11 @@ impl Zombie {
             0 => (libc::CLD_EXITED, libc::WEXITSTATUS(self.status)),
             signal => (libc::CLD_KILLED, signal),
         };
-        Info::of_process(signal, code, self.id, status)
+        Info::of_process(signal, code, (self.id, self.user), status)
     }
 }
 
-const INIT: i32 = 1;
+pub(super) const INIT: i32 = 1;
 
 #[cfg(test)]
 mod tests {
@@ -353,7 +393,7 @@ mod tests {
     /// Process 10, its child 11, and its grandchildren 12 and 13.
     fn family() -> Processes {
         let mut processes = Processes::default();
-        processes.add_first(10, Tracee(10));
+        processes.add_leader(10, Tracee(10), None);
         for (parent, id) in [(10, 11), (11, 12), (11, 13)] {
             processes.add_child(parent, id, Tracee(id), SIGCHLD);
         }

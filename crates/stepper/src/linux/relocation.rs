@@ -15,7 +15,6 @@ use super::calls::layout::file_alignment;
 use super::trace_error::TraceError;
 use crate::host::call;
 use crate::host::tracee::{Mapping, Tracee};
-use crate::shared::STATE;
 
 /// Mappings that move together: a file with its zeroed data, the vDSO with its variables, or the stack.
 struct Part {
@@ -73,21 +72,14 @@ impl Stepper {
 
         let Some(Landmarks { code, data, arguments, environment, .. }) = landmarks else { return Ok(()) };
         let pair = |[start, end]: [u64; 2]| [moved(start), moved(start) + end.saturating_sub(start)];
-        let auxiliary = moved(pointer) + 8 * vectors.auxiliary as u64;
-        let size_without_file = (8 * (vectors.words.len() - vectors.auxiliary) as u64) | u64::MAX << 32;
-        // A `struct prctl_mm_map`.
-        let map = [
-            &pair(code)[..],
-            &pair(data),
-            &[first_break, first_break, moved(pointer)],
-            &pair(arguments),
-            &pair(environment),
-            &[auxiliary, size_without_file],
-        ]
-        .concat();
-        tracee.write_words(STATE, &map)?;
-        let arguments = [libc::PR_SET_MM as u64, libc::PR_SET_MM_MAP as u64, STATE, 8 * map.len() as u64];
-        self.inject(tracee, libc::SYS_prctl, &arguments).map(drop)
+        let stack = moved(pointer);
+        let [code, data, arguments, environment] = [code, data, arguments, environment].map(pair);
+        let vector = stack + 8 * vectors.auxiliary as u64..stack + 8 * vectors.words.len() as u64;
+        self.set_landmarks(
+            tracee,
+            &Landmarks { code, data, first_break, stack, arguments, environment },
+            vector,
+        )
     }
 
     fn move_parts(&mut self, tracee: Tracee, parts: &Parts) -> Result<(), TraceError> {

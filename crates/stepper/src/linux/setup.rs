@@ -6,7 +6,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{addresses, environment, limits};
+use super::{addresses, environment, filter, limits};
+use crate::capabilities;
+use crate::files::mounts::DEVICES;
 use crate::host::launch::Launch;
 use crate::host::{landlock, sys};
 use crate::shared::clock::{BOOT_NS, SECOND_NS};
@@ -15,22 +17,19 @@ use crate::{Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY};
 /// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder.
 pub(super) struct Private(pub(super) PathBuf);
 
-pub(super) fn launch(
-    program: &Program,
-    files: &Files,
-    streams: Vec<OwnedFd>,
-    filter: Vec<libc::sock_filter>,
-) -> io::Result<Launch> {
+pub(super) fn launch(program: &Program, files: &Files, streams: Vec<OwnedFd>) -> io::Result<Launch> {
+    let has_root = program.host.as_ref().is_some_and(|host| host.root.is_some());
     Ok(Launch {
         streams,
         environment: environment::variables(program).into_iter().collect(),
-        filter,
+        paths: Vec::new(),
+        filter: filter::program(program),
         landlock: program
             .host
             .as_ref()
             .filter(|host| !host.mounts.is_empty())
             .map_or(Ok(None), |host| landlock::ruleset(host, files))?,
-        prepare,
+        prepare: if has_root { prepare_container } else { prepare },
     })
 }
 
@@ -39,7 +38,7 @@ pub(super) fn with_real_paths(program: &Program, host: &Host, files: &Files) -> 
     if program.host.is_none() {
         files.clear_memory()?;
     }
-    files.mount(&host.mounts)?;
+    host.root.as_ref().map_or_else(|| files.mount(&host.mounts), |root| files.mount_root(root))?;
     files.table().set_power_loss(program.power_loss);
     files.table().set_limit(program.disk_bytes_max.unwrap_or(u64::MAX));
     let real =
@@ -47,6 +46,9 @@ pub(super) fn with_real_paths(program: &Program, host: &Host, files: &Files) -> 
     let mut program = program.clone();
     if let Some(mount) = own_mount_at(host, &program.folder) {
         program.folder = real(&mount.real)?;
+    } else if host.root.is_some() {
+        // Its Landlock ruleset has only the mounts that virtual time adds.
+        program.host = Some(host.clone());
     }
     program.report_file = program.report_file.as_deref().map(real).transpose()?;
     Ok(program)
@@ -67,6 +69,16 @@ fn prepare() {
     unsafe { libc::umask(crate::files::inode::UMASK) };
     limits::reset();
     addresses::disable_randomization();
+}
+
+/// The calls that reach the kernel must give root the results that they give any other user. It only keeps
+/// its access to the files of images.
+fn prepare_container() {
+    prepare();
+    for number in (0..=capabilities::LAST).filter(|number| 1 << number != capabilities::DAC_OVERRIDE) {
+        // SAFETY: the option takes no pointer.
+        unsafe { sys::control(libc::PR_CAPBSET_DROP, number, 0) };
+    }
 }
 
 impl Private {
@@ -98,7 +110,16 @@ impl Private {
             host.mounts.push(Mount::new("/dev/shm", shared_memory, true));
             host.mounts.push(Mount::new(WORKING_DIRECTORY, program.folder.canonicalize()?, true));
         }
-        if program.power_loss != PowerLoss::Harmless && own_mount_at(&host, &program.folder).is_none() {
+        if host.root.is_some() {
+            assert!(host.mounts.is_empty(), "a container has the mounts of its root");
+            host.temporary = Some(self.0.clone());
+            host.mounts
+                .extend(DEVICES.map(|name| format!("/dev/{name}")).map(|it| Mount::new(&it, &it, true)));
+            // The stepper answers for the terminals inside it.
+            fs::create_dir(self.0.join("pts"))?;
+            host.mounts.push(Mount::new("/dev/pts", self.0.join("pts"), false));
+        } else if program.power_loss != PowerLoss::Harmless && own_mount_at(&host, &program.folder).is_none()
+        {
             // Only a file in the table can lose anything.
             let folder = program.folder.canonicalize()?;
             let image = Some(Image::of_folder(&folder, |_| false));
@@ -108,9 +129,15 @@ impl Private {
         host.mounts
             .extend([Mount::new("/proc", "/proc", true), Mount::new("/proc", self.0.join("proc"), false)]);
         for (path, text) in fixed_files(program.epoch_ns) {
+            if host.root.is_some() && path.starts_with("/etc") {
+                continue;
+            }
             let copy = self.0.join(path.replace('/', "-"));
             fs::write(&copy, text)?;
             host.mounts.push(Mount::new(path, copy, false));
+        }
+        if host.root.as_ref().is_some_and(|root| !root.has_init) {
+            return Ok(host);
         }
         let init = self.0.join("init");
         fs::create_dir(&init)?;
@@ -149,7 +176,7 @@ fn fixed_files(epoch_ns: u64) -> [(&'static str, String); 8] {
 }
 
 const PRIVATE_PREFIX: &str = "ovid-stepper-";
-pub(super) const CPUS: u64 = 4;
+pub(crate) const CPUS: u64 = 4;
 /// The files in /proc/1.
 const INIT: [(&str, &str); 4] = [
     ("comm", "init\n"),

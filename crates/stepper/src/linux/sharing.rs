@@ -30,6 +30,9 @@ impl Stepper {
         let (id, tracee) = (self.task().process, self.task().tracee);
         let now_ns = self.shared.clock.epoch_ns.get().saturating_add(self.shared.clock.now());
         self.host.caller = self.storage.caller(id, now_ns.into(), || tracee.proc_file("status"));
+        if let Some(credentials) = &self.tasks[&self.current].credentials {
+            credentials.apply_to(&mut self.host.caller);
+        }
     }
 
     pub(super) fn report_closes(&mut self) {
@@ -137,11 +140,10 @@ impl Stepper {
         }
         for process in self.processes.tracees().collect::<Vec<_>>() {
             for mapping in process.mappings().iter().filter(|it| is_stale(&it.path)) {
-                let is_running = fs::read_link(process.proc_path("exe"))? == mapping.path;
+                let is_running = self.executable_of(process).1 == mapping.path;
                 if is_running
-                    || mapping.is_shared
                     || mapping.is_deleted()
-                    || mapping.access & libc::PROT_READ == 0
+                    || !mapping.is_shared && mapping.access & libc::PROT_READ == 0
                 {
                     continue;
                 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use libc::{SIGCHLD, SIGKILL, c_int};
 
+use super::processes::INIT;
 use crate::errno::Errno;
 
 #[derive(Clone, Default)]
@@ -82,10 +83,9 @@ impl Info {
         Self([signal, 0, code, 0, a, b, c, d, 0, 0, 0, 0])
     }
 
-    /// A signal that comes from a process, or concerns one.
-    pub(super) fn of_process(signal: c_int, code: c_int, process: i32, status: i32) -> Self {
-        // SAFETY: the call takes no arguments and cannot fail.
-        Self::new(signal, code, [process, unsafe { libc::getuid() } as i32, status, 0])
+    /// A signal that comes from a process with this id and user, or concerns one.
+    pub(super) fn of_process(signal: c_int, code: c_int, (process, user): (i32, u32), status: i32) -> Self {
+        Self::new(signal, code, [process, user as i32, status, 0])
     }
 
     pub(super) fn signal(self) -> c_int {
@@ -112,6 +112,11 @@ impl Handler {
     pub(super) fn ignores(self, signal: c_int) -> bool {
         let is_harmless = (SIGCHLD..=libc::SIGURG).contains(&signal) || signal == libc::SIGWINCH;
         self.address == libc::SIG_IGN as u64 || self.address == 0 && is_harmless
+    }
+
+    /// Init gets only the signals that it handles.
+    pub(super) fn ignores_in(self, process: i32, signal: c_int) -> bool {
+        self.ignores(signal) || process == INIT && !self.is_set()
     }
 }
 
@@ -204,10 +209,10 @@ impl Signals {
         let signal = info.signal();
         let Some(process) = self.processes.get_mut(&id) else { return Effect::Discarded };
         let handler = process.handlers[signal as usize - 1];
-        if signal == SIGKILL {
+        if signal == SIGKILL && id != INIT {
             return Effect::Kills;
         }
-        if (libc::SIGSTOP..=libc::SIGTTOU).contains(&signal) && handler.address == 0 {
+        if (libc::SIGSTOP..=libc::SIGTTOU).contains(&signal) && handler.address == 0 && id != INIT {
             return Effect::Stops;
         }
         // A blocked signal is kept even if it is ignored, because `sigwait` or a later handler may take it.
@@ -215,7 +220,7 @@ impl Signals {
             .threads
             .iter()
             .filter(|&(&other, it)| it.process == id && slot.is_none_or(|slot| slot == other));
-        if handler.ignores(signal) && receivers.all(|(&slot, _)| blocked(slot) & bit(signal) == 0) {
+        if handler.ignores_in(id, signal) && receivers.all(|(&slot, _)| blocked(slot) & bit(signal) == 0) {
             return Effect::Discarded;
         }
         match slot {
@@ -251,7 +256,9 @@ impl Signals {
     /// Whether a signal would end a wait of a thread.
     pub(super) fn interrupts(&self, slot: usize, blocked: u64) -> bool {
         self.may_be_pending
-            && self.deliverable(slot, blocked).any(|(signal, handler)| !handler.ignores(signal))
+            && self
+                .deliverable(slot, blocked)
+                .any(|(signal, handler)| !handler.ignores_in(self.threads[&slot].process, signal))
     }
 
     /// Whether an interrupted call starts again. The first handler that runs decides.

@@ -53,7 +53,7 @@ impl Stepper {
         files: Files,
         network: Option<Box<dyn Network>>,
     ) -> io::Result<Self> {
-        self.watchdog.begin(&self.settings.cancel, self.settings.stall_limit, self.shared.mapping());
+        self.watchdog.begin(&self.program.cancel, self.program.stall_limit, self.shared.mapping());
         let copy = self.copy_with(purpose, files, network);
         self.watchdog.idle();
         if let Err(error) = &copy {
@@ -196,7 +196,7 @@ impl Stepper {
             processes: self.processes.duplicate(&copier.tracees),
             private: Rc::clone(&self.private),
             watchdog: Rc::clone(&self.watchdog),
-            settings: self.settings.clone(),
+            program: Rc::clone(&self.program),
             entropy: self.entropy.clone(),
             interfaces: self.interfaces.clone(),
             signals: self.signals.clone(),
@@ -280,7 +280,13 @@ impl Stepper {
 impl Copier<'_> {
     fn task(&mut self, task: &Task) -> io::Result<Task> {
         let tracee = self.tracees[&task.tracee];
-        Ok(Task { tracee, state: self.state(&task.state, tracee)?, name: task.name.clone(), ..*task })
+        Ok(Task {
+            tracee,
+            state: self.state(&task.state, tracee)?,
+            name: task.name.clone(),
+            credentials: task.credentials.clone(),
+            ..*task
+        })
     }
 
     fn state(&mut self, state: &State, tracee: Tracee) -> io::Result<State> {

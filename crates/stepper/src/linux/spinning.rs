@@ -158,7 +158,7 @@ impl Stepper {
 
     /// The CPU time after which the real clock preempts a thread.
     pub(super) fn slice_of(&self, spin: Option<Spin>) -> Duration {
-        if spin.is_some_and(|spin| spin.slices > 0) { SLICE } else { self.settings.stall_limit }
+        if spin.is_some_and(|spin| spin.slices > 0) { SLICE } else { self.program.stall_limit }
     }
 
     /// Handles a stop for SIGTRAP, if the pursuit has caused it.
@@ -229,7 +229,7 @@ impl Stepper {
             }
             return Turn::Continues;
         }
-        let limit = self.settings.stall_limit;
+        let limit = self.program.stall_limit;
         let task = self.task_mut();
         let slices = task.spin.map_or(0, |spin| spin.slices) + 1;
         task.spin = Some(Spin::new(tracee, *call::pc(&mut registers), 0, slices));

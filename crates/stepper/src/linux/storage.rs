@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeBounds};
 use std::os::fd::RawFd;
 
+use crate::capabilities::{ALL, DAC_OVERRIDE};
 use crate::files::inode::Caller;
 use crate::files::{Files, Ino};
 use crate::shared::random::Random;
@@ -178,8 +179,9 @@ fn read_credentials(status: &str, caller: &mut Caller) {
             "Gid" => caller.group = ids.next_back().unwrap_or(caller.group),
             "Groups" => caller.other_groups = ids.collect(),
             "CapEff" => {
-                caller.is_privileged =
-                    u64::from_str_radix(value.trim(), 16).is_ok_and(|it| it & CAP_DAC_OVERRIDE != 0);
+                // Root has the same run whichever capabilities its own container has.
+                let is_root = u64::from_str_radix(value.trim(), 16).is_ok_and(|it| it & DAC_OVERRIDE != 0);
+                caller.capabilities = if is_root { ALL } else { 0 };
             }
             _ => {}
         }
@@ -188,7 +190,6 @@ fn read_credentials(status: &str, caller: &mut Caller) {
 
 const SYNC_NS: Range<u64> = 100_000..2_000_000;
 const SLOW_SYNC_FACTOR: u64 = 8;
-const CAP_DAC_OVERRIDE: u64 = 1 << 1;
 
 #[cfg(test)]
 mod tests {
@@ -208,7 +209,7 @@ mod tests {
         storage.note_execution(3);
         let caller = storage.caller(3, 0, || unreachable!());
         assert_eq!((caller.user, &*caller.other_groups, caller.umask), (7, &[4, 5][..], 0o77));
-        assert!(!caller.is_privileged);
+        assert_eq!(caller.capabilities, 0);
     }
 
     #[test]

@@ -5,11 +5,12 @@ use std::fs::{File, Metadata};
 use std::hash::{Hash as _, Hasher as _};
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use super::open_files::Copies;
+use crate::files::inode::{Attributes, Caller};
 use crate::host::sys::{self, Descriptor};
-use crate::{FixedHasher, Output, Program, Step, Stream};
+use crate::{EPOCH_NS, FixedHasher, Output, Program, Step, Stream};
 
 pub(super) struct Streams {
     /// Both ends of standard input. While the reading end is open, no write fails.
@@ -17,8 +18,8 @@ pub(super) struct Streams {
     input_reader: Descriptor,
     /// Input that did not fit in the pipe.
     queued: VecDeque<u8>,
-    out: Sink,
-    error: Sink,
+    /// Each with the owner and the mode that it has in a container.
+    outlets: Vec<(Outlet, Sink, Attributes)>,
     report: Option<Sink>,
     is_interactive: bool,
     /// What the program has written in this step.
@@ -26,6 +27,13 @@ pub(super) struct Streams {
     reports: Vec<(i32, Vec<u8>)>,
     written_bytes: usize,
     digest: FixedHasher,
+}
+
+/// An output stream of the program, or of the command with this number.
+#[derive(Clone, Copy)]
+pub(super) struct Outlet {
+    stream: Stream,
+    command: Option<u64>,
 }
 
 /// A file that stays empty, because writes to it are emulated. While it is open, no other file gets its
@@ -39,8 +47,6 @@ impl Streams {
     /// Also returns the program's first three descriptors.
     pub(super) fn open(program: &Program) -> io::Result<(Self, Vec<OwnedFd>)> {
         let (input_reader, input) = io::pipe()?;
-        let (out, their_out) = io::pipe()?;
-        let (error, their_error) = io::pipe()?;
         let is_interactive = program.host.is_none() || program.is_interactive;
         let their_input =
             if is_interactive { input_reader.try_clone()?.into() } else { File::open("/dev/null")?.into() };
@@ -48,12 +54,11 @@ impl Streams {
             Some(path) => Some(Sink::new(Descriptor::new(File::open(path)?.into()))?),
             None => None,
         };
-        let streams = Self {
+        let mut streams = Self {
             input: Descriptor::new(input.into()),
             input_reader: Descriptor::new(input_reader.into()),
             queued: VecDeque::new(),
-            out: Sink::new(Descriptor::new(out.into()))?,
-            error: Sink::new(Descriptor::new(error.into()))?,
+            outlets: Vec::new(),
             report,
             is_interactive,
             output: Vec::new(),
@@ -62,15 +67,54 @@ impl Streams {
             digest: FixedHasher::default(),
         };
         sys::set_blocking(&streams.input.file, false);
-        Ok((streams, vec![their_input, their_out.into(), their_error.into()]))
+        let files = streams.add_outlets(None, their_input)?;
+        Ok((streams, files))
+    }
+
+    /// Returns the first three descriptors of a command.
+    pub(super) fn open_for(&mut self, command: u64, input: &[u8]) -> io::Result<Vec<OwnedFd>> {
+        // Nobody can write to these any more.
+        self.outlets
+            .retain(|(outlet, sink, _)| outlet.command.is_none() || sink.file.ready(libc::POLLHUP) == 0);
+        let file = if input.is_empty() { File::open("/dev/null") } else { sys::memory_file(0) }?;
+        file.write_all_at(input, 0)?;
+        self.add_outlets(Some(command), file.into())
+    }
+
+    /// A container's runtime gives the streams to the user with which their program starts.
+    pub(super) fn set_owner(&mut self, command: Option<u64>, user: u32) {
+        for (_, _, attributes) in self.outlets.iter_mut().filter(|it| it.0.command == command) {
+            attributes.user = user;
+        }
+    }
+
+    /// Those of the output stream that a file stands for, if any.
+    pub(super) fn attributes_mut(&mut self, metadata: &Metadata) -> Option<&mut Attributes> {
+        self.outlets.iter_mut().find(|it| it.1.is(metadata)).map(|it| &mut it.2)
+    }
+
+    fn add_outlets(&mut self, command: Option<u64>, input: OwnedFd) -> io::Result<Vec<OwnedFd>> {
+        let attributes =
+            Attributes::new(0o600, &Caller { user: 0, group: 0, ..Caller::operator(EPOCH_NS.into()) });
+        let mut files = vec![input];
+        for stream in [Stream::Out, Stream::Error] {
+            let (reader, writer) = io::pipe()?;
+            let sink = Sink::new(Descriptor::new(reader.into()))?;
+            self.outlets.push((Outlet { stream, command }, sink, attributes.clone()));
+            files.push(writer.into());
+        }
+        Ok(files)
     }
 
     pub(super) fn duplicate(&self, copies: &mut impl Copies) -> io::Result<Self> {
         assert_eq!(self.written_bytes, 0, "a program is copied between two steps");
         let mut copy = |sink: &Sink| Sink::new(copies.kernel_file(&sink.file)?);
+        let outlets = self
+            .outlets
+            .iter()
+            .map(|(outlet, sink, attributes)| Ok((*outlet, copy(sink)?, attributes.clone())));
         Ok(Self {
-            out: copy(&self.out)?,
-            error: copy(&self.error)?,
+            outlets: outlets.collect::<io::Result<_>>()?,
             report: self.report.as_ref().map(copy).transpose()?,
             input_reader: copies.kernel_file(&self.input_reader)?,
             input: copies.kernel_file(&self.input)?,
@@ -102,14 +146,8 @@ impl Streams {
     }
 
     /// The output stream that a file stands for, if any.
-    pub(super) fn output_stream(&self, metadata: &Metadata) -> Option<Stream> {
-        if self.out.is(metadata) {
-            Some(Stream::Out)
-        } else if self.error.is(metadata) {
-            Some(Stream::Error)
-        } else {
-            None
-        }
+    pub(super) fn output_stream(&self, metadata: &Metadata) -> Option<Outlet> {
+        self.outlets.iter().find(|it| it.1.is(metadata)).map(|it| it.0)
     }
 
     pub(super) fn is_report_file(&self, metadata: &Metadata) -> bool {
@@ -117,16 +155,16 @@ impl Streams {
     }
 
     /// Whether only people read a stream.
-    pub(super) fn is_log(&self, stream: Stream) -> bool {
-        !self.is_interactive || stream == Stream::Error
+    pub(super) fn is_log(&self, outlet: Outlet) -> bool {
+        !self.is_interactive || outlet.stream == Stream::Error || outlet.command.is_some()
     }
 
-    pub(super) fn print(&mut self, at_ns: u64, stream: Stream, bytes: Vec<u8>) {
-        if !self.is_log(stream) {
+    pub(super) fn print(&mut self, at_ns: u64, outlet: Outlet, bytes: Vec<u8>) {
+        if !self.is_log(outlet) {
             self.record_sent(at_ns, &bytes);
         }
         self.written_bytes += bytes.len();
-        self.output.push(Output { at_ns, stream, bytes });
+        self.output.push(Output { at_ns, stream: outlet.stream, command: outlet.command, bytes });
     }
 
     pub(super) fn report(&mut self, process: i32, bytes: Vec<u8>) {
@@ -182,10 +220,10 @@ mod tests {
     fn a_log_fills_the_step_but_is_not_in_the_digest() {
         let (mut streams, _) = Streams::open(&Program::new("node", "/", 0)).unwrap();
         let empty = streams.end_step().digest;
-        streams.print(1, Stream::Error, vec![0; STEP_BYTES_MAX + 1]);
+        streams.print(1, Outlet { stream: Stream::Error, command: None }, vec![0; STEP_BYTES_MAX + 1]);
         assert!(streams.is_full());
         assert_eq!(streams.end_step().digest, empty);
-        streams.print(2, Stream::Out, vec![0]);
+        streams.print(2, Outlet { stream: Stream::Out, command: None }, vec![0]);
         assert!(!streams.is_full());
         assert_ne!(streams.end_step().digest, empty);
     }

@@ -168,7 +168,7 @@ impl Stepper {
     }
 
     fn run_to_trap(&mut self, tracee: Tracee) -> Result<user_regs_struct, TraceError> {
-        self.watchdog.watch(tracee, self.settings.stall_limit);
+        self.watchdog.watch(tracee, self.program.stall_limit);
         loop {
             self.process_of(tracee)?.is_at_entry = false;
             tracee.resume(0);

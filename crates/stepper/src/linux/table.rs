@@ -54,7 +54,8 @@ const GROUPS: [(Policy, &str); 13] = [
         copy_file_range preadv2 pwritev2 statx close_range faccessat2 fchmodat2 msync ioctl io_setup
         io_destroy io_getevents io_submit io_cancel getdents fchmod fchown fsetxattr fgetxattr flistxattr
         fremovexattr inotify_init inotify_init1 inotify_rm_watch umask setuid setgid setreuid setregid
-        setresuid setresgid setgroups setfsuid setfsgid"),
+        setresuid setresgid setgroups setfsuid setfsgid getuid geteuid getgid getegid getresuid getresgid
+        getgroups"),
     // Sockets, channels, and waiting for files.
     (Policy::Handled, "
         socket socketpair pipe pipe2 eventfd eventfd2 connect accept sendto recvfrom sendmsg recvmsg shutdown
@@ -86,8 +87,7 @@ const GROUPS: [(Policy, &str); 13] = [
         lseek fchdir fadvise64 readahead"),
     // These are attributes of the process, or constants.
     (Policy::Passed, "
-        restart_syscall arch_prctl personality getuid geteuid
-        getgid getegid getresuid getresgid getgroups sched_get_priority_min sched_get_priority_max"),
+        restart_syscall arch_prctl personality sched_get_priority_min sched_get_priority_max"),
     // Libraries fall back to other calls.
     (Policy::Absent, "
         rseq io_uring_setup io_uring_enter io_uring_register io_pgetevents openat2 futex_waitv futex_wake

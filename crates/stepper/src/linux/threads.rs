@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use libc::pollfd;
 
+use super::credentials::Credentials;
 use super::open_files::{Channel, File};
 use super::priorities::Priorities;
 use super::signals::Stack;
@@ -52,6 +53,8 @@ pub(super) struct Task {
     pub(super) name: Option<String>,
     pub(super) spin: Option<Spin>,
     pub(super) priorities: Priorities,
+    /// Outside a container, the kernel has them.
+    pub(super) credentials: Option<Rc<Credentials>>,
 }
 
 #[derive(Default)]
@@ -231,6 +234,7 @@ impl Task {
             name: None,
             spin: None,
             priorities: Priorities::DEFAULT,
+            credentials: None,
         }
     }
 
@@ -241,6 +245,10 @@ impl Task {
     /// The blocked signals, if its call has replaced them.
     pub(super) fn mask(&self) -> Option<u64> {
         if let State::Waiting(wait) = &self.state { wait.mask } else { None }
+    }
+
+    pub(super) fn credentials(&self) -> Rc<Credentials> {
+        self.credentials.clone().unwrap_or_else(|| Rc::new(Credentials::of_kernel(self.tracee)))
     }
 
     pub(super) fn name(&self) -> String {

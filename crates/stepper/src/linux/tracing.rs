@@ -107,7 +107,7 @@ impl Stepper {
             }
             self.catch_up(tracee)?;
             self.sample_usage();
-            if self.settings.cancel.load(Ordering::Relaxed) {
+            if self.program.cancel.load(Ordering::Relaxed) {
                 self.failure = Some(Error::Cancelled);
                 break;
             }
@@ -189,7 +189,7 @@ impl Stepper {
         let call = Call { tracee, process: tracee, registers };
         trace!("stepper: stop call={}", table::name(call.number()));
         self.log_entry(&call);
-        if self.settings.patches_calls && quick::is_worth_patching(call.number(), call.arguments()) {
+        if self.program.patches_calls && quick::is_worth_patching(call.number(), call.arguments()) {
             self.count_site(&call)?;
         }
         if self.shared.is_admitted.get() {

@@ -59,6 +59,7 @@ impl Cluster<'_> {
                     self.take_record(host, record);
                 }
             }
+            Event::CommandOutput(..) | Event::CommandExited(..) => {}
             Event::SyncFailed => {
                 let fault = self.active_faults.iter().find(|(_, kind)| *kind == Kind::SyncError);
                 self.seen.hits.extend(fault.filter(|fault| !self.seen.hits.contains(fault)));

@@ -169,6 +169,8 @@ impl Host<'_> {
             | Event::Limit(..)
             | Event::Report(..)
             | Event::SyncFailed
+            | Event::CommandOutput(..)
+            | Event::CommandExited(..)
             | Event::ReplacingFile => {}
         }
         entries.into_iter().try_for_each(|entry| self.apply(entry))

@@ -179,7 +179,7 @@ impl Stepper {
     /// Makes the instructions trap that reveal or produce random numbers.
     pub(super) fn trap_instructions(&mut self, tracee: Tracee) {
         if *SHOWS_HARDWARE_RANDOM {
-            hardware_random::prepare_executable(tracee);
+            hardware_random::prepare_executable(tracee, self.executable_of(tracee));
         } else {
             self.try_inject(tracee, libc::SYS_arch_prctl, &[hardware_random::ARCH_SET_CPUID]);
         }

@@ -13,10 +13,10 @@ use std::rc::Rc;
 use libc::{O_ASYNC, O_DIRECT, O_NONBLOCK, c_int};
 
 use super::ids::{F_GETOWN, F_GETOWN_EX, F_SETOWN, F_SETOWN_EX};
-use super::limits::CAP_SYS_RESOURCE;
 use super::options::{FIOASYNC, FIONBIO, FIONREAD, SIOCOUTQ};
 use super::{Action, Call};
 use crate::Resource;
+use crate::capabilities::SYS_RESOURCE;
 use crate::channels::{Cause, Id, Kind, Mode, READABLE, Side, WRITABLE};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
@@ -78,7 +78,7 @@ impl Stepper {
             }
             (libc::F_SETPIPE_SZ | libc::F_GETPIPE_SZ, Kind::Pipe(end)) => {
                 if command == libc::F_SETPIPE_SZ {
-                    let is_privileged = call.tracee.status().capabilities() & CAP_SYS_RESOURCE != 0;
+                    let is_privileged = self.task().credentials().may(SYS_RESOURCE);
                     channel.table().set_capacity(end, value as u32, is_privileged)?;
                 }
                 return Ok(Action::Return(channel.table().capacity(end) as i64));

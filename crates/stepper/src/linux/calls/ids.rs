@@ -27,15 +27,17 @@ pub(super) const CREDENTIALS: [i64; 10] = [
 ];
 
 impl Stepper {
-    /// The kernel decides whether one of the [`CREDENTIALS`] succeeds.
-    pub(super) fn change_credentials(&mut self, call: &Call) -> Action {
+    /// Outside a container, the kernel decides whether one of the [`CREDENTIALS`] succeeds.
+    pub(super) fn change_credentials(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
         if call.number() == libc::SYS_umask {
             self.storage.set_umask(self.task().process, call.arguments()[0] as u32);
+        } else if self.has_root() {
+            return self.change_virtual_credentials(call);
         } else {
             self.storage.note_new_credentials(self.task().process);
         }
-        Action::Pass
+        Ok(Action::Pass)
     }
 
     /// Runs one of the [`OWNER_COMMANDS`].
@@ -76,7 +78,9 @@ impl Stepper {
     /// Handles `capget` and `capset`, whose header has an id in its second field.
     pub(super) fn access_capabilities(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        if call.number() == libc::SYS_capset {
+        if self.has_root() {
+            return self.access_virtual_capabilities(call);
+        } else if call.number() == libc::SYS_capset {
             self.storage.note_new_credentials(self.task().process);
         }
         let field = call.arguments()[0].wrapping_add(4);

@@ -1,6 +1,7 @@
 //! The calls that read and change the [`limits`] on resources.
 
 use super::{Action, Call};
+use crate::capabilities::SYS_RESOURCE;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::trace_error::TraceError;
@@ -19,8 +20,12 @@ impl Stepper {
         self.shared.charge_file_call();
         let resource = resource as u32;
         let target = if id == 0 { call.process } else { self.ids.real(id).ok_or(Errno(libc::ESRCH))? };
-        let is_privileged = || call.tracee.status().capabilities() & CAP_SYS_RESOURCE != 0;
-        if target != call.process && real_user(target) != real_user(call.process) && !is_privileged() {
+        let own = (new != 0 || target != call.process).then(|| self.task().credentials()).unwrap_or_default();
+        let is_privileged = || own.may(SYS_RESOURCE);
+        if target != call.process
+            && self.credentials_of(target).user.real != own.user.real
+            && !is_privileged()
+        {
             return Err(Errno::PERM);
         }
         let limits = &mut self.process_of(target).map_err(|_| Errno(libc::ESRCH))?.limits;
@@ -44,8 +49,8 @@ impl Stepper {
         if self.tasks.len() < limit {
             return false;
         }
-        let user = real_user(self.task().tracee);
-        user != Some(0) && self.tasks.values().filter(|it| real_user(it.tracee) == user).count() >= limit
+        let user = self.task().credentials().user.real;
+        user != 0 && self.tasks.values().filter(|it| it.credentials().user.real == user).count() >= limit
     }
 
     /// Makes the kernel enforce the limits that a process sees.
@@ -79,11 +84,6 @@ impl Stepper {
     }
 }
 
-fn real_user(process: Tracee) -> Option<u32> {
-    process.proc_file("status").split_once("\nUid:")?.1.split_whitespace().next()?.parse().ok()
-}
-
 /// The `libc` crate lacks these numbers on aarch64.
 pub(super) const GETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 97 } else { 163 };
 pub(super) const SETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 160 } else { 164 };
-pub(super) const CAP_SYS_RESOURCE: u64 = 1 << 24;

@@ -64,6 +64,7 @@ impl Stepper {
             _ => return None,
         };
         ids.sort_unstable();
+        ids.dedup();
         let shown = procfs::with_shown_ids(real.to_owned(), &self.ids);
         let listed = |position, name: std::ffi::OsString, kind| Listed {
             position,

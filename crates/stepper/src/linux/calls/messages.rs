@@ -277,7 +277,11 @@ impl Stepper {
 
     pub(super) fn raise_sigpipe(&mut self) {
         let id = self.task().process;
-        self.post(id, Some(self.current), Info::of_process(libc::SIGPIPE, libc::SI_USER, id, 0));
+        self.post(
+            id,
+            Some(self.current),
+            Info::of_process(libc::SIGPIPE, libc::SI_USER, (id, self.process().user), 0),
+        );
     }
 }
 

@@ -25,6 +25,11 @@ impl Stepper {
                 matches!(request, Request::Rename(_) | Request::Unlink);
             return Ok(stall);
         }
+        if let (Request::Access(_), Some(own)) = (&request, &self.tasks[&self.current].credentials)
+            && flags & libc::AT_EACCESS == 0
+        {
+            own.apply_real_ids_to(&mut self.host.caller);
+        }
         let targets = self.targets(call)?;
         if targets.iter().all(|target| target.file.entry.is_none()) || matches!(request, Request::Use) {
             return self.on_machine(call, &request, flags, targets);
@@ -51,7 +56,7 @@ impl Stepper {
         if requests::ON_DESCRIPTORS.contains(&call.number()) {
             return Ok(vec![self.host.target_of(call, call.arguments()[0] as i32, &self.ids)?]);
         }
-        let targets = self.host.targets(call, &self.ids)?;
+        let targets = self.host.targets(call, self)?;
         if targets.iter().any(|target| proc::is_hidden(&target.file.shown)) {
             Err(Errno::NOENT)
         } else {
@@ -135,6 +140,10 @@ impl Stepper {
     ) -> Result<Action, Errno> {
         if let Some(result) = self.describe_terminal(call, request, flags, &targets[0]) {
             return result.map(Action::Return);
+        } else if self.has_root()
+            && let Some(result) = self.answer_in_container(call, request, flags, &targets[0])?
+        {
+            return Ok(Action::Return(result));
         }
         let file = &targets[0].file;
         match *request {

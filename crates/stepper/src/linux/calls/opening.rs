@@ -60,6 +60,8 @@ impl Stepper {
             return self.open_terminal(call, self.controlling_terminal()?, flags);
         } else if let Some(device) = self.terminal_at(call, file) {
             return self.open_terminal(call, device, flags);
+        } else if self.has_root() {
+            self.admit_in_container(call, &targets[0], flags)?;
         }
         if let Some(text) = self.generated_file(path) {
             let copy = self.private.generate(&self.without_self(path), &text)?;

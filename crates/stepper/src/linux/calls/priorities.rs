@@ -64,7 +64,8 @@ impl Stepper {
         }
         // Of several threads, the one with the highest priority is reported.
         targets.sort_by_key(|it| it.nice);
-        let results = targets.into_iter().map(|it| access(call, it, caller.is_privileged));
+        let results =
+            targets.into_iter().map(|it| access(call, it, caller.may(crate::capabilities::SYS_NICE)));
         results.reduce(|first, next| next.and(first)).ok_or(Errno(ESRCH))?.map(|it| Action::Return(it.into()))
     }
 }

@@ -39,6 +39,10 @@ impl Stepper {
             ["uptime"] => {
                 return Some(format!("{0}.00 {0}.00\n", (BOOT_NS + self.shared.clock.now()) / SECOND_NS));
             }
+            ["sys", "kernel", "hostname"] => return self.host.name.as_ref().map(|name| format!("{name}\n")),
+            ["sys", "kernel", "cap_last_cap"] if self.has_root() => {
+                return Some(format!("{}\n", crate::capabilities::LAST));
+            }
             ["diskstats"] => return Some(String::new()),
             ["vmstat"] | ["pressure", _] => return with_zeros(path),
             ["net" | "mounts", ..] => (self.task().process, &parts[..]),
@@ -67,6 +71,9 @@ impl Stepper {
             ["comm"] if id != task.process => Some(task.name() + "\n"),
             ["children"] => {
                 Some(self.processes.children(id).fold(String::new(), |text, child| format!("{text}{child} ")))
+            }
+            [name @ ("mounts" | "mountinfo")] if self.has_root() => {
+                Some(self.container_mounts(*name == "mountinfo"))
             }
             ["mounts"] => Some(MOUNTS.to_owned()),
             ["mountinfo"] => {
@@ -101,7 +108,7 @@ impl Stepper {
     /// inode.
     pub(super) fn generated_status(&self, call: &Call, file: &Resolved, follows: bool) -> Option<Status> {
         let is_in_proc = file.shown.starts_with("/proc");
-        let may_be_replaced = ["/sys", "/etc/hosts", "/etc/resolv.conf", "/etc/mtab"]
+        let may_be_replaced = ["/sys", "/dev/pts", "/etc/hosts", "/etc/resolv.conf", "/etc/mtab"]
             .iter()
             .any(|it| file.shown.starts_with(it));
         if !(is_in_proc || may_be_replaced && file.shown != file.real) {
@@ -201,6 +208,10 @@ impl Stepper {
         };
         for (name, real) in task.tracee.proc_file("status").lines().filter_map(|line| line.split_once(":\t"))
         {
+            if let Some(value) = task.credentials.as_ref().and_then(|it| it.describe(name)) {
+                let _ = writeln!(text, "{name}:\t{value}");
+                continue;
+            }
             let value = match name {
                 "Name" => task.name(),
                 "Tgid" | "NStgid" => task.process.to_string(),
@@ -262,8 +273,7 @@ impl Stepper {
             let [local, peer] = [Some(it.local), it.peer].map(|address| hexadecimal(address, is_v6));
             let queues =
                 format!("{:08X}:{:08X} 00:00000000 00000000", it.unacknowledged_bytes, it.unread_bytes);
-            // SAFETY: the call takes no arguments and cannot fail.
-            let user = unsafe { libc::geteuid() };
+            let user = self.process().user;
             let _ = writeln!(
                 text,
                 "{row:4}: {local} {peer} {:02X} {queues} {user:5}        0 {} 1 0 100 0 0 10 0",
@@ -345,4 +355,4 @@ const RESIDENT_BYTES: u64 = 16 << 20;
 /// For every mapped file without a name, which includes shared memory.
 const DELETED_INODE: u64 = 1;
 /// As in the table of mounts.
-const PROC_DEVICE: (u32, u32) = (0, 20);
+pub(super) const PROC_DEVICE: (u32, u32) = (0, 20);

@@ -9,8 +9,8 @@ use crate::host::tracee::{Errno, Tracee};
 use crate::host::{call, sys};
 use crate::linux::Stepper;
 use crate::linux::arch::{self, libc};
-use crate::linux::robust;
 use crate::linux::threads::{State, Task, Until};
+use crate::linux::{credentials, robust};
 use crate::shared::clock::TICK_NS;
 use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase};
@@ -61,6 +61,7 @@ impl Stepper {
         };
         let id = self.ids.add(tracee);
         let mut task = Task::new(id, parent, tracee);
+        task.credentials.clone_from(&self.task().credentials);
         task.priorities = self.task().priorities.of_child();
         task.cleared_at_exit = if has(libc::CLONE_CHILD_CLEARTID) { in_child } else { 0 };
         if has(CLONE_THREAD) {
@@ -237,6 +238,7 @@ impl Stepper {
         }
         let store = |number: i32| call.tracee.write(value, &number.to_ne_bytes());
         match option as c_int {
+            option if credentials::OPTIONS.contains(&option) => return self.change_virtual_credentials(call),
             // The kernel has the name of the first thread, which is that of the process.
             libc::PR_SET_NAME | libc::PR_GET_NAME if self.task().id == self.task().process => {
                 return Ok(Action::Pass);

@@ -5,7 +5,9 @@
 
 use libc::{EEXIST, EINVAL, ENOENT, IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 
+use super::ipc::Permissions;
 use super::{Action, Call};
+use crate::files::inode::{READ, WRITE};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::shared::clock::TICK_NS;
@@ -15,6 +17,7 @@ use crate::shared::clock::TICK_NS;
 pub(in crate::linux) struct Segment {
     /// `None` once it has been removed.
     key: Option<i32>,
+    permissions: Permissions,
     bytes: u64,
     /// The inode of its mapping, once it has been attached.
     pub(in crate::linux) inode: Option<u64>,
@@ -25,6 +28,7 @@ impl Stepper {
         self.shared.clock.spend(TICK_NS);
         let [first, second, third, ..] = call.arguments();
         let id = first as u32 as usize;
+        let caller = self.effective_caller();
         let segment = self.segments.get_mut(id).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL));
         match call.number() {
             libc::SYS_shmget => self.get_segment(first as i32, second, third as i32),
@@ -39,11 +43,14 @@ impl Stepper {
                     .map_or(Action::Yield, |_| Action::Resume))
             }
             libc::SYS_shmctl if second as i32 == libc::IPC_RMID => {
-                segment?.key = None;
+                let segment = segment?;
+                segment.permissions.check_control(&caller)?;
+                segment.key = None;
                 Ok(Action::Return(0))
             }
             libc::SYS_shmat if segment.as_ref().is_ok_and(|it| it.inode.is_none()) && second | third == 0 => {
-                let bytes = segment?.bytes;
+                let Segment { bytes, permissions, .. } = *segment?;
+                permissions.check(&caller, READ | WRITE)?;
                 let result = self.map_instead(call, bytes, libc::MAP_SHARED);
                 self.shared_words.forget(call.process);
                 let mapping =
@@ -59,13 +66,17 @@ impl Stepper {
     }
 
     fn get_segment(&mut self, key: i32, bytes: u64, flags: i32) -> Result<Action, Errno> {
+        let caller = self.effective_caller();
         match self.segments.iter().position(|segment| key != IPC_PRIVATE && segment.key == Some(key)) {
             Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(EEXIST)),
-            Some(id) if bytes <= self.segments[id].bytes => Ok(Action::Return(id as i64)),
+            Some(id) if bytes <= self.segments[id].bytes => {
+                self.segments[id].permissions.check(&caller, flags as u32).map(|()| Action::Return(id as i64))
+            }
             None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(ENOENT)),
             None if self.segments.len() >= SEGMENTS_MAX => Err(Errno(libc::ENOSPC)),
             None if bytes > 0 => {
-                self.segments.push(Segment { key: Some(key), bytes, inode: None });
+                let permissions = Permissions::new(&caller, flags);
+                self.segments.push(Segment { key: Some(key), permissions, bytes, inode: None });
                 Ok(Action::Return(self.segments.len() as i64 - 1))
             }
             _ => Err(Errno(EINVAL)),

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use libc::{IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
 
+use super::ipc::Permissions;
 use super::{Action, Call};
+use crate::files::inode::{Caller, READ, WRITE};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
@@ -22,7 +24,7 @@ pub(in crate::linux) struct Semaphores {
 #[derive(Clone)]
 struct Set {
     key: i32,
-    mode: u32,
+    permissions: Permissions,
     values: Vec<i32>,
     /// For each semaphore, the id of the process that last changed it.
     changers: Vec<i32>,
@@ -42,17 +44,19 @@ impl Semaphores {
         }
     }
 
-    fn get(&mut self, key: i32, count: usize, flags: i32) -> Result<i32, Errno> {
+    fn get(&mut self, caller: &Caller, key: i32, count: usize, flags: i32) -> Result<i32, Errno> {
         match self.sets.iter().find(|(_, set)| key != IPC_PRIVATE && set.key == key) {
             Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(libc::EEXIST)),
-            Some((&id, set)) if count <= set.values.len() => Ok(id),
+            Some((&id, set)) if count <= set.values.len() => {
+                set.permissions.check(caller, flags as u32).map(|()| id)
+            }
             None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(libc::ENOENT)),
             None if self.sets.len() >= SETS_MAX => Err(Errno(libc::ENOSPC)),
             None if (1..=COUNT_MAX).contains(&count) => {
-                let (values, mode) = (vec![0; count], flags as u32 & 0o777);
+                let (values, permissions) = (vec![0; count], Permissions::new(caller, flags));
                 self.sets.insert(
                     self.next_id,
-                    Set { key, mode, changers: values.clone(), values, undo: BTreeMap::new() },
+                    Set { key, permissions, changers: values.clone(), values, undo: BTreeMap::new() },
                 );
                 self.next_id += 1;
                 Ok(self.next_id - 1)
@@ -67,7 +71,9 @@ impl Stepper {
         self.shared.clock.spend(TICK_NS);
         let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
         let result = match call.number() {
-            libc::SYS_semget => self.semaphores.get(first, second as usize, third)?,
+            libc::SYS_semget => {
+                self.semaphores.get(&self.effective_caller(), first, second as usize, third)?
+            }
             libc::SYS_semctl => self.control_semaphores(call)?,
             _ => return self.change_semaphores(call),
         };
@@ -79,6 +85,7 @@ impl Stepper {
         let [id, address, count, timeout, ..] = call.arguments();
         let was_removed = (0..self.semaphores.next_id).contains(&(id as i32));
         let missing = Errno(if was_removed { libc::EIDRM } else { libc::EINVAL });
+        let caller = self.effective_caller();
         let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(missing)?;
         if !(1..=OPERATIONS_MAX).contains(&count) {
             return Err(Errno(if count == 0 { libc::EINVAL } else { libc::E2BIG }));
@@ -86,6 +93,7 @@ impl Stepper {
         let bytes = call.tracee.read(address, 6 * count as usize)?;
         let numbers: Vec<i32> = bytes.as_chunks().0.iter().map(|&it| i16::from_ne_bytes(it).into()).collect();
         let operations = numbers.as_chunks::<3>().0;
+        set.permissions.check(&caller, if operations.iter().any(|it| it[1] != 0) { WRITE } else { READ })?;
         let mut changed = BTreeMap::new();
         for &[index, amount, flags] in operations {
             let before = *set.values.get(index as usize).ok_or(Errno(libc::EFBIG))?;
@@ -118,9 +126,15 @@ impl Stepper {
 
     fn control_semaphores(&mut self, call: &Call) -> Result<i32, Errno> {
         let [id, index, command, argument, ..] = call.arguments();
+        let caller = self.effective_caller();
         let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(Errno::INVAL)?;
         let index = index as u32 as usize;
         let count = set.values.len();
+        match command as i32 & !IPC_64 {
+            libc::IPC_SET | libc::IPC_RMID => set.permissions.check_control(&caller)?,
+            libc::SETVAL | libc::SETALL => set.permissions.check(&caller, WRITE)?,
+            _ => set.permissions.check(&caller, READ)?,
+        }
         let values = match command as i32 & !IPC_64 {
             libc::GETVAL => return set.values.get(index).copied().ok_or(Errno::INVAL),
             libc::GETPID => return set.changers.get(index).copied().ok_or(Errno::INVAL),
@@ -130,21 +144,18 @@ impl Stepper {
                 return call.tracee.write(argument, &bytes).map(|()| 0);
             }
             libc::IPC_STAT => {
-                // SAFETY: the calls take no arguments and cannot fail.
-                let [user, group] = unsafe { [libc::geteuid(), libc::getegid()] }.map(u64::from);
-                // The key, the owner, the creator and the mode; then two times and the number of semaphores.
-                let owners = [
-                    u64::from(set.key as u32) | user << 32,
-                    group | user << 32,
-                    group | u64::from(set.mode) << 32,
-                ];
+                // Two times and the number of semaphores follow.
+                let owners = set.permissions.encode(set.key);
                 let has_changed = set.changers.iter().any(|&changer| changer != 0);
                 let rest =
                     [&[0, 0, 0, has_changed.into()], TIME_PADDING, &[1], TIME_PADDING, &[count as u64, 0, 0]]
                         .concat();
                 return call.tracee.write_words(argument, &[&owners[..], &rest].concat()).map(|()| 0);
             }
-            libc::IPC_SET => return Ok(0),
+            libc::IPC_SET => {
+                set.permissions.set(call.tracee.read_words(argument)?);
+                return Ok(0);
+            }
             libc::IPC_RMID => {
                 self.semaphores.sets.remove(&(id as i32));
                 self.progress.changes += 1;

@@ -14,8 +14,12 @@ use crate::shared::quick::UNBLOCKABLE;
 
 impl Stepper {
     /// Sends SIGTERM to the program's main processes, which are left to stop their children. A shell without
-    /// a trap would not do that, so its children get the signal too.
+    /// a trap would not do that, so its children get the signal too. In a container, only the first process
+    /// gets it.
     pub fn terminate(&mut self) {
+        if self.has_root() {
+            return self.signal(libc::SIGTERM);
+        }
         let is_wrapper = |id: i32| {
             let process = &self.processes[&id];
             let program = std::fs::read_link(process.tracee.proc_path("exe")).unwrap_or_default();
@@ -24,7 +28,7 @@ impl Stepper {
         };
         let is_main = |id: &i32| self.processes.ancestors(*id).all(is_wrapper);
         for id in self.processes.ids().filter(is_main).collect::<Vec<_>>() {
-            self.post(id, None, Info::of_process(libc::SIGTERM, SI_USER, 1, 0));
+            self.post(id, None, Info::of_process(libc::SIGTERM, SI_USER, (1, self.processes[&id].user), 0));
         }
     }
 
@@ -40,7 +44,12 @@ impl Stepper {
             _ => (first, None, 1),
         };
         let signal = Some(arguments[rest] as i32).filter(|it| (0..=64).contains(it)).ok_or(Errno::INVAL)?;
-        let mut info = Info::of_process(signal, if thread.is_some() { SI_TKILL } else { SI_USER }, own, 0);
+        let mut info = Info::of_process(
+            signal,
+            if thread.is_some() { SI_TKILL } else { SI_USER },
+            (own, self.process().user),
+            0,
+        );
         if !matches!(call.number(), libc::SYS_kill | libc::SYS_tkill | libc::SYS_tgkill)
             && arguments[rest + 1] != 0
         {
@@ -49,7 +58,7 @@ impl Stepper {
                 *field = i32::from_ne_bytes(given);
             }
         }
-        let receivers = if let Some(thread) = thread {
+        let mut receivers: Vec<_> = if let Some(thread) = thread {
             let found =
                 self.tasks.iter().find(|(_, it)| it.id == thread && [0, it.process].contains(&target));
             let (&slot, task) = found.ok_or(Errno(ESRCH))?;
@@ -57,11 +66,24 @@ impl Stepper {
         } else {
             self.processes.receivers(own, target)?.into_iter().map(|id| (id, None)).collect()
         };
+        let refused = receivers.extract_if(.., |&mut (id, _)| !self.may_signal(id, signal)).count();
+        if refused > 0 && receivers.is_empty() && target != -1 {
+            return Err(Errno::PERM);
+        }
         for (id, slot) in receivers.into_iter().filter(|_| signal != 0) {
             self.post(id, slot, info);
         }
         // A thread that gets a signal runs first.
         Ok(self.suspend(Phase::RETURNING, 0, 0))
+    }
+
+    fn may_signal(&self, id: i32, signal: i32) -> bool {
+        let Some(own) = self.task().credentials.as_ref().filter(|_| id != self.task().process) else {
+            return true;
+        };
+        let target = &self.processes[&id];
+        own.may_signal(&self.credentials_of(target.tracee))
+            || signal == libc::SIGCONT && target.relations().session == self.process().relations().session
     }
 
     pub(super) fn set_handler(&mut self, call: &Call) -> Result<Action, Errno> {

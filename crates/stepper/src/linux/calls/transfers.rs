@@ -7,7 +7,6 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use libc::{POLLERR, POLLHUP, POLLOUT, POLLRDHUP};
 
 use super::{Action, Call};
-use crate::Stream;
 use crate::channels::Side;
 use crate::files::Ino;
 use crate::host::ProcessIds as _;
@@ -15,6 +14,7 @@ use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::open_files::File;
+use crate::linux::streams::Outlet;
 use crate::linux::threads::{Interest, Until};
 use crate::shared::clock::TICK_NS;
 
@@ -115,7 +115,7 @@ impl Stepper {
         Action::Return(count as i64)
     }
 
-    pub(super) fn print(&mut self, stream: Stream, bytes: Vec<u8>) -> Action {
+    pub(super) fn print(&mut self, stream: Outlet, bytes: Vec<u8>) -> Action {
         let count = bytes.len();
         if self.streams.is_log(stream) {
             self.shared.charge_file_call();

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::PathBuf;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use libc::user_regs_struct;
@@ -87,9 +88,8 @@ impl Stepper {
 }
 
 /// Sets the traps in the executable of a process that has not started yet.
-pub(super) fn prepare_executable(process: Tracee) -> Option<()> {
-    let file = File::open(process.proc_path("exe")).ok().filter(|_| *IS_VISIBLE)?;
-    let path = std::fs::read_link(process.proc_path("exe")).ok()?;
+pub(super) fn prepare_executable(process: Tracee, (link, path): (PathBuf, PathBuf)) -> Option<()> {
+    let file = File::open(link).ok().filter(|_| *IS_VISIBLE)?;
     for Mapping { range, access, offset, .. } in process.mappings().into_iter().filter(|it| path == it.path) {
         if access & libc::PROT_EXEC != 0 {
             set_traps(process, range.start, &sites(&file, offset..offset + range.end - range.start));

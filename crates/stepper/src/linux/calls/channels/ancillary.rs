@@ -6,11 +6,12 @@ use libc::{MSG_CMSG_CLOEXEC, SCM_CREDENTIALS, SCM_RIGHTS, SOCK_STREAM, SOL_SOCKE
 
 use super::Call;
 use crate::Notice;
+use crate::capabilities::{SETGID, SETUID, SYS_ADMIN};
 use crate::channels::messages::{Envelope, Received};
 use crate::channels::parcels::{Contents, Parcel};
 use crate::channels::{Id, Kind};
 use crate::host::ProcessIds as _;
-use crate::host::tracee::{Errno, Tracee};
+use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::calls::control::{Control, TIMESTAMPS};
 use crate::linux::calls::messages::Message;
@@ -35,7 +36,7 @@ impl Stepper {
             match (kind, data.as_chunks()) {
                 (SCM_RIGHTS, (words, _)) => numbers.extend(words.iter().copied().map(c_int::from_ne_bytes)),
                 (SCM_CREDENTIALS, (&[id, user, group], [])) => {
-                    credentials = Some(self.check_claim(call, [id, user, group].map(u32::from_ne_bytes))?);
+                    credentials = Some(self.check_claim([id, user, group].map(u32::from_ne_bytes))?);
                 }
                 _ => return Err(Errno::INVAL),
             }
@@ -49,8 +50,8 @@ impl Stepper {
             .and_then(|it| it.as_ref().ok())
             .filter(|_| socket.kind == Kind::Socket(libc::SOCK_DGRAM));
         if credentials.is_none() && socket.table().needs_credentials(socket.id, name) {
-            let [[user, ..], [group, ..]] = users_and_groups(call.tracee);
-            credentials = Some([self.task().process as u32, user, group]);
+            let own = self.task().credentials();
+            credentials = Some([self.task().process as u32, own.user.real, own.group.real]);
         }
         let parcels =
             if is_first_part && !numbers.is_empty() { self.pack(call, &numbers)? } else { Vec::new() };
@@ -100,14 +101,13 @@ impl Stepper {
         Control::write_all(call.tracee, header, &controls, flags)
     }
 
-    fn check_claim(&self, call: &Call, claim @ [id, user, group]: [u32; 3]) -> Result<[u32; 3], Errno> {
-        let [users, groups] = users_and_groups(call.tracee);
-        let may = |capability: u32| call.tracee.status().capabilities() & 1 << capability != 0;
+    fn check_claim(&self, claim @ [id, user, group]: [u32; 3]) -> Result<[u32; 3], Errno> {
+        let own = self.task().credentials();
         if user == u32::MAX || group == u32::MAX {
             Err(Errno::INVAL)
-        } else if id as i32 != self.task().process && !may(CAP_SYS_ADMIN)
-            || !users.contains(&user) && !may(CAP_SETUID)
-            || !groups.contains(&group) && !may(CAP_SETGID)
+        } else if id as i32 != self.task().process && !own.may(SYS_ADMIN)
+            || !own.user.three().contains(&user) && !own.may(SETUID)
+            || !own.group.three().contains(&group) && !own.may(SETGID)
         {
             Err(Errno::PERM)
         } else if id != 1 && self.ids.real(id as i32).is_none() {
@@ -167,7 +167,7 @@ impl Stepper {
     }
 
     /// The socket through which a process gets a file has occupied its lowest free number.
-    pub(super) fn give_lowest(
+    pub(in crate::linux::calls) fn give_lowest(
         &mut self,
         call: &Call,
         file: RawFd,
@@ -185,15 +185,6 @@ impl Stepper {
     }
 }
 
-/// The real, the effective and the saved id of each.
-fn users_and_groups(process: Tracee) -> [[u32; 3]; 2] {
-    let status = process.proc_file("status");
-    ["\nUid:", "\nGid:"].map(|name| {
-        let mut fields = status.split_once(name).unwrap_or_default().1.split_whitespace();
-        std::array::from_fn(|_| fields.next().and_then(|it| it.parse().ok()).unwrap_or(NOBODY))
-    })
-}
-
 const FOREIGN_FILE: &str =
     "receives another program's network socket, epoll set, timerfd, signalfd or terminal";
 const NOBODY: u32 = 65_534;
@@ -201,6 +192,3 @@ const NOBODY: u32 = 65_534;
 const UNKNOWN_SENDER: [u32; 3] = [0, NOBODY, NOBODY];
 /// `SCM_MAX_FD`.
 const RIGHTS_MAX: usize = 253;
-const CAP_SETGID: u32 = 6;
-const CAP_SETUID: u32 = 7;
-const CAP_SYS_ADMIN: u32 = 21;

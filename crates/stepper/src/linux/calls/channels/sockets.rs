@@ -132,7 +132,7 @@ impl Stepper {
             return Ok(self.abstract_name(socket, path));
         }
         self.prepare_files();
-        let file = self.host.locate(call, AT_FDCWD, path, Last::Follow, &self.ids)?;
+        let file = self.host.locate(call, AT_FDCWD, path, Last::Follow, self)?;
         let Some(entry) = &file.entry else {
             // The error must not tell which daemons the machine has, such as a name service.
             let is_hidden = ["/run", "/var/run", "/dev/log"].iter().any(|it| file.shown.starts_with(it));
@@ -163,7 +163,7 @@ impl Stepper {
             return socket.table().bind(socket.id, name, path);
         }
         let bind = |name| socket.table().bind(socket.id, name, &[path, b"\0"].concat());
-        let file = self.host.locate(call, AT_FDCWD, path, Last::Name, &self.ids)?;
+        let file = self.host.locate(call, AT_FDCWD, path, Last::Name, self)?;
         if let Some(entry) = &file.entry {
             return self
                 .storage
@@ -172,6 +172,8 @@ impl Stepper {
                 .create_socket(&self.host.caller, entry, |it| bind(Name::Own(it)));
         } else if !socket.table().socket(socket.id).address.is_empty() {
             return Err(Errno::INVAL);
+        } else if self.has_root() {
+            return Err(if file.real.exists() { Errno::ADDRINUSE } else { Errno::NOENT });
         }
         // Binding the placeholder creates the file with the program's rights, and keeps its inode in use.
         self.host.enter(call, &self.ids);
@@ -207,7 +209,7 @@ impl Stepper {
     }
 
     fn identity(&self) -> Identity {
-        let caller = &self.host.caller;
+        let caller = self.effective_caller();
         let credentials = [self.task().process as u32, caller.user, caller.group];
         Identity { credentials, groups: Rc::clone(&caller.other_groups) }
     }

@@ -1,0 +1,153 @@
+//! The description of a host that is a container, and of the commands that start inside a running host.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use crate::Image;
+
+/// Makes a host a container: it sees an image instead of the machine's files, and its users are virtual.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Root {
+    /// The files with which `/` starts.
+    pub image: Image,
+    /// In any order. Every root also has /proc, /sys, /dev and /dev/shm.
+    pub mounts: Vec<RootMount>,
+    /// Whether only the mounts can be changed.
+    pub is_read_only: bool,
+    /// `USER` or `USER:GROUP`, each a number or a name from the host's /etc. It is empty for root.
+    pub user: String,
+    /// Further groups, in the same form.
+    pub groups: Vec<String>,
+    /// The working directory, which is created if it is missing.
+    pub directory: PathBuf,
+    /// The bounding set, which is Docker's by default.
+    pub capabilities: u64,
+    /// Whether the set-user-ID and set-group-ID bits have an effect.
+    pub allows_new_privileges: bool,
+    /// Whether an init has the id 1. Otherwise the program has it.
+    pub has_init: bool,
+}
+
+/// A file or folder that covers a path of a [`Root`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RootMount {
+    /// Its links are followed, and missing folders are created.
+    pub path: PathBuf,
+    /// What it starts with.
+    pub source: MountSource,
+    /// Whether changes fail with `EROFS`.
+    pub is_read_only: bool,
+    /// The user and the group of the files for which the source names none.
+    pub owner: (u32, u32),
+}
+
+/// The contents of a [`RootMount`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum MountSource {
+    /// A file or folder of the machine. Changes stay in the host, and last as long as its volumes.
+    Copy(Image),
+    /// The host's volume with this name. It starts with what the root's image has at its path.
+    Volume(String),
+    /// A folder that is emptied whenever the host's program ends.
+    Memory {
+        /// Its permissions.
+        mode: u32,
+    },
+    /// A regular file.
+    Text {
+        /// Its contents.
+        bytes: Vec<u8>,
+        /// Its permissions.
+        mode: u32,
+    },
+}
+
+/// What an image says about a file, and an unpacked copy cannot keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileAttributes {
+    /// The permissions, with the set-id and sticky bits.
+    pub mode: u32,
+    /// The owner.
+    pub user: u32,
+    /// The owning group.
+    pub group: u32,
+    /// Since 1970.
+    pub modified_seconds: i64,
+}
+
+/// A further program for a running host. It shares the host's processes, files and network.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Command {
+    /// The program's name, which is looked up in its `PATH`, and its arguments.
+    pub words: Vec<OsString>,
+    /// Variables on top of those with which the host's program has started.
+    pub environment: Vec<(OsString, OsString)>,
+    /// Replaces [`Root::user`]. A host without a root ignores it.
+    pub user: Option<String>,
+    /// An existing folder, in place of the one in which the host's program has started.
+    pub directory: Option<PathBuf>,
+    /// All of its standard input.
+    pub input: Vec<u8>,
+}
+
+impl Root {
+    /// A writable root without mounts, whose program runs as root in `/`.
+    pub fn new(image: Image) -> Self {
+        Self {
+            image,
+            mounts: Vec::new(),
+            is_read_only: false,
+            user: String::new(),
+            groups: Vec::new(),
+            directory: "/".into(),
+            capabilities: DEFAULT_CAPABILITIES,
+            allows_new_privileges: true,
+            has_init: false,
+        }
+    }
+
+    /// The bits in [`Self::capabilities`] for a name such as `NET_ADMIN`, `CAP_CHOWN` or `ALL`.
+    pub fn capability(name: &str) -> Option<u64> {
+        let name = name.to_ascii_uppercase();
+        let name = name.strip_prefix("CAP_").unwrap_or(&name);
+        if name == "ALL" {
+            return Some((1 << CAPABILITIES.split_whitespace().count()) - 1);
+        }
+        CAPABILITIES.split_whitespace().position(|other| other == name).map(|number| 1 << number)
+    }
+}
+
+impl RootMount {
+    /// A writable mount that belongs to root.
+    pub fn new(path: impl Into<PathBuf>, source: MountSource) -> Self {
+        Self { path: path.into(), source, is_read_only: false, owner: (0, 0) }
+    }
+}
+
+impl FileAttributes {
+    /// Attributes with these fields.
+    pub fn new(mode: u32, user: u32, group: u32, modified_seconds: i64) -> Self {
+        Self { mode, user, group, modified_seconds }
+    }
+}
+
+impl Command {
+    /// A command without input, which starts as the host's program did.
+    pub fn new(words: Vec<OsString>) -> Self {
+        Self { words, environment: Vec::new(), user: None, directory: None, input: Vec::new() }
+    }
+}
+
+const DEFAULT_CAPABILITIES: u64 = 0xa804_25fb;
+/// In the order of their numbers.
+const CAPABILITIES: &str = "
+    CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE
+    NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT
+    SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE
+    AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ
+    PERFMON BPF CHECKPOINT_RESTORE";

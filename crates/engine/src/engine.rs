@@ -210,6 +210,7 @@ impl Engine {
         };
         self.digests.push(0);
         self.running.insert(host, process);
+        self.network().set_running(host, true);
         Ok(())
     }
 
@@ -491,6 +492,7 @@ impl Engine {
         self.failed_calls.insert(host, process.stepper.failed_calls());
         self.holds.add(host, process.stepper.unreported_holds());
         process.stepper.kill();
+        self.network().set_running(host, false);
         if self.files_of(host).is_some_and(Files::take_hangups) {
             self.wake_neighbours(host, self.now);
         }

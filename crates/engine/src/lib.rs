@@ -30,6 +30,6 @@ pub use ovid_stepper::{
 pub use self::call_log::{CallLog, Comparison};
 pub use self::engine::{Engine, Event, Settings, Snapshot};
 pub use self::journal::{Journal, RewindError};
-pub use self::network::{NAME_SERVER, Network};
+pub use self::network::{Attachment, NAME_SERVER, Network};
 pub use self::numbers::{hash, whole_microseconds};
 pub use self::record::Record;

@@ -2,6 +2,7 @@
 //!
 //! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and
 //! [`timeouts`] has its timers. [`udp`] carries datagrams, and [`dns`] answers those that ask for a name.
+//! [`subnets`] keeps the hosts of different networks apart.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -15,6 +16,7 @@ mod interface;
 mod pipe;
 mod ports;
 mod socket;
+mod subnets;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -33,6 +35,7 @@ pub use self::dns::NAME_SERVER;
 use self::dns::Zone;
 pub(crate) use self::interface::Interface;
 use self::socket::{Owner, Socket};
+pub use self::subnets::Attachment;
 use self::timeouts::Alarm;
 use self::udp::Datagram;
 use crate::links::{Allowance, DatagramHits, Faults, Link};
@@ -84,6 +87,8 @@ impl Clone for Recorder {
 #[derive(Clone)]
 struct Host {
     address: Option<Ipv4Addr>,
+    attachments: Option<Vec<Attachment>>,
+    is_running: bool,
     /// The TCP ports that other hosts cannot reach.
     private_ports: SortedSet<u16>,
     /// The host and the address to which each of these TCP ports of `localhost` leads.
@@ -152,6 +157,8 @@ impl Network {
         let ports_used = hash(&(self.seed, "ports", host)) >> 1;
         self.hosts.entry(host).or_insert(Host {
             address,
+            attachments: None,
+            is_running: false,
             private_ports: SortedSet::new(),
             forwarded_ports: SortedMap::new(),
             ports_used,
@@ -203,6 +210,11 @@ impl Network {
         } else if let Some(record) = &mut self.record.0 {
             record.write(self.now, "cut", &json!({"line": 0, "pairs": pairs}));
         }
+        self.review_connections();
+    }
+
+    /// Call this when links have been cut or restored.
+    fn review_connections(&mut self) {
         let connections = self.connections(|_| true);
         for &id in &connections {
             self.review_timeouts(id);
@@ -265,7 +277,11 @@ impl Network {
         let address = self.hosts.get(&host).and_then(|it| it.address);
         self.listening.iter().map(|(_, id)| &self.sockets[id]).any(|socket| {
             let is_chosen = socket.state == State::Listen || socket.is_port_chosen;
-            socket.host == host && is_chosen && address.is_none_or(|own| socket.covers(own.into()))
+            socket.host == host
+                && is_chosen
+                && address.is_none_or(|own| {
+                    socket.covers(own.into()) || self.hosts[&host].has_address(socket.local.ip())
+                })
         })
     }
 
@@ -396,6 +412,7 @@ impl Network {
     /// Whether a packet on this link is lost.
     fn is_cut(&self, ends: (u32, u32)) -> bool {
         self.unpowered.contains(&ends.1)
+            || self.are_apart(ends)
             || self.links.get(&ends).is_some_and(|link| link.faults.cut.is_some())
     }
 

@@ -13,7 +13,7 @@ use ovid_maelstrom::run::{Numbers, Selection};
 use ovid_maelstrom::session::replay::{RunHash, quoted};
 use serde::{Deserialize, Serialize};
 
-use crate::file::{self, System};
+use crate::file::{self, Permissions, System};
 use crate::shell;
 
 #[derive(Clone, Debug, Args)]
@@ -41,9 +41,10 @@ pub struct SystemArgs {
     /// Write a working example to FILE, with its programs beside it, instead of testing
     #[arg(long)]
     pub(crate) init: bool,
-    /// The example to write, such as register, etcd, redis, nats, bank, queue or beanstalkd
-    #[arg(long, value_name = "NAME", default_value = "register", requires = "init")]
-    pub(crate) example: String,
+    /// The example to write, such as register, etcd, redis, nats, bank, queue or beanstalkd [default:
+    /// register, or a file for the Compose project in the folder]
+    #[arg(long, value_name = "NAME", requires = "init")]
+    pub(crate) example: Option<String>,
     /// The number of consecutive seeds to run [default: 10, or 1 with --seed]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) seeds: Option<u32>,
@@ -157,7 +158,10 @@ impl SystemArgs {
         }
         let mut system = match self.command_line() {
             Some(line) => System::of_suite(&line),
-            None => System::read(&self.file)?,
+            None => System::read(
+                &self.file,
+                Permissions { builds: !self.no_build, asks_docker: !self.for_grader },
+            )?,
         };
         system.test.build.take_if(|_| self.no_build);
         match &mut system.test.suite {

@@ -17,15 +17,21 @@ impl<'a> Context<'a> {
         let system = self.system();
         self.spawn(self.clone().serve_controls());
         self.supervise_all();
+        for id in system.image_ids() {
+            self.cluster().tell(News::Observed(format!("image {id}")));
+        }
         let (end, seconds) = (self.now() + system.progress_timeout, system.progress_timeout.as_secs());
         let give_up = |why| (self.now() >= end).then(|| News::Failed(format!("After {seconds} s, {why}")));
         for (id, needed) in &system.layout.start_order {
             for &other in needed {
                 self.await_server(system.server(other), &give_up).await?;
             }
-            self.spawn(self.clone().bring_up(*id));
+            self.spawn(self.clone().start_in_turn(*id));
         }
         self.await_readiness(give_up).await?;
+        if system.test.has_template {
+            self.wait(end, |cluster| cluster.seen.is_set_up).await;
+        }
         if let Some(setup) = &system.setup {
             self.set_up(CONTROL, setup).await?;
         }
@@ -44,12 +50,16 @@ impl<'a> Context<'a> {
         let mut cluster = self.cluster();
         for &Server { id, ref faults, .. } in &system.servers {
             engine.call(id, move |engine| engine.sync(id));
+            cluster.node(id).had_port = cluster.has_open_ports(id);
             if faults.iter().any(|kind| matches!(kind, Kind::Corrupt | Kind::Truncate)) {
                 cluster.node(id).inventory = cluster.take_inventory(id)?;
             }
         }
         // Servers often exit until those that they need are up.
         cluster.seen.restarts = 0;
+        // They must not hide a later crash.
+        let early = std::mem::take(&mut cluster.seen.crashes).into_iter();
+        cluster.seen.crashes.extend(early.map(|(name, it)| (format!("{name} (while starting)"), it)));
         cluster.tell(News::Ready);
         Ok(())
     }
@@ -101,7 +111,12 @@ impl<'a> Context<'a> {
         began: Time,
     ) -> anyhow::Result<Option<String>> {
         let id = server.id;
-        if self.cluster().is_suspended(id) {
+        if server.service.is_some() {
+            let why = self.cluster().unreadiness(server);
+            if why.is_some() || self.cluster().is_suspended(id) {
+                return Ok(why);
+            }
+        } else if self.cluster().is_suspended(id) {
             return Ok(None);
         } else if !self.cluster().is_serving(id) || !self.cluster().is_running(id) {
             return Ok(Some("it is not running".to_owned()));
@@ -151,6 +166,7 @@ impl<'a> Context<'a> {
     fn supervise_all(&self) {
         for server in &self.system().servers {
             self.spawn(self.clone().supervise(server.id));
+            self.spawn(self.clone().attend(server.id));
             server.client.iter().for_each(|_| self.spawn(self.clone().supervise(CLIENTS + server.id)));
         }
     }
@@ -162,7 +178,7 @@ impl<'a> Context<'a> {
         };
         loop {
             self.wait(FOREVER, is_due).await;
-            self.sleep_until(self.now() + RESTART_DELAY).await;
+            self.back_off(host).await;
             let mut cluster = self.cluster();
             if is_due(&mut cluster) {
                 let exit = cluster.node(host).process.as_ref().and_then(|it| it.exit).map(describe_exit);
@@ -171,7 +187,9 @@ impl<'a> Context<'a> {
                 cluster.record("fault", &json!({"text": text}));
                 cluster.tell(News::Observed(text));
                 cluster.seen.restarts += 1;
+                let former = std::mem::take(cluster.status(host));
                 cluster.restart(host)?;
+                cluster.status(host).follow(&former);
             }
         }
     }
@@ -179,9 +197,7 @@ impl<'a> Context<'a> {
 
 impl Cluster<'_> {
     pub(crate) fn take_inventory(&self, id: u32) -> std::io::Result<Inventory> {
-        self.on_disk(id, (), |machine, files| {
-            Inventory::of(files, &[machine.folder(), machine.temporary_folder()])
-        })
+        self.on_disk(id, (), |machine, files| Inventory::of(files, &machine.data_folders()))
     }
 
     /// Also repairs a damaged file, as an operator would.
@@ -200,7 +216,7 @@ impl Cluster<'_> {
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FOR_WORKERS: &str = ". If it needs no port, set `ready = \"true\"`.";
 const CLIENTS_START: Duration = Duration::from_millis(50);
-const RESTART_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const RESTART_DELAY: Duration = Duration::from_secs(1);
 const DAMAGE_WAIT: Duration = Duration::from_secs(10);
 /// A check costs much more than looking for a port, so it first waits this long for one.
 pub(crate) const PORT_WAIT: Duration = Duration::from_secs(2);

@@ -3,7 +3,10 @@
 
 pub(crate) mod controls;
 mod events;
+pub(crate) mod exec;
 mod limits;
+pub(crate) mod services;
+mod start;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -13,21 +16,21 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use ovid_agent::time::Time;
-use ovid_engine::{Files, Journal, PowerLoss, Record, links};
+use ovid_engine::{Attachment, Files, Journal, Record, links};
 use ovid_maelstrom::results::sanitizers::{Reports, Scanner};
 use serde_json::{Value, json};
 
 use self::controls::{Cause, Orders};
 pub(crate) use self::events::{News, describe_exit};
+use self::exec::Execution;
+use self::services::Status;
 use crate::aim::Aim;
-use crate::control;
 use crate::crash_points::Survey;
 use crate::damage::{Damage, Inventory};
 use crate::evidence::Observations;
-use crate::file::{Command, Kind, Limit, System};
+use crate::file::{Command, Kind, System};
 use crate::hosts::{self, CHECKER, CLIENTS, CONTROL, OPERATORS};
 use crate::machine::{Machine, Surroundings};
 use crate::properties::Reader;
@@ -43,6 +46,8 @@ pub(crate) struct Cluster<'a> {
     nodes: BTreeMap<u32, Node>,
     /// How often each command has been started, by host and text.
     starts: BTreeMap<(u32, String), u32>,
+    /// The commands inside servers for which a task waits, by their numbers.
+    executions: BTreeMap<u64, Execution>,
     pub(crate) news: Vec<News>,
     pub(crate) seen: Observations,
     /// Whether a task may be able to continue.
@@ -91,8 +96,13 @@ pub(crate) struct Node {
     pub(crate) starts: u32,
     pub(crate) conditions: Conditions,
     orders: Orders,
+    pub(crate) status: Status,
+    /// With `None`, it is on all networks.
+    pub(crate) networks: Option<Vec<Attachment>>,
     /// Whether a server's disk has been given its `files` and its `setup`.
     pub(crate) is_installed: bool,
+    /// Whether it had an open port when the system became ready.
+    pub(crate) had_port: bool,
     /// When it last renamed or deleted a file.
     pub(crate) last_replacement: Option<Time>,
     /// The shape of the messages of its latest step that was watched.
@@ -124,6 +134,8 @@ pub(crate) struct Process {
     commands: Vec<Command>,
     /// Whether it is a server or a client, rather than a command that is meant to end.
     is_service: bool,
+    /// The server in which it runs, if that is another host, and the number of its command there.
+    inside: Option<(u32, u64)>,
     /// The status of the shell.
     pub(crate) exit: Option<ExitStatus>,
     /// Whether a fault has killed it.
@@ -152,7 +164,15 @@ impl Hosts {
         for host in all {
             let (name, address) = (system.name(host), system.address(host));
             let mut machine = if host >= OPERATORS {
-                machines[&CONTROL].sibling(&name, address)
+                machines[&system.test.service.filter(|_| host >= CHECKER).unwrap_or(CONTROL)]
+                    .sibling(&name, address)
+            } else if hosts::is_server(host)
+                && let Some(container) = &system.server(host).container
+            {
+                let others = networks(system, host).into_iter().flatten().skip(1).map(|it| it.address);
+                let addresses: Vec<_> = [address].into_iter().chain(others).collect();
+                let binds = system.binds.get().expect("the session has begun");
+                Machine::of_container(&name, &addresses, &surroundings, container, binds)?
             } else {
                 let own = system.server_folder.get().filter(|_| hosts::is_server(host));
                 Machine::new(&name, address, &surroundings, own)?
@@ -191,7 +211,10 @@ impl<'a> Cluster<'a> {
                     conditions,
                     last_replacement,
                     orders: Orders::at_boot(system, host),
+                    status: Status::default(),
+                    networks: networks(system, host),
                     is_installed: false,
+                    had_port: false,
                     last_shape: 0,
                     output_bytes: 0,
                     inventory,
@@ -207,6 +230,7 @@ impl<'a> Cluster<'a> {
             folder,
             cancel: Arc::clone(cancel),
             starts: BTreeMap::new(),
+            executions: BTreeMap::new(),
             news: Vec::new(),
             seen: Observations { sanitizers: Reports::new(system.sanitizers), ..Observations::default() },
             has_changed: false,
@@ -228,6 +252,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn publish_names_and_ports(&self) {
+        self.hosts().into_iter().for_each(|host| self.apply_networks(host));
         let (all, names) = (self.hosts(), self.surroundings.names.clone());
         let published = self.system.layout.published.clone();
         self.engine.call((), move |engine| {
@@ -406,64 +431,7 @@ impl<'a> Cluster<'a> {
         let servers = self.system.servers.iter().map(|server| (server.id, self.system.name(server.id)));
         for (host, name) in servers.chain(self.system.has_test().then(|| (CONTROL, "test".to_owned()))) {
             let to = self.folder.join("files").join(name);
-            self.on_disk(host, (), move |machine, files| files.export(&machine.folder(), &to))?;
-        }
-        Ok(())
-    }
-
-    fn start(
-        &mut self,
-        host: u32,
-        commands: &'a [Command],
-        is_service: bool,
-        variable: Option<(&str, String)>,
-    ) -> anyhow::Result<()> {
-        self.on_disk(host, (), Machine::prepare)?;
-        if hosts::is_test(host) {
-            self.on_disk(host, (), control::install)?;
-        }
-        let (is_client, node) =
-            (hosts::is_client(host), self.nodes.get_mut(&host).expect("it is in the plan"));
-        let mut program = node.machine.program(commands, &self.surroundings);
-        program
-            .environment
-            .get_or_insert_default()
-            .extend(variable.map(|(name, it)| (name.into(), it.into())));
-        let environment = program.environment.get_or_insert_default();
-        environment.extend(node.orders.env.iter().map(|(name, value)| (name.into(), value.into())));
-        if hosts::is_test(host) {
-            control::add_variables(host, environment);
-        }
-        program.epoch_ns = self.system.layout.epoch_ns;
-        (node.starts, node.conditions.paused_at) = (node.starts + 1, None);
-        let [out, errors] = node.logs(&self.folder).map(File::create);
-        node.process = Some(Process {
-            commands: commands.to_vec(),
-            is_service,
-            exit: None,
-            is_killed: false,
-            has_ended: false,
-            outputs: [(out?, Vec::new()), (errors?, Vec::new())],
-            scanners: Default::default(),
-            line: is_client.then(Vec::new),
-            reports: BTreeMap::new(),
-        });
-        // A host that only runs commands is shown as always up.
-        let is_shown = is_service || hosts::is_server(host) || node.starts == 1;
-        if is_service && !is_client && self.can_lose_writes(host) {
-            program.power_loss = PowerLoss::Ext4;
-        }
-        program.disk_bytes_max = Some(self.system.limits.bytes(Limit::Disk));
-        program.memory_bytes_max = Some(self.system.limits.bytes(Limit::Memory));
-        (program.is_interactive, program.stall_limit, program.cancel) =
-            (is_client, STALL_LIMIT, Arc::clone(&self.cancel));
-        for command in commands {
-            *self.starts.entry((host, command.text.clone())).or_default() += 1;
-        }
-        let key = (host, program.arguments.clone(), program.environment.clone(), is_service);
-        self.engine.try_call(key, move |engine| engine.start(host, program.clone()))?;
-        if is_shown {
-            self.record("start", &json!({"server": host}));
+            self.on_disk(host, (), move |machine, files| files.export(&machine.data_folders()[0], &to))?;
         }
         Ok(())
     }
@@ -476,10 +444,12 @@ impl Node {
     }
 }
 
+fn networks(system: &System, host: u32) -> Option<Vec<Attachment>> {
+    Some(system.servers.iter().find(|it| it.id == host)?.service.as_ref()?.networks.clone())
+}
+
 pub(crate) const CAPTURE: &str = "run.capture";
 pub(crate) const FOREVER: Time = Time::from_nanos(u64::MAX);
-/// How long a thread may compute before the real clock preempts it.
-const STALL_LIMIT: Duration = Duration::from_secs(3);
 const OBSTRUCTION: &str = "The test has left a server stopped, paused or cut off, which may be the cause. \
     Beside a workload, undo each action of `ovid-control`.";
 const PANICS: [&str; 3] = ["panic:", "fatal error:", "thread '"];

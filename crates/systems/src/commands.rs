@@ -317,6 +317,7 @@ impl<'a> Context<'a> {
         let (tails, output) = (cluster.tails(host), cluster.last_output(host));
         cluster.stop(host);
         let how = match exit {
+            None if command.service.is_some() => "killed by a fault, or with its service".to_owned(),
             None => "killed by a fault".to_owned(),
             Some(None)
                 if !has_faults || self.system().faults().is_empty() && self.system().test.suite.is_some() =>
@@ -421,7 +422,7 @@ impl Cluster<'_> {
         });
         let has_reached = dials.iter().any(|&(_, is_accepted)| is_accepted)
             || exchanged(&traffic, |host| host >= CHECKER) != [0, 0];
-        if has_reached || system.servers.is_empty() {
+        if has_reached || system.servers.is_empty() || system.test.is_inside() {
             return None;
         }
         let is_server =

@@ -22,7 +22,7 @@ pub(crate) struct Item<'a> {
 
 /// A table whose keys have been checked.
 pub(crate) struct Table<'a> {
-    whole: Item<'a>,
+    pub(crate) whole: Item<'a>,
     items: Vec<Item<'a>>,
 }
 
@@ -54,6 +54,11 @@ impl<'a> Item<'a> {
         let span = self.value.span();
         let offset = self.source.get(span.clone()).and_then(|text| text.find(part)).unwrap_or(0);
         Mistake { line: line_at(self.source, span.start + offset), what }
+    }
+
+    /// A mistake in what the value names.
+    pub(crate) fn failure(self, error: &anyhow::Error) -> Mistake {
+        self.mistake(format!("{error:#}"))
     }
 
     fn expected(self, what: &str) -> Mistake {
@@ -135,6 +140,11 @@ impl<'a> Item<'a> {
 }
 
 impl<'a> Table<'a> {
+    /// Stands for a table that the file leaves out. Its mistakes have the line of `whole`.
+    pub(crate) fn empty(whole: Item<'a>) -> Self {
+        Self { whole, items: Vec::new() }
+    }
+
     pub(crate) fn get(&self, key: &str) -> Option<Item<'a>> {
         self.items.iter().find(|item| item.key == key).copied()
     }

@@ -46,6 +46,9 @@ pub(crate) struct Observations {
     /// The host of the first record that could not be read, and what was wrong.
     pub(crate) malformed: Option<(String, String)>,
     pub(crate) restarts: usize,
+    pub(crate) crashes: BTreeMap<String, Crashes>,
+    /// Whether a program has sent Antithesis's `setup_complete`.
+    pub(crate) is_set_up: bool,
     pub(crate) sanitizers: Reports,
     /// See [`Evidence::failed_calls`].
     pub(crate) failed_calls: Option<String>,
@@ -66,6 +69,9 @@ pub(crate) struct Evidence {
     pub(crate) date_hint: Option<String>,
     /// How often a server or client has exited and been restarted.
     pub(crate) restarts: usize,
+    /// By the names of the services.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) crashes: BTreeMap<String, Crashes>,
     /// The number of requests of `[test]`.
     pub(crate) commands: usize,
     pub(crate) properties: Properties,
@@ -114,6 +120,14 @@ pub(crate) struct Evidence {
     /// In a run that logs its system calls, a paragraph with the last failed ones of the program that failed.
     #[serde(skip)]
     pub(crate) failed_calls: Option<String>,
+}
+
+/// The exits with an error after which a service was restarted.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Crashes {
+    pub(crate) count: usize,
+    /// The status and the last output of the first.
+    pub(crate) first: String,
 }
 
 /// The tries of a check before the one that has passed.
@@ -177,6 +191,7 @@ impl Evidence {
         (self.restarts, self.has_false_assertion) = (seen.restarts, seen.has_false_assertion);
         (self.commands, self.properties) = (seen.requests.len(), std::mem::take(&mut seen.properties));
         self.sanitizers = std::mem::take(&mut seen.sanitizers);
+        self.crashes = std::mem::take(&mut seen.crashes);
         self.controls = std::mem::take(&mut seen.controls);
         (self.obstruction, self.date_hint) = (seen.obstruction.take(), seen.date_hint.take());
         self.failed_calls = seen.failed_calls.take();
@@ -190,9 +205,14 @@ impl Evidence {
         let Some(last) = marks.last().filter(|_| system.has_test() && !system.servers.is_empty()) else {
             return;
         };
-        let [sent, received] = exchanged(last, |host| host >= CHECKER);
+        let [sent, received] = exchanged(last, |host| host >= CHECKER || system.test.runs_in(host));
         (self.bytes_to_servers, self.bytes_from_servers) =
             (self.bytes_to_servers + sent, self.bytes_from_servers + received);
+        // Inside a running service, a command needs no network to reach that.
+        if system.servers.iter().any(|it| system.test.runs_in(it.id) && system.layout.starts_by_itself(it.id))
+        {
+            return;
+        }
         // A check may judge the history alone, and servers may test themselves.
         let drivers = [Role::Run, Role::Once, Role::Parallel, Role::Serial, Role::Singleton, Role::Anytime];
         let (name, is_heard) = if !system.test.with(&drivers).is_empty() || system.test.drives_suite() {

@@ -14,7 +14,7 @@ use ovid_engine::links;
 use ovid_maelstrom::nemesis;
 use ovid_maelstrom::network::Cut;
 
-use crate::file::{Kind, System};
+use crate::file::{Driver, Kind, System};
 use crate::hosts::{self, CHECKER, CLIENTS};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -75,7 +75,10 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
         .zip(Some(rng.index(2)))
         .filter(|_| rng.below(2) == 0 && !crate::crash_points::are_tried(seed));
     let (mut faults, mean_us) = (Vec::new(), micros(system.fault_interval));
-    let drivers: Vec<_> = drivers.iter().map(|&(host, _)| host).collect();
+    // A command inside a running service uses the links of that service.
+    let has_links =
+        |it: &Driver<'_>| it.commands[0].1.service.is_none_or(|id| !system.layout.starts_by_itself(id));
+    let drivers: Vec<_> = drivers.iter().filter(|(_, it)| has_links(it)).map(|&(host, _)| host).collect();
     for kind in kinds {
         let (mut rng, mut targets) = (rng.fork(), targets(kind));
         rng.shuffle(&mut targets);

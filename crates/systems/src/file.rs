@@ -4,17 +4,19 @@ mod command;
 mod fault_kinds;
 mod layout;
 mod limits;
+mod services;
 mod suite;
+mod templates;
 mod test;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::Hasher as _;
+use std::hash::{Hash as _, Hasher as _};
 use std::io::Read as _;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::path::{Component, Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -30,10 +32,16 @@ use self::command::{Scope, expand};
 pub(crate) use self::fault_kinds::{Custom, Kind};
 pub(crate) use self::layout::Layout;
 pub(crate) use self::limits::{Limit, Limits};
+pub(crate) use self::services::Permissions;
 pub(crate) use self::suite::{Phase, Suite};
+use self::templates::Finder;
 pub(crate) use self::test::{CHECKS, Driver, Role, Test};
+use crate::compose::{Project, Service};
+use crate::container::Container;
+use crate::container::binds::Binds;
 use crate::control;
 use crate::document::{self, Item, Mistake, Table};
+use crate::image::Images;
 use crate::server_folder::ServerFolder;
 use crate::template::{self, Variables};
 
@@ -42,6 +50,9 @@ use crate::template::{self, Variables};
 pub(crate) struct System {
     pub(crate) servers: Vec<Server>,
     pub(crate) layout: Layout,
+    pub(crate) images: Images,
+    pub(crate) compose: Option<Project>,
+    pub(crate) binds: OnceLock<Binds>,
     pub(crate) server_folder: OnceLock<ServerFolder>,
     /// See [`control::is_mentioned`].
     pub(crate) mentions_control: OnceLock<bool>,
@@ -72,6 +83,8 @@ pub(crate) struct System {
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) id: u32,
+    pub(crate) container: Option<Arc<Container>>,
+    pub(crate) service: Option<Arc<Service>>,
     pub(crate) files: BTreeMap<String, String>,
     pub(crate) setup: Option<Command>,
     pub(crate) run: Vec<Command>,
@@ -93,8 +106,20 @@ struct Group<'a> {
     ids: Vec<u32>,
 }
 
+/// The servers of a file, from its roles and from its Compose project.
+struct Fleet {
+    servers: Vec<Server>,
+    layout: Layout,
+    images: Images,
+    compose: Option<Project>,
+    /// That of the commands which belong to no server.
+    scope: Scope,
+    /// Whether the time for the test's `build` is over.
+    is_built: bool,
+}
+
 impl System {
-    pub(crate) fn read(path: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn read(path: &Path, permissions: Permissions) -> anyhow::Result<Self> {
         let (name, mut source) = (path.display(), String::new());
         let file = std::fs::File::open(path);
         file.and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut source))
@@ -102,8 +127,12 @@ impl System {
         ensure!(source.len() as u64 <= BYTES_MAX, "{name} is larger than 1 MiB");
         // Editors on Windows write these, and a shell would take the carriage returns for part of a word.
         let source = source.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-        Self::parse(&source, path.parent().unwrap_or(path))
-            .map_err(|Mistake { line, what }| anyhow!("{name}:{line}: {}", printable(&what, "")))
+        ensure!(
+            !source.lines().any(|line| line.trim_end() == "services:") || document::parse(&source).is_ok(),
+            "{name} is a Compose file. `ovid test --init` in its folder writes a system file that names it"
+        );
+        Self::load(&source, path.parent().unwrap_or(path), permissions)
+            .map_err(|Mistake { line, what }| anyhow!("{name}:{line}: {}", printable(&what, "\n")))
     }
 
     /// A system that has only a suite.
@@ -172,11 +201,20 @@ impl System {
         self.servers.first().map_or(&[], |server| &server.custom)
     }
 
+    /// The ids of the servers' images.
+    pub(crate) fn image_ids(&self) -> Vec<&str> {
+        self.servers.iter().flat_map(|it| &it.container).map(|it| it.image.digests.id.as_str()).collect()
+    }
+
     /// All commands, files and variables.
     pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
         let own = self.servers.iter().flat_map(|it| {
             let optional = [&it.setup, &it.ready, &it.client].into_iter().flatten();
-            it.run.iter().chain(optional).chain(it.custom.iter().flat_map(Custom::commands))
+            it.run
+                .iter()
+                .filter(|_| it.container.is_none())
+                .chain(optional)
+                .chain(it.custom.iter().flat_map(Custom::commands))
         });
         let commands = own.chain(&self.setup).chain(self.test.commands.iter().map(|(_, command)| command));
         let cases = self.test.suite.iter().flat_map(|suite| &suite.cases).map(|(_, command)| command);
@@ -190,48 +228,41 @@ impl System {
 
     /// `base` is the folder of the file.
     pub(crate) fn parse(source: &str, base: &Path) -> Result<Self, Mistake> {
+        Self::load(source, base, Permissions::default())
+    }
+
+    fn load(source: &str, base: &Path, permissions: Permissions) -> Result<Self, Mistake> {
         let document = document::parse(source)?;
-        let keys = [&KEYS[..], &WORKLOAD_KEYS[..]].concat();
+        let keys = [&KEYS[..], &WORKLOAD_KEYS[..], &services::KEYS[..]].concat();
         let top = Item::root(source, &document)
             .table(&keys, |key| role_keys().contains(&key).then_some("belongs under [servers]"))?;
-        let is_embedded = top.get("test").is_some() && top.get("servers").is_none();
-        let roles = if is_embedded { Vec::new() } else { roles(top.require("servers", "[servers]")?)? };
-        let layout = Layout::new(&top, &roles)?;
-        // Files of 0.3.0 may have other braces in these variables.
-        let scope = |id| {
-            Scope { variables: variables(id, &roles, &layout)?, env: BTreeMap::new() }
-                .with_env(top.entries("env")?, false)
-        };
-        let mut servers = Vec::new();
-        for role in &roles {
-            command::check_lines(role.table.get("ready"), base)?;
-            for &id in &role.ids {
-                let scope = scope(id)?.with_env(role.table.entries("env")?, true)?;
-                servers.push(Server::new(id, &role.table, &top, &scope)?);
-            }
-        }
+        let Fleet { servers, layout, images, compose, scope, is_built } =
+            Fleet::new(&top, base, permissions)?;
+        let finder = Finder { servers: &servers, base: compose.as_ref().map_or(base, |it| &it.folder) };
+        let mut test = Test::new(&top, scope.clone(), base, &layout, &finder)?;
+        test.build.take_if(|_| is_built);
         let clients: Vec<_> = servers.iter().filter(|it| it.client.is_some()).map(|it| it.id).collect();
         let fault_interval =
             seconds(&top, "fault-interval", 0.05..=3600.0)?.unwrap_or(Duration::from_secs(3));
         let mut test_faults = Kind::list(top.get("faults"), servers.first().map_or(&[], |it| &it.custom))?;
-        if is_embedded && !test_faults.iter().all(|kind| kind.hits_clients()) {
+        if servers.is_empty() && !test_faults.iter().all(|kind| kind.hits_clients()) {
             top.require("servers", "[servers], or list only client-pause and client-kill")?;
         }
         test_faults.retain(|kind| kind.hits_clients());
         let mut digest = FixedHasher::default();
         digest.write(source.as_bytes());
+        for service in compose.iter().flat_map(|it| &it.services) {
+            (&service.container.arguments, &service.container.env, &service.ports).hash(&mut digest);
+        }
+        let patience_s = 60 + compose.as_ref().map_or(0, |it| it.health_delay().as_secs());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
         let system = Self {
-            setup: top.get("setup").map(|item| scope(1)?.script(item)).transpose()?,
-            test: top
-                .get("test")
-                .map(|item| Test::new(item, scope(1)?, base))
-                .transpose()?
-                .unwrap_or_default(),
+            setup: top.get("setup").map(|item| scope.script(item)).transpose()?,
+            options: workload::options(&top, clients, !test.commands.is_empty())?,
+            test,
             test_faults,
-            progress_timeout: Duration::from_secs(number("progress-timeout", 1..=SECONDS_MAX, 60)?),
+            progress_timeout: Duration::from_secs(number("progress-timeout", 1..=SECONDS_MAX, patience_s)?),
             request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
-            options: workload::options(&top, clients)?,
             fault_interval,
             longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
             longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
@@ -243,14 +274,53 @@ impl System {
             digest: digest.finish(),
             servers,
             layout,
+            images,
+            compose,
+            binds: OnceLock::new(),
             server_folder: OnceLock::new(),
             mentions_control: if source.contains(control::NAME) { true.into() } else { OnceLock::new() },
         };
+        system.check_faults_of_services(&top)?;
         let is_unused = |&(place, _): &(u32, _)| !system.faults().contains(&Kind::Custom(place));
         match (0..).zip(top.entries("custom-faults")?).find(is_unused) {
             Some((_, item)) => Err(item.mistake(format!("add \"{}\" to `faults`, or remove it", item.key))),
             None => Ok(system),
         }
+    }
+}
+
+impl Fleet {
+    fn new(top: &Table<'_>, base: &Path, permissions: Permissions) -> Result<Self, Mistake> {
+        let has_roles = top.get("servers").is_some() || top.get("test").or(top.get("compose")).is_none();
+        let roles = if has_roles { roles(top.require("servers", "[servers]")?)? } else { Vec::new() };
+        let is_built = services::are_used(top, &roles);
+        if is_built && permissions.builds {
+            services::build(top, base)?;
+        }
+        let last_id = roles.iter().flat_map(|role| &role.ids).copied().max().unwrap_or(0);
+        let images = services::images(top, base, permissions)?;
+        let compose = services::project(top, base, &images, last_id)?;
+        let members = services::members(top, compose.as_ref(), last_id + 1)?;
+        let layout = Layout::new(top, &roles, &members)?;
+        // Files of 0.3.0 may have other braces in these variables.
+        let scope = |id| {
+            Scope { variables: variables(id, &roles, &layout)?, env: BTreeMap::new(), service: None }
+                .with_env(top.entries("env")?, false)
+        };
+        let mut servers = Vec::new();
+        for role in &roles {
+            command::check_lines(role.table.get("ready"), base)?;
+            for &id in &role.ids {
+                let scope = scope(id)?.with_env(role.table.entries("env")?, true)?;
+                let container = services::container(&role.table, &scope, &images)?;
+                servers.push(Server::new(id, &role.table, top, &scope, container)?);
+            }
+        }
+        for member in &members {
+            command::check_lines(member.table.get("ready"), base)?;
+            servers.push(member.server(top, &scope(member.id)?)?);
+        }
+        Ok(Self { scope: scope(1)?, servers, layout, images, compose, is_built })
     }
 }
 
@@ -265,7 +335,13 @@ impl Server {
         self.faults.iter().any(|kind| matches!(kind, Kind::PowerLoss | Kind::SyncError))
     }
 
-    fn new(id: u32, role: &Table<'_>, top: &Table<'_>, scope: &Scope) -> Result<Self, Mistake> {
+    fn new(
+        id: u32,
+        role: &Table<'_>,
+        top: &Table<'_>,
+        scope: &Scope,
+        container: Option<Arc<Container>>,
+    ) -> Result<Self, Mistake> {
         let inherited = |key| role.get(key).or(top.get(key));
         let file = |item: Item<'_>| {
             let mut parts = Path::new(item.key).components().peekable();
@@ -291,7 +367,14 @@ impl Server {
         let timeout = |key| Ok(seconds(role, key, TIMEOUTS)?.unwrap_or(Duration::from_secs(10)));
         Ok(Self {
             id,
-            run: scope.lines(role.require("run", "run = \"./server --listen {address}:8000\"")?)?,
+            run: match &container {
+                Some(container) => {
+                    vec![services::main_command(container, role.get("run").unwrap_or(role.whole).line())]
+                }
+                None => scope.lines(role.require("run", "run = \"./server --listen {address}:8000\"")?)?,
+            },
+            container,
+            service: None,
             files: role.entries("files")?.into_iter().map(file).collect::<Result<_, _>>()?,
             setup: role.get("setup").map(|item| scope.script(item)).transpose()?,
             ready: role.get("ready").map(|item| scope.line(item)).transpose()?,
@@ -313,7 +396,7 @@ fn role_keys() -> Vec<&'static str> {
 }
 
 fn is_general(key: &str) -> bool {
-    KEYS.contains(&key) || WORKLOAD_KEYS.contains(&key)
+    KEYS.contains(&key) || WORKLOAD_KEYS.contains(&key) || services::KEYS.contains(&key)
 }
 
 fn seconds(table: &Table<'_>, key: &str, range: RangeInclusive<f64>) -> Result<Option<Duration>, Mistake> {
@@ -414,7 +497,8 @@ const WORKLOAD_KEYS: [&str; 12] = [
     "search-limit",
     "topology",
 ];
-const ROLE_KEYS: [&str; 13] = [
+const ROLE_KEYS: [&str; 14] = [
+    "image",
     "count",
     "run",
     "setup",

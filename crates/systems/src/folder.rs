@@ -12,8 +12,26 @@ use crate::args::SystemArgs;
 use crate::document::unknown;
 use ovid_maelstrom::session::replay::quoted;
 
+/// Writes an example, or without a `name` and beside a Compose file, a system file for that project.
+pub(crate) fn init(files: &[(&str, &[u8])], name: Option<&str>, file: &Path) -> anyhow::Result<()> {
+    let compose = match &crate::compose::default_files(parent(file))[..] {
+        [only] if name.is_none() => format!("{only:?}"),
+        all @ [_, ..] if name.is_none() => format!("{all:?}"),
+        _ => return write_example(files, name.unwrap_or("register"), file),
+    };
+    let comment = if file.with_file_name("images.tar").exists() { "" } else { "# " };
+    let text = format!(include_str!("compose/system.toml.in"), compose = compose, comment = comment);
+    File::create_new(file)
+        .and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()))
+        .with_context(|| format!("cannot write {}", file.display()))?;
+    let name = quoted(&file.to_string_lossy());
+    Ok(print_result(&format!(
+        "Wrote {name}. Put your test's command under [test], build or pull the images, and run:\n  ovid test {name}"
+    ))?)
+}
+
 /// Writes the example `name`. Its `system.toml` becomes `file`, and no existing file is replaced.
-pub(crate) fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) -> anyhow::Result<()> {
+fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) -> anyhow::Result<()> {
     let examples = files.iter().filter_map(|(path, bytes)| {
         let (example, name) = path.strip_prefix("examples/systems/")?.split_once('/')?;
         Some((example, if name == MAIN { file.to_owned() } else { file.with_file_name(name) }, *bytes))
@@ -51,7 +69,9 @@ pub(crate) fn write_example(files: &[(&str, &[u8])], name: &str, file: &Path) ->
 /// `scratch` gets copies of the files that are used.
 pub(crate) fn image(args: &SystemArgs, scratch: &Path) -> anyhow::Result<(PathBuf, Image)> {
     let source = parent(&args.file).canonicalize()?;
-    let image = image_without(&source, scratch, outputs(args, scratch));
+    let mut left_out = outputs(args, scratch);
+    left_out.extend(crate::image::cache::location().and_then(|it| it.canonicalize().ok()));
+    let image = image_without(&source, scratch, left_out);
     Ok((source, image.context("cannot read the folder of the file")?))
 }
 

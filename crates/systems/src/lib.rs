@@ -6,7 +6,8 @@
 //! planned [`faults`]. Beside or instead of a workload, they run the user's own [`commands`], and programs
 //! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`]. The runs
 //! of a [`search`] [`reuse`] the snapshots of earlier ones, which makes it cheap to try [`crash_points`].
-//! The tests of a [`suite`] are judged one by one.
+//! The tests of a [`suite`] are judged one by one. A server may be a [`container`] with an [`image`], and
+//! the services of a [`compose`] project are such servers.
 
 mod aim;
 mod args;
@@ -14,6 +15,8 @@ mod boot;
 mod certificates;
 mod cluster;
 mod commands;
+mod compose;
+mod container;
 mod control;
 mod crash_points;
 mod damage;
@@ -23,6 +26,7 @@ mod faults;
 mod file;
 mod folder;
 mod hosts;
+mod image;
 mod injection;
 mod machine;
 mod properties;
@@ -38,6 +42,7 @@ mod shell;
 mod suite;
 mod tasks;
 mod template;
+mod tools;
 
 use std::hash::{Hash as _, Hasher as _};
 use std::path::PathBuf;
@@ -60,10 +65,11 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     env_logger::try_init().ok();
     let args = &args.resolved();
     let result = if args.init {
-        folder::write_example(files, &args.example, &args.file).map(|()| Validity::Valid)
+        folder::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
     } else if args.only_build {
-        let build =
-            |system: file::System| suite::build(&system.test, &folder::parent(&args.file).canonicalize()?);
+        let build = |system: file::System| {
+            suite::build(system.test.build.as_ref(), &folder::parent(&args.file).canonicalize()?)
+        };
         args.system().and_then(build).map(|()| Validity::Valid)
     } else {
         reports::clear(args).and_then(|()| {
@@ -73,7 +79,7 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     };
     // Status 1 must mean that the system is wrong.
     Ok(ovid_maelstrom::results::exit_code(result.unwrap_or_else(|error| {
-        ovid_agent::text::print_note(&format!("ovid: {error:#}"));
+        ovid_agent::text::print_note(&ovid_agent::text::printable(&format!("ovid: {error:#}"), "\n\t"));
         Validity::Unknown
     })))
 }
@@ -94,6 +100,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     suite::prepare(&system.test, &folder::parent(&args.file).canonicalize()?, &session.scratch)?;
     system.project.set(folder::image(args, &session.scratch)?).expect("a system has one session");
     server_folder::attach(&system, args, &session.scratch)?;
+    container::binds::attach(&system, args, &session.scratch)?;
 
     let mut difference = None;
     let (summaries, mut recording, mut repeated) = if args.seed_count() == 1 {
@@ -117,6 +124,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
     let mut hasher = FixedHasher::default();
     (system.digest, case.time_limit_s, format!("{:?}", case.selection)).hash(&mut hasher);
     case.holds.inspect(|count| count.hash(&mut hasher));
+    system.image_ids().iter().for_each(|id| id.hash(&mut hasher));
     if let Some(servers) = system.server_folder.get() {
         digest_of_files(servers.image.first_files().iter().map(PathBuf::as_path)).hash(&mut hasher);
     }
@@ -131,6 +139,7 @@ fn run_seeds(args: &SystemArgs) -> anyhow::Result<Outcome> {
             .collect(),
     };
     let mut outcome = Outcome::new(args, plan, summaries);
+    outcome.images = system.images.digests();
     if args.seed_count() == 1 || args.syscall_log || recording.validity != Validity::Valid {
         let shrunk = session.shrink(&mut recording, &mut repeated)?;
         let runs = (&recording, repeated.as_ref());

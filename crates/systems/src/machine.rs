@@ -1,7 +1,10 @@
 //! The host of one server or client: its files, which survive its restarts, and its view of the machine's.
 //!
 //! A host can write only to its own view of the user's folder, to /tmp and to /dev/shm. The machine's
-//! temporary folders are hidden, except for the programs in them that the system needs.
+//! temporary folders are hidden, except for the programs in them that the system needs. A container has a
+//! [`root`] of its own instead.
+
+mod root;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -10,10 +13,12 @@ use std::io::{self, Read as _};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use ovid_engine::{Engine, Files, Host, Image, Mount, NAME_SERVER, Program};
 
+use crate::container::Container;
 use crate::file::{Command, System};
 use crate::properties::STOP_FAULTS;
 use crate::server_folder::ServerFolder;
@@ -39,6 +44,7 @@ pub(crate) struct Surroundings {
 pub(crate) struct Machine {
     home: PathBuf,
     host: Host,
+    pub(crate) container: Option<Arc<Container>>,
 }
 
 impl Surroundings {
@@ -49,7 +55,10 @@ impl Surroundings {
         for &host in hosts {
             let (aliases, address) = (system.layout.aliases(host), system.address(host));
             lines.push(format!("{address} {}\n", aliases.join(" ")));
-            names.extend(aliases.into_iter().map(|name| (name, address)));
+            // The names of a service depend on who asks, and on whether it runs.
+            if !system.servers.iter().any(|it| it.id == host && it.service.is_some()) {
+                names.extend(aliases.into_iter().map(|name| (name, address)));
+            }
         }
         let mut resolver = Vec::new();
         for (name, text) in
@@ -117,7 +126,7 @@ impl Machine {
             .iter()
             .filter(|(path, _)| Path::new(path).symlink_metadata().is_ok_and(|it| it.is_dir()));
         host.mounts.extend(temporary.map(|(path, own)| Mount::new(path, home.join(own), true)));
-        let mut machine = Self { home, host };
+        let mut machine = Self { home, host, container: None };
         let mut folder = Mount::new(FOLDER, machine.folder(), true);
         folder.image = Some(own.map_or(&surroundings.image, |own| &own.image).clone());
         let hidden = own.map_or(&[][..], |own| &own.hidden);
@@ -159,18 +168,27 @@ impl Machine {
 
     /// The host's own files. The nominal paths below name them.
     pub(crate) fn files(&self, engine: &mut Engine) -> io::Result<Files> {
-        let files = engine.files(&self.folder(), self.host.temporary.as_deref())?;
-        files.mount(&self.host.mounts).map(|()| files)
+        let files = engine.files(&self.disk(), self.host.temporary.as_deref())?;
+        match &self.host.root {
+            Some(root) => files.mount_root(root)?,
+            None => files.mount(&self.host.mounts)?,
+        }
+        Ok(files)
+    }
+
+    /// The nominal paths of the folders in which a server can keep data. The first is shown in the results.
+    pub(crate) fn data_folders(&self) -> Vec<PathBuf> {
+        if self.container.is_some() { vec!["/".into()] } else { vec![self.folder(), self.temporary_folder()] }
     }
 
     /// The nominal path of the host's /tmp.
     pub(crate) fn temporary_folder(&self) -> PathBuf {
-        self.home.join("tmp")
+        if self.container.is_some() { "/tmp".into() } else { self.home.join("tmp") }
     }
 
     /// The path on the host of a nominal one in its folder or in its /tmp.
     pub(crate) fn shown(&self, real: &Path) -> PathBuf {
-        let own = [(self.folder(), FOLDER), (self.temporary_folder(), "/tmp")];
+        let own = [(self.disk(), FOLDER), (self.temporary_folder(), "/tmp")];
         let shown = own
             .iter()
             .find_map(|(folder, shown)| Some(Path::new(shown).join(real.strip_prefix(folder).ok()?)));
@@ -190,30 +208,51 @@ impl Machine {
     }
 
     fn report_file(&self) -> PathBuf {
-        self.home.join("tmp/.antithesis/sdk.jsonl")
+        if self.container.is_some() {
+            root::REPORT_FILE.into()
+        } else {
+            self.home.join("tmp/.antithesis/sdk.jsonl")
+        }
     }
 
-    /// The nominal path of the host's copy of the user's folder.
+    /// The nominal path of the host's copy of the user's folder, or a container's working directory.
     pub(crate) fn folder(&self) -> PathBuf {
+        self.host.root.as_ref().map_or_else(|| self.disk(), |root| root.directory.clone())
+    }
+
+    /// The path by which the engine knows the host's files.
+    fn disk(&self) -> PathBuf {
         self.home.join("files")
     }
 
     /// Restores the files that a program needs to report to ovid.
     pub(crate) fn prepare(&self, files: &Files) -> io::Result<()> {
         if files.open(&self.report_file()).is_err() {
-            files.remove(&self.home.join("tmp/.antithesis"))?;
-            files.write(&self.report_file(), b"", 0o644)?;
+            files.remove(self.report_file().parent().expect("it is in a folder"))?;
+            files.write(&self.report_file(), b"", 0o666)?;
         }
         let stop_faults = self.report_file().with_file_name("stop-faults");
         if files.open(&stop_faults).is_err() {
-            let command = format!(r#"echo "{{\"{STOP_FAULTS}\": $1}}" >>{REPORT_FILE}"#);
+            let command = format!(
+                r#"echo "{{\"{STOP_FAULTS}\": $1}}" >>{}"#,
+                self.shown(&self.report_file()).display()
+            );
             files.write(&stop_faults, format!("#!/bin/sh\n{command}\n").as_bytes(), 0o755)?;
         }
-        files.remove(&self.temporary_folder().join(EXIT_FILE))
+        if self.container.is_some() { Ok(()) } else { files.remove(&self.temporary_folder().join(EXIT_FILE)) }
     }
 
-    /// A shell that runs the commands side by side, and ends with the first of them.
-    pub(crate) fn program(&self, commands: &[Command], surroundings: &Surroundings) -> Program {
+    /// A shell that runs the commands side by side, and ends with the first of them. The server of a container
+    /// is its main process instead.
+    pub(crate) fn program(
+        &self,
+        commands: &[Command],
+        is_service: bool,
+        surroundings: &Surroundings,
+    ) -> Program {
+        if let Some(container) = &self.container {
+            return self.program_in(container, commands.first().filter(|_| !is_service));
+        }
         let job = |(place, Command { text, .. }): (usize, &Command)| {
             format!("{{ ({text}\n); echo {place} $? >/tmp/{EXIT_FILE}; kill $$; }} &\n")
         };
@@ -316,7 +355,7 @@ const HOME: &str = "/tmp/home";
 /// Each with the host's own folder that replaces it.
 const TEMPORARY: [(&str, &str); 3] = [("/tmp", "tmp"), ("/var/tmp", "tmp"), ("/dev/shm", "shm")];
 const INHERITED: [&str; 3] = ["PATH", "JAVA_HOME", "LD_LIBRARY_PATH"];
-const TEMPLATES: &str = "/opt/antithesis/test/v1";
+pub(crate) const TEMPLATES: &str = "/opt/antithesis/test/v1";
 const REPORT_FILE: &str = "/tmp/.antithesis/sdk.jsonl";
 const VARIABLES: [(&str, &str); 10] = [
     ("ANTITHESIS_SDK_LOCAL_OUTPUT", REPORT_FILE),

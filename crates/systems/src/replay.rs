@@ -45,7 +45,9 @@ pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
         system.texts().flat_map(|text| text.split([' ', '\n', '\'', '"', ';'])).collect();
     let programs: Vec<_> = words.into_iter().filter_map(crate::shell::in_path).collect();
     let files = digest_of_files(files.iter().map(PathBuf::as_path)) ^ system.digest;
-    RunHash::new(recording.hash, files, &programs, &inherited_variables())
+    let (hash, images) =
+        (RunHash::new(recording.hash, files, &programs, &inherited_variables()), system.images.digests());
+    if images.is_empty() { hash } else { hash.with_images(&images) }
 }
 
 /// Says why a run is not that of `--hash`, unless it is.

@@ -19,6 +19,7 @@ use serde_json::json;
 use crate::args::{Shard, SystemArgs};
 use crate::evidence::{Evidence, Gap};
 use crate::file::System;
+use crate::image::Digests;
 use crate::properties::{self, Total};
 use crate::results::Shown;
 use crate::run::Recording;
@@ -32,6 +33,8 @@ pub(crate) struct Outcome {
     #[serde(rename = "seeds")]
     summaries: Vec<Summary>,
     pub(crate) shown: Option<Shown>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) images: BTreeMap<String, Digests>,
 }
 
 /// What all shards of one test have in common.
@@ -122,7 +125,7 @@ impl Outcome {
                 summary.valid = Validity::Unknown;
             }
         }
-        Self { file: args.title(), plan, shard: args.shard, summaries, shown: None }
+        Self { file: args.title(), plan, shard: args.shard, summaries, shown: None, images: BTreeMap::new() }
     }
 
     /// Reads the JSON reports of all shards of one test.
@@ -149,6 +152,7 @@ impl Outcome {
                 paths[0].display()
             );
             ensure!(missing.remove(&shard.shard.index), "{name} repeats shard {}", shard.shard.index + 1);
+            all.images.extend(shard.images);
             all.summaries.extend(shard.summaries);
             let rank = |shown: &Shown| {
                 let is_failure = |it: &Summary| it.seed == shown.seed && it.valid == Validity::Invalid;
@@ -199,9 +203,14 @@ impl Outcome {
                 fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
             }
         }
-        let lines =
-            [self.verdict(), self.property_table(), self.failed_tries(), totals::table(&self.tests())]
-                .concat();
+        let lines = [
+            self.verdict(),
+            self.property_table(),
+            self.failed_tries(),
+            self.crashes(),
+            totals::table(&self.tests()),
+        ]
+        .concat();
         Ok(print_result(&printable(&lines.join("\n"), "\n"))?)
     }
 
@@ -232,6 +241,26 @@ impl Outcome {
                 "Note: `{command}` failed {times} in {seeds} before it passed (`check-once` allows no second \
                  try). In seed {seed}, it first gave {}",
                 tries.first
+            ));
+        }
+        notes
+    }
+
+    /// A note on each service whose crashes were hidden by restarts.
+    fn crashes(&self) -> Vec<String> {
+        let mut services = BTreeMap::<_, Vec<_>>::new();
+        for summary in &self.summaries {
+            for (name, crashes) in &summary.evidence.crashes {
+                services.entry(name).or_default().push((summary.seed, crashes));
+            }
+        }
+        let mut notes = Vec::new();
+        for (name, all) in services {
+            let times = plural(all.iter().map(|(_, crashes)| crashes.count).sum(), "time");
+            let (seeds, (seed, crashes)) = (plural(all.len(), "seed"), all[0]);
+            notes.push(format!(
+                "Note: {name} crashed {times} in {seeds}, and was restarted. The first time in seed {seed}: {}",
+                crashes.first
             ));
         }
         notes

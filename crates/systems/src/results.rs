@@ -70,6 +70,7 @@ pub(crate) fn write(
         store.event(event);
     }
     store.write(&run, &report)?;
+    write_digests(session, &results).context("cannot write images.json")?;
     recording.write_transcript(&results, &replay::header(&command, recording.hash))?;
     if report.validity != Validity::Valid {
         mark_failure(&mut events, &run, &report, &explanation);
@@ -113,6 +114,14 @@ pub(crate) fn write(
         run: args.for_grader.then(|| recording.for_grader()),
         text: lines.join("\n"),
     })
+}
+
+fn write_digests(session: &Session<'_>, results: &Path) -> std::io::Result<()> {
+    let images = session.subject.images.digests();
+    if images.is_empty() {
+        return Ok(());
+    }
+    fs::write(results.join("images.json"), format!("{:#}\n", serde_json::json!(images)))
 }
 
 fn report(

@@ -80,8 +80,8 @@ struct Reading {
 }
 
 /// Runs the file's own script `build`, if it has one.
-pub(crate) fn build(test: &Test, base: &Path) -> anyhow::Result<()> {
-    if let Some(build) = &test.build {
+pub(crate) fn build(script: Option<&Command>, base: &Path) -> anyhow::Result<()> {
+    if let Some(build) = script {
         compilation::run(build, &build.text, base)?;
     }
     Ok(())
@@ -89,7 +89,7 @@ pub(crate) fn build(test: &Test, base: &Path) -> anyhow::Result<()> {
 
 /// Builds what the test needs, and gives its suite its parts. `base` is the folder of the file.
 pub(crate) fn prepare(test: &Test, base: &Path, scratch: &Path) -> anyhow::Result<()> {
-    build(test, base)?;
+    build(test.build.as_ref(), base)?;
     let Some(suite) = &test.suite else { return Ok(()) };
     let mut parts = Vec::new();
     if let Some(command) = &suite.command {
@@ -171,7 +171,7 @@ fn distinct(tests: Vec<TestResult>) -> Vec<TestResult> {
 }
 
 /// The last lines of a text.
-fn excerpt(text: &str) -> String {
+pub(crate) fn excerpt(text: &str) -> String {
     let lines = text.lines().rev().filter(|line| !line.trim().is_empty()).take(MESSAGE_LINES_MAX);
     let mut lines: Vec<String> = lines.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect();
     lines.reverse();
@@ -179,7 +179,7 @@ fn excerpt(text: &str) -> String {
 }
 
 /// A text as quoted lines, to append to a message.
-fn quotation(text: &str) -> String {
+pub(crate) fn quotation(text: &str) -> String {
     text.lines().flat_map(|line| ["\n    | ", line]).collect()
 }
 

@@ -15,26 +15,32 @@ struct Question<'a> {
 }
 
 impl Zone {
-    /// The response to a message, unless the message is not a query.
-    pub(super) fn respond(&self, query: &[u8]) -> Option<Vec<u8>> {
+    /// The response to a message, unless the message is not a query. `turn` decides which of a name's
+    /// addresses comes first.
+    pub(super) fn respond(&self, query: &[u8], turn: u64) -> Option<Vec<u8>> {
         let (header, body) = query.split_first_chunk::<12>()?;
         if header[2] & RESPONSE != 0 {
             return None;
         }
         let question = Question::parse(body).filter(|_| header[4..6] == [0, 1]);
-        let (code, record) = match &question {
-            _ if header[2] & OPCODE != 0 => (NOT_IMPLEMENTED, None),
-            None => (FORMAT_ERROR, None),
-            Some(question) => match self.find(&question.name) {
-                Some(record) => (NO_ERROR, question.asks_for(record.0).then_some(record)),
-                None => (NAME_ERROR, None),
-            },
+        let mut records = question.as_ref().map(|it| self.find(&it.name)).unwrap_or_default();
+        let code = match &question {
+            _ if header[2] & OPCODE != 0 => NOT_IMPLEMENTED,
+            None => FORMAT_ERROR,
+            Some(_) if records.is_empty() => NAME_ERROR,
+            Some(_) => NO_ERROR,
         };
+        records
+            .retain(|&(kind, _)| code == NO_ERROR && question.as_ref().is_some_and(|it| it.asks_for(kind)));
+        records.sort_by_key(|record| crate::hash(&(turn, record)));
+        records.dedup();
+        records.truncate(RECORDS_MAX);
+        let count = u8::try_from(records.len()).expect("the list was truncated");
         let flags = RESPONSE | AUTHORITATIVE | header[2] & (OPCODE | RECURSION_DESIRED);
         let mut response = vec![header[0], header[1], flags, RECURSION_AVAILABLE | code];
-        response.extend([0, u8::from(question.is_some()), 0, u8::from(record.is_some()), 0, 0, 0, 0]);
+        response.extend([0, u8::from(question.is_some()), 0, count, 0, 0, 0, 0]);
         response.extend(question.iter().flat_map(|question| question.bytes));
-        if let Some((kind, data)) = record {
+        for (kind, data) in records {
             response.extend([NAME_OF_QUESTION, kind, INTERNET].into_iter().flat_map(u16::to_be_bytes));
             response.extend(TTL_SECONDS.to_be_bytes());
             response.extend(u16::try_from(data.len()).expect("a host name is short").to_be_bytes());
@@ -43,20 +49,24 @@ impl Zone {
         Some(response)
     }
 
-    /// The type and the data of a name's only record.
-    fn find(&self, name: &str) -> Option<(u16, Vec<u8>)> {
-        let Some(reversed) = name.strip_suffix(".in-addr.arpa") else {
-            let (_, address) = self.0.iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
-            return Some((ADDRESS, address.octets().into()));
-        };
+    /// The type and the data of each record of a name.
+    fn find(&self, name: &str) -> Vec<(u16, Vec<u8>)> {
+        if let Some(reversed) = name.strip_suffix(".in-addr.arpa") {
+            return self.pointer(reversed).into_iter().collect();
+        }
+        let entries = self.0.iter().filter(|(known, _)| known.eq_ignore_ascii_case(name));
+        entries.map(|(_, address)| (ADDRESS, address.octets().into())).collect()
+    }
+
+    fn pointer(&self, reversed: &str) -> Option<(u16, Vec<u8>)> {
         let bits = reversed.parse::<Ipv4Addr>().ok()?.to_bits().swap_bytes();
         let (name, _) = self.0.iter().find(|(_, address)| address.to_bits() == bits)?;
         let mut data = Vec::new();
         for label in name.split('.').chain([""]) {
-            data.push(u8::try_from(label.len()).expect("a host name is short"));
+            data.push(u8::try_from(label.len()).ok().filter(|_| label.len() <= LABEL_BYTES_MAX)?);
             data.extend(label.bytes());
         }
-        Some((POINTER, data))
+        (data.len() <= NAME_BYTES_MAX).then_some((POINTER, data))
     }
 }
 
@@ -98,5 +108,7 @@ const INTERNET: u16 = 1;
 /// A compressed name that points behind the header.
 const NAME_OF_QUESTION: u16 = 0xc00c;
 const TTL_SECONDS: u32 = 600;
+/// So many addresses fit into 512 bytes beside a name of one label.
+const RECORDS_MAX: usize = 26;
 const LABEL_BYTES_MAX: usize = 63;
 const NAME_BYTES_MAX: usize = 255;

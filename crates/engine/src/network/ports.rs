@@ -93,8 +93,7 @@ impl Network {
             destination.set_ip(if local.ip().is_unspecified() { loopback } else { local.ip() });
         }
         let (ip, own) = (destination.ip(), self.host(host).address);
-        let named =
-            self.hosts.iter().find(|(_, it)| it.address.is_some_and(|it| it == ip)).map(|(&id, _)| id);
+        let (named, facing) = self.locate(host, ip).unzip();
         let is_other_family = !local.ip().is_unspecified() && local.is_ipv4() != ip.is_ipv4();
         if named.is_none() && !self.is_local(host, ip)
             || options.is_v6_only && ip.is_ipv4()
@@ -105,10 +104,8 @@ impl Network {
         self.choose_port(id, Some(destination.port()))?;
         let mut source = self.socket(id).local;
         if source.ip().is_unspecified() {
-            source.set_ip(
-                own.filter(|_| named.is_some())
-                    .map_or(if ip.is_loopback() { loopback } else { ip }, IpAddr::from),
-            );
+            source
+                .set_ip(facing.flatten().map_or(if ip.is_loopback() { loopback } else { ip }, IpAddr::from));
         }
         let receiver = || {
             let hosts = on_port(&self.listening, destination.port()).map(|other| self.sockets[&other].host);
@@ -166,7 +163,8 @@ impl Network {
         // A lab's server may use the address of the machine's own name.
         let is_of_machine =
             || !ip.is_multicast() && ip != Ipv4Addr::BROADCAST && UdpSocket::bind((ip, 0)).is_ok();
-        ip.is_loopback() || self.hosts[&host].address.map_or_else(is_of_machine, |own| own == ip)
+        let host = &self.hosts[&host];
+        ip.is_loopback() || host.has_address(ip) || host.address.is_none() && is_of_machine()
     }
 
     fn is_private(&self, host: u32, protocol: Protocol, port: u16) -> bool {

@@ -298,7 +298,7 @@ impl Network {
             [ends, (peer_host, host)].map(|ends| self.links.get(&ends).and_then(|link| link.faults.cut));
         let listener = self.receiver(peer_host, Protocol::Tcp, local, destination);
         let listener = match (cuts, listener) {
-            _ if self.unpowered.contains(&peer_host) => return,
+            _ if self.unpowered.contains(&peer_host) || self.are_apart(ends) => return,
             ([Some(Cut::Drop), _] | [None, Some(Cut::Drop)], _) => return,
             ([None, _], Some(listener)) => listener,
             _ => return self.send_refusal(id, attempt, ends),

@@ -235,8 +235,9 @@ impl Network {
             if !self.is_local(host, source) {
                 return Err(if source.is_ipv4() { Errno::NETUNREACH } else { Errno::INVAL });
             }
-            let leaves_loopback =
-                host != route.host && self.host(host).address.is_some_and(|own| own != source);
+            let leaves_loopback = host != route.host
+                && self.host(host).address.is_some()
+                && !self.host(host).has_address(source);
             if leaves_loopback || source.is_ipv4() != destination.is_ipv4() {
                 return Err(Errno::INVAL);
             }
@@ -248,8 +249,11 @@ impl Network {
     /// Returns whether a socket has taken it.
     fn deliver_datagram(&mut self, datagram: Box<Datagram>) -> bool {
         let Route { host, source, destination } = datagram.route;
-        if let Some(zone) = self.zone.as_ref().filter(|_| destination == NAME_SERVER.into()) {
-            if let Some(bytes) = zone.respond(&datagram.bytes) {
+        if destination == NAME_SERVER.into()
+            && let Some(zone) = self.zone_of(host)
+        {
+            let turn = crate::hash(&(self.seed, self.now.as_nanos(), source.port()));
+            if let Some(bytes) = zone.respond(&datagram.bytes, turn) {
                 let route = Route { host, source: destination, destination: source };
                 self.deliver_datagram(Box::new(Datagram { route, bytes, ..*datagram }));
             }

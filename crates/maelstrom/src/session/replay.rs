@@ -30,7 +30,7 @@ impl RunHash {
             let text = fs::read_to_string(path).unwrap_or_default();
             digest(&text.lines().find(|line| names.iter().any(|name| line.starts_with(name))))
         };
-        let conditions: [u64; CONDITIONS.len()] = [
+        let conditions: [u64; CONDITIONS.len() - 1] = [
             digest(&env!("CARGO_PKG_VERSION")),
             files,
             digest_of_files(programs.iter().map(PathBuf::as_path).chain(c_library)),
@@ -40,6 +40,14 @@ impl RunHash {
             digest(&["Uid:", "Gid:", "CapEff:"].map(|name| line("/proc/self/status", &[name]))),
         ];
         Self { run, conditions: conditions.iter().map(|it| (it & 0xfff) as u16).collect() }
+    }
+
+    /// Adds the last condition, which only a run with container images has.
+    #[must_use]
+    pub fn with_images(mut self, digests: &impl Hash) -> Self {
+        self.conditions.push((digest(digests) & 0xfff) as u16);
+        assert_eq!(self.conditions.len(), CONDITIONS.len());
+        self
     }
 
     /// The hash alone.
@@ -112,7 +120,7 @@ fn digest(value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-const CONDITIONS: [&str; 7] = [
+const CONDITIONS: [&str; 8] = [
     "the version of ovid",
     "the files under test",
     "the installed programs",
@@ -120,5 +128,6 @@ const CONDITIONS: [&str; 7] = [
     "the kernel",
     "the CPU",
     "the user's ids or capabilities",
+    "the images",
 ];
 const FILE_BYTES_MAX: u64 = 128 << 10;

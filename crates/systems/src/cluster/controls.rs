@@ -94,16 +94,21 @@ impl Context<'_> {
             .await;
     }
 
-    /// Stops servers with SIGTERM, and kills those that take too long. Returns the ones that it has stopped,
-    /// and no other fault.
+    /// Stops servers with their signals, and kills those that take too long. Returns the ones that it has
+    /// stopped, and no other fault.
     pub(crate) async fn shut_down(&self, fault: Option<&Fault>, servers: &[u32]) -> Vec<u32> {
+        self.prepare_stop(servers).await;
         let (began, system) = (self.now(), self.system());
         let mut victims = Vec::new();
         for &id in servers {
             let mut cluster = self.cluster();
             if cluster.is_serving(id) {
                 cluster.hold(id, true);
-                cluster.engine.call(id, move |engine| engine.terminate(id));
+                let signal = cluster.container(id).map(|it| it.stop_signal);
+                cluster.engine.call((id, signal), move |engine| match signal {
+                    Some(signal) => engine.signal(id, signal),
+                    None => engine.terminate(id),
+                });
                 victims.push((id, cluster.node(id).starts));
             }
         }
@@ -145,15 +150,16 @@ impl Cluster<'_> {
     }
 
     pub(crate) fn withheld(&self) -> Withheld {
+        let is_withheld = |id: &u32| self.is_suspended(*id) && !self.nodes[id].status.is_finished;
         Withheld {
-            servers: self.system.servers.iter().map(|it| it.id).filter(|&id| self.is_suspended(id)).collect(),
+            servers: self.system.servers.iter().map(|it| it.id).filter(is_withheld).collect(),
             cuts: self.cuts.keys().copied().filter(|it| it.is_of_test()).collect(),
         }
     }
 
-    /// Whether the test has taken a server or a link away. A spare that has never run does not count.
+    /// Whether the test has taken a server or a link away. An idle server does not count.
     pub(crate) fn is_obstructed(&self) -> bool {
-        let is_withheld = |id| self.is_suspended(id) && self.nodes[&id].starts > 0;
+        let is_withheld = |id| self.is_suspended(id) && !self.is_idle(id);
         self.system.servers.iter().any(|server| is_withheld(server.id))
             || self.cuts.keys().any(|it| it.is_of_test())
     }
@@ -170,6 +176,7 @@ impl Cluster<'_> {
             self.send(host, self.nodes[&host].introduction.clone());
         } else if self.may_start(host) && self.nodes[&host].is_installed {
             self.start(host, &self.system.server(host).run, true, None)?;
+            self.note_start(host);
             self.apply_conditions(host);
             self.set_paused(host, self.nodes[&host].orders.is_paused);
         }
@@ -179,7 +186,8 @@ impl Cluster<'_> {
     /// Kills the process on a host, if there is one. What it has not synced stays unsynced.
     pub(crate) fn stop(&mut self, host: u32) {
         let Some(process) = self.node(host).process.take() else { return };
-        self.engine.call(host, move |engine| engine.kill(host));
+        self.kill_process(host, process.inside.filter(|_| process.exit.is_none()));
+        self.evict_guests(host);
         if process.is_service || hosts::is_server(host) {
             self.record("died", &json!({"server": host}));
         }
@@ -191,7 +199,8 @@ impl Cluster<'_> {
     pub(crate) fn kill_command(&mut self, host: u32) {
         if let Some(process) = self.node(host).process.as_mut().filter(|process| process.exit.is_none()) {
             process.is_killed = true;
-            self.engine.call(host, move |engine| engine.kill(host));
+            let inside = process.inside;
+            self.kill_process(host, inside);
             self.has_changed = true;
         }
     }
@@ -272,6 +281,13 @@ impl Cluster<'_> {
         self.tell(News::Observed(format!("fault {number}{name} lost {}", shown.join(", "))));
         let lines: Vec<_> = losses.iter().map(|loss| format!("{name} lost {loss}")).collect();
         self.record("fault", &json!({"text": lines.join("\n")}));
+    }
+
+    fn kill_process(&self, host: u32, inside: Option<(u32, u64)>) {
+        self.engine.call((host, inside), move |engine| match inside {
+            Some((id, number)) => engine.kill_command(id, number),
+            None => engine.kill(host),
+        });
     }
 
     fn may_start(&self, id: u32) -> bool {

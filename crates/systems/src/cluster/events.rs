@@ -59,7 +59,6 @@ impl Cluster<'_> {
                     self.take_record(host, record);
                 }
             }
-            Event::CommandOutput(..) | Event::CommandExited(..) => {}
             Event::SyncFailed => {
                 let fault = self.active_faults.iter().find(|(_, kind)| *kind == Kind::SyncError);
                 self.seen.hits.extend(fault.filter(|fault| !self.seen.hits.contains(fault)));
@@ -74,20 +73,13 @@ impl Cluster<'_> {
                 self.tell(News::Notice(notice, text));
             }
             Event::Activity { shape, is_using_disk, receivers } => {
-                let previous = std::mem::replace(&mut node.last_shape, shape);
-                if hosts::is_server(host) {
-                    self.offer_crash_point(at, host, |survey, moment| {
-                        survey.note_step(moment, is_using_disk, !receivers.is_empty())
-                    });
-                    // Whether a command has got what it wanted is unknown, so any reply counts.
-                    if !self.system.has_workload() && receivers.iter().any(|&it| it > hosts::CHECKER) {
-                        self.note_service();
-                    }
-                }
-                self.aim(host, Source::Step, (previous, shape, is_using_disk));
-                self.count_step(host, |trigger| {
-                    trigger == Trigger::Activity || trigger == Trigger::Disk && is_using_disk
-                });
+                self.note_activity(at, host, shape, is_using_disk, &receivers)
+            }
+            Event::CommandOutput(number, stream, bytes) => {
+                self.handle_command(at, (host, number), Event::Output(stream, bytes))?
+            }
+            Event::CommandExited(number, status) => {
+                self.handle_command(at, (host, number), Event::Exited(status))?
             }
             Event::ReplacingFile => {
                 node.last_replacement = Some(at);
@@ -106,6 +98,29 @@ impl Cluster<'_> {
             Event::Flood(_) => {}
         }
         Ok(())
+    }
+
+    fn note_activity(&mut self, at: Time, host: u32, shape: u64, is_using_disk: bool, receivers: &[u32]) {
+        let previous = std::mem::replace(&mut self.node(host).last_shape, shape);
+        if hosts::is_server(host) {
+            self.offer_crash_point(at, host, |survey, moment| {
+                survey.note_step(moment, is_using_disk, !receivers.is_empty())
+            });
+            // Whether a command has got what it wanted is unknown, so any reply counts.
+            let is_test = |&other: &u32| other > hosts::CHECKER || self.system.test.runs_in(other);
+            if !self.system.has_workload() && receivers.iter().any(is_test) {
+                self.note_service();
+            }
+        }
+        self.aim(host, Source::Step, (previous, shape, is_using_disk));
+        self.count_step(host, |trigger| {
+            trigger == Trigger::Activity || trigger == Trigger::Disk && is_using_disk
+        });
+        if self.system.test.is_inside() {
+            for (guest, _) in self.guests(host) {
+                self.count_step(guest, |trigger| trigger == Trigger::Activity);
+            }
+        }
     }
 
     /// Takes what a program that has been stopped leaves behind.
@@ -153,7 +168,11 @@ impl Cluster<'_> {
         // Beside a server that is down already, a crash could exceed `victims`.
         let may_crash = !self.is_calm()
             && self.system.server(server).crashes().next().is_some()
-            && self.system.servers.iter().all(|it| self.is_serving(it.id) && self.is_running(it.id));
+            && self
+                .system
+                .servers
+                .iter()
+                .all(|it| self.is_idle(it.id) || self.is_serving(it.id) && self.is_running(it.id));
         let is_recovering =
             if self.recovery.has_served() { !self.recovery.is_over() } else { self.system.has_workload() };
         let moment = Moment { at, server, may_crash, is_recovering };
@@ -211,7 +230,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    fn log(&mut self, at: Time, host: u32, stream: &str, text: &str) {
+    pub(super) fn log(&mut self, at: Time, host: u32, stream: &str, text: &str) {
         let fields = json!({"server": host, "stream": stream, "text": text});
         self.engine.call((host, stream, text), move |engine| {
             engine.network().record().into_iter().for_each(|record| record.write_output(at, &fields));
@@ -226,13 +245,19 @@ impl Cluster<'_> {
             Record::Assertion(assertion) if is_untrusted && assertion.held() != Some(false) => {}
             Record::Malformed(_) | Record::StopFaults(_) if is_untrusted => {}
             Record::Control(number) => {
-                if hosts::is_test(host) {
+                if hosts::is_test(host) || !is_untrusted && !self.guests(host).is_empty() {
                     self.control_requests.push_back((host, number));
                     self.has_changed = true;
                 }
             }
             Record::Assertion(assertion) => self.take_assertion(host, &assertion),
-            Record::Event(text) => self.log(now, host, "events", &(text + "\n")),
+            Record::Event(text) => {
+                if text.starts_with(r#"{"antithesis_setup":"#) && text.contains(r#""status":"complete""#) {
+                    self.seen.is_set_up = true;
+                    self.has_changed = true;
+                }
+                self.log(now, host, "events", &(text + "\n"));
+            }
             Record::Malformed(what) => {
                 self.seen.malformed.get_or_insert((self.system.name(host), what));
             }
@@ -268,17 +293,28 @@ impl Cluster<'_> {
 
     fn note_exit(&mut self, host: u32, status: ExitStatus) -> anyhow::Result<()> {
         let (now, output) = (self.engine.now(), self.last_output(host));
+        self.evict_guests(host);
         self.has_changed = true;
         let node = self.nodes.get_mut(&host).expect("it has run a program");
         let Some(process) = &mut node.process else { return Ok(()) };
         process.exit = Some(status);
+        node.status.exit = Some(status);
+        let conditions = &node.conditions;
+        let is_excused =
+            conditions.holds > 0 || conditions.damage.is_some() || conditions.excused_until >= Some(now);
+        if let Some(policy) =
+            node.machine.container.as_ref().and_then(|it| it.restart).filter(|_| process.is_service)
+        {
+            self.judge_exit(host, policy, status, is_excused);
+            return Ok(());
+        }
         let machine = node.machine.clone();
         let first = self.engine.call(host, move |engine| machine.first_exit(&machine.files(engine).ok()?));
         let first = first
             .filter(|_| process.commands.len() > 1)
             .and_then(|(place, code)| Some((process.commands.get(place)?, ExitStatus::from_raw(code << 8))));
         let (command, status) = first.unwrap_or((&process.commands[0], status));
-        let (line, conditions) = (command.line, &node.conditions);
+        let line = command.line;
         // By these, a shell says that it cannot run a program.
         if matches!(status.code(), Some(126 | 127))
             && self.starts.get(&(host, command.text.clone())) == Some(&1)
@@ -287,8 +323,6 @@ impl Cluster<'_> {
                 if process.commands.len() > 1 { "\nEach entry of the list is a whole command." } else { "" };
             bail!("the command in line {line} cannot run on {}:{output}{hint}", node.name);
         }
-        let is_excused =
-            conditions.holds > 0 || conditions.damage.is_some() || conditions.excused_until >= Some(now);
         if !process.is_service || is_excused || hosts::is_server(host) && self.system.server(host).restarts {
             return Ok(());
         }

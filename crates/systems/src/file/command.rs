@@ -12,15 +12,26 @@ pub(crate) struct Command {
     pub(crate) text: String,
     pub(crate) line: usize,
     pub(crate) env: BTreeMap<String, String>,
+    /// The server in whose container it runs.
+    pub(crate) service: Option<u32>,
 }
 
 /// The placeholders and the environment of one server's commands.
+#[derive(Clone)]
 pub(super) struct Scope {
     pub(super) variables: Variables,
     pub(super) env: BTreeMap<String, String>,
+    pub(super) service: Option<u32>,
 }
 
 impl Scope {
+    /// Makes the commands run in a server's container, on top of its variables.
+    pub(super) fn inside(self, server: &super::Server) -> Self {
+        let mut env = server.container.as_ref().map(|it| it.env.clone()).unwrap_or_default();
+        env.extend(self.env);
+        Self { variables: self.variables, env, service: Some(server.id) }
+    }
+
     /// Adds the entries of an `env` table. Unless it `is_strict`, an unknown placeholder stays as it is.
     pub(super) fn with_env(mut self, items: Vec<Item<'_>>, is_strict: bool) -> Result<Self, Mistake> {
         for item in items {
@@ -41,7 +52,7 @@ impl Scope {
     }
 
     pub(super) fn command(&self, text: String, line: usize) -> Command {
-        Command { text, line, env: self.env.clone() }
+        Command { text, line, env: self.env.clone(), service: self.service }
     }
 
     pub(super) fn script(&self, item: Item<'_>) -> Result<Command, Mistake> {

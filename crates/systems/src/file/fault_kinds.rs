@@ -71,6 +71,11 @@ impl Kind {
         matches!(self, Self::Wipe | Self::Corrupt | Self::Truncate)
     }
 
+    pub(crate) fn hits_links(self) -> bool {
+        matches!(self, Self::Partition | Self::OneWayPartition | Self::Delay | Self::Reset)
+            || self.hits_datagrams()
+    }
+
     pub(crate) fn hits_datagrams(self) -> bool {
         matches!(self, Self::Drop | Self::Duplicate)
     }

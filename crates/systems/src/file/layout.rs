@@ -8,6 +8,7 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 use super::command::expand;
+use super::services::Member;
 use super::{Group, System};
 use crate::document::{Item, Mistake, Table, unknown};
 use crate::hosts;
@@ -19,6 +20,8 @@ pub(crate) struct Layout {
     network: Ipv4Addr,
     /// By the ids of all servers.
     names: BTreeMap<u32, String>,
+    /// What the containers of a Compose project are called in place of `n1` and so on.
+    service_names: BTreeMap<u32, [String; 2]>,
     addresses: BTreeMap<u32, Ipv4Addr>,
     /// The server and its port, by the port on the tests' `localhost`.
     pub(crate) published: BTreeMap<u16, (u32, u16)>,
@@ -35,9 +38,15 @@ impl System {
 }
 
 impl Layout {
-    pub(super) fn new(top: &Table<'_>, roles: &[Group<'_>]) -> Result<Self, Mistake> {
+    pub(super) fn new(top: &Table<'_>, roles: &[Group<'_>], members: &[Member<'_>]) -> Result<Self, Mistake> {
         let mut layout = Self {
-            network: Ipv4Addr::new(127, 0, 0, 0),
+            // A container has its own loopback addresses, and does not expect its peers there.
+            network: if members.is_empty() {
+                Ipv4Addr::new(127, 0, 0, 0)
+            } else {
+                Ipv4Addr::new(172, 17, 0, 0)
+            },
+            service_names: BTreeMap::new(),
             names: roles.iter().flat_map(|role| &role.ids).map(|&id| (id, hosts::name(id))).collect(),
             addresses: BTreeMap::new(),
             published: BTreeMap::new(),
@@ -48,6 +57,7 @@ impl Layout {
             layout.choose_name(id, item)?;
         }
         layout.choose_addresses(top, &per_server(roles, "address", "addresses")?)?;
+        members.iter().try_for_each(|member| layout.add_service(member))?;
         for role in roles {
             for item in role.table.get("publish").into_iter().flat_map(Item::list) {
                 role.ids.iter().try_for_each(|&id| layout.publish(id, item))?;
@@ -67,9 +77,10 @@ impl Layout {
         if name == "master" { format!("master(n{host})") } else { name }
     }
 
-    /// A host's name, followed by its default name if that differs.
+    /// A host's name, followed by its other names.
     pub(crate) fn aliases(&self, host: u32) -> Vec<String> {
-        let mut names = vec![self.name(host), hosts::name(host)];
+        let mut names = vec![self.name(host)];
+        names.extend(self.service_names.get(&host).map_or(vec![hosts::name(host)], |own| own.to_vec()));
         names.dedup();
         names
     }
@@ -100,6 +111,38 @@ impl Layout {
         })
     }
 
+    fn add_service(
+        &mut self,
+        &Member { id, ref service, ref table, starts, .. }: &Member<'_>,
+    ) -> Result<(), Mistake> {
+        let short = if service.replicas == 1 {
+            service.name.clone()
+        } else {
+            format!("{}-{}", service.name, service.number)
+        };
+        let names = [short, service.container_name.clone(), format!("{}-n{id}", service.name)];
+        let name =
+            names.into_iter().find(|name| !is_reserved(name) && self.names.values().all(|it| it != name));
+        let name =
+            name.ok_or_else(|| table.whole.mistake(format!("two servers are named {}", service.name)))?;
+        for address in service.networks.iter().map(|it| it.address) {
+            if let Some(other) =
+                self.names.keys().copied().chain(hosts::HELPERS).find(|&it| self.address(it) == address)
+            {
+                let other = self.name(other);
+                return Err(table
+                    .whole
+                    .mistake(format!("{name} and {other} have {address}; choose another `network`")));
+            }
+        }
+        self.names.insert(id, name);
+        self.service_names.insert(id, [service.name.clone(), service.container_name.clone()]);
+        self.addresses.extend(service.networks.first().map(|it| (id, it.address)));
+        self.published.extend(service.ports.iter().map(|&(outer, inner)| (outer, (id, inner))));
+        self.start_order.extend(starts.then(|| (id, Vec::new())));
+        Ok(())
+    }
+
     fn choose_name(&mut self, id: u32, item: Item<'_>) -> Result<(), Mistake> {
         let name = expand(item, &numbers(id))?;
         if !is_host_name(&name) {
@@ -112,8 +155,7 @@ impl Layout {
                 "two servers are named `{name}`; list different `names`, or write name = \"{name}-{{id}}\""
             )));
         }
-        let mut reserved = hosts::HELPERS.map(hosts::name).chain(["localhost", "test"].map(str::to_owned));
-        if reserved.any(|it| it.eq_ignore_ascii_case(&name)) {
+        if is_reserved(&name) {
             return Err(item.mistake(format!("the name `{name}` is reserved for the test's hosts")));
         }
         self.names.insert(id, name);
@@ -225,6 +267,11 @@ fn per_server<'a>(roles: &[Group<'a>], pattern: &str, list: &str) -> Result<Vec<
 
 fn numbers(id: u32) -> Variables {
     [("id", id), ("index", id - 1)].map(|(name, value)| (name.to_owned(), value.to_string())).into()
+}
+
+fn is_reserved(name: &str) -> bool {
+    let mut reserved = hosts::HELPERS.map(hosts::name).chain(["localhost", "test"].map(str::to_owned));
+    reserved.any(|it| it.eq_ignore_ascii_case(name))
 }
 
 fn is_host_name(name: &str) -> bool {

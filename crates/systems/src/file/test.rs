@@ -1,15 +1,13 @@
-//! The table `[test]`, which may name a folder of test commands in Antithesis's layout.
+//! The table `[test]`, whose commands may also come from [`templates`].
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ovid_maelstrom::session::replay::quoted;
-
-use super::SECONDS_MAX;
 use super::command::{Command, Scope, check_lines};
 use super::suite::{Phase, Suite};
-use crate::document::{Item, Mistake};
+use super::templates::{self, Finder};
+use super::{Layout, SECONDS_MAX, Server};
+use crate::document::{Item, Mistake, Table};
 use crate::suite::runner::ends_with_runner;
 
 #[derive(Debug, Default)]
@@ -22,6 +20,10 @@ pub(crate) struct Test {
     pub(crate) unavailable: Vec<u64>,
     /// The folder of the commands, as the file names it.
     pub(crate) folder: Option<PathBuf>,
+    /// The server inside which all commands run.
+    pub(crate) service: Option<u32>,
+    /// Whether it has commands from the images.
+    pub(crate) has_template: bool,
     /// The mean time between two starts on one host.
     pub(crate) interval: Duration,
     /// How long a command may go on after the faults have ended.
@@ -55,28 +57,38 @@ pub(crate) struct Driver<'a> {
 
 impl Test {
     /// `base` is the folder of the file.
-    pub(super) fn new(item: Item<'_>, scope: Scope, base: &Path) -> Result<Self, Mistake> {
-        let table = item.table(&KEYS, |key| super::is_general(key).then_some("belongs above the tables"))?;
-        let scope = scope.with_env(table.entries("env")?, true)?;
-        let mut commands = Vec::new();
-        commands
-            .extend(table.get("setup").map(|it| scope.script(it)).transpose()?.map(|it| (Role::Setup, it)));
-        for (key, role) in [
-            ("run", Role::Run),
-            ("once", Role::Once),
-            ("check", Role::Check),
-            ("check-once", Role::CheckOnce),
-        ] {
-            check_lines(table.get(key), base)?;
-            let listed = table.get(key).map(|item| scope.lines(item)).transpose()?;
-            commands.extend(listed.into_iter().flatten().map(|command| (role, command)));
+    pub(super) fn new(
+        top: &Table<'_>,
+        scope: Scope,
+        base: &Path,
+        layout: &Layout,
+        finder: &Finder<'_>,
+    ) -> Result<Self, Mistake> {
+        let table = match top.get("test") {
+            Some(item) => {
+                item.table(&KEYS, |key| super::is_general(key).then_some("belongs above the tables"))?
+            }
+            None if top.get("workload").is_some() || finder.names().is_empty() => return Ok(Self::default()),
+            None => Table::empty(top.get("compose").unwrap_or(top.whole)),
+        };
+        let (item, mut scope) = (table.whole, scope.with_env(table.entries("env")?, true)?);
+        let tester = table.get("service").map(|item| tester(item, finder.servers, layout)).transpose()?;
+        if let Some(server) = tester {
+            scope = scope.inside(server);
         }
-        if commands.len() > COMMANDS_MAX {
-            return Err(item.mistake(format!("[test] can list at most {COMMANDS_MAX} commands")));
+        let mut commands = listed_commands(&table, &scope, base)?;
+        let is_implied = LOAD_KEYS.iter().all(|key| table.get(key).is_none());
+        let template = table.get("template");
+        let has_template = template.is_some() || is_implied && tester.is_none() && !finder.names().is_empty();
+        if has_template {
+            commands.extend(finder.read(
+                template.unwrap_or(item),
+                template.map(Item::text).transpose()?,
+                &scope,
+            )?);
+        } else if let Some(server) = tester.filter(|it| is_implied && it.service.is_some()) {
+            commands.push((Role::Once, scope.command(server.run[0].text.clone(), item.line())));
         }
-        commands.extend(
-            table.get("folder").map(|it| read_folder(it, &scope, base)).transpose()?.into_iter().flatten(),
-        );
         check_lines(table.entries("cases")?.into_iter().chain(table.get("suite")), base)?;
         let mut suite = Suite::new(&table, &scope)?;
         if let Some(suite) = &suite {
@@ -98,12 +110,23 @@ impl Test {
         Ok(Self {
             commands,
             suite,
+            service: scope.service,
+            has_template,
             build: table.get("build").map(|item| scope.script(item)).transpose()?,
             unavailable: unavailable.collect::<Result<_, _>>()?,
             folder: table.get("folder").map(Item::text).transpose()?.map(PathBuf::from),
             interval: Duration::from_secs_f64(1.0 / rate),
             timeout: Duration::from_secs(timeout),
         })
+    }
+
+    pub(crate) fn is_inside(&self) -> bool {
+        self.service.is_some() || self.has_template
+    }
+
+    /// Whether some of its commands run inside this server.
+    pub(crate) fn runs_in(&self, id: u32) -> bool {
+        self.commands.iter().any(|(_, command)| command.service == Some(id))
     }
 
     pub(crate) fn with(&self, roles: &[Role]) -> Vec<&(Role, Command)> {
@@ -184,41 +207,43 @@ fn turn<T: Clone>(choices: &[T], seed: u64) -> Option<T> {
     choices.get(usize::try_from(seed.checked_rem(choices.len() as u64)?).ok()?).cloned()
 }
 
-fn read_folder(item: Item<'_>, scope: &Scope, base: &Path) -> Result<Vec<(Role, Command)>, Mistake> {
-    let folder = item.text()?;
-    let entries = std::fs::read_dir(base.join(folder)).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let entries =
-        entries.map_err(|error| item.mistake(format!("cannot read the folder {folder}: {error}")))?;
+/// The server that `service` names.
+fn tester<'a>(item: Item<'_>, servers: &'a [Server], layout: &Layout) -> Result<&'a Server, Mistake> {
+    let id = layout.find(item.text()?).map_err(|what| item.mistake(what))?;
+    let server = servers.iter().find(|it| it.id == id && it.container.is_some());
+    server.ok_or_else(|| item.mistake("a test can run only inside a service, or a server with an `image`"))
+}
+
+/// The commands that the table itself lists, apart from a suite.
+fn listed_commands(table: &Table<'_>, scope: &Scope, base: &Path) -> Result<Vec<(Role, Command)>, Mistake> {
     let mut commands = Vec::new();
-    for entry in entries {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let Some(metadata) = entry.path().metadata().ok().filter(std::fs::Metadata::is_file) else {
-            continue;
-        };
-        let (path, is_executable) =
-            (Path::new(".").join(folder).join(&name), metadata.permissions().mode() & 0o111 != 0);
-        let path = path.to_string_lossy();
-        match PREFIXES.iter().find(|(prefix, _)| name.starts_with(prefix)) {
-            Some(_) if !is_executable => return Err(item.mistake(format!("{path} is not executable"))),
-            Some(&(_, role)) => commands.push((role, scope.command(quoted(&path), item.line()))),
-            None if is_executable && !name.starts_with("helper_") => {
-                let prefixes = PREFIXES.map(|(prefix, _)| prefix).join(", ");
-                return Err(item.mistake(format!("the name of {path} must begin with {prefixes} or helper_")));
-            }
-            None => {}
+    commands.extend(table.get("setup").map(|it| scope.script(it)).transpose()?.map(|it| (Role::Setup, it)));
+    for (key, role) in
+        [("run", Role::Run), ("once", Role::Once), ("check", Role::Check), ("check-once", Role::CheckOnce)]
+    {
+        check_lines(table.get(key), base)?;
+        let listed = table.get(key).map(|item| scope.lines(item)).transpose()?;
+        commands.extend(listed.into_iter().flatten().map(|command| (role, command)));
+    }
+    if commands.len() > COMMANDS_MAX {
+        return Err(table.whole.mistake(format!("[test] can list at most {COMMANDS_MAX} commands")));
+    }
+    if let Some(item) = table.get("folder") {
+        if scope.service.is_some() {
+            return Err(item.mistake("a service does not have this folder; `template` names one of its own"));
         }
+        commands.extend(templates::read_folder(item, scope, base)?);
     }
-    if !commands.iter().any(|(role, _)| (Role::Parallel..=Role::Anytime).contains(role)) {
-        return Err(item.mistake(format!(
-            "{folder} has no driver and no `anytime_` command; name one template, such as test/v1/bank"
-        )));
-    }
-    commands.sort_by(|one, other| (one.0, &one.1.text).cmp(&(other.0, &other.1.text)));
     Ok(commands)
 }
 
+/// The keys that say what the test is.
+pub(super) const LOAD_KEYS: [&str; 8] =
+    ["run", "once", "check", "check-once", "folder", "template", "suite", "cases"];
 pub(crate) const CHECKS: [Role; 4] = [Role::Check, Role::CheckOnce, Role::Eventually, Role::Finally];
-const KEYS: [&str; 16] = [
+const KEYS: [&str; 18] = [
+    "service",
+    "template",
     "setup",
     "run",
     "once",
@@ -235,15 +260,6 @@ const KEYS: [&str; 16] = [
     "cases",
     "pass",
     "phases",
-];
-const PREFIXES: [(&str, Role); 7] = [
-    ("first_", Role::First),
-    ("parallel_driver_", Role::Parallel),
-    ("serial_driver_", Role::Serial),
-    ("singleton_driver_", Role::Singleton),
-    ("anytime_", Role::Anytime),
-    ("eventually_", Role::Eventually),
-    ("finally_", Role::Finally),
 ];
 const PARALLEL_HOSTS: usize = 3;
 const COMMANDS_MAX: usize = 32;

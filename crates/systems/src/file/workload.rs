@@ -12,9 +12,9 @@ use super::{SECONDS_MAX, WORKLOAD_KEYS};
 use crate::document::{Item, Mistake, Table, unknown};
 
 /// `clients` are the ids of the servers that have one.
-pub(super) fn options(top: &Table<'_>, clients: Vec<u32>) -> Result<Options, Mistake> {
+pub(super) fn options(top: &Table<'_>, clients: Vec<u32>, has_test: bool) -> Result<Options, Mistake> {
     let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
-    let name = name(top, &clients)?;
+    let name = name(top, &clients, has_test)?;
     // A linearizable store has nothing left to converge once it serves requests again.
     let recovery_s = if name == Some(WorkloadName::LinKv) { 1 } else { 5 };
     let run = Settings {
@@ -50,8 +50,8 @@ pub(super) fn options(top: &Table<'_>, clients: Vec<u32>) -> Result<Options, Mis
 }
 
 /// `None` if `[test]` is the only load.
-fn name(top: &Table<'_>, clients: &[u32]) -> Result<Option<WorkloadName>, Mistake> {
-    if top.get("test").is_some() && top.get("workload").is_none() && clients.is_empty() {
+fn name(top: &Table<'_>, clients: &[u32], has_test: bool) -> Result<Option<WorkloadName>, Mistake> {
+    if has_test && top.get("workload").is_none() && clients.is_empty() {
         let mut keys = WORKLOAD_KEYS.iter().chain(&["request-timeout"]).filter(|&&key| key != "time-limit");
         return match keys.find_map(|key| top.get(key)) {
             Some(item) => Err(item.mistake(format!("`{}` has no effect without a `workload`", item.key))),

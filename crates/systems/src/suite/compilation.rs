@@ -47,7 +47,10 @@ pub(super) fn parts(
 ) -> anyhow::Result<Option<Vec<Part>>> {
     let mut commands = runner::find(&command.text, base);
     let Some((Some(runner @ (Runner::Go | Runner::Cargo)), words)) = commands.pop() else { return Ok(None) };
-    if suite.is_implied || commands.iter().any(|(_, words)| words[0].text != "cd") {
+    if suite.is_implied
+        || command.service.is_some()
+        || commands.iter().any(|(_, words)| words[0].text != "cd")
+    {
         return Ok(None);
     }
     let records = scratch.canonicalize()?.join("binaries");

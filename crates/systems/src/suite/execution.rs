@@ -124,7 +124,7 @@ impl Cluster<'_> {
                 for (name, text) in
                     python::MODULES.into_iter().chain([(python::CHOSEN, &*chosen), (python::EVENTS, "")])
                 {
-                    files.write(&folder.join(name), text.as_bytes(), 0o644)?;
+                    files.write(&folder.join(name), text.as_bytes(), 0o666)?;
                 }
             }
             if let Some(results) = &results {

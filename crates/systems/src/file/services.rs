@@ -1,0 +1,211 @@
+//! The keys that name images and a Compose project, and the servers that its services become.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use ovid_agent::text::listed;
+use ovid_maelstrom::session::replay::quoted;
+
+use super::command::{Command, Scope};
+use super::{Group, Kind, SERVERS_MAX, Server, System};
+use crate::compose::{Project, Service, Settings};
+use crate::container::Container;
+use crate::document::{Item, Mistake, Table, unknown};
+use crate::image::Images;
+
+/// What reading a file may do beyond that.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Permissions {
+    /// Whether to run `build`, which must come before the images are read.
+    pub(crate) builds: bool,
+    pub(crate) asks_docker: bool,
+}
+
+/// A container of the project, with the table `[services.NAME]` of its service.
+pub(super) struct Member<'a> {
+    pub(super) id: u32,
+    pub(super) service: Arc<Service>,
+    pub(super) table: Table<'a>,
+    pub(super) starts: bool,
+    is_job: bool,
+    /// Whether `[test]` names its service.
+    has_test: bool,
+}
+
+pub(super) fn are_used(top: &Table<'_>, roles: &[Group<'_>]) -> bool {
+    top.get("compose").or(top.get("images")).is_some()
+        || roles.iter().any(|it| it.table.get("image").is_some())
+}
+
+/// Runs the test's `build`. The hosts are not known yet, so it has no placeholders.
+pub(super) fn build(top: &Table<'_>, base: &Path) -> Result<(), Mistake> {
+    let Some(item) = test_key(top, "build")? else { return Ok(()) };
+    let own = test_key(top, "env")?.map_or(Ok(Vec::new()), Item::entries)?;
+    let scope = Scope { variables: BTreeMap::new(), env: BTreeMap::new(), service: None };
+    let command = scope.with_env([top.entries("env")?, own].concat(), false)?.script(item)?;
+    crate::suite::build(Some(&command), &Path::new(".").join(base)).map_err(|error| item.failure(&error))
+}
+
+pub(super) fn images(top: &Table<'_>, base: &Path, permissions: Permissions) -> Result<Images, Mistake> {
+    let paths = texts(top, "images")?.or((!permissions.asks_docker).then(Vec::new));
+    let mib = top.get("image-limit").map_or(Ok(16_384), |item| item.integer(1..=1 << 24))?;
+    Ok(Images::new(paths.map(|all| all.iter().map(|it| base.join(it)).collect()), mib << 20))
+}
+
+/// `servers` is the number of the file's other servers.
+pub(super) fn project(
+    top: &Table<'_>,
+    base: &Path,
+    images: &Images,
+    servers: u32,
+) -> Result<Option<Project>, Mistake> {
+    let Some(item) = top.get("compose") else {
+        return match ["profiles", "ignore", "omit", "services"].iter().find_map(|key| top.get(key)) {
+            Some(item) => Err(item.mistake(format!("`{}` has no effect without `compose`", item.key))),
+            None => Ok(None),
+        };
+    };
+    let settings = Settings {
+        files: texts(top, "compose")?.iter().flatten().map(|name| base.join(name)).collect(),
+        profiles: texts(top, "profiles")?,
+        ignored: texts(top, "ignore")?.unwrap_or_default(),
+        omitted: texts(top, "omit")?.unwrap_or_default(),
+        images,
+        containers_max: u32::try_from(SERVERS_MAX).expect("a small number") - servers,
+    };
+    Project::read(&settings).map(Some).map_err(|error| item.failure(&error))
+}
+
+pub(super) fn members<'a>(
+    top: &Table<'a>,
+    project: Option<&Project>,
+    first_id: u32,
+) -> Result<Vec<Member<'a>>, Mistake> {
+    let Some((project, compose)) = project.zip(top.get("compose")) else { return Ok(Vec::new()) };
+    let names: Vec<_> = project.services.iter().filter(|it| it.number == 1).map(|it| &*it.name).collect();
+    let tables = top.entries("services")?;
+    if let Some(item) = tables.iter().find(|item| !names.contains(&item.key)) {
+        return Err(item.mistake(unknown("service", item.key, &names)));
+    }
+    let tester = test_key(top, "service")?.map(Item::text).transpose()?;
+    let has_commands = top.entries("test")?.iter().any(|item| super::test::LOAD_KEYS.contains(&item.key));
+    let mut members = Vec::new();
+    for (id, service) in (first_id..).zip(&project.services) {
+        let table = match tables.iter().find(|item| item.key == service.name) {
+            Some(item) => {
+                item.table(&SERVICE_KEYS, |key| super::is_general(key).then_some("belongs above the tables"))?
+            }
+            None => Table::empty(compose),
+        };
+        let has_test = tester == Some(&service.name) && service.number == 1;
+        let starts = table.get("start").map_or(Ok(true), Item::boolean)? && (has_commands || !has_test);
+        let is_job = project.is_job(&service.name) || has_test && !starts;
+        members.push(Member { id, service: Arc::clone(service), table, starts, is_job, has_test });
+    }
+    for member in members.iter().filter(|it| it.starts) {
+        let is_needed = |name| member.service.dependencies.iter().any(|it| it.service == name);
+        if let Some(other) = members.iter().find(|it| !it.starts && is_needed(it.service.name.as_str())) {
+            let (name, other) = (&member.service.name, &other.service.name);
+            return Err(compose.mistake(format!(
+                "{name} depends on {other}, which only the test starts. Give [test] a command, or set \
+                 `start = false` under [services.{name}]"
+            )));
+        }
+    }
+    Ok(members)
+}
+
+/// The container of a server with an `image`.
+pub(super) fn container(
+    role: &Table<'_>,
+    scope: &Scope,
+    images: &Images,
+) -> Result<Option<Arc<Container>>, Mistake> {
+    let Some(item) = role.get("image") else { return Ok(None) };
+    let image = images.require(&super::expand(item, &scope.variables)?);
+    let container = image.and_then(|image| Container::new(image, &scope.variables["name"]));
+    let mut container = container.map_err(|error| item.failure(&error))?;
+    container.restart = None;
+    if let Some(run) = role.get("run") {
+        let Command { text, .. } = scope.line(run)?;
+        // A shell would keep the stop signal from the server.
+        let is_plain = |words: &Vec<String>| {
+            words.first().is_some_and(|it| it != "exec" && !it.contains('=')) && !text.contains(SHELL_SYNTAX)
+        };
+        container.arguments = shlex::split(&text).filter(is_plain).unwrap_or(container.shell_words(&text));
+        container.health = None;
+        container.root.has_init = true;
+    } else if container.arguments.is_empty() {
+        return Err(item.mistake("the image has no command, so the server needs `run`"));
+    }
+    container.env.extend(scope.env.clone());
+    Ok(Some(Arc::new(container)))
+}
+
+/// What messages show as the command of a container.
+pub(super) fn main_command(container: &Container, line: usize) -> Command {
+    let words: Vec<_> = container.arguments.iter().map(|word| quoted(word)).collect();
+    Command { text: words.join(" "), line, env: BTreeMap::new(), service: None }
+}
+
+impl Member<'_> {
+    pub(super) fn server(&self, top: &Table<'_>, scope: &Scope) -> Result<Server, Mistake> {
+        let mut server =
+            Server::new(self.id, &self.table, top, scope, Some(Arc::clone(&self.service.container)))?;
+        server.stop_timeout = self.service.stop_timeout;
+        server.service = Some(Arc::clone(&self.service));
+        if self.table.get("faults").is_none() {
+            // Other faults would hit the test itself.
+            server.faults.retain(|kind| !self.is_job && (!self.has_test || kind.hits_links()));
+        }
+        Ok(server)
+    }
+}
+
+impl System {
+    /// Refuses the faults that would have no victim, or would fail a test inside a service by themselves.
+    pub(super) fn check_faults_of_services(&self, top: &Table<'_>) -> Result<(), Mistake> {
+        if let Some((item, id)) = test_key(top, "service")?.zip(self.test.service)
+            && self.test.suite.is_some()
+            && self
+                .server(id)
+                .faults
+                .iter()
+                .any(|it| it.is_crash() || matches!(it, Kind::Terminate | Kind::SyncError))
+        {
+            return Err(
+                item.mistake("a fault that stops this service would stop the suite; give it other `faults`")
+            );
+        }
+        let Some(item) = top.get("faults") else { return Ok(()) };
+        if self.test.is_inside() && self.test_faults.contains(&Kind::ClientPause) {
+            return Err(item.mistake(
+                "client-pause cannot hit a command inside a service; list `pause` for that service",
+            ));
+        }
+        let mut unused = Kind::list(Some(item), self.custom_faults())?;
+        unused.retain(|kind| self.compose.is_some() && !self.faults().contains(kind));
+        if unused.is_empty() {
+            return Ok(());
+        }
+        Err(item.mistake(format!(
+            "{} would hit no service. A job and the test's service are spared, unless they have their own `faults`",
+            listed(unused.into_iter().map(|kind| self.fault_name(kind)))
+        )))
+    }
+}
+
+fn test_key<'a>(top: &Table<'a>, key: &str) -> Result<Option<Item<'a>>, Mistake> {
+    Ok(top.entries("test")?.into_iter().find(|item| item.key == key))
+}
+
+fn texts<'a>(table: &Table<'a>, key: &str) -> Result<Option<Vec<&'a str>>, Mistake> {
+    table.get(key).map(|item| item.list().into_iter().map(Item::text).collect()).transpose()
+}
+
+/// The general keys.
+pub(super) const KEYS: [&str; 7] =
+    ["compose", "profiles", "ignore", "omit", "services", "images", "image-limit"];
+const SERVICE_KEYS: [&str; 6] = ["faults", "ready", "ready-timeout", "client", "start", "restart"];
+const SHELL_SYNTAX: [char; 12] = ['$', '`', ';', '&', '|', '<', '>', '(', '*', '?', '[', '~'];

@@ -1,0 +1,275 @@
+//! Merges the layers of an image, after "Image Layer Filesystem Changeset" in the OCI's specification.
+//!
+//! **Invariant.** The kernel never follows a link of an image. The tree is built in memory, with the contents
+//! in numbered files, and gets its real folders only when it is complete.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use data_encoding::BASE64;
+use serde::{Deserialize, Serialize};
+use tar::EntryType;
+
+use super::stream::{self, HEADER_BYTES_MAX, Hashing, Rationed};
+
+/// The files of an image by their relative paths. Each has its parent folder in the tree.
+#[derive(Debug)]
+pub(super) struct Tree(BTreeMap<OsString, Node>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Node {
+    kind: Kind,
+    pub(super) mode: u32,
+    pub(super) user: u32,
+    pub(super) group: u32,
+    pub(super) modified_seconds: i64,
+    /// The number of the highest layer that has it, or something in it.
+    #[serde(skip)]
+    layer: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Kind {
+    Folder,
+    /// The number and the length of its contents.
+    File(u64, u64),
+    Link(OsString),
+}
+
+pub(super) struct Merger {
+    tree: Tree,
+    /// The folder of the numbered files.
+    contents: PathBuf,
+    layer: usize,
+    /// What all layers have had so far.
+    entries: u64,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+/// The relative form of a path in an archive.
+pub(super) fn inside(path: &Path) -> anyhow::Result<PathBuf> {
+    ensure!(path.as_os_str().len() <= PATH_BYTES_MAX, "a path is longer than {PATH_BYTES_MAX} bytes");
+    let mut clean = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => clean.push(name),
+            Component::ParentDir => ensure!(clean.pop(), "the path {} leaves its root", path.display()),
+            _ => {}
+        }
+    }
+    Ok(clean)
+}
+
+impl Tree {
+    pub(super) fn get(&self, path: &Path) -> Option<&Node> {
+        self.0.get(path.as_os_str())
+    }
+
+    pub(super) fn list(&self, folder: &Path) -> Vec<(String, u32)> {
+        let Ok(folder) = self.resolve(folder) else { return Vec::new() };
+        let paths = self.below(&folder).map(|(path, _)| Path::new(path));
+        let describe = |path: &Path| {
+            let node = self.get(&self.resolve(path).ok()?)?;
+            let kind = if node.kind == Kind::Folder { 0o040_000 } else { 0o100_000 };
+            Some((path.file_name()?.to_string_lossy().into_owned(), kind | node.mode))
+        };
+        paths.filter(|path| path.parent() == Some(&folder)).filter_map(describe).collect()
+    }
+
+    /// Whether a real folder still has every file with its length.
+    pub(super) fn is_in(&self, root: &Path) -> bool {
+        self.0.iter().all(|(path, node)| {
+            root.join(path).symlink_metadata().is_ok_and(|real| match node.kind {
+                Kind::Folder => real.is_dir(),
+                Kind::File(_, length) => real.is_file() && real.len() == length,
+                Kind::Link(_) => real.is_symlink(),
+            })
+        })
+    }
+
+    /// A name need not be UTF-8.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let rows: Vec<_> = self.0.iter().map(|(path, node)| (BASE64.encode(path.as_bytes()), node)).collect();
+        serde_json::to_vec(&rows).expect("the rows have no maps")
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let row = |(path, node): (&str, Node)| {
+            Some((OsStr::from_bytes(&BASE64.decode(path.as_bytes()).ok()?).to_owned(), node))
+        };
+        serde_json::from_slice::<Vec<_>>(bytes).ok()?.into_iter().map(row).collect::<Option<_>>().map(Self)
+    }
+
+    /// Follows all links in a path as a process with this root would.
+    pub(super) fn resolve(&self, path: &Path) -> anyhow::Result<PathBuf> {
+        let (mut done, mut links) = (PathBuf::new(), 0);
+        let mut rest: Vec<_> = path.components().rev().collect();
+        while let Some(part) = rest.pop() {
+            match part {
+                Component::RootDir => done.clear(),
+                Component::ParentDir => drop(done.pop()),
+                Component::Normal(name) => done.push(name),
+                _ => {}
+            }
+            ensure!(done.as_os_str().len() <= PATH_BYTES_MAX, "its links lead to a path that is too long");
+            if let Some(Kind::Link(target)) = self.get(&done).map(|node| &node.kind) {
+                links += 1;
+                ensure!(links <= LINKS_MAX, "its links form a loop");
+                done.pop();
+                rest.extend(Path::new(target).components().rev());
+            }
+        }
+        Ok(done)
+    }
+
+    fn below(&self, folder: &Path) -> impl Iterator<Item = (&OsString, &Node)> {
+        let prefix = folder.join("").into_os_string();
+        let later = self.0.range(prefix.clone()..).filter(|(path, _)| !path.is_empty());
+        later.take_while(move |(path, _)| path.as_bytes().starts_with(prefix.as_bytes()))
+    }
+
+    /// Removes what the layers below `layer` have at a path and inside it.
+    fn remove(&mut self, path: &Path, layer: usize) {
+        let all = self.below(path).chain(self.0.get_key_value(path.as_os_str()));
+        let lower: Vec<_> = all.filter(|(_, it)| it.layer < layer).map(|(path, _)| path.clone()).collect();
+        for path in lower {
+            self.0.remove(&path);
+        }
+    }
+}
+
+impl Merger {
+    /// Creates the folder `contents`, and removes it at the end.
+    pub(super) fn new(contents: PathBuf, bytes_max: u64) -> io::Result<Self> {
+        fs::create_dir(&contents)?;
+        let tree = Tree([(OsString::new(), IMPLIED_FOLDER)].into());
+        Ok(Self { tree, contents, layer: 0, entries: 0, bytes: 0, bytes_max })
+    }
+
+    /// Applies the next layer, which may be compressed.
+    pub(super) fn apply(&mut self, layer: impl Read, digest: &str) -> anyhow::Result<()> {
+        self.layer += 1;
+        let room = Cell::new(HEADER_BYTES_MAX);
+        let source = Rationed { inner: stream::decompressed(layer)?, room: &room };
+        let mut tar = tar::Archive::new(Hashing::new(source));
+        for entry in tar.entries()? {
+            let mut entry = entry.context(DAMAGED)?;
+            let header_bytes = HEADER_BYTES_MAX - room.get();
+            self.entries += 1;
+            self.bytes = self.bytes.saturating_add(entry.size()).saturating_add(header_bytes);
+            ensure!(self.bytes <= self.bytes_max, stream::too_large(self.bytes_max));
+            ensure!(
+                self.entries.max(self.tree.0.len() as u64) <= ENTRIES_MAX,
+                "the image has more than {ENTRIES_MAX} files"
+            );
+            room.set(entry.size());
+            let path = inside(&entry.path()?)?;
+            self.add(&path, &mut entry).with_context(|| format!("cannot unpack /{}", path.display()))?;
+            io::copy(&mut entry, &mut io::sink()).context(DAMAGED)?;
+            room.set(HEADER_BYTES_MAX);
+        }
+        let found = format!("sha256:{}", tar.into_inner().finish().context(DAMAGED)?);
+        ensure!(found == digest, "{DAMAGED}: its digest is {found} instead of {digest}");
+        Ok(())
+    }
+
+    /// Creates the folder `root` with the merged files.
+    pub(super) fn finish(self, root: &Path) -> anyhow::Result<Tree> {
+        for (path, node) in &self.tree.0 {
+            let real = root.join(path);
+            let result = match &node.kind {
+                Kind::Folder => fs::create_dir(real),
+                Kind::File(number, _) => fs::hard_link(self.contents.join(number.to_string()), real),
+                Kind::Link(target) => symlink(target, real),
+            };
+            result.with_context(|| format!("cannot create /{} in {}", path.display(), root.display()))?;
+        }
+        fs::remove_dir_all(&self.contents)?;
+        Ok(self.tree)
+    }
+
+    fn add(&mut self, path: &Path, entry: &mut tar::Entry<'_, impl Read>) -> anyhow::Result<()> {
+        let Some(name) = path.file_name() else {
+            ensure!(entry.header().entry_type().is_dir(), "the root must be a folder");
+            return Ok(());
+        };
+        let folder = self.make_folder(path.parent().expect("it has a name"))?;
+        match name.as_bytes().strip_prefix(b".wh.") {
+            Some(b".wh..opq") => self.tree.remove(&folder, self.layer),
+            Some(b"" | b"." | b"..") => bail!("this whiteout names no file"),
+            Some(hidden) => self.tree.remove(&folder.join(OsStr::from_bytes(hidden)), self.layer),
+            None => {
+                let (path, node) = (folder.join(name), self.read_node(entry)?);
+                if node.as_ref().is_none_or(|node| node.kind != Kind::Folder) {
+                    self.tree.remove(&path, usize::MAX);
+                }
+                self.tree.0.extend(node.map(|node| (path.into(), node)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the folder's path without links.
+    fn make_folder(&mut self, path: &Path) -> anyhow::Result<PathBuf> {
+        let folder = self.tree.resolve(path)?;
+        for path in folder.ancestors() {
+            let node = self.tree.0.entry(path.into()).or_insert(IMPLIED_FOLDER);
+            ensure!(node.kind == Kind::Folder, "/{} is not a folder", path.display());
+            node.layer = self.layer;
+        }
+        Ok(folder)
+    }
+
+    /// Devices and pipes are left out.
+    fn read_node(&self, entry: &mut tar::Entry<'_, impl Read>) -> anyhow::Result<Option<Node>> {
+        let target = entry.link_name()?.unwrap_or_default().into_owned();
+        ensure!(target.as_os_str().len() <= PATH_BYTES_MAX, "its target is too long");
+        let kind = match entry.header().entry_type() {
+            EntryType::Directory => Kind::Folder,
+            EntryType::Symlink => Kind::Link(target.into()),
+            EntryType::Link => {
+                let target = inside(&target)?;
+                let folder = self.tree.resolve(target.parent().unwrap_or(&target))?;
+                let first = self.tree.get(&folder.join(target.file_name().unwrap_or_default()));
+                let first = first.filter(|node| node.kind != Kind::Folder).with_context(|| {
+                    format!("it is a hard link to /{}, which is no file of the image", target.display())
+                })?;
+                return Ok(Some(Node { layer: self.layer, ..first.clone() }));
+            }
+            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+                let path = self.contents.join(self.entries.to_string());
+                let mut file = File::options().write(true).create_new(true).mode(0o755).open(path)?;
+                Kind::File(self.entries, io::copy(entry, &mut file)?)
+            }
+            EntryType::Char | EntryType::Block | EntryType::Fifo | EntryType::XGlobalHeader => {
+                return Ok(None);
+            }
+            other => bail!("it has the unknown type {:?}", char::from(other.as_byte())),
+        };
+        // Some writers leave these fields empty in place of a zero.
+        let header = entry.header();
+        Ok(Some(Node {
+            kind,
+            mode: header.mode()? & 0o7777,
+            user: header.uid().unwrap_or(0).try_into().context("its owner is out of range")?,
+            group: header.gid().unwrap_or(0).try_into().context("its group is out of range")?,
+            modified_seconds: header.mtime().unwrap_or(0).cast_signed(),
+            layer: self.layer,
+        }))
+    }
+}
+
+const IMPLIED_FOLDER: Node =
+    Node { kind: Kind::Folder, mode: 0o755, user: 0, group: 0, modified_seconds: 0, layer: 0 };
+const DAMAGED: &str = "it is damaged";
+const ENTRIES_MAX: u64 = 2_000_000;
+const PATH_BYTES_MAX: usize = 4095;
+const LINKS_MAX: u32 = 40;

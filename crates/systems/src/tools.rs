@@ -1,0 +1,28 @@
+//! Calls the user's Docker, Podman or Compose, outside virtual time.
+
+use std::fs::File;
+use std::io;
+use std::process::{Command, Stdio};
+
+use anyhow::{bail, ensure};
+
+/// The standard output and the standard error of a command that succeeds.
+pub(crate) fn output(words: &[&str]) -> anyhow::Result<(String, String)> {
+    run(words, Stdio::piped())
+}
+
+pub(crate) fn write_output(words: &[&str], file: &File) -> anyhow::Result<()> {
+    run(words, file.try_clone()?.into()).map(drop)
+}
+
+fn run(words: &[&str], out: Stdio) -> anyhow::Result<(String, String)> {
+    let start = || Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).stdout(out).output();
+    // The thread of an engine must have no other children.
+    let output = match std::thread::scope(|scope| scope.spawn(start).join().expect("it does not panic")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => bail!("it is not installed"),
+        output => output?,
+    };
+    let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
+    ensure!(output.status.success(), "{} ({})", errors.trim(), output.status);
+    Ok((out, errors))
+}

@@ -192,10 +192,11 @@ impl Engine {
             io::ErrorKind::Unsupported => Error::Unavailable(error.to_string()),
             _ => Error::Files(error.to_string()),
         })?;
-        let mut stepper = Stepper::start(&program, files, interface)?;
-        stepper.set_preemption(self.holds.preemption_of(host));
+        // A start that fails may have changed the files, so `wipe` must find them.
         self.places
             .insert(host, Place { folder: program.folder.clone(), temporary: temporary.map(Into::into) });
+        let mut stepper = Stepper::start(&program, files, interface)?;
+        stepper.set_preemption(self.holds.preemption_of(host));
         let process = Process {
             stepper,
             has_network: program.host.is_some(),

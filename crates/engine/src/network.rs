@@ -2,7 +2,7 @@
 //!
 //! [`ports`] binds and routes, [`tcp`] has the states of a connection, [`pipe`] carries its segments, and
 //! [`timeouts`] has its timers. [`udp`] carries datagrams, and [`dns`] answers those that ask for a name.
-//! [`subnets`] keeps the hosts of different networks apart.
+//! [`subnets`] keeps the hosts of different networks apart, and [`neighbours`] handles vacant addresses.
 //!
 //! An [`Interface`] is one host's view. A packet to the sender's own host is delivered during the call that
 //! sends it. Any other waits for the end of the step, and then takes its link.
@@ -13,6 +13,7 @@
 
 mod dns;
 mod interface;
+mod neighbours;
 mod pipe;
 mod ports;
 mod socket;
@@ -24,7 +25,7 @@ mod timeouts;
 mod udp;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
@@ -89,6 +90,8 @@ struct Host {
     address: Option<Ipv4Addr>,
     attachments: Option<Vec<Attachment>>,
     is_running: bool,
+    /// Until when it trusts that each address which it has reached still has an owner.
+    neighbours: SortedMap<IpAddr, Time>,
     /// The TCP ports that other hosts cannot reach.
     private_ports: SortedSet<u16>,
     /// The host and the address to which each of these TCP ports of `localhost` leads.
@@ -115,6 +118,8 @@ enum Timer {
     Syn(SocketId, u32),
     Retransmit(SocketId, u32, u32),
     Refusal(SocketId, u32),
+    /// A host gives up its search for the owner of an address.
+    NoNeighbour(SocketId, u32, (u32, IpAddr)),
     Expiry(SocketId),
     Alarm(SocketId, Alarm),
     /// The news reaches a host that nothing has received its datagram.
@@ -159,6 +164,7 @@ impl Network {
             address,
             attachments: None,
             is_running: false,
+            neighbours: SortedMap::new(),
             private_ports: SortedSet::new(),
             forwarded_ports: SortedMap::new(),
             ports_used,
@@ -328,6 +334,7 @@ impl Network {
                 Timer::Syn(id, attempt) if self.is_dialling(id, attempt) => self.receive_syn(id),
                 Timer::Retransmit(id, attempt, count) => self.retransmit(id, attempt, count),
                 Timer::Refusal(id, attempt) => self.refuse(id, attempt),
+                Timer::NoNeighbour(id, attempt, search) => self.end_search(id, attempt, search),
                 Timer::Expiry(id) => self.expire(id),
                 Timer::Alarm(id, alarm) => self.handle_alarm(id, alarm),
                 Timer::Datagram(datagram) => self.apply_faults(datagram),

@@ -93,7 +93,9 @@ impl Network {
             destination.set_ip(if local.ip().is_unspecified() { loopback } else { local.ip() });
         }
         let (ip, own) = (destination.ip(), self.host(host).address);
-        let (named, facing) = self.locate(host, ip).unzip();
+        // The packets to a vacant address never leave their host.
+        let vacant = || self.address_beside(host, ip).map(|own| (host, Some(own)));
+        let (named, facing) = self.locate(host, ip).or_else(vacant).unzip();
         let is_other_family = !local.ip().is_unspecified() && local.is_ipv4() != ip.is_ipv4();
         if named.is_none() && !self.is_local(host, ip)
             || options.is_v6_only && ip.is_ipv4()

@@ -289,6 +289,9 @@ impl Network {
 
     /// Handles the arrival of a socket's SYN at its destination.
     pub(super) fn receive_syn(&mut self, id: SocketId) {
+        if !self.resolve_peer(id) {
+            return;
+        }
         let &mut Socket { host, peer_host, local, peer, attempt, .. } = self.socket(id);
         let (ends, destination) = ((host, peer_host), peer.expect("it is dialling"));
         let (local, destination) = self

@@ -93,6 +93,9 @@ impl Network {
     /// Sends the datagram that a socket has begun, if any.
     pub(super) fn uncork(&mut self, id: SocketId) {
         let Some(datagram) = self.socket(id).corked.take() else { return };
+        if self.is_vacant(datagram.host, datagram.route.destination.ip()) {
+            return;
+        }
         if datagram.host == datagram.route.host {
             self.deliver_datagram(datagram);
         } else if self.datagram_bytes < IN_FLIGHT_BYTES_MAX {

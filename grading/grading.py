@@ -26,7 +26,7 @@ from ovid_grader.commands import options as command_line
 from ovid_grader.commands.class_run import ClassRun
 from ovid_grader.commands.options import PROGRAM
 from ovid_grader.intake import given_submission
-from ovid_grader.judge import confined_model, failures, replay_file, run_folder, runtimes
+from ovid_grader.judge import confined_model, failures, replay_file, run_folder, runtimes, upload_images
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.checks import DECISIONS, Check
 from ovid_grader.judge.findings import (
@@ -44,6 +44,7 @@ from ovid_grader.judge.tester import Settings
 from ovid_grader.judge.traces import Traces
 from ovid_grader.lab.cases import Case, UsageError, select
 from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.report import hidden_tests, report_files, reports, stages
 from ovid_grader.report.failed_tests import FailedTests
 from ovid_grader.report.progress import Progress
@@ -501,6 +502,8 @@ class Grading:
             self.progress.show(line if line.startswith("building") else f"building: {line}")
 
         submission.build(limits, is_own, options.build_network, on_line, is_cut_short)
+        if isinstance(self.lab, SystemLab):
+            upload_images.prepare(self.lab, submission, options.builder)
 
     def _seconds_left(self) -> float | None:
         """What is left of the time for everything."""

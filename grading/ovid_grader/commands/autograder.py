@@ -23,6 +23,7 @@ from ovid_grader.lab.cases import ENDINGS, POINTS_FILES, Case, UsageError, point
 from ovid_grader.lab.graded_lab import GradedLab
 from ovid_grader.lab.lab_files import HIDDEN, File, Files
 from ovid_grader.lab.lab_folder import ScriptLab
+from ovid_grader.lab.lab_images import NO_BUILDER
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.sandbox import container, detection
 from ovid_master import CHECKOUT
@@ -145,6 +146,9 @@ def create(
     program = _gradescope_program(lab.traits.needs_ovid)
     if program is None and (command_line.needs_virtual_time(options) or lab.traits.needs_ovid):
         raise UsageError(f"--autograder-zip: {NO_PROGRAM}")
+
+    if options.builder not in (None, NO_BUILDER):
+        raise UsageError(f"--autograder-zip: Gradescope cannot build images; use --builder {NO_BUILDER}")
 
     def needed(paces: list[str]) -> float:
         if isinstance(lab, SystemLab):

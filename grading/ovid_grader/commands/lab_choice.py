@@ -70,6 +70,8 @@ def choose(options: argparse.Namespace) -> Choice:
     if isinstance(choice.lab, system_lab.SystemLab):
         if options.real_time:
             raise UsageError("--real-time: a lab with a system file runs only in virtual time")
+        if not options.list:
+            choice.lab.images.check_builder(options.builder)
         options.virtual_time = True
     if options.check:
         require_solution(choice.lab)

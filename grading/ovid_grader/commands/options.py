@@ -317,6 +317,11 @@ def make_parser() -> argparse.ArgumentParser:
         "--output-limit-mib", type=positive, default=16, metavar="MIB", help="output per test (default: 16)"
     )
     limits.add_argument("--build-network", action="store_true", help="let the build use the network")
+    limits.add_argument(
+        "--builder",
+        choices=["docker", "podman", "none"],
+        help="what builds an upload's images, outside the sandbox; with none, the lab's commands replace them",
+    )
     results = parser.add_argument_group("results")
     results.add_argument(
         "--explain-all",

@@ -8,27 +8,22 @@ from __future__ import annotations
 
 import contextlib
 import os
-import selectors
 import shutil
-import signal
 import stat
-import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
 from ovid_grader import MASTER
 from ovid_grader.intake import scripts, toolchains
-from ovid_grader.judge import build_cache, cargo, overlay
+from ovid_grader.judge import build_cache, cargo, outside, overlay
 from ovid_grader.judge.build_cache import BuildCache
 from ovid_grader.judge.findings import BUILD_FAILED, Blame, Finding
 from ovid_grader.judge.verdict import limit_text
 from ovid_grader.lab.lab_files import Files
 from ovid_grader.sandbox import cgroups, concealment, container, environment, ovid_program
 from ovid_grader.sandbox.isolation import Isolation, readable_by_others
-from ovid_grader.sandbox.lines import Lines
 from ovid_grader.sandbox.order import HOSTS_FOLDER, MIB, Finished, Limits, Order
 from ovid_grader.sandbox.sandbox import Sandboxes
 from ovid_grader.sandbox.view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
@@ -54,9 +49,6 @@ SECRETS = [
 ]
 # For a foreign submission of which the caller does not say how long its build may take.
 BUILD_SECONDS = 600.0
-BUILD_TAIL_CHARACTERS = 8000
-BUILD_TAIL_LINES = 60
-POLL_SECONDS = 0.1
 # In the output of a build that failed for want of a network.
 NETWORK_WORDS = ("network", "resolve", "connect", "download", "fetch", "lookup", "unreachable", "offline")
 OVID_REMARK = (
@@ -95,6 +87,9 @@ class Submission:
     dropped: tuple[str, ...] = ()
     commands: str = ""
     unlisted: list[str] = field(default_factory=list)
+    # See upload_images.py.
+    image_folder: str | None = None
+    image_flags: list[str] = field(default_factory=list)
     work: str = ""
     path: str | None = None  # the PATH of the tests, if it is not that of the build; see runtimes.py
     notes: list[str] = field(default_factory=list)
@@ -152,7 +147,7 @@ class Submission:
         self._timeout = (
             ("--run-limit", Blame.ENVIRONMENT) if is_cut_short else ("--build-limit", Blame.SUBMISSION)
         )
-        self._build_settings = limits, network, is_cut_short
+        self.build_settings = limits, network, is_cut_short
         if trusted:
             self._check_script(self.folder, "build")
             self._build_here(limits.seconds, on_line)
@@ -171,7 +166,7 @@ class Submission:
     @contextlib.contextmanager
     def rebuilt(self, supplied: Files) -> Iterator[Submission]:
         """This submission, built again with other files of the lab; or BuildFailed."""
-        limits, network, is_cut_short = self._build_settings
+        limits, network, is_cut_short = self.build_settings
         other = replace(self, supplied=supplied, cache=None, path=None, notes=[], remarks=[])
         with contextlib.closing(other):
             other.build(limits, False, network, is_cut_short=is_cut_short)
@@ -262,6 +257,8 @@ class Submission:
         order = self._order(tree or self.built, limits)
         order.stepper, order.traces, temporary = self.stepper, traces_to, order.environment["TMPDIR"]
         traces = traces_to and os.path.join(temporary, trace_files.FOLDER)
+        if self.image_folder:
+            order.environment["XDG_CACHE_HOME"] = self.image_folder
         order.command = [self.stepper, *arguments(temporary, order.output, traces)]
         return self._run(order)
 
@@ -370,31 +367,23 @@ class Submission:
             elif text is not None:
                 on_line(text)
 
-        process = subprocess.Popen(
-            [os.path.join(self.folder, "build")],
-            cwd=self.folder,
-            env={**ovid_program.environment(), **cargo.ENVIRONMENT},
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
+        command = [os.path.join(self.folder, "build")]
+        variables = {**ovid_program.environment(), **cargo.ENVIRONMENT}
         try:
-            output = _read_until_end(process, limit_seconds, Lines(take))
-        except subprocess.TimeoutExpired:
-            option, blame = self._timeout
-            raise BuildFailed(f"build: timed out after {limit_seconds:g} s ({option})", blame) from None
-        finally:
-            with contextlib.suppress(OSError):
-                os.killpg(process.pid, signal.SIGKILL)
-            process.wait()
-            process.stdout.close()
-        if process.returncode != 0:
-            raise BuildFailed(f"build: {_ending(process.returncode)}\n{_tail(output)}")
+            status, output = outside.run(command, limit_seconds, variables, folder=self.folder, on_line=take)
+        except TimeoutError:
+            raise self.build_timeout(limit_seconds) from None
+        if status != 0:
+            raise BuildFailed(f"build: {_ending(status)}\n{output}")
+
+    def build_timeout(self, limit_seconds: float | None) -> BuildFailed:
+        """The failure of a build outside the sandbox that has reached its limit."""
+        option, blame = self._timeout
+        return BuildFailed(f"build: timed out after {limit_seconds:g} s ({option})", blame)
 
     def _build_problem(self, finished: Finished, limits: Limits, network: bool) -> tuple[str, Blame] | None:
         outcome = finished.outcome
-        output = _tail(finished.stdout + finished.stderr)
+        output = outside.tail(finished.stdout + finished.stderr)
         if outcome.error is not None:
             return f"build: the sandbox failed: {outcome.error}\n{output}", Blame.ENVIRONMENT
         if outcome.limit is not None:
@@ -421,6 +410,7 @@ class Submission:
         order.python = self.isolation.python
         needed = [sys.prefix, sys.base_prefix, *self.ovid.needed, *self.view.shown, *self.shown]
         needed += environment.library_folders()
+        needed += [self.image_folder] if self.image_folder else []
         resolver = os.path.realpath("/etc/resolv.conf")
         needed += [resolver] if resolver.startswith("/run/") else []
         order.hidden, order.needed = self._hidden(), [*needed, self.master, *self._copies.values()]
@@ -509,37 +499,9 @@ class Submission:
         }
 
 
-def _read_until_end(process: subprocess.Popen, limit_seconds: float | None, lines: Lines) -> bytes:
-    """The end of what a program prints until it has ended, whoever else it left its output to; or TimeoutExpired."""
-    ends_at = None if limit_seconds is None else time.monotonic() + limit_seconds
-    output = b""
-    with selectors.DefaultSelector() as selector:
-        selector.register(process.stdout, selectors.EVENT_READ)
-        while True:
-            has_ended = process.poll() is not None
-            if selector.select(0 if has_ended else POLL_SECONDS):
-                data = os.read(process.stdout.fileno(), 1 << 16)
-                lines.take(data)
-                output = cargo.without_bars(output + data)[-4 * BUILD_TAIL_CHARACTERS :]
-                if not data:
-                    process.wait(None if ends_at is None else max(0.0, ends_at - time.monotonic()))
-                    return output
-            elif has_ended:
-                lines.take(b"")
-                return output
-            if ends_at is not None and time.monotonic() > ends_at:
-                raise subprocess.TimeoutExpired(process.args, limit_seconds)
-
-
 def _ending(status: int | None) -> str:
     """How a build ended that did not end well."""
     return f"exit status {status}" if status is None or status >= 0 else f"killed by signal {-status}"
-
-
-def _tail(output: bytes) -> str:
-    """The last lines of a build, for people: nothing in them can command a terminal."""
-    lines = output.decode("utf-8", "replace")[-BUILD_TAIL_CHARACTERS:].splitlines()[-BUILD_TAIL_LINES:]
-    return "\n".join(printable(line) for line in lines)
 
 
 def _threads_of_identity(uid: int | None) -> int:

@@ -80,7 +80,7 @@ class SystemTester(Tester):
             words = ["test", f"{SUITE}/{case.system}", *_arguments(case), "--for-grader", "--jobs=1"]
             words += ["--fail-fast", "--shrink-limit=0", f"--store={store}", f"--json={store}/{REPORT}"]
             words += [f"--server-folder={SERVERS}"] * self._lab.has_servers(case)
-            return words + ["--syscall-log"] * logs_calls
+            return words + self.submission.image_flags + ["--syscall-log"] * logs_calls
 
         results = Path(tempfile.mkdtemp(prefix="trace-", dir=self.submission.work))
         finished = self.submission.run_ovid(self.settings.limits, command, str(results), tree)

@@ -28,8 +28,6 @@ LINES_MAX = 30
 # A terminal's colour codes, which the report may have escaped.
 COLOUR = re.compile(r"(?:\x1b|\\u\{1b\})\[[0-9;]*m")
 VALID, VIOLATED = 0, 1  # exit statuses
-# `ovid test` compiles `go test` and `cargo test` itself, and writes no report if that fails.
-COMPILER_FAILED = b"the build has failed"
 
 
 def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, is_shared: bool) -> Attempt:
@@ -44,8 +42,11 @@ def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, i
     try:
         report = json.loads((results / REPORT).read_bytes())
     except (OSError, ValueError):
-        said = _shown(finished.stderr.decode(errors="replace"))
-        if is_shared and COMPILER_FAILED in finished.stderr:
+        report = {"error": finished.stderr.decode(errors="replace")}
+    if "error" in report:
+        said = _shown(report["error"])
+        # `ovid test` compiles `go test` and `cargo test` itself.
+        if is_shared and report.get("build_failed"):
             return replace(attempt, findings=[Finding(INVALID, said, Blame.SUBMISSION)])
         return replace(attempt, findings=[Finding(INTERNAL, f"`ovid test` failed:\n{said}", Blame.LAB)])
     seeds, shown = report["seeds"], report["shown"] or {}
@@ -57,7 +58,7 @@ def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, i
     if outcome.status == VALID and lack is None and len(seeds) == case.seeds:
         return replace(attempt, correct=True)
     texts = [_shown(text) for text in shown.get("findings") or filter(None, [lack])]
-    if outcome.status != VIOLATED and (why := _obstacle(report, lack, finished)):
+    if outcome.status != VIOLATED and (why := _obstacle(report, lack)):
         return replace(attempt, findings=notes(*texts), undecided=_shown(why))
     attempt.findings = [Finding(INVALID, text, Blame.SUBMISSION) for text in texts]
     if shown.get("faults"):
@@ -86,15 +87,13 @@ def _lack(case: SystemCase, seed: dict[str, Any]) -> str | None:
     return f"the suite has not reported that {case.test} passed"
 
 
-def _obstacle(report: dict[str, Any], lack: str | None, finished: Finished) -> str | None:
+def _obstacle(report: dict[str, Any], lack: str | None) -> str | None:
     """Why a run without a verdict may not be the submission's fault. A server that does not start is."""
     run = report["shown"]["run"] if report["shown"] else {}
     if why := run.get("abandoned") or run.get("refused"):
         return str(why)
     if lack is None and all(seed["valid"] is True or seed.get("gap") for seed in report["seeds"]):
-        gaps = [
-            line for line in finished.stdout.decode(errors="replace").splitlines() if line.startswith("- ")
-        ]
+        gaps = [f"- {gap}" for gap in report["gaps"]]
         return "\n".join(["nothing failed, but the run has tested too little", *gaps])
     return None
 

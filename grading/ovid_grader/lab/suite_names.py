@@ -25,7 +25,7 @@ GO_TEXT = re.compile(r"""//[^\n]*|/\*.*?\*/|`[^`]*`|"(?:\\.|[^"\\\n])*"|'(?:\\.|
 
 def has_servers(system: str) -> bool:
     """Whether a system file starts servers. Otherwise its suite runs the student's code itself."""
-    return any(key[0] == "servers" for key in system_keys.read(system))
+    return any(system_keys.has_key(system, name) for name in ("servers", "containers", "compose"))
 
 
 def is_test_file(name: str) -> bool:

@@ -16,11 +16,25 @@ Key = tuple[str, ...]
 
 def read(system: str) -> dict[Key, str]:
     """The text of each value by its full key, in the order of the file. Array elements are joined by spaces."""
-    tokens = (token for token in TOKEN.findall(system) if not token.startswith("#"))
     values: dict[Key, str] = {}
-    for key, text in _table(tokens, ()):
+    for key, text in _entries(system):
         values[key] = f"{values[key]} {text}" if key in values else text
     return values
+
+
+def elements(system: str, key: Key) -> list[str]:
+    """The elements of an array, or the single value."""
+    return [text for each, text in _entries(system) if each == key]
+
+
+def has_key(system: str, name: str) -> bool:
+    """Whether the top of the file has a key, even one with an empty table."""
+    is_empty = re.search(rf"^\s*(\[\s*{name}\s*\]|{name}\s*=\s*{{\s*}})", system, re.MULTILINE)
+    return is_empty is not None or any(key[0] == name for key in read(system))
+
+
+def _entries(system: str) -> Iterator[tuple[Key, str]]:
+    return _table((token for token in TOKEN.findall(system) if not token.startswith("#")), ())
 
 
 def _table(tokens: Iterator[str], table: Key) -> Iterator[tuple[Key, str]]:

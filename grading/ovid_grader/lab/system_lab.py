@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from ovid_grader.lab import lab_files, suite_names, tables
+from ovid_grader.lab import lab_files, lab_images, suite_names, tables
 from ovid_grader.lab.cases import Case, UsageError, apply_points, check_encoding, points_file
 from ovid_grader.lab.graded_lab import GradedLab, Traits
 from ovid_grader.lab.lab_files import HIDDEN, Files
@@ -25,7 +25,7 @@ FILE = labs.SYSTEM_FILE
 TESTS = "tests"
 # The only test of a lab whose suite has no known names.
 WHOLE = "system"
-KEYS = {"name", "files", "programs", "sources", "tests", "seeds", "shared", "points", "visibility"}
+KEYS = {"name", "files", "programs", "sources", "tests", "seeds", "shared", "images", "points", "visibility"}
 KEYS_OF_TEST = {"system", "test", "seeds", "crash points"}
 # Without "files", the lab brings these and its test files. Other source files could be a solution.
 SUITE_FILE = re.compile(r"build|.*\.toml|conftest\.py|pytest\.ini|go\.(mod|sum)")
@@ -71,6 +71,7 @@ class SystemLab(GradedLab):
     hidden_files: Files = field(default_factory=dict)  # laid over `files` for the hidden tests
     is_shared: bool = False  # whether the suite runs among the student's files
     listed: list[SystemCase] = field(default_factory=list)
+    images: lab_images.LabImages = field(default_factory=lab_images.LabImages)
     traits = Traits(
         uses_relay=False, needs_ovid=True, needs_stopall=False, has_power_loss=False, check_jobs=1
     )
@@ -88,7 +89,7 @@ class SystemLab(GradedLab):
     def rules(self) -> object:
         """All files that a run can depend on."""
         files = [lab_files.digests(each) for each in (self.files, self.hidden_files)]
-        return [self.is_shared, self.required(), *files]
+        return [self.is_shared, self.required(), *files, *self.images.contexts.items()]
 
     def fault_tests(self, cases: list[Case]) -> list[str]:
         """None, because `ovid test` has its own network."""
@@ -115,6 +116,7 @@ class SystemLab(GradedLab):
             name: file
             for name, file in files.items()
             if self.is_shared or not (name in self.systems() or _belongs_to_suite(name))
+            if not self.images.is_archived(name)
         }
 
     def dropped(self) -> tuple[str, ...]:
@@ -134,8 +136,12 @@ class SystemLab(GradedLab):
 
     def commands(self) -> str:
         """The text of the system files."""
+        return "\n".join(self.system_texts())
+
+    def system_texts(self) -> list[str]:
+        """The public and the hidden version of each system file."""
         files = [*self.files.items(), *self.hidden_files.items()]
-        return "\n".join(file.text for name, file in files if name in self.systems())
+        return [file.text for name, file in files if name in self.systems()]
 
     def description(self, has_hidden_tests: bool) -> bytes:
         """lab.json for a folder that has only the lab's files, as in a handout or an autograder."""
@@ -146,6 +152,7 @@ class SystemLab(GradedLab):
             "programs": self.programs,
             "sources": self.sources,
             "shared": self.is_shared,
+            **({"images": self.images.contexts} if self.images.contexts else {}),
             "tests": {case.name: case.entry() for case in cases},
             **json.loads(points_file([*cases]) or "{}"),
         }
@@ -186,6 +193,10 @@ def _read(home: Path) -> SystemLab:
         if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
             raise ValueError(f"{case.name}: {case.system} is not among the lab's files")
     _check_hidden_versions(lab)
+    lab.images = lab_images.read(settings.get("images", {}), lab.system_texts(), lab.files)
+    if not lab.required():
+        recipes = [os.path.normpath(f"{path}/Dockerfile") for path in lab.images.contexts.values()]
+        lab.sources = [name for name in dict.fromkeys(recipes + lab.images.compose) if name not in lab.files]
     if lab.hidden_files and not any(case.is_hidden for case in lab.listed):
         raise ValueError(
             f'no test uses the files in {HIDDEN}/; name its tests in "tests" and in "visibility"'
@@ -201,7 +212,10 @@ def _default_files(home: Path, required: list[str]) -> list[str]:
     paths = [path for path in sorted(home.glob("[!.]*")) if path.is_file()]
     names = [path.name for path in paths if path.name not in (*required, *lab_files.PRIVATE)]
     own = [name for name in names if SUITE_FILE.fullmatch(name) or suite_names.is_test_file(name)]
-    if unclear := [name for name in names if name not in own and is_source(home / name)]:
+    system = plain((home / FILE).read_bytes())
+    own += lab_images.named(system, "images")
+    recipes = lab_images.named(system, "compose")
+    if unclear := [name for name in names if name not in own and (name in recipes or is_source(home / name))]:
         raise ValueError(
             f"{', '.join(unclear)} could belong to the suite or to a solution. List the suite's files in "
             '"files": they replace those of an upload, and go into the handout'

@@ -109,6 +109,16 @@ pub struct SystemArgs {
     /// For the grader, which repeats failures itself: run each seed once
     #[arg(long, hide = true)]
     pub(crate) for_grader: bool,
+    /// For the grader: the absolute paths that replace the file's `images`, each perhaps with a name for its
+    /// image
+    #[arg(long, hide = true, value_name = "[NAME=]PATH")]
+    pub(crate) images: Vec<String>,
+    /// For the grader: the saved configuration of the file's Compose project
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(crate) compose: Option<PathBuf>,
+    /// For the grader: instead of testing, unpack all --images into the cache
+    #[arg(long, hide = true)]
+    pub(crate) only_unpack: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -160,7 +170,12 @@ impl SystemArgs {
             Some(line) => System::of_suite(&line),
             None => System::read(
                 &self.file,
-                Permissions { builds: !self.no_build, asks_docker: !self.for_grader },
+                Permissions {
+                    builds: !self.no_build,
+                    asks_docker: !self.for_grader,
+                    images: &self.images,
+                    compose: self.compose.as_deref(),
+                },
             )?,
         };
         system.test.build.take_if(|_| self.no_build);

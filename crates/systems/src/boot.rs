@@ -116,7 +116,7 @@ impl<'a> Context<'a> {
             if why.is_some() || self.cluster().is_suspended(id) {
                 return Ok(why);
             }
-        } else if self.cluster().is_suspended(id) {
+        } else if self.cluster().is_suspended(id) || self.system().is_spare(id) {
             return Ok(None);
         } else if !self.cluster().is_serving(id) || !self.cluster().is_running(id) {
             return Ok(Some("it is not running".to_owned()));

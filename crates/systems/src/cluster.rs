@@ -29,6 +29,7 @@ use self::services::Status;
 use crate::aim::Aim;
 use crate::crash_points::Survey;
 use crate::damage::{Damage, Inventory};
+use crate::docker::daemon::Daemon;
 use crate::evidence::Observations;
 use crate::file::{Command, Kind, System};
 use crate::hosts::{self, CHECKER, CLIENTS, CONTROL, OPERATORS};
@@ -54,7 +55,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) has_changed: bool,
     /// Whether the time for faults is over.
     pub(crate) is_healed: bool,
-    has_reached_limit: bool,
+    is_abandoned: bool,
     /// No fault begins or lasts before this time.
     pub(crate) calm_until: Time,
     /// The faults that are due and whose effects have not ended, with their numbers.
@@ -70,6 +71,7 @@ pub(crate) struct Cluster<'a> {
     /// Set from the start of the load, if the run's crash points matter.
     pub(crate) survey: Option<Survey>,
     pub(crate) recovery: Recovery,
+    pub(crate) docker: Daemon,
 }
 
 /// The hosts of a cluster before anything has run on them.
@@ -235,7 +237,7 @@ impl<'a> Cluster<'a> {
             seen: Observations { sanitizers: Reports::new(system.sanitizers), ..Observations::default() },
             has_changed: false,
             is_healed: false,
-            has_reached_limit: false,
+            is_abandoned: false,
             calm_until: Time::ZERO,
             active_faults: Vec::new(),
             cuts: BTreeMap::new(),
@@ -244,6 +246,7 @@ impl<'a> Cluster<'a> {
             aim: None,
             survey: None,
             recovery: Recovery::default(),
+            docker: Daemon::new(system),
         };
         cluster.record("origin", &json!({"unix_ns": system.layout.epoch_ns}));
         cluster.record("names", &json!({"names": names}));
@@ -290,7 +293,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) fn tell(&mut self, news: News) {
-        if self.has_reached_limit && matches!(news, News::Failed(_) | News::Refuted { .. }) {
+        if self.is_abandoned && matches!(news, News::Failed(_) | News::Refuted { .. }) {
             return;
         }
         self.news.push(news);
@@ -429,6 +432,7 @@ impl<'a> Cluster<'a> {
     /// Leaves what the servers and the test have changed in their folders in `files`.
     pub(crate) fn export_files(&self) -> io::Result<()> {
         let servers = self.system.servers.iter().map(|server| (server.id, self.system.name(server.id)));
+        let servers = servers.filter(|(id, _)| !self.system.is_spare(*id) || self.nodes[id].starts > 0);
         for (host, name) in servers.chain(self.system.has_test().then(|| (CONTROL, "test".to_owned()))) {
             let to = self.folder.join("files").join(name);
             self.on_disk(host, (), move |machine, files| files.export(&machine.data_folders()[0], &to))?;
@@ -440,11 +444,18 @@ impl<'a> Cluster<'a> {
 impl Node {
     /// The files with the standard output and the standard error of its latest process.
     pub(crate) fn logs(&self, folder: &Path) -> [PathBuf; 2] {
-        ["out", "err"].map(|ending| folder.join(format!("logs/{}-{}.{ending}", self.name, self.starts)))
+        self.logs_of_start(folder, self.starts)
+    }
+
+    pub(crate) fn logs_of_start(&self, folder: &Path, start: u32) -> [PathBuf; 2] {
+        ["out", "err"].map(|ending| folder.join(format!("logs/{}-{start}.{ending}", self.name)))
     }
 }
 
 fn networks(system: &System, host: u32) -> Option<Vec<Attachment>> {
+    if system.is_spare(host) {
+        return Some(Vec::new());
+    }
     Some(system.servers.iter().find(|it| it.id == host)?.service.as_ref()?.networks.clone())
 }
 

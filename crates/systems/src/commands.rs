@@ -422,7 +422,11 @@ impl Cluster<'_> {
         });
         let has_reached = dials.iter().any(|&(_, is_accepted)| is_accepted)
             || exchanged(&traffic, |host| host >= CHECKER) != [0, 0];
-        if has_reached || system.servers.is_empty() || system.test.is_inside() {
+        if has_reached
+            || self.seen.has_container_output
+            || system.servers.is_empty()
+            || system.test.is_inside()
+        {
             return None;
         }
         let is_server =
@@ -433,6 +437,9 @@ impl Cluster<'_> {
             Some(to) if is_server(to.ip()) && !self.seen.hits.is_empty() => return None,
             Some(to) if is_server(to.ip()) => {
                 format!("It last tried {to}, where the server accepted no connection.")
+            }
+            Some(to) if !system.containers.spares.is_empty() => {
+                format!("It last tried {to}, where no container accepted a connection.")
             }
             Some(to) => format!(
                 "It last tried {to}. The test has a host of its own: give it a server's name, or `publish` \

@@ -15,6 +15,7 @@ mod relocation;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use serde::Deserialize;
 use self::fields::Fields;
 use self::mounts::Storage;
 use self::networks::Networks;
+pub(crate) use self::networks::{default_pools, parse_subnet};
 use crate::container::Container;
 use crate::image::Images;
 
@@ -36,6 +38,11 @@ pub(crate) struct Project {
     /// The canonical path of the folder of the first file.
     pub(crate) folder: PathBuf,
     pub(crate) services: Vec<Arc<Service>>,
+    pub(crate) files: Vec<PathBuf>,
+    /// The names of the services that are left out.
+    pub(crate) inactive: Vec<String>,
+    /// The addresses that each network hands out, by its name.
+    pub(crate) pools: Vec<(String, Range<u32>)>,
 }
 
 /// One replica of a service.
@@ -76,6 +83,8 @@ pub(crate) enum Condition {
 /// What the system file says about a project.
 pub(crate) struct Settings<'a> {
     pub(crate) files: Vec<PathBuf>,
+    /// A saved configuration that is read in place of the files.
+    pub(crate) prepared: Option<&'a Path>,
     pub(crate) profiles: Option<Vec<&'a str>>,
     /// The keys without which the user wants to run.
     pub(crate) ignored: Vec<&'a str>,
@@ -104,13 +113,14 @@ impl Project {
             storage: Storage::read(&mut top)?,
             project: name,
         };
-        let mut services = Vec::new();
+        let (mut services, mut inactive, pools) = (Vec::new(), Vec::new(), reader.networks.pools());
         for (name, mut fields) in top.entries("services")? {
             let profiles: Vec<String> = fields.or_default("profiles")?;
             let is_chosen = |chosen: &&str| *chosen == "*" || profiles.iter().any(|it| it == chosen);
             let is_active = settings.profiles.as_ref().is_none_or(|all| all.iter().any(is_chosen));
             if settings.omitted.contains(&&*name) || !is_active && !profiles.is_empty() {
                 fields.clear();
+                inactive.push(name);
                 continue;
             }
             services
@@ -123,7 +133,14 @@ impl Project {
         leftovers::report(&document, &settings.ignored)?;
         reader.storage.check_sharing(&services, &settings.ignored)?;
         check_dependencies(&services)?;
-        Ok(Self { name: reader.project, folder, services: services.into_iter().map(Arc::new).collect() })
+        Ok(Self {
+            name: reader.project,
+            files: settings.files.clone(),
+            inactive,
+            pools,
+            folder,
+            services: services.into_iter().map(Arc::new).collect(),
+        })
     }
 
     /// Whether another service waits for this one to end.

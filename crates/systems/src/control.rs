@@ -1,37 +1,27 @@
 //! `ovid-control`, by which a test uses the cluster's [controls](crate::cluster::controls).
 //!
-//! The command is a shell script. It leaves its arguments in a file, announces that file by a record as an
-//! assertion would, and waits for a file with the reply. All of this is state of the test's host, so
-//! snapshots and replays need nothing more. Requests are carried out one at a time.
+//! Its requests come through the [`mailbox`], and are carried out one at a time.
 
+pub(crate) mod mailbox;
 mod request;
 
-use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Read as _};
-use std::path::PathBuf;
+use std::io;
 use std::time::Duration;
 
 use clap::Parser as _;
 use ovid_agent::text::printable;
-use ovid_engine::Files;
 use ovid_engine::links::Cut;
 
+use self::mailbox::{Caller, MISUSED, Reply};
+pub(crate) use self::request::variable;
 use self::request::{Request, Start};
 use crate::boot::PORT_WAIT;
 use crate::cluster::controls::Cause;
 use crate::cluster::{Cluster, FOREVER, News};
+use crate::docker;
 use crate::file::System;
-use crate::hosts::CONTROL;
-use crate::machine::Machine;
 use crate::tasks::Context;
-
-/// The exit status and the output of the command.
-#[derive(Clone, Default, Hash)]
-struct Reply {
-    status: i32,
-    text: String,
-}
 
 /// Whether the system file, or a small file near it, has the name of the command.
 pub(crate) fn is_mentioned(system: &System) -> bool {
@@ -42,35 +32,22 @@ pub(crate) fn is_mentioned(system: &System) -> bool {
     })
 }
 
-/// Puts the command on a host, unless it is there.
-pub(crate) fn install(machine: &Machine, files: &Files) -> io::Result<()> {
-    let script = path(machine, "bin/ovid-control");
-    if files.open(&script).is_err() {
-        files.write(&script, include_bytes!("control/ovid-control"), 0o755)?;
-    }
-    Ok(())
-}
-
-/// Adds the command to `PATH`. Of two variables with one name, the later applies.
-pub(crate) fn add_variables(host: u32, environment: &mut Vec<(OsString, OsString)>) {
-    let given = environment.iter().rfind(|(name, _)| name == "PATH");
-    let mut path = given.map_or_else(|| DEFAULT_PATH.into(), |(_, value)| value.clone());
-    path.push(format!(":{PROGRAMS}"));
-    // The test's hosts share their files, and may have equal process ids.
-    environment.extend([("PATH".into(), path), ("OVID_HOST".into(), host.to_string().into())]);
-}
-
 impl Context<'_> {
     pub(crate) async fn serve_controls(self) -> anyhow::Result<()> {
         loop {
             self.wait(FOREVER, |cluster| !cluster.control_requests.is_empty()).await;
             let (host, number) = self.cluster().control_requests.pop_front().expect("the wait has ended");
-            let words = self.cluster().take_request(number)?;
+            let caller = Caller { disk: self.cluster().disk_of(host), number };
+            let words = self.cluster().take_request(caller)?;
+            if words.first().is_some_and(|name| docker::NAMES.contains(&name.as_str())) {
+                self.spawn(self.clone().serve_docker(caller, words));
+                continue;
+            }
             let admitted = self.cluster().admit_request(&words);
             let (request, groups) = match admitted {
                 Ok(admitted) => admitted,
                 Err(reply) => {
-                    self.cluster().reply(number, reply)?;
+                    self.cluster().reply(caller, &reply)?;
                     continue;
                 }
             };
@@ -80,9 +57,9 @@ impl Context<'_> {
             self.control(&request, &groups).await?;
             if matches!(request, Request::Start(Start { no_wait: false, .. }) | Request::Wipe(_)) {
                 // A server may need another one, whose request is next, before it opens its port.
-                self.spawn(self.clone().reply_when_open(number, ids));
+                self.spawn(self.clone().reply_when_open(caller, ids));
             } else {
-                self.cluster().reply(number, Reply::default())?;
+                self.cluster().reply(caller, &Reply::default())?;
             }
         }
     }
@@ -96,7 +73,7 @@ impl Context<'_> {
             Request::Stop(_) => drop(self.shut_down(None, &ids).await),
             Request::Start(start) => {
                 for id in ids {
-                    if std::mem::take(&mut self.cluster().orders(id).is_stopped) {
+                    if self.cluster().order_start(id) {
                         self.cluster().orders(id).env.clone_from(&start.env);
                         self.spawn(self.clone().bring_up(id));
                     }
@@ -110,7 +87,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    async fn reply_when_open(self, number: u64, ids: Vec<u32>) -> anyhow::Result<()> {
+    async fn reply_when_open(self, caller: Caller, ids: Vec<u32>) -> anyhow::Result<()> {
         for id in ids {
             let (server, mut since) = (self.system().server(id), self.now());
             // A server with its own check need not have a port.
@@ -129,48 +106,32 @@ impl Context<'_> {
                          `ready = \"true\"`.{output}",
                         limit.as_secs()
                     );
-                    return Ok(self.cluster().reply(number, Reply::error(FAILED, &why))?);
+                    return Ok(self.cluster().reply(caller, &refusal(FAILED, &why))?);
                 }
                 let end = self.now() + pause.max(PORT_POLL_MIN);
                 self.sleep_until(ovid_engine::whole_microseconds(end.min(since + limit).as_nanos())).await;
             }
         }
-        Ok(self.cluster().reply(number, Reply::default())?)
+        Ok(self.cluster().reply(caller, &Reply::default())?)
     }
 }
 
 impl Cluster<'_> {
-    /// The words of a request, or none if it is missing or too long.
-    fn take_request(&self, number: u64) -> io::Result<Vec<String>> {
-        self.on_disk(CONTROL, number, move |machine, files| {
-            let (path, mut bytes) = (path(machine, &format!("{number}.request")), Vec::new());
-            let Ok(file) = files.open(&path) else { return Ok(Vec::new()) };
-            if file.take(REQUEST_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > REQUEST_BYTES_MAX {
-                bytes.clear();
-            }
-            files.remove(&path)?;
-            Ok(String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect())
-        })
-    }
-
-    fn reply(&self, number: u64, reply: Reply) -> io::Result<()> {
-        self.on_disk(CONTROL, (number, reply.clone()), move |machine, files| {
-            let text = format!("{}\n{}", reply.status, reply.text);
-            files.write(&path(machine, &format!("{number}.reply")), text.as_bytes(), 0o666)
-        })
-    }
-
     /// Checks a request as a whole, so that one which is refused has no effect.
     fn admit_request(&mut self, words: &[String]) -> Result<(Request, Vec<Vec<u32>>), Reply> {
         if words.is_empty() {
-            return Err(Reply::error(MISUSED, "the arguments have been deleted from /tmp, or exceed 64 KiB"));
+            return Err(refusal(MISUSED, "the arguments have been deleted from /tmp, or exceed 64 KiB"));
         }
-        let request = Request::try_parse_from(words)
-            .map_err(|error| Reply { status: error.exit_code(), text: error.to_string() })?;
-        let groups = request.groups(&self.system.layout).map_err(|why| Reply::error(MISUSED, &why))?;
+        let request = Request::try_parse_from(words).map_err(|error| match error.exit_code() {
+            0 => Reply::text(&error.to_string()),
+            status => Reply::error(status, error.to_string().trim_end()),
+        })?;
+        let find = |name: &str| self.docker.host_of(name).map_or_else(|| self.system.layout.find(name), Ok);
+        let groups = request.groups(find).map_err(|why| refusal(MISUSED, &why))?;
         for id in groups.concat() {
             let is_stopped = self.orders(id).is_stopped;
             let why = match &request {
+                Request::Start(_) if self.system.is_spare(id) => "is a container; use `docker start`",
                 Request::Start(start) if !is_stopped && (start.fresh || !start.env.is_empty()) => {
                     "has been started already; stop it before using --env or --fresh"
                 }
@@ -181,7 +142,7 @@ impl Cluster<'_> {
                 }
                 _ => continue,
             };
-            return Err(Reply::error(FAILED, &format!("{} {why}", self.system.name(id))));
+            return Err(refusal(FAILED, &format!("{} {why}", self.system.name(id))));
         }
         Ok((request, groups))
     }
@@ -208,17 +169,14 @@ impl Cluster<'_> {
     /// The part of a request that concerns one server and takes no time.
     fn control_server(&mut self, request: &Request, id: u32) -> io::Result<()> {
         if matches!(request, Request::Stop(_) | Request::Kill(_) | Request::PowerLoss(_)) {
-            self.orders(id).is_stopped = true;
-            self.orders(id).is_paused = false;
+            self.order_stop(id);
         }
         match request {
             Request::Kill(_) => self.stop(id),
             Request::PowerLoss(_) => self.cut_power(None, id)?,
             Request::Wipe(_) | Request::Start(Start { fresh: true, .. }) => self.wipe(id),
             Request::Pause(_) | Request::Resume(_) | Request::Stop(_) => {
-                let is_paused = matches!(request, Request::Pause(_));
-                self.orders(id).is_paused = is_paused;
-                self.set_paused(id, is_paused);
+                self.order_pause(id, matches!(request, Request::Pause(_)));
             }
             Request::Disconnect(_) => {
                 let others = self.hosts().into_iter().filter(|&other| other != id);
@@ -257,26 +215,15 @@ impl Cluster<'_> {
     }
 }
 
-impl Reply {
-    fn error(status: i32, why: &str) -> Self {
-        Self { status, text: format!("ovid-control: {why}\n") }
-    }
-}
-
-fn path(machine: &Machine, name: &str) -> PathBuf {
-    machine.temporary_folder().join(".ovid").join(name)
+fn refusal(status: i32, why: &str) -> Reply {
+    Reply::error(status, &format!("{NAME}: {why}"))
 }
 
 pub(crate) const NAME: &str = "ovid-control";
 const UNPREPARED: &str = "The test asks for a power loss, but unsynced writes were not tracked. Add the line \
     `# uses ovid-control` to the system file.";
 const SOURCE_BYTES_MAX: u64 = 1 << 20;
-/// The folder of the command, as a host sees it.
-const PROGRAMS: &str = "/tmp/.ovid/bin";
 /// The key of the record that announces a request.
 pub(crate) const RECORD: &str = "ovid_control";
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const FAILED: i32 = 1;
-const MISUSED: i32 = 2;
-const REQUEST_BYTES_MAX: u64 = 64 << 10;
 const PORT_POLL_MIN: Duration = Duration::from_millis(5);

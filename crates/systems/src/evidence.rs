@@ -37,6 +37,8 @@ pub(crate) struct Observations {
     pub(crate) properties: Properties,
     pub(crate) has_false_assertion: bool,
     pub(crate) has_asserting_server: bool,
+    /// Whether the test has heard from a container through `docker`, and so without the network.
+    pub(crate) has_container_output: bool,
     pub(crate) suite: Progress,
     /// Whether the suite has begun its phase before the faults.
     pub(crate) has_run_suite: bool,
@@ -232,7 +234,7 @@ impl Evidence {
             &mut self.properties,
             name,
             properties::Kind::Sometimes,
-            is_heard.then_some(true),
+            (is_heard || seen.has_container_output).then_some(true),
         );
     }
 

@@ -1,6 +1,7 @@
 //! The file that describes a system. docs/build/systems.md is its manual.
 
 mod command;
+mod containers;
 mod fault_kinds;
 mod layout;
 mod limits;
@@ -29,10 +30,11 @@ use ovid_maelstrom::session::threads::LONGEST_HOLD;
 
 pub(crate) use self::command::Command;
 use self::command::{Scope, expand};
+use self::containers::Containers;
 pub(crate) use self::fault_kinds::{Custom, Kind};
 pub(crate) use self::layout::Layout;
 pub(crate) use self::limits::{Limit, Limits};
-pub(crate) use self::services::Permissions;
+pub(crate) use self::services::{Permissions, main_command};
 pub(crate) use self::suite::{Phase, Suite};
 use self::templates::Finder;
 pub(crate) use self::test::{CHECKS, Driver, Role, Test};
@@ -52,6 +54,7 @@ pub(crate) struct System {
     pub(crate) layout: Layout,
     pub(crate) images: Images,
     pub(crate) compose: Option<Project>,
+    pub(crate) containers: Containers,
     pub(crate) binds: OnceLock<Binds>,
     pub(crate) server_folder: OnceLock<ServerFolder>,
     /// See [`control::is_mentioned`].
@@ -119,7 +122,7 @@ struct Fleet {
 }
 
 impl System {
-    pub(crate) fn read(path: &Path, permissions: Permissions) -> anyhow::Result<Self> {
+    pub(crate) fn read(path: &Path, permissions: Permissions<'_>) -> anyhow::Result<Self> {
         let (name, mut source) = (path.display(), String::new());
         let file = std::fs::File::open(path);
         file.and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut source))
@@ -221,6 +224,7 @@ impl System {
         let files = self.servers.iter().flat_map(|server| server.files.values());
         commands
             .chain(cases)
+            .chain(self.containers.commands.values())
             .flat_map(|command| command.env.values().chain([&command.text]))
             .chain(files)
             .map(String::as_str)
@@ -231,13 +235,14 @@ impl System {
         Self::load(source, base, Permissions::default())
     }
 
-    fn load(source: &str, base: &Path, permissions: Permissions) -> Result<Self, Mistake> {
+    fn load(source: &str, base: &Path, permissions: Permissions<'_>) -> Result<Self, Mistake> {
         let document = document::parse(source)?;
         let keys = [&KEYS[..], &WORKLOAD_KEYS[..], &services::KEYS[..]].concat();
         let top = Item::root(source, &document)
             .table(&keys, |key| role_keys().contains(&key).then_some("belongs under [servers]"))?;
-        let Fleet { servers, layout, images, compose, scope, is_built } =
+        let Fleet { mut servers, mut layout, images, compose, scope, is_built } =
             Fleet::new(&top, base, permissions)?;
+        let containers = Containers::new(&top, &scope, &mut servers, &mut layout)?;
         let finder = Finder { servers: &servers, base: compose.as_ref().map_or(base, |it| &it.folder) };
         let mut test = Test::new(&top, scope.clone(), base, &layout, &finder)?;
         test.build.take_if(|_| is_built);
@@ -276,6 +281,7 @@ impl System {
             layout,
             images,
             compose,
+            containers,
             binds: OnceLock::new(),
             server_folder: OnceLock::new(),
             mentions_control: if source.contains(control::NAME) { true.into() } else { OnceLock::new() },
@@ -290,7 +296,7 @@ impl System {
 }
 
 impl Fleet {
-    fn new(top: &Table<'_>, base: &Path, permissions: Permissions) -> Result<Self, Mistake> {
+    fn new(top: &Table<'_>, base: &Path, permissions: Permissions<'_>) -> Result<Self, Mistake> {
         let has_roles = top.get("servers").is_some() || top.get("test").or(top.get("compose")).is_none();
         let roles = if has_roles { roles(top.require("servers", "[servers]")?)? } else { Vec::new() };
         let is_built = services::are_used(top, &roles);
@@ -299,7 +305,7 @@ impl Fleet {
         }
         let last_id = roles.iter().flat_map(|role| &role.ids).copied().max().unwrap_or(0);
         let images = services::images(top, base, permissions)?;
-        let compose = services::project(top, base, &images, last_id)?;
+        let compose = services::project(top, base, &images, last_id, permissions)?;
         let members = services::members(top, compose.as_ref(), last_id + 1)?;
         let layout = Layout::new(top, &roles, &members)?;
         // Files of 0.3.0 may have other braces in these variables.
@@ -342,6 +348,16 @@ impl Server {
         scope: &Scope,
         container: Option<Arc<Container>>,
     ) -> Result<Self, Mistake> {
+        let run = match &container {
+            Some(container) => {
+                vec![main_command(container, role.get("run").unwrap_or(role.whole).line())]
+            }
+            None => scope.lines(role.require("run", "run = \"./server --listen {address}:8000\"")?)?,
+        };
+        Ok(Self { run, container, ..Self::without_command(id, role, top, scope)? })
+    }
+
+    fn without_command(id: u32, role: &Table<'_>, top: &Table<'_>, scope: &Scope) -> Result<Self, Mistake> {
         let inherited = |key| role.get(key).or(top.get(key));
         let file = |item: Item<'_>| {
             let mut parts = Path::new(item.key).components().peekable();
@@ -367,13 +383,8 @@ impl Server {
         let timeout = |key| Ok(seconds(role, key, TIMEOUTS)?.unwrap_or(Duration::from_secs(10)));
         Ok(Self {
             id,
-            run: match &container {
-                Some(container) => {
-                    vec![services::main_command(container, role.get("run").unwrap_or(role.whole).line())]
-                }
-                None => scope.lines(role.require("run", "run = \"./server --listen {address}:8000\"")?)?,
-            },
-            container,
+            run: Vec::new(),
+            container: None,
             service: None,
             files: role.entries("files")?.into_iter().map(file).collect::<Result<_, _>>()?,
             setup: role.get("setup").map(|item| scope.script(item)).transpose()?,

@@ -31,7 +31,9 @@ use crate::tools;
 #[derive(Debug)]
 pub(crate) struct Images {
     /// Archives and OCI layouts. With `None`, the local Docker or Podman has the images.
-    paths: Option<Vec<PathBuf>>,
+    pub(crate) paths: Option<Vec<PathBuf>>,
+    /// The names that the images in some of the paths get in place of their own.
+    names: Vec<(String, PathBuf)>,
     /// The largest size of one image, or of a compressed archive, when it is unpacked.
     bytes_max: u64,
     state: Mutex<State>,
@@ -66,7 +68,18 @@ struct State {
 
 impl Images {
     pub(crate) fn new(paths: Option<Vec<PathBuf>>, bytes_max: u64) -> Self {
-        Self { paths, bytes_max, state: Mutex::default() }
+        Self { paths, names: Vec::new(), bytes_max, state: Mutex::default() }
+    }
+
+    /// Takes the values of `--images`.
+    pub(crate) fn given(values: &[String], bytes_max: u64) -> Self {
+        let mut images = Self::new(Some(Vec::new()), bytes_max);
+        for value in values {
+            let named = value.split_once('=').filter(|_| !value.starts_with('/'));
+            images.names.extend(named.map(|(name, path)| (tagged(name), path.into())));
+            images.paths.get_or_insert_default().push(named.map_or(value.as_str(), |it| it.1).into());
+        }
+        images
     }
 
     /// Unpacks the image unless the cache has it. A name gives the same result for the whole session.
@@ -78,7 +91,7 @@ impl Images {
         let image = match &self.paths {
             Some(paths) => {
                 for path in &paths[state.archives.len()..] {
-                    state.archives.push(Archive::open(Origin::Path(path.clone()), self.bytes_max)?);
+                    state.archives.push(self.open(path)?);
                 }
                 find_saved(&state.archives, name)?
             }
@@ -109,6 +122,16 @@ impl Images {
     /// Those that have been asked for, by name.
     pub(crate) fn digests(&self) -> BTreeMap<String, Digests> {
         self.state().found.values().flatten().map(|it| (it.name.clone(), it.digests.clone())).collect()
+    }
+
+    /// A given name hides any other image with that name.
+    fn open(&self, path: &Path) -> anyhow::Result<Archive> {
+        let mut archive = Archive::open(Origin::Path(path.to_owned()), self.bytes_max)?;
+        for entry in &mut archive.entries {
+            entry.names.retain(|own| self.names.iter().all(|(name, other)| name != own && other != path));
+            entry.names.extend(self.names.iter().filter(|it| it.1 == path).map(|it| it.0.clone()));
+        }
+        Ok(archive)
     }
 
     fn find_local(&self, name: &str, state: &mut State) -> anyhow::Result<Option<Image>> {
@@ -163,6 +186,23 @@ impl Image {
     }
 }
 
+/// The form in which the names of images are compared.
+pub(crate) fn tagged(name: &str) -> String {
+    Reference::parse(name).tagged
+}
+
+/// Fills the cache, so that runs with these values of `--images` only read it.
+pub(crate) fn unpack_all(values: &[String]) -> anyhow::Result<()> {
+    let (images, own) = (Images::given(values, MIB_MAX << 20), format!("linux/{}", architecture()));
+    for path in images.paths.iter().flatten() {
+        let archive = images.open(path)?;
+        for entry in archive.entries.iter().filter(|entry| entry.platform == own) {
+            cache::root(entry.names.first().unwrap_or(&entry.id), &archive, entry)?;
+        }
+    }
+    Ok(())
+}
+
 fn entries(archives: &[Archive]) -> impl Iterator<Item = (&Archive, &Entry)> {
     archives.iter().flat_map(|archive| archive.entries.iter().map(move |entry| (archive, entry)))
 }
@@ -199,3 +239,6 @@ fn choose(name: &str, matches: &[(&Archive, &Entry)]) -> anyhow::Result<Option<I
     let image = Image::unpack(name, archive, entry);
     image.map(Some).with_context(|| format!("cannot unpack the image {name} from {}", archive.origin))
 }
+
+/// The default of `image-limit`.
+pub(crate) const MIB_MAX: u64 = 16_384;

@@ -7,7 +7,7 @@
 //! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`]. The runs
 //! of a [`search`] [`reuse`] the snapshots of earlier ones, which makes it cheap to try [`crash_points`].
 //! The tests of a [`suite`] are judged one by one. A server may be a [`container`] with an [`image`], and
-//! the services of a [`compose`] project are such servers.
+//! the services of a [`compose`] project are such servers. So are those that a test creates with [`docker`].
 
 mod aim;
 mod args;
@@ -20,6 +20,7 @@ mod container;
 mod control;
 mod crash_points;
 mod damage;
+mod docker;
 mod document;
 mod evidence;
 mod faults;
@@ -66,6 +67,8 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     let args = &args.resolved();
     let result = if args.init {
         folder::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
+    } else if args.only_unpack {
+        image::unpack_all(&args.images).map(|()| Validity::Valid)
     } else if args.only_build {
         let build = |system: file::System| {
             suite::build(system.test.build.as_ref(), &folder::parent(&args.file).canonicalize()?)
@@ -79,6 +82,7 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     };
     // Status 1 must mean that the system is wrong.
     Ok(ovid_maelstrom::results::exit_code(result.unwrap_or_else(|error| {
+        reports::tell_grader(args, &error);
         ovid_agent::text::print_note(&ovid_agent::text::printable(&format!("ovid: {error:#}"), "\n\t"));
         Validity::Unknown
     })))

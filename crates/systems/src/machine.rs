@@ -52,7 +52,7 @@ impl Surroundings {
     pub(crate) fn new(system: &System, folder: &Path, hosts: &[u32]) -> io::Result<Self> {
         let mut names = vec![("localhost".to_owned(), Ipv4Addr::LOCALHOST)];
         let mut lines = vec!["127.0.0.1 localhost\n::1 localhost\n".to_owned()];
-        for &host in hosts {
+        for &host in hosts.iter().filter(|&&host| !system.is_spare(host)) {
             let (aliases, address) = (system.layout.aliases(host), system.address(host));
             lines.push(format!("{address} {}\n", aliases.join(" ")));
             // The names of a service depend on who asks, and on whether it runs.

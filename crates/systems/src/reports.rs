@@ -113,6 +113,15 @@ pub(crate) fn clear(args: &SystemArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Gives the grader a report with only an error. Without one, it shows our standard error.
+pub(crate) fn tell_grader(args: &SystemArgs, error: &anyhow::Error) {
+    if let Some(path) = args.json.as_ref().filter(|_| args.for_grader) {
+        let report =
+            json!({"error": format!("{error:#}"), "build_failed": error.is::<crate::suite::BuildFailure>()});
+        let _ = fs::write(path, report.to_string());
+    }
+}
+
 impl Outcome {
     /// A seed stays valid only if its evidence has no gap. One seed may miss the faults, but not all.
     pub(crate) fn new(args: &SystemArgs, plan: Plan, mut summaries: Vec<Summary>) -> Self {
@@ -197,6 +206,7 @@ impl Outcome {
     pub(crate) fn publish(&self, args: &SystemArgs) -> anyhow::Result<()> {
         let mut json = json!(self);
         (json["valid"], json["properties"]) = (json!(self.validity()), json!(self.totals()));
+        json["gaps"] = json!(self.gaps());
         json["tests"] = json!(self.tests());
         for (path, text) in [(&args.json, format!("{json:#}\n")), (&args.junit, self.junit())] {
             if let Some(path) = path {
@@ -350,8 +360,12 @@ impl Outcome {
         ];
         let actions: BTreeSet<_> = all().flat_map(|it| it.controls.keys()).collect();
         let uses = |action| all().filter_map(|it| it.controls.get(action)).sum::<usize>();
-        let actions: Vec<_> = actions.into_iter().map(|it| format!("{} {it}", uses(it))).collect();
-        rows.extend((!actions.is_empty()).then(|| ("actions of ovid-control", actions.join(", "))));
+        for (title, is_docker) in [("actions of ovid-control", false), ("actions of docker", true)] {
+            let own = actions.iter().filter(|it| it.starts_with("docker ") == is_docker);
+            let own: Vec<_> =
+                own.map(|&it| format!("{} {}", uses(it), it.trim_start_matches("docker "))).collect();
+            rows.extend((!own.is_empty()).then(|| (title, own.join(", "))));
+        }
         let points = all().map(|it| it.crash_points_tried).sum::<usize>();
         rows.extend((points > 0).then(|| ("crash points tried", points.to_string())));
         let restarts = all().map(|it| it.restarts).sum::<usize>();

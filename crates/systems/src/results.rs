@@ -141,10 +141,11 @@ fn report(
             report.doubt(gap.clone());
         }
     }
-    let servers = plural(session.subject.servers.len(), "server");
+    let count = session.subject.servers.len() - session.subject.containers.spares.len();
+    let servers = plural(count, "server");
     let subject =
         if session.subject.has_workload() { session.options.workload.title() } else { "the test".to_owned() };
-    let place = if session.subject.servers.is_empty() { String::new() } else { format!(" on {servers}") };
+    let place = if count == 0 { String::new() } else { format!(" on {servers}") };
     report.title = format!("{subject}{place} of {}", args.title());
     // The run names a client after its server.
     for finding in

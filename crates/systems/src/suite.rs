@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::compilation::BuildFailure;
 use self::runner::Runner;
 use crate::file::{Command, Test};
 

@@ -4,16 +4,21 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use ovid_agent::text::printable;
 use ovid_engine::links::Cut;
 use serde_json::json;
 
 use super::{Cluster, FOREVER, News};
+use crate::container::{Container, Restart};
 use crate::control;
+use crate::docker::daemon::Daemon;
 use crate::faults::Fault;
-use crate::file::System;
+use crate::file::{Command, System};
 use crate::hosts::{self, CLIENTS};
+use crate::machine::Machine;
 use crate::tasks::Context;
 
 /// The state in which the test wants a server.
@@ -23,6 +28,10 @@ pub(crate) struct Orders {
     pub(crate) is_paused: bool,
     /// These variables override those of the file.
     pub(crate) env: Vec<(String, String)>,
+    /// So do these, until the test starts the server again. With a policy, an exit does not fail the run.
+    pub(crate) command: Option<Command>,
+    pub(crate) restart: Option<Restart>,
+    pub(crate) stop_timeout: Option<Duration>,
 }
 
 /// Why links are cut. A link works again when it has no cause left.
@@ -38,6 +47,7 @@ pub(crate) enum Cause {
 pub(crate) struct Withheld {
     servers: Vec<u32>,
     cuts: Vec<Cause>,
+    docker: Daemon,
 }
 
 impl Orders {
@@ -72,7 +82,8 @@ impl Context<'_> {
 
     /// Gives back all other servers and links, which a test that was cut short may have taken away.
     pub(crate) fn withhold_only(&self, kept: &Withheld) {
-        let Withheld { servers, cuts } = self.cluster().withheld();
+        self.cluster().restore_containers(&kept.docker);
+        let Withheld { servers, cuts, .. } = self.cluster().withheld();
         for cause in cuts.into_iter().filter(|it| !kept.cuts.contains(it)) {
             self.cluster().annotate(None, "the links that the suite has left cut are restored");
             self.cluster().restore_links(cause);
@@ -80,9 +91,8 @@ impl Context<'_> {
         for id in servers.into_iter().filter(|it| !kept.servers.contains(it)) {
             let text = format!("{}, which the suite has left down, runs again", self.system().name(id));
             self.cluster().annotate(None, &text);
-            self.cluster().orders(id).is_paused = false;
-            self.cluster().set_paused(id, false);
-            if std::mem::take(&mut self.cluster().orders(id).is_stopped) {
+            self.cluster().order_pause(id, false);
+            if self.cluster().order_start(id) {
                 self.spawn(self.clone().bring_up(id));
             }
         }
@@ -117,7 +127,7 @@ impl Context<'_> {
             let is_same = |it: &mut Cluster<'_>| it.is_serving(id) && it.node(id).starts == starts;
             let has_ended =
                 |it: &mut Cluster<'_>| it.node(id).process.as_ref().is_some_and(|it| it.has_ended);
-            let timeout = system.server(id).stop_timeout;
+            let timeout = self.cluster().orders(id).stop_timeout.unwrap_or(system.server(id).stop_timeout);
             self.wait(began + timeout, |cluster| !is_same(cluster) || has_ended(cluster)).await;
             let mut cluster = self.cluster();
             cluster.conditions(id).holds -= 1;
@@ -143,6 +153,69 @@ impl Cluster<'_> {
         &mut self.node(id).orders
     }
 
+    /// Lets a stopped server start again. Returns whether it was stopped.
+    pub(crate) fn order_start(&mut self, id: u32) -> bool {
+        let orders = self.orders(id);
+        if !orders.is_stopped {
+            return false;
+        }
+        *orders = Orders { env: std::mem::take(&mut orders.env), ..Orders::default() };
+        true
+    }
+
+    /// Keeps a server down, once the caller has ended its process.
+    pub(crate) fn order_stop(&mut self, id: u32) {
+        self.orders(id).is_stopped = true;
+        self.orders(id).is_paused = false;
+    }
+
+    pub(crate) fn order_pause(&mut self, id: u32, is_paused: bool) {
+        self.orders(id).is_paused = is_paused;
+        self.set_paused(id, is_paused);
+    }
+
+    /// Gives a server that is down a host name, the addresses of its networks, and perhaps an image.
+    pub(crate) fn replace_machine(
+        &mut self,
+        id: u32,
+        hostname: &str,
+        container: Option<&Arc<Container>>,
+    ) -> anyhow::Result<()> {
+        let (node, system) = (&self.nodes[&id], self.system);
+        assert!(node.process.is_none(), "the files of a running server cannot be replaced");
+        let mut addresses: Vec<_> = node.networks.iter().flatten().map(|it| it.address).collect();
+        if addresses.is_empty() {
+            addresses.push(system.address(id));
+        }
+        let binds = system.binds.get().expect("the session has begun");
+        let machine = match container {
+            _ if node.is_installed => node.machine.clone(),
+            Some(container) => {
+                Machine::of_container(&node.name, &addresses, &self.surroundings, container, binds)?
+            }
+            None => Machine::new(&node.name, addresses[0], &self.surroundings, system.server_folder.get())?,
+        };
+        self.node(id).machine = machine.sibling(hostname, addresses[0]);
+        Ok(())
+    }
+
+    /// The host whose files the process of a host has.
+    pub(crate) fn disk_of(&self, host: u32) -> u32 {
+        self.nodes[&host].process.as_ref().and_then(|it| it.commands[0].service).unwrap_or(host)
+    }
+
+    pub(crate) fn has_networks(&self, host: u32) -> bool {
+        self.nodes[&host].networks.is_some()
+    }
+
+    /// Ends the run without a verdict. The test gets a moment to log its reply, but no later failure counts.
+    pub(crate) fn abandon(&mut self, why: String) -> anyhow::Result<()> {
+        self.is_abandoned = true;
+        self.tell(News::Abandoned(Some(why)));
+        self.has_changed = false;
+        self.run_until(self.engine.now() + LAST_WORDS_TIME)
+    }
+
     /// Whether the test keeps a server from running.
     pub(crate) fn is_suspended(&self, id: u32) -> bool {
         let orders = &self.nodes[&id].orders;
@@ -150,10 +223,13 @@ impl Cluster<'_> {
     }
 
     pub(crate) fn withheld(&self) -> Withheld {
-        let is_withheld = |id: &u32| self.is_suspended(*id) && !self.nodes[id].status.is_finished;
+        let is_withheld = |id: &u32| {
+            self.is_suspended(*id) && !self.nodes[id].status.is_finished && !self.system.is_spare(*id)
+        };
         Withheld {
             servers: self.system.servers.iter().map(|it| it.id).filter(is_withheld).collect(),
             cuts: self.cuts.keys().copied().filter(|it| it.is_of_test()).collect(),
+            docker: self.docker.clone(),
         }
     }
 
@@ -162,6 +238,7 @@ impl Cluster<'_> {
         let is_withheld = |id| self.is_suspended(id) && !self.is_idle(id);
         self.system.servers.iter().any(|server| is_withheld(server.id))
             || self.cuts.keys().any(|it| it.is_of_test())
+            || self.docker.has_cut_off_service(self.system)
     }
 
     /// Whether the run keeps track of what a server has not synced. That is costly with mapped files.
@@ -175,7 +252,8 @@ impl Cluster<'_> {
             self.start(host, self.system.server(host - CLIENTS).client.as_slice(), true, None)?;
             self.send(host, self.nodes[&host].introduction.clone());
         } else if self.may_start(host) && self.nodes[&host].is_installed {
-            self.start(host, &self.system.server(host).run, true, None)?;
+            let ordered = self.orders(host).command.clone().map(|command| vec![command]);
+            self.start(host, ordered.as_ref().unwrap_or(&self.system.server(host).run), true, None)?;
             self.note_start(host);
             self.apply_conditions(host);
             self.set_paused(host, self.nodes[&host].orders.is_paused);
@@ -296,4 +374,5 @@ impl Cluster<'_> {
     }
 }
 
+const LAST_WORDS_TIME: Duration = Duration::from_millis(20);
 const LOSSES_SHOWN: usize = 5;

@@ -302,8 +302,12 @@ impl Cluster<'_> {
         let conditions = &node.conditions;
         let is_excused =
             conditions.holds > 0 || conditions.damage.is_some() || conditions.excused_until >= Some(now);
-        if let Some(policy) =
-            node.machine.container.as_ref().and_then(|it| it.restart).filter(|_| process.is_service)
+        // The file's command for an image may need a program that this machine lacks.
+        let has_run = node.machine.container.is_some() || !matches!(status.code(), Some(126 | 127));
+        let ordered = node.orders.restart.filter(|_| has_run);
+        if let Some(policy) = ordered
+            .or(node.machine.container.as_ref().and_then(|it| it.restart))
+            .filter(|_| process.is_service)
         {
             self.judge_exit(host, policy, status, is_excused);
             return Ok(());

@@ -9,10 +9,10 @@ impl Cluster<'_> {
     /// Ends the run without a verdict. Call this before the host's process is removed, so that the message
     /// can name its command. Later failures do not count, since the limit may have caused them.
     pub(crate) fn reach_limit(&mut self, host: u32, limit: Limit, program: Option<&str>) {
-        if self.has_reached_limit {
+        if self.is_abandoned {
             return;
         }
-        self.has_reached_limit = true;
+        self.is_abandoned = true;
         let node = &self.nodes[&host];
         let running = match &node.process {
             Some(process) => format!(" while running {}", listed(process.commands.iter().map(describe))),

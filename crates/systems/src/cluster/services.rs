@@ -178,10 +178,10 @@ impl Cluster<'_> {
         }
     }
 
-    /// Whether a server is a job that has ended, or a spare that has never run.
+    /// Whether a server is a job that has ended, or a spare that is not in use.
     pub(super) fn is_idle(&self, id: u32) -> bool {
         let node = &self.nodes[&id];
-        node.status.is_finished || node.starts == 0 && node.orders.is_stopped
+        node.status.is_finished || (node.starts == 0 || self.system.is_spare(id)) && node.orders.is_stopped
     }
 
     /// Why a service is not ready, apart from its `ready` command.
@@ -249,13 +249,14 @@ impl Cluster<'_> {
             && (node.status.was_disturbed || self.is_disturbed(id))
             && is_early;
         let (name, how) = (node.name.clone(), describe_exit(exit) + &self.last_output(id));
+        let is_left_to_test = node.orders.restart.is_some() && !is_premature;
         if is_by_policy {
             let status = self.status(id);
             status.restarts += 1;
             status.backoff =
                 if is_early { (2 * status.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX) } else { BACKOFF_MIN };
-        } else if (exit.success() || self.is_optional_job(server)) && !server.restarts {
-            if !self.seen.faults.is_empty() || !exit.success() {
+        } else if (exit.success() || self.is_optional_job(server)) && !server.restarts || is_left_to_test {
+            if !self.seen.faults.is_empty() || !exit.success() || is_left_to_test {
                 self.annotate(None, &format!("{name} stays down after {}", describe_exit(exit)));
             }
             self.orders(id).is_stopped = true;

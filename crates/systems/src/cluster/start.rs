@@ -11,9 +11,10 @@ use ovid_engine::{PowerLoss, Program};
 use serde_json::json;
 
 use super::{Cluster, Process};
+use crate::control::mailbox;
 use crate::file::{Command, Limit};
+use crate::hosts;
 use crate::machine::Machine;
-use crate::{control, hosts};
 
 impl Cluster<'_> {
     pub(super) fn start(
@@ -26,7 +27,10 @@ impl Cluster<'_> {
         let service = commands[0].service;
         self.on_disk(service.unwrap_or(host), (), Machine::prepare)?;
         if hosts::is_test(host) {
-            self.on_disk(service.unwrap_or(host), (), control::install)?;
+            let has_docker = self.system.has_docker();
+            self.on_disk(service.unwrap_or(host), (), move |machine, files| {
+                mailbox::install(machine, files, has_docker)
+            })?;
         }
         let program = self.program(host, commands, is_service, variable);
         self.add_process(host, commands, is_service)?;
@@ -72,7 +76,12 @@ impl Cluster<'_> {
         environment.extend(variable.map(|(name, it)| (name.into(), it.into())));
         environment.extend(node.orders.env.iter().map(|(name, value)| (name.into(), value.into())));
         if hosts::is_test(host) {
-            control::add_variables(host, environment);
+            mailbox::add_variables(
+                host,
+                lent.as_ref().unwrap_or(&node.machine),
+                self.system.has_docker(),
+                environment,
+            );
         }
         program.epoch_ns = self.system.layout.epoch_ns;
         if is_service && !is_client && self.can_lose_writes(host) {

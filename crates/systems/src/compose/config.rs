@@ -13,12 +13,12 @@ use crate::{folder, tools};
 
 /// The project and its folder. The paths of its own files are relative.
 pub(super) fn read(settings: &Settings<'_>) -> anyhow::Result<(Value, PathBuf)> {
-    let first = settings.files.first().context("`compose` must name a file")?;
-    for path in &settings.files {
+    let files = settings.prepared.map_or_else(|| settings.files.clone(), |it| vec![it.to_owned()]);
+    let first = files.first().context("`compose` must name a file")?;
+    for path in &files {
         ensure!(path.is_file(), "there is no file {}", path.display());
     }
-    let is_saved =
-        settings.files.len() == 1 && first.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"));
+    let is_saved = files.len() == 1 && first.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"));
     let text = if is_saved {
         read_text(first).with_context(|| format!("cannot read {}", first.display()))?
     } else {

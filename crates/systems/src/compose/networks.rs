@@ -54,18 +54,18 @@ impl Networks {
         for (key, name) in [("default", format!("{project}_default")), (BRIDGE, "bridge".to_owned())] {
             all.networks.entry(key.to_owned()).or_insert(Network { name, pool: 0..0, is_internal: false });
         }
-        // Docker's default pools, with more of the small ones.
-        let large = (18..32).map(|it| hosts(Ipv4Addr::new(172, it, 0, 0), 16));
-        let small = (0..=255).map(|it| hosts(Ipv4Addr::new(192, 168, it, 0), 24));
         let chosen: Vec<_> = all.networks.values().map(|it| it.pool.clone()).collect();
-        let mut free = large
-            .chain(small)
+        let mut free = default_pools()
             .filter(|pool| chosen.iter().all(|it| it.end <= pool.start || pool.end <= it.start));
         for network in all.networks.values_mut().filter(|it| it.pool.is_empty()) {
             network.pool = free.next().context("the project has too many networks")?;
             all.used_addresses.insert(network.pool.start.into());
         }
         Ok(all)
+    }
+
+    pub(super) fn pools(&self) -> Vec<(String, Range<u32>)> {
+        self.networks.values().map(|it| (it.name.clone(), it.pool.clone())).collect()
     }
 
     pub(super) fn join(&mut self, service: &str, fields: &mut Fields<'_>) -> anyhow::Result<()> {
@@ -196,7 +196,14 @@ fn ports(service: &str, fields: &mut Fields<'_>) -> anyhow::Result<Vec<(RangeInc
     Ok(ports)
 }
 
-fn parse_subnet(text: &str) -> anyhow::Result<Range<u32>> {
+/// Docker's default pools, with more of the small ones.
+pub(crate) fn default_pools() -> impl Iterator<Item = Range<u32>> {
+    let large = (18..32).map(|it| hosts(Ipv4Addr::new(172, it, 0, 0), 16));
+    let small = (0..=255).map(|it| hosts(Ipv4Addr::new(192, 168, it, 0), 24));
+    large.chain(small)
+}
+
+pub(crate) fn parse_subnet(text: &str) -> anyhow::Result<Range<u32>> {
     let parts =
         text.split_once('/').and_then(|(first, bits)| Some((first.parse().ok()?, bits.parse().ok()?)));
     let parts = parts.filter(|&(first, bits)| is_usable(first) && (8..=30).contains(&bits));

@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Parser};
 
-use crate::file::Layout;
-
 /// Controls the servers of `ovid test`
 #[derive(Parser)]
 #[command(name = "ovid-control")]
@@ -60,10 +58,13 @@ pub(super) struct Servers {
 
 impl Request {
     /// The ids of the servers that it names, or a message. Only a partition has more than one group.
-    pub(super) fn groups(&self, layout: &Layout) -> Result<Vec<Vec<u32>>, String> {
+    pub(super) fn groups(
+        &self,
+        id_of: impl Fn(&str) -> Result<u32, String>,
+    ) -> Result<Vec<Vec<u32>>, String> {
         let mut seen = BTreeSet::new();
         let mut find = |name: &str| {
-            let id = layout.find(name)?;
+            let id = id_of(name)?;
             if seen.insert(id) { Ok(id) } else { Err(format!("{name} is named twice")) }
         };
         match self {
@@ -86,7 +87,7 @@ impl Request {
     }
 }
 
-fn variable(text: &str) -> Result<(String, String), &'static str> {
+pub(crate) fn variable(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text.split_once('=').filter(|it| !it.0.is_empty()).ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }

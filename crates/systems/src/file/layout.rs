@@ -41,7 +41,7 @@ impl Layout {
     pub(super) fn new(top: &Table<'_>, roles: &[Group<'_>], members: &[Member<'_>]) -> Result<Self, Mistake> {
         let mut layout = Self {
             // A container has its own loopback addresses, and does not expect its peers there.
-            network: if members.is_empty() {
+            network: if members.is_empty() && top.get("containers").is_none() {
                 Ipv4Addr::new(127, 0, 0, 0)
             } else {
                 Ipv4Addr::new(172, 17, 0, 0)
@@ -109,6 +109,14 @@ impl Layout {
             let address = self.address(id);
             self.aliases(id).into_iter().map(move |name| (format!("{name}.address"), address.to_string()))
         })
+    }
+
+    pub(super) fn add_spare(&mut self, id: u32, name: String, item: Item<'_>) -> Result<(), Mistake> {
+        if self.find(&name).is_ok() {
+            return Err(item.mistake(format!("the name `{name}` is reserved for the test's containers")));
+        }
+        self.names.insert(id, name);
+        Ok(())
     }
 
     fn add_service(

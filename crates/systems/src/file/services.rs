@@ -16,10 +16,13 @@ use crate::image::Images;
 
 /// What reading a file may do beyond that.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Permissions {
+pub(crate) struct Permissions<'a> {
     /// Whether to run `build`, which must come before the images are read.
     pub(crate) builds: bool,
     pub(crate) asks_docker: bool,
+    /// What the grader has prepared in place of the file's `images` and `compose`.
+    pub(crate) images: &'a [String],
+    pub(crate) compose: Option<&'a Path>,
 }
 
 /// A container of the project, with the table `[services.NAME]` of its service.
@@ -47,9 +50,12 @@ pub(super) fn build(top: &Table<'_>, base: &Path) -> Result<(), Mistake> {
     crate::suite::build(Some(&command), &Path::new(".").join(base)).map_err(|error| item.failure(&error))
 }
 
-pub(super) fn images(top: &Table<'_>, base: &Path, permissions: Permissions) -> Result<Images, Mistake> {
+pub(super) fn images(top: &Table<'_>, base: &Path, permissions: Permissions<'_>) -> Result<Images, Mistake> {
     let paths = texts(top, "images")?.or((!permissions.asks_docker).then(Vec::new));
-    let mib = top.get("image-limit").map_or(Ok(16_384), |item| item.integer(1..=1 << 24))?;
+    let mib = top.get("image-limit").map_or(Ok(crate::image::MIB_MAX), |item| item.integer(1..=1 << 24))?;
+    if !permissions.images.is_empty() {
+        return Ok(Images::given(permissions.images, mib << 20));
+    }
     Ok(Images::new(paths.map(|all| all.iter().map(|it| base.join(it)).collect()), mib << 20))
 }
 
@@ -59,6 +65,7 @@ pub(super) fn project(
     base: &Path,
     images: &Images,
     servers: u32,
+    permissions: Permissions<'_>,
 ) -> Result<Option<Project>, Mistake> {
     let Some(item) = top.get("compose") else {
         return match ["profiles", "ignore", "omit", "services"].iter().find_map(|key| top.get(key)) {
@@ -67,6 +74,7 @@ pub(super) fn project(
         };
     };
     let settings = Settings {
+        prepared: permissions.compose,
         files: texts(top, "compose")?.iter().flatten().map(|name| base.join(name)).collect(),
         profiles: texts(top, "profiles")?,
         ignored: texts(top, "ignore")?.unwrap_or_default(),
@@ -144,7 +152,7 @@ pub(super) fn container(
 }
 
 /// What messages show as the command of a container.
-pub(super) fn main_command(container: &Container, line: usize) -> Command {
+pub(crate) fn main_command(container: &Container, line: usize) -> Command {
     let words: Vec<_> = container.arguments.iter().map(|word| quoted(word)).collect();
     Command { text: words.join(" "), line, env: BTreeMap::new(), service: None }
 }
@@ -205,7 +213,7 @@ fn texts<'a>(table: &Table<'a>, key: &str) -> Result<Option<Vec<&'a str>>, Mista
 }
 
 /// The general keys.
-pub(super) const KEYS: [&str; 7] =
-    ["compose", "profiles", "ignore", "omit", "services", "images", "image-limit"];
+pub(super) const KEYS: [&str; 8] =
+    ["compose", "profiles", "ignore", "omit", "services", "images", "image-limit", "containers"];
 const SERVICE_KEYS: [&str; 6] = ["faults", "ready", "ready-timeout", "client", "start", "restart"];
 const SHELL_SYNTAX: [char; 12] = ['$', '`', ';', '&', '|', '<', '>', '(', '*', '?', '[', '~'];

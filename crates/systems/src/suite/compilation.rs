@@ -27,6 +27,16 @@ struct Start {
     binary: PathBuf,
 }
 
+/// The quoted output of a compiler.
+#[derive(Debug)]
+pub(crate) struct BuildFailure(String);
+
+impl std::fmt::Display for BuildFailure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the build has failed, so nothing was tested:{}", self.0)
+    }
+}
+
 /// Runs `script` on this machine, in place of `command`.
 pub(super) fn run(command: &Command, script: &str, base: &Path) -> anyhow::Result<()> {
     print_note(&format!("building: {}", printable(command.text.trim(), "\n")));
@@ -34,7 +44,7 @@ pub(super) fn run(command: &Command, script: &str, base: &Path) -> anyhow::Resul
     shell.arg("-ec").arg(format!("exec 2>&1\n{script}")).current_dir(base).envs(&command.env);
     let output = shell.stdin(Stdio::null()).output().context("cannot start the build")?;
     let text = quotation(&printable(&excerpt(&String::from_utf8_lossy(&output.stdout)), "\n\t"));
-    ensure!(output.status.success(), "the build has failed, so nothing was tested:{text}");
+    ensure!(output.status.success(), BuildFailure(text));
     Ok(())
 }
 

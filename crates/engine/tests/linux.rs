@@ -5,6 +5,9 @@
 #[path = "../../../tests/support/skip.rs"]
 mod skip;
 
+#[path = "linux/containers.rs"]
+mod containers;
+
 use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -85,10 +88,13 @@ fn with_notices(words: &[&str], seed: u64, mut note: impl FnMut(String)) -> Opti
     );
 }
 
-/// Compares line by line, and shows the lines before each seed's or case's first difference.
 fn assert_agrees(words: &[&str], seed: u64) {
     let Some(emulated) = in_engine(words, seed) else { return };
-    let real = output(Command::new(&*PYTHON).args(arguments(words)));
+    assert_same_lines(&output(Command::new(&*PYTHON).args(arguments(words))), &emulated);
+}
+
+/// Shows the lines before each seed's or case's first difference.
+fn assert_same_lines(real: &str, emulated: &str) {
     let pairs: Vec<_> = real.lines().zip(emulated.lines()).collect();
     let differences =
         pairs.chunk_by(|one, next| one.0.split(':').next() == next.0.split(':').next()).filter_map(|group| {

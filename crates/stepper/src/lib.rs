@@ -83,8 +83,8 @@ pub struct Program {
     pub folder: PathBuf,
     /// Determines random numbers and thread scheduling.
     pub seed: u64,
-    /// The program's process id, from 2 to 32,000. Its threads and children get the following ids. In a [`Root`],
-    /// the ids start at 1.
+    /// The program's process id, from 2 to 32,000. Its threads and children get the following ids. In a
+    /// [`Root`], the ids start at 1.
     pub pid: u32,
     /// The calendar time at virtual time 0, which is [`EPOCH_NS`] by default.
     pub epoch_ns: u64,

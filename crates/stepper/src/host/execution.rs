@@ -16,6 +16,7 @@ use super::procfs::Procfs;
 use super::tracee::Errno;
 use super::view::{Last, Resolved, bytes};
 use super::{Interceptor, ProcessIds, Rewrite};
+use crate::files::Ino;
 use crate::files::inode::Attributes;
 
 /// What remains to be done when an `execve` in a container has succeeded.
@@ -23,7 +24,8 @@ use crate::files::inode::Attributes;
 pub(crate) struct Execution {
     /// The program, if the kernel has only started its loader.
     pub(crate) program: Option<Elf>,
-    /// Those of the program's file, which may have set-id bits.
+    /// The program's file if it is in the table, and its attributes, which may have set-id bits.
+    pub(crate) inode: Option<Ino>,
     pub(crate) attributes: Option<Attributes>,
 }
 
@@ -53,6 +55,7 @@ impl Interceptor {
         let program = open(&file)?;
         let mut execution = Execution::default();
         if let (Some(inode), Some(files)) = (file.entry.as_ref().and_then(|it| it.inode), &self.view.files) {
+            execution.inode = Some(inode);
             execution.attributes = Some(files.table().status(inode)?.attributes);
         }
         if let Some(loader) = program.loader()? {
@@ -68,7 +71,8 @@ impl Interceptor {
         Ok(())
     }
 
-    /// The path goes onto the new stack, so its length must not depend on the machine. `name` replaces it there.
+    /// The path goes onto the new stack, so its length must not depend on the machine. `name` replaces it
+    /// there.
     pub(super) fn stash_executed_path(
         &mut self,
         rewrite: &mut Rewrite,

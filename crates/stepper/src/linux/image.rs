@@ -120,6 +120,7 @@ impl Stepper {
         self.process_mut().is_dumpable =
             (old.user.real, old.group.real) == (old.user.effective, old.group.effective);
         self.commit_credentials(new);
+        self.process_mut().program_file = execution.inode;
         let find = |kind| {
             vector
                 .iter()

@@ -1,7 +1,8 @@
 //! Maps a container's program into a process in which the kernel has started only its loader.
 //!
 //! The rules are those of the kernel's `fs/binfmt_elf.c`. The loader then finds the program through the
-//! auxiliary vector, as it always does. Only /proc/self/exe would tell the difference, so the view replaces it.
+//! auxiliary vector, as it always does. Only /proc/self/exe would tell the difference, so the view
+//! replaces it.
 
 use std::path::PathBuf;
 

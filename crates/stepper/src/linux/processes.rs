@@ -17,6 +17,7 @@ use libc::{EPERM, ESRCH, SIGCHLD, c_int};
 use super::limits::Limits;
 use super::places::Places;
 use super::signals::Info;
+use crate::files::Ino;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::{CODE, entry};
 
@@ -48,6 +49,8 @@ pub(super) struct Process {
     pub(super) user: u32,
     /// Where its program begins, if the stepper has loaded that.
     pub(super) program_address: Option<u64>,
+    /// In a container, the file of its program.
+    pub(super) program_file: Option<Ino>,
     /// The signal of which it has died, if the stepper has killed it for one.
     pub(super) fatal_signal: Option<c_int>,
     /// What the program believes. The kernel would hide the files of an undumpable process from the stepper.
@@ -112,6 +115,7 @@ impl Processes {
             exit_signal: flags & 0xff,
             user: self.alive[&creator].user,
             program_address: self.alive[&creator].program_address,
+            program_file: self.alive[&creator].program_file,
             mapping_ceiling,
             places: self.alive[&creator].places.clone(),
             stops_at_ioctl: self.alive[&creator].stops_at_ioctl,
@@ -208,6 +212,10 @@ impl Processes {
     /// The id of the program's first process, even if it has died.
     pub(super) fn first(&self) -> Option<i32> {
         self.first
+    }
+
+    pub(super) fn is_running(&self, file: Ino) -> bool {
+        self.alive.values().any(|process| process.program_file == Some(file))
     }
 
     pub(super) fn take_command_exits(&mut self) -> Vec<(u64, ExitStatus)> {
@@ -343,6 +351,7 @@ impl Process {
             command: None,
             user: 0,
             program_address: None,
+            program_file: None,
             fatal_signal: None,
             is_dumpable: true,
             limits: Limits::default(),

@@ -144,6 +144,10 @@ impl Private {
         for (name, text) in INIT {
             fs::write(init.join(name), text)?;
         }
+        if host.root.is_some() {
+            // Programs log to the streams of a container's init, which its child has inherited.
+            std::os::unix::fs::symlink("../2/fd", init.join("fd"))?;
+        }
         host.mounts.push(Mount::new("/proc/1", init, false));
         Ok(host)
     }

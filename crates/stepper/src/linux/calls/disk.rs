@@ -160,14 +160,19 @@ impl Stepper {
         let [_, _, access, flags, number, _] = call.arguments().map(|argument| argument as i32);
         if call.number() == libc::SYS_mmap
             && flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) == libc::MAP_SHARED
-            // Such a file is open only for reading. It can be huge, as Java's modules are.
-&& !(self.has_root() && self.inode_at(call.tracee, number).is_some_and(|it| self.storage.files.table().is_in_image(it)))
-&& let Some(inode) = self.unshare(call, number)?
+            && !self.is_in_image(call, number)
+            && let Some(inode) = self.unshare(call, number)?
             && access & libc::PROT_WRITE != 0
         {
             self.storage.files.table().note_mapping(&self.host.caller, inode)?;
         }
         Ok(())
+    }
+
+    /// Such a file is open only for reading, and not worth a copy. It can be huge, as Java's modules are.
+    fn is_in_image(&self, call: &Call, number: i32) -> bool {
+        self.has_root()
+            && self.inode_at(call.tracee, number).is_some_and(|it| self.storage.files.table().is_in_image(it))
     }
 
     pub(super) fn sync(&mut self, call: &Call) -> Result<Action, Errno> {

@@ -3,6 +3,7 @@
 use crate::capabilities::{IPC_OWNER, SYS_ADMIN};
 use crate::errno::Errno;
 use crate::files::inode::Caller;
+use crate::linux::Stepper;
 
 #[derive(Clone, Copy)]
 pub(super) struct Permissions {
@@ -12,12 +13,20 @@ pub(super) struct Permissions {
     mode: u32,
 }
 
-impl Permissions {
-    pub(super) fn new(caller: &Caller, flags: i32) -> Self {
-        let owner = [caller.user, caller.group];
-        Self { owner, creator: owner, mode: flags as u32 & 0o777 }
+impl Stepper {
+    /// Those of an object that the running thread creates.
+    pub(super) fn new_permissions(&self, flags: i32) -> Permissions {
+        let Caller { user, group, .. } = self.effective_caller();
+        Permissions { owner: [user, group], creator: [user, group], mode: flags as u32 & 0o777 }
     }
 
+    /// Linux checks the effective user, but the group for files.
+    pub(super) fn ipc_caller(&self) -> Caller {
+        Caller { group: self.host.caller.group, ..self.effective_caller() }
+    }
+}
+
+impl Permissions {
     /// `wanted` may have its bits in any of the three places of a mode.
     pub(super) fn check(self, caller: &Caller, wanted: u32) -> Result<(), Errno> {
         let user = if caller.user == self.creator[0] { caller.user } else { self.owner[0] };

@@ -42,6 +42,10 @@ impl Stepper {
         let (flags, mode) = flags_and_mode(call);
         let opening = self.storage.files.table().open(&self.host.caller, entry, flags, mode)?;
         self.replace_superseded(Some(call));
+        // The kernel protects only the loader of a container's program.
+        if self.has_root() && flags & O_ACCMODE != O_RDONLY && self.processes.is_running(opening.inode) {
+            return Err(Errno(libc::ETXTBSY));
+        }
         let is_pipe = self.storage.files.table().kind(opening.inode) == Kind::Pipe;
         let action = if is_pipe && flags & O_PATH == 0 {
             self.open_fifo(call, Name::Own(opening.inode), &opening.real, opening.real_flags)?

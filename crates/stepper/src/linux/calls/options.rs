@@ -106,6 +106,7 @@ impl Stepper {
             (SOL_SOCKET, _) if FILTERS.contains(&name) => {
                 return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
             }
+            _ if self.has_root() && PRIVILEGED.contains(&key) => return Err(Errno::PERM),
             _ => socket.model(key)?.set_option(level, name, &value)?,
         }
         let first = number(&value, 0);
@@ -308,3 +309,11 @@ const FS_IOC_SETFLAGS: c_int = 0x4008_6602;
 const FS_IOC_FSSETXATTR: c_int = 0x401c_5820;
 const FICLONE: c_int = 0x4004_9409;
 const FICLONERANGE: c_int = 0x4020_940d;
+/// A container is refused these options, because the kernel would decide by the user who runs ovid.
+pub(super) const PRIVILEGED: [(c_int, c_int); 5] = [
+    (SOL_SOCKET, libc::SO_SNDBUFFORCE),
+    (SOL_SOCKET, libc::SO_RCVBUFFORCE),
+    (SOL_SOCKET, libc::SO_MARK),
+    (IPPROTO_IP, libc::IP_TRANSPARENT),
+    (IPPROTO_TCP, libc::TCP_REPAIR),
+];

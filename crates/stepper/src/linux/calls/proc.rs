@@ -75,6 +75,7 @@ impl Stepper {
             [name @ ("mounts" | "mountinfo")] if self.has_root() => {
                 Some(self.container_mounts(*name == "mountinfo"))
             }
+            ["mountstats" | "numa_maps"] if self.has_root() => Some(String::new()),
             ["mounts"] => Some(MOUNTS.to_owned()),
             ["mountinfo"] => {
                 let (major, minor) = MEMORY_DEVICE;

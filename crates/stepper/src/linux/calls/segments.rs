@@ -28,7 +28,7 @@ impl Stepper {
         self.shared.clock.spend(TICK_NS);
         let [first, second, third, ..] = call.arguments();
         let id = first as u32 as usize;
-        let caller = self.effective_caller();
+        let caller = self.ipc_caller();
         let segment = self.segments.get_mut(id).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL));
         match call.number() {
             libc::SYS_shmget => self.get_segment(first as i32, second, third as i32),
@@ -66,7 +66,7 @@ impl Stepper {
     }
 
     fn get_segment(&mut self, key: i32, bytes: u64, flags: i32) -> Result<Action, Errno> {
-        let caller = self.effective_caller();
+        let caller = self.ipc_caller();
         match self.segments.iter().position(|segment| key != IPC_PRIVATE && segment.key == Some(key)) {
             Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(EEXIST)),
             Some(id) if bytes <= self.segments[id].bytes => {
@@ -75,7 +75,7 @@ impl Stepper {
             None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(ENOENT)),
             None if self.segments.len() >= SEGMENTS_MAX => Err(Errno(libc::ENOSPC)),
             None if bytes > 0 => {
-                let permissions = Permissions::new(&caller, flags);
+                let permissions = self.new_permissions(flags);
                 self.segments.push(Segment { key: Some(key), permissions, bytes, inode: None });
                 Ok(Action::Return(self.segments.len() as i64 - 1))
             }

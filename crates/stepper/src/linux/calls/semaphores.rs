@@ -44,7 +44,15 @@ impl Semaphores {
         }
     }
 
-    fn get(&mut self, caller: &Caller, key: i32, count: usize, flags: i32) -> Result<i32, Errno> {
+    /// `permissions` are those of a new set.
+    fn get(
+        &mut self,
+        caller: &Caller,
+        permissions: Permissions,
+        key: i32,
+        count: usize,
+        flags: i32,
+    ) -> Result<i32, Errno> {
         match self.sets.iter().find(|(_, set)| key != IPC_PRIVATE && set.key == key) {
             Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(libc::EEXIST)),
             Some((&id, set)) if count <= set.values.len() => {
@@ -53,7 +61,7 @@ impl Semaphores {
             None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(libc::ENOENT)),
             None if self.sets.len() >= SETS_MAX => Err(Errno(libc::ENOSPC)),
             None if (1..=COUNT_MAX).contains(&count) => {
-                let (values, permissions) = (vec![0; count], Permissions::new(caller, flags));
+                let values = vec![0; count];
                 self.sets.insert(
                     self.next_id,
                     Set { key, permissions, changers: values.clone(), values, undo: BTreeMap::new() },
@@ -71,9 +79,13 @@ impl Stepper {
         self.shared.clock.spend(TICK_NS);
         let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
         let result = match call.number() {
-            libc::SYS_semget => {
-                self.semaphores.get(&self.effective_caller(), first, second as usize, third)?
-            }
+            libc::SYS_semget => self.semaphores.get(
+                &self.ipc_caller(),
+                self.new_permissions(third),
+                first,
+                second as usize,
+                third,
+            )?,
             libc::SYS_semctl => self.control_semaphores(call)?,
             _ => return self.change_semaphores(call),
         };
@@ -85,7 +97,7 @@ impl Stepper {
         let [id, address, count, timeout, ..] = call.arguments();
         let was_removed = (0..self.semaphores.next_id).contains(&(id as i32));
         let missing = Errno(if was_removed { libc::EIDRM } else { libc::EINVAL });
-        let caller = self.effective_caller();
+        let caller = self.ipc_caller();
         let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(missing)?;
         if !(1..=OPERATIONS_MAX).contains(&count) {
             return Err(Errno(if count == 0 { libc::EINVAL } else { libc::E2BIG }));
@@ -126,7 +138,7 @@ impl Stepper {
 
     fn control_semaphores(&mut self, call: &Call) -> Result<i32, Errno> {
         let [id, index, command, argument, ..] = call.arguments();
-        let caller = self.effective_caller();
+        let caller = self.ipc_caller();
         let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(Errno::INVAL)?;
         let index = index as u32 as usize;
         let count = set.values.len();

@@ -27,7 +27,7 @@ impl Stepper {
         oldest.map(crate::linux::threads::Task::credentials).unwrap_or_default()
     }
 
-    /// The caller for sockets and System V objects, which ignore its ids for files.
+    /// The caller with its effective ids in place of those for files.
     pub(super) fn effective_caller(&self) -> Caller {
         let mut caller = self.host.caller.clone();
         if let Some(own) = &self.task().credentials {

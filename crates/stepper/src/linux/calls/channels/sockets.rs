@@ -16,7 +16,7 @@ use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::host::view::Last;
 use crate::linux::Stepper;
-use crate::linux::calls::options::FILTERS;
+use crate::linux::calls::options::{FILTERS, PRIVILEGED};
 use crate::linux::calls::sockets::FLAGS;
 use crate::linux::calls::transfers::not_a_socket;
 use crate::linux::open_files::Channel;
@@ -192,6 +192,8 @@ impl Stepper {
         let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
         if level as c_int == SOL_SOCKET && FILTERS.contains(&(name as c_int)) {
             return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
+        } else if self.has_root() && PRIVILEGED.contains(&(level as c_int, name as c_int)) {
+            return Err(Errno::PERM);
         }
         let mut table = socket.table();
         model(table.socket(socket.id).kind, name as c_int)?.set_option(

@@ -152,6 +152,10 @@ fn a_container_sees_only_its_image() {
                 "old old old old old",
             ),
             (&format!("cat {}", real.display()), MISSING),
+            (
+                "cd /proc/1; env pwd; readlink /proc/self/cwd; ls /proc/self/cwd/fdinfo",
+                "/proc/1 /proc/1 0 1 2",
+            ),
             ("cd /proc/self; ls ../../etc", "group mtab passwd"),
             ("ls /dev", "fd full null ptmx pts random shm stderr stdin stdout tty urandom zero"),
             ("stat -c '%u %a %Y' /data /dev/null /proc/1", "7 750 1000 0 666 1704067200 0 555 1704067200"),
@@ -193,7 +197,7 @@ fn programs_start_with_the_loader_of_the_image() {
             ("static", "static /opt/static /opt/static 7"),
             ("setuid", "setuid /opt/setuid /opt/setuid 0"),
             ("moved again", "other /proc/self/exe /opt/moved 7"),
-            ("/opt/script", "/opt/moved /opt/script /opt/moved 7"),
+            ("/opt/script $(seq 9000)", "/opt/moved /opt/script /opt/moved 7"),
             ("cd /tmp; ln -s /opt/moved link; ./link", "./link ./link /opt/moved 7"),
             ("cd /tmp; cp /opt/fixed new; ./new", "./new ./new /tmp/new 7"),
             (

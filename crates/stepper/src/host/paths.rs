@@ -149,7 +149,7 @@ impl Interceptor {
         let call = rewrite.call;
         let values = call.arguments();
         if call.number() == SYS_getcwd {
-            return self.working_directory(&call).map(Some);
+            return self.working_directory(&call, ids).map(Some);
         }
         if let Some(name) = self.name.as_ref().filter(|_| call.number() == SYS_uname) {
             return call.tracee.write(values[0], &sys::describe_system(name)).map(|()| Some(0));
@@ -321,9 +321,9 @@ impl Interceptor {
         self.stash(rewrite, &[text, b"\0"].concat())
     }
 
-    fn working_directory(&self, call: &Call) -> Result<i64, Errno> {
+    fn working_directory(&self, call: &Call, ids: &dyn ProcessIds) -> Result<i64, Errno> {
         let [buffer, capacity, ..] = call.arguments();
-        let shown = self.view.shown(&real_folder(call, AT_FDCWD)?);
+        let shown = self.view.shown(&procfs::with_shown_ids(real_folder(call, AT_FDCWD)?, ids));
         if bytes(&shown).ends_with(DELETED.as_bytes()) {
             return Err(Errno(ENOENT));
         }
@@ -346,7 +346,10 @@ impl Interceptor {
         let target = match link.to_str() {
             Some("/proc/self") => process.to_string().into(),
             Some("/proc/thread-self") => format!("{process}/task/{thread}").into(),
-            _ => self.view.shown(&fs::read_link(Procfs { call, ids }.for_supervisor(link))?),
+            _ => {
+                let real = fs::read_link(Procfs { call, ids }.for_supervisor(link))?;
+                self.view.shown(&procfs::with_shown_ids(real, ids))
+            }
         };
         let text = &bytes(&target)[..bytes(&target).len().min(capacity as usize)];
         call.tracee.write(buffer, text).map(|()| Some(text.len() as i64))

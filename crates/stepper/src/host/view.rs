@@ -316,7 +316,7 @@ impl Walk<'_> {
             return Err(Errno::NOTDIR);
         }
         self.is_native = false;
-        self.follow(bytes(&view.shown(&target)), None)
+        self.follow(bytes(&view.shown(&procfs::with_shown_ids(target, self.procfs.ids))), None)
     }
 
     /// Replaces the last component by the target of its link, which may be in a `folder` of the table.

@@ -261,5 +261,6 @@ impl Stepper {
 
 /// Whether a process's file in /proc is only for those who may trace it.
 fn is_private(path: &Path) -> bool {
-    ["environ", "auxv", "maps", "smaps", "mem", "io"].iter().any(|name| path.ends_with(name))
+    let names = ["environ", "auxv", "maps", "smaps", "mem", "io", "fdinfo", "map_files"];
+    path.iter().any(|part| names.iter().any(|&name| part == name))
 }

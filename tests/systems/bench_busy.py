@@ -19,7 +19,7 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import tomllib
@@ -33,14 +33,14 @@ FURTHER_SEEDS = 3
 class Bench:
     """A copy of the rows' files, and a control group for the commands that run there."""
 
-    def __init__(self, folder: Path, group: Path) -> None:
-        self._folder, self._group = folder, group
+    def __init__(self, folder: Path, group: Path, wrapper: Sequence[str]) -> None:
+        self._folder, self._group, self._wrapper = folder, group, wrapper
 
     def start(self, command: str) -> subprocess.Popen[str]:
         enter = f'echo $$ >{self._group}/cgroup.procs && exec "$@"'
         user = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
         return subprocess.Popen(
-            ["sh", "-c", enter, "sh", *user, "sh", "-c", command],
+            ["sh", "-c", enter, "sh", *self._wrapper, *user, "sh", "-c", command],
             cwd=self._folder,
             env={"PATH": os.environ["PATH"], "LANG": "C.UTF-8", "PYTHONDONTWRITEBYTECODE": "1"},
             stdout=subprocess.PIPE,
@@ -59,7 +59,8 @@ class Bench:
 
 
 @contextlib.contextmanager
-def new_bench() -> Iterator[Bench]:
+def new_bench(wrapper: Sequence[str] = ()) -> Iterator[Bench]:
+    """The wrapper starts each command, and still runs as root."""
     root = re.findall(r"^\S+ (\S+) cgroup2 ", Path("/proc/mounts").read_text(), re.MULTILINE)[0]
     group = Path(root, f"ovid-bench-{os.getpid()}")
     with tempfile.TemporaryDirectory() as folder:
@@ -67,7 +68,7 @@ def new_bench() -> Iterator[Bench]:
         os.chown(folder, USER, USER)
         group.mkdir()
         try:
-            yield Bench(Path(folder), group)
+            yield Bench(Path(folder), group, wrapper)
         finally:
             (group / "cgroup.kill").write_text("1")
             while "populated 1" in (group / "cgroup.events").read_text():
@@ -90,17 +91,21 @@ def on_linux(row: Path) -> float:
 
 def in_virtual_time(row: Path, ovid: str) -> float:
     with new_bench() as bench:
-        process = bench.start(f"{ovid} test {row.name} --jobs 1 --seeds {2 + FURTHER_SEEDS}")
-        assert process.stdout is not None
-        lines, ends = [], []
-        for line in process.stdout:
-            lines.append(line)
-            if line.startswith("seed "):
-                ends.append(bench.cpu_seconds())
-        if process.wait() != 0 or len(ends) != 2 + FURTHER_SEEDS:
-            raise SystemExit(f"{row.name} has failed:\n{''.join(lines)}")
-        # The first two seeds also start the server, save it, and check that a run repeats.
-        return (ends[-1] - ends[1]) / FURTHER_SEEDS
+        return further_seed(bench, ovid, row.name)
+
+
+def further_seed(bench: Bench, ovid: str, file: str) -> float:
+    process = bench.start(f"{ovid} test {file} --jobs 1 --seeds {2 + FURTHER_SEEDS}")
+    assert process.stdout is not None
+    lines, ends = [], []
+    for line in process.stdout:
+        lines.append(line)
+        if line.startswith("seed "):
+            ends.append(bench.cpu_seconds())
+    if process.wait() != 0 or len(ends) != 2 + FURTHER_SEEDS:
+        raise SystemExit(f"{file} has failed:\n{''.join(lines)}")
+    # The first two seeds also start the server, save it, and check that a run repeats.
+    return (ends[-1] - ends[1]) / FURTHER_SEEDS
 
 
 def main() -> None:

@@ -14,7 +14,9 @@ WEB = "web: {image: app}\n"
 class Keys(WithProject):
     def test_the_process_has_the_settings_of_its_image_and_its_service(self):
         layer = Layer().file("/start", '#!/bin/sh\necho "$@" >/tmp/words; exec agent serve')
-        built = image(layer, name="shop-web", Entrypoint=["/start"], Cmd=["own"], Env=["A=1", "B=2", "UNSET=3"])
+        built = image(
+            layer, name="shop-web", Entrypoint=["/start"], Cmd=["own"], Env=["A=1", "B=2", "UNSET=3"]
+        )
         save(self.folder / "images.tar", built)
         self.put("web.env", "C=file")
         services = """
@@ -39,7 +41,12 @@ class Keys(WithProject):
 
     def test_names_addresses_and_ports_follow_the_networks(self):
         services = """
-            web: {image: app, ports: ["8080:80"], networks: [default, back], container_name: door, extra_hosts: ["old:10.7.0.2"]}
+            web:
+              image: app
+              ports: ["8080:80"]
+              networks: [default, back]
+              container_name: door
+              extra_hosts: ["old:10.7.0.2"]
             db: {image: app, hostname: d, networks: {back: {ipv4_address: 10.7.0.2, aliases: [store]}}}
             many: {image: app, deploy: {replicas: 2}, ports: ["8080-8082:80"]}
             extra: {image: app, profiles: [extra], hostname: e}
@@ -115,7 +122,9 @@ class Keys(WithProject):
         self.put(self.outside / "upload/own", "upload")
         (self.outside / "upload/link").symlink_to(self.folder)
         for source, status in [("./own", 0), ("./link/test.sh", 2), (f"{self.outside}/bin", 2)]:
-            self.project(f"web: {{image: app, volumes: ['{source}:/a']}}", "same $(agent web 'cat /a') upload")
+            self.project(
+                f"web: {{image: app, volumes: ['{source}:/a']}}", "same $(agent web 'cat /a') upload"
+            )
             text = self.ovid("--seed", 1, "--server-folder", self.outside / "upload", status=status)
             self.assertEqual("outside the --server-folder" in text, status == 2)
 
@@ -176,7 +185,9 @@ class Supervision(WithProject):
 
     def test_an_unhealthy_service_or_a_failed_job_ends_the_start(self):
         self.project(self.ORDERED.replace(", start_period: 20s", ""))
-        self.refuses("job cannot start: it depends on db, and the health check gave exit status 9", "| unreachable")
+        self.refuses(
+            "job cannot start: it depends on db, and the health check gave exit status 9", "| unreachable"
+        )
         self.project(self.ORDERED.replace('agent db "', 'agent absent "'))
         self.refuses("Service job exited", "| unknown")
 
@@ -193,7 +204,10 @@ class Supervision(WithProject):
     def test_a_loop_of_crashes_or_a_lost_port_is_no_recovery(self):
         for afterwards, message in [("sleep 3; exit 1", "exit status 1"), ("sleep 999", "its port again")]:
             command = f"sh -c 'if [ -e /ran ]; then {afterwards}; fi; >/ran; exec agent serve'"
-            self.project(f'web: {{image: app, restart: always, command: "{command}"}}', "agent web 'id; exit 70'; sleep 1")
+            self.project(
+                f'web: {{image: app, restart: always, command: "{command}"}}',
+                "agent web 'id; exit 70'; sleep 1",
+            )
             self.assertRegex(self.ovid("--seed", 1, status=1), f"No progress after healing.*{message}")
 
     def test_a_stop_has_its_hook_its_signal_and_its_grace_period(self):
@@ -221,7 +235,8 @@ class Supervision(WithProject):
         self.assertIn("web crashed", self.ovid("--seeds", 8, "--crash-points", 0, status=0))
 
     def test_a_power_loss_shows_a_missing_sync_in_a_volume(self):
-        test = """[test]\nrun = './test.sh'\nunavailable = 9\ncheck-once = 'agent web "ls /data; id" >kept && ! grep -vxFf kept sent'"""
+        check = 'agent web "ls /data; id" >kept && ! grep -vxFf kept sent'
+        test = f"[test]\nrun = './test.sh'\nunavailable = 9\ncheck-once = '{check}'"
         script = 'agent web ": >/data/$OVID_REQUEST; sync; echo ok"; echo $OVID_REQUEST >>sent'
         top = "faults = ['power-loss']\ntime-limit = 6"
         self.project("web: {image: app, volumes: ['data:/data']}", script, top, test, "volumes: {data: }")
@@ -250,6 +265,22 @@ class Inside(WithProject):
             self.project(WEB + tests, test="[test]\nservice = 'tests'")
             self.assertIn(f"agent {name} id", self.ovid("--seed", 1, status=status))
 
+    def test_a_suite_reports_each_test_from_a_read_only_service(self):
+        python = Layer().python(
+            "unittest", "json", "locale", "shutil", "__future__", "importlib.machinery", "importlib.util"
+        )
+        save(self.folder / "images.tar", image(python))
+        self.put(
+            "test_a.py",
+            "import unittest\nclass T(unittest.TestCase):\n  def test_a(self): pass\nunittest.main()",
+        )
+        keys = "image: app, user: app, read_only: true, volumes: ['.:/src'], working_dir: /src"
+        test = "[test]\nservice = 'web'\nsuite = 'python3 test_a.py && agent db id'\nphases = ['before', 'after']"
+        for more, top in [("", ""), (", tmpfs: /tmp", "services.web.start = false")]:
+            self.project(f"db: {{image: app}}\nweb: {{{keys}{more}}}", top=top, test=test)
+            tests = self.report("--seed", 1, status=0)["tests"]
+            self.assertEqual([(it["name"], it["verdict"]) for it in tests], [("test_a.T.test_a", "passed")])
+
     def test_faults_that_would_hit_only_the_test_are_refused(self):
         self.project(WEB, top="faults = ['kill']", test="[test]\nservice = 'web'\nonce = 'true'")
         self.refuses("kill would hit no service")
@@ -261,7 +292,9 @@ class Inside(WithProject):
         done = """echo '{"antithesis_setup": {"status": "complete"}}' >>$ANTITHESIS_OUTPUT_DIR/sdk.jsonl"""
         client = image(layer, name="client", Cmd=["sh", "-c", f"sleep 15; : >/prepared; {done}; sleep 9999"])
         save(self.folder / "images.tar", image(), client)
-        services = f"client: {{image: client}}\nweb: {{image: app, volumes: ['./test.sh:{folder}/finally_audit']}}"
+        services = (
+            f"client: {{image: client}}\nweb: {{image: app, volumes: ['./test.sh:{folder}/finally_audit']}}"
+        )
         self.project(services, "agent localhost id", "faults = ['kill']\ntime-limit = 8", test="")
         text = self.ovid("--seeds", 4, "--crash-points", 0, status=0)
         for name in ["first_open", "parallel_driver_pay", "finally_audit"]:

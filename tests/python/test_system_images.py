@@ -48,9 +48,13 @@ class Images(WithImages):
         self.assertEqual(json.loads((self.folder / "store/latest/images.json").read_text()), digests)
 
     def test_layers_delete_replace_and_link(self):
-        lower = Layer().file("/a/gone").file("/a/kept").file("/b/old").file("/b/in/old").file("/b.c").file("/c/x")
+        lower = (
+            Layer().file("/a/gone").file("/a/kept").file("/b/old").file("/b/in/old").file("/b.c").file("/c/x")
+        )
         lower.file("/first", "1", mode=0o640, owner=(999, 50)).hardlink("/second", "/first")
-        upper = Layer().whiteout("/a/gone").file("/b/in/new").opaque("/b").file("/c", "flat").file("/first", "2")
+        upper = (
+            Layer().whiteout("/a/gone").file("/b/in/new").opaque("/b").file("/c", "flat").file("/first", "2")
+        )
         upper.entry("bin/added", b"!").entry("third", type=tarfile.LNKTYPE, linkname="second")
         save(self.folder / "images.tar", image(lower, upper))
         self.system(
@@ -72,7 +76,10 @@ class Images(WithImages):
         for layer, message in [
             (Layer().entry("a/../../b"), "a/../../b leaves its root"),
             (Layer().entry("a", type=tarfile.LNKTYPE, linkname="../b"), "../b leaves its root"),
-            (Layer().entry("a", type=tarfile.LNKTYPE, linkname=f"{self.outside}/bin/docker"), "no file of the"),
+            (
+                Layer().entry("a", type=tarfile.LNKTYPE, linkname=f"{self.outside}/bin/docker"),
+                "no file of the",
+            ),
             (Layer().entry(".wh..."), "names no file"),
             (Layer().symlink("/a", "a").entry("a/b"), "form a loop"),
             (Layer().entry(2_000_000 * "a"), "larger than 1 MiB"),
@@ -118,11 +125,28 @@ class Images(WithImages):
             fcntl.flock(lock, fcntl.LOCK_EX)
             command = [self.program, "test", "--seed", "1", "--store"]
             options = {"cwd": self.folder, "env": self.variables, "stdout": subprocess.PIPE, "text": True}
-            runs = [subprocess.Popen([*command, self.outside / it], stderr=subprocess.STDOUT, **options) for it in "ab"]
+            runs = [
+                subprocess.Popen([*command, self.outside / it], stderr=subprocess.STDOUT, **options)
+                for it in "ab"
+            ]
             first_lines = [run.stdout.readline() for run in runs]
         text = "".join(run.communicate()[0] for run in runs)
         self.assertEqual(first_lines, 2 * ["waiting for another run that unpacks app\n"])
         self.assertEqual(([run.returncode for run in runs], text.count("layer 1 of")), ([0, 0], 1), text)
+
+    def test_the_calendar_starts_after_the_newest_build(self):
+        for created, top, day in [
+            ("2031", "", "2031-05-07"),
+            ("1970", "", "2024-01-01"),
+            ("2031", "date = 2025-02-03", "2025-02-03"),
+        ]:
+            dated = image()
+            dated.config = json.dumps(
+                {**json.loads(dated.config), "created": f"{created}-05-06T07:08:09.1Z"}
+            ).encode()
+            save(self.folder / "images.tar", dated)
+            self.system(f"same $(date +%F) {day}", f"images = ['images.tar']\n{top}")
+            self.passes()
 
     def test_a_replay_with_another_image_says_so(self):
         self.marked()

@@ -41,8 +41,8 @@ pub struct SystemArgs {
     /// Write a working example to FILE, with its programs beside it, instead of testing
     #[arg(long)]
     pub(crate) init: bool,
-    /// The example to write, such as register, etcd, redis, nats, bank, queue or beanstalkd [default:
-    /// register, or a file for the Compose project in the folder]
+    /// The example to write, such as register, etcd, redis, nats, bank, queue or beanstalkd
+    /// [default: register, or a file for the Compose project in the folder]
     #[arg(long, value_name = "NAME", requires = "init")]
     pub(crate) example: Option<String>,
     /// The number of consecutive seeds to run [default: 10, or 1 with --seed]

@@ -182,6 +182,9 @@ impl Hosts {
             if let Some(template) = system.test.folder.as_ref().filter(|_| host == CONTROL) {
                 machine.show_template(template, &surroundings)?;
             }
+            if system.test.service == Some(host) && system.test.suite.is_some() {
+                machine.add_volume(crate::suite::FOLDER);
+            }
             machines.insert(host, machine);
         }
         Ok(Self { surroundings, machines })

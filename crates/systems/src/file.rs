@@ -243,6 +243,9 @@ impl System {
         let Fleet { mut servers, mut layout, images, compose, scope, is_built } =
             Fleet::new(&top, base, permissions)?;
         let containers = Containers::new(&top, &scope, &mut servers, &mut layout)?;
+        if top.get("date").is_none() {
+            layout.epoch_ns = services::epoch_ns(&servers);
+        }
         let finder = Finder { servers: &servers, base: compose.as_ref().map_or(base, |it| &it.folder) };
         let mut test = Test::new(&top, scope.clone(), base, &layout, &finder)?;
         test.build.take_if(|_| is_built);

@@ -26,7 +26,8 @@ pub(crate) fn init(files: &[(&str, &[u8])], name: Option<&str>, file: &Path) -> 
         .with_context(|| format!("cannot write {}", file.display()))?;
     let name = quoted(&file.to_string_lossy());
     Ok(print_result(&format!(
-        "Wrote {name}. Put your test's command under [test], build or pull the images, and run:\n  ovid test {name}"
+        "Wrote {name}. Put your test's command under [test], build or pull the images, and run:\n  ovid \
+         test {name}"
     ))?)
 }
 

@@ -43,6 +43,7 @@ pub(crate) struct Images {
 pub(crate) struct Image {
     pub(crate) name: String,
     pub(crate) digests: Digests,
+    pub(crate) created: Option<jiff::Timestamp>,
     pub(crate) defaults: Defaults,
     pub(crate) root: ovid_engine::Image,
     folder: PathBuf,
@@ -108,8 +109,8 @@ impl Images {
         let state = self.state();
         if let Some(refusal) = state.refusals.get(name) {
             bail!(
-                "neither Docker nor Podman has the image {name}. Build or pull it first, or list archives from \
-                 `docker save` in `images`.{refusal}"
+                "neither Docker nor Podman has the image {name}. Build or pull it first, or list archives \
+                 from `docker save` in `images`.{refusal}"
             );
         }
         let mut known: Vec<_> = entries(&state.archives).filter_map(|(_, it)| it.names.first()).collect();
@@ -182,7 +183,16 @@ impl Image {
         })?;
         let layers = entry.layers.iter().map(|layer| layer.digest.clone()).collect();
         let digests = Digests { id: entry.id.clone(), layers };
-        Ok(Self { name: name.to_owned(), digests, defaults: entry.defaults.clone(), root, folder, tree })
+        let created = entry.created.as_ref().and_then(|text| text.parse().ok());
+        Ok(Self {
+            name: name.to_owned(),
+            digests,
+            created,
+            defaults: entry.defaults.clone(),
+            root,
+            folder,
+            tree,
+        })
     }
 }
 

@@ -185,6 +185,6 @@ pub(crate) fn quotation(text: &str) -> String {
 }
 
 /// The name of a folder in the test's /tmp.
-const FOLDER: &str = ".ovid-suite";
+pub(crate) const FOLDER: &str = ".ovid-suite";
 const MESSAGE_LINES_MAX: usize = 25;
 const LINE_CHARS_MAX: usize = 400;

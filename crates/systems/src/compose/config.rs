@@ -25,7 +25,8 @@ pub(super) fn read(settings: &Settings<'_>) -> anyhow::Result<(Value, PathBuf)> 
         ask_compose(settings)?
     };
     // Compose doubles every dollar sign, so that its output is a Compose file again.
-    let mut document: Value = serde_json::from_str(&text.replace("$$", "$")).context(NOT_RESOLVED)?;
+    let mut document: Value = serde_json::from_str(&text.replace("$$", "$"))
+        .with_context(|| format!("{}: {NOT_RESOLVED}", first.display()))?;
     ensure!(document["services"].is_object(), NOT_RESOLVED);
     let folder = folder::parent(first).canonicalize()?;
     relocation::make_relative(&mut document, &folder, is_saved);
@@ -69,8 +70,8 @@ fn ask_compose(settings: &Settings<'_>) -> anyhow::Result<String> {
         }
     }
     bail!(
-        "Compose could not read {}. Where Compose 2 or later is not installed, name a file from `docker compose \
-         config --format json >compose.json` instead.{failures}",
+        "Compose could not read {}. Where Compose 2 or later is not installed, name a file from `docker \
+         compose config --format json >compose.json` instead.{failures}",
         files.join(" and ")
     )
 }

@@ -33,8 +33,8 @@ pub(super) fn report(document: &Value, ignored: &[&str]) -> anyhow::Result<()> {
     }
     ensure!(
         uses.is_empty(),
-        "ovid does not support these keys:\n  {}\nTo run without them, add ignore = {:?}. To leave out a whole \
-         service, list it in `omit`.",
+        "ovid does not support these keys:\n  {}\nTo run without them, add ignore = {:?}. To leave out a \
+         whole service, list it in `omit`.",
         uses.iter().map(describe).collect::<Vec<_>>().join("\n  "),
         uses.keys().collect::<Vec<_>>()
     );
@@ -65,20 +65,20 @@ fn has(keys: &str, key: &str) -> bool {
 }
 
 /// These concern building, pulling, Swarm, or what Docker shows. A container cannot notice them.
-const HARMLESS: &str = "version build develop pull_policy pull_refresh_after attach logging labels label_file \
-    annotations deploy.labels deploy.mode deploy.placement deploy.update_config deploy.rollback_config \
-    deploy.endpoint_mode deploy.restart_policy.delay deploy.restart_policy.window ports.mode ports.name \
-    ports.host_ip ports.app_protocol networks.labels networks.attachable networks.enable_ipv4 volumes.labels \
-    volumes.name volumes.consistency volumes.bind.selinux volumes.bind.propagation volumes.volume.labels \
-    secrets.name secrets.labels configs.name configs.labels";
+const HARMLESS: &str = "version build develop pull_policy pull_refresh_after attach logging labels \
+    label_file annotations deploy.labels deploy.mode deploy.placement deploy.update_config \
+    deploy.rollback_config deploy.endpoint_mode deploy.restart_policy.delay deploy.restart_policy.window \
+    ports.mode ports.name ports.host_ip ports.app_protocol networks.labels networks.attachable \
+    networks.enable_ipv4 volumes.labels volumes.name volumes.consistency volumes.bind.selinux \
+    volumes.bind.propagation volumes.volume.labels secrets.name secrets.labels configs.name configs.labels";
 const WITHOUT_EFFECT: [(&str, &str); 6] = [
     (
         "cpus cpuset cpu_count cpu_percent cpu_period cpu_quota cpu_shares cpu_rt_period cpu_rt_runtime",
         "All hosts share one virtual CPU",
     ),
     (
-        "deploy.resources mem_limit mem_reservation mem_swappiness memswap_limit oom_kill_disable oom_score_adj \
-         pids_limit shm_size ulimits blkio_config storage_opt volumes.tmpfs.size tmpfs_options",
+        "deploy.resources mem_limit mem_reservation mem_swappiness memswap_limit oom_kill_disable \
+         oom_score_adj pids_limit shm_size ulimits blkio_config storage_opt volumes.tmpfs.size tmpfs_options",
         "A service has only the limits of the system file",
     ),
     ("tty stdin_open", "A service has neither a terminal nor input"),

@@ -80,8 +80,8 @@ impl Storage {
             let names: Vec<_> = mounting.map(|it| &it.container_name).collect();
             ensure!(
                 names.len() < 2 || !users.iter().any(|&(_, writes)| writes),
-                "{} share the volume {volume}, but each host has its own disk. To give each a volume of its own, \
-                 add ignore = [\"{SHARING}\"]",
+                "{} share the volume {volume}, but each host has its own disk. To give each a volume of its \
+                 own, add ignore = [\"{SHARING}\"]",
                 listed(names)
             );
         }

@@ -151,6 +151,13 @@ pub(super) fn container(
     Ok(Some(Arc::new(container)))
 }
 
+/// The midnight after the newest image was built. Earlier, its files would be from the future.
+pub(super) fn epoch_ns(servers: &[Server]) -> u64 {
+    let times = servers.iter().filter_map(|server| server.container.as_ref()?.image.created);
+    let times = times.filter_map(|it| u64::try_from(it.as_nanosecond()).ok()).filter(|&it| it < YEAR_2200_NS);
+    times.map(|ns| (ns / DAY_NS + 1) * DAY_NS).fold(ovid_engine::EPOCH_NS, u64::max)
+}
+
 /// What messages show as the command of a container.
 pub(crate) fn main_command(container: &Container, line: usize) -> Command {
     let words: Vec<_> = container.arguments.iter().map(|word| quoted(word)).collect();
@@ -198,7 +205,8 @@ impl System {
             return Ok(());
         }
         Err(item.mistake(format!(
-            "{} would hit no service. A job and the test's service are spared, unless they have their own `faults`",
+            "{} would hit no service. A job and the test's service are spared, unless they have their own \
+             `faults`",
             listed(unused.into_iter().map(|kind| self.fault_name(kind)))
         )))
     }
@@ -216,4 +224,6 @@ fn texts<'a>(table: &Table<'a>, key: &str) -> Result<Option<Vec<&'a str>>, Mista
 pub(super) const KEYS: [&str; 8] =
     ["compose", "profiles", "ignore", "omit", "services", "images", "image-limit", "containers"];
 const SERVICE_KEYS: [&str; 6] = ["faults", "ready", "ready-timeout", "client", "start", "restart"];
+const DAY_NS: u64 = 86_400_000_000_000;
+const YEAR_2200_NS: u64 = 84_006 * DAY_NS;
 const SHELL_SYNTAX: [char; 12] = ['$', '`', ';', '&', '|', '<', '>', '(', '*', '?', '[', '~'];

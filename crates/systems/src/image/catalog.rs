@@ -18,6 +18,8 @@ pub(super) struct Entry {
     pub(super) names: Vec<String>,
     pub(super) id: String,
     pub(super) platform: String,
+    /// The time of its build, as in RFC 3339.
+    pub(super) created: Option<String>,
     pub(super) defaults: Defaults,
     pub(super) layers: Vec<Layer>,
 }
@@ -71,6 +73,7 @@ struct Saved {
 struct Configuration {
     architecture: String,
     os: String,
+    created: Option<String>,
     config: Option<Defaults>,
     rootfs: RootFs,
 }
@@ -109,7 +112,7 @@ impl Entry {
         config: &str,
         members: Vec<String>,
     ) -> anyhow::Result<Self> {
-        let (Configuration { architecture, os, config, rootfs }, hash) = document(contents, config)?;
+        let (Configuration { architecture, os, created, config, rootfs }, hash) = document(contents, config)?;
         let digests = rootfs.diff_ids().iter().cloned();
         ensure!(
             digests.len() == members.len(),
@@ -119,6 +122,7 @@ impl Entry {
             names,
             id: format!("sha256:{hash}"),
             platform: format!("{os}/{architecture}"),
+            created,
             defaults: config.unwrap_or_default(),
             layers: members
                 .into_iter()

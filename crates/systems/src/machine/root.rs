@@ -48,6 +48,13 @@ impl Machine {
         Ok(Self { home, host, container: Some(Arc::clone(container)) })
     }
 
+    /// Makes a folder in a container's /tmp writable and lasting, whatever its /tmp is.
+    pub(crate) fn add_volume(&mut self, name: &str) {
+        let path = format!("/tmp/{name}");
+        let root = self.host.root.as_mut().expect("only a container has volumes");
+        root.mounts.push(RootMount::new(path.clone(), MountSource::Volume(path)));
+    }
+
     /// The main process of a container, or a command in its place.
     pub(super) fn program_in(&self, container: &Container, command: Option<&Command>) -> Program {
         let words = command.map_or_else(|| container.arguments.clone(), |it| container.shell_words(&it.text));

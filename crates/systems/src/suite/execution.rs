@@ -112,7 +112,12 @@ impl Cluster<'_> {
         let chosen = json!(suite.chosen).to_string();
         self.on_disk(host, place, move |machine, files| {
             let folder = machine.temporary_folder().join(FOLDER);
-            files.remove(&folder)?;
+            if machine.container.is_some() {
+                // The folder is a mount.
+                files.list(&folder)?.iter().try_for_each(|(name, _)| files.remove(&folder.join(name)))?;
+            } else {
+                files.remove(&folder)?;
+            }
             if let Some(binary) = &binary {
                 files.write(
                     &folder.join(binary.file_name().unwrap_or_default()),

@@ -116,8 +116,11 @@ pub(crate) fn clear(args: &SystemArgs) -> anyhow::Result<()> {
 /// Gives the grader a report with only an error. Without one, it shows our standard error.
 pub(crate) fn tell_grader(args: &SystemArgs, error: &anyhow::Error) {
     if let Some(path) = args.json.as_ref().filter(|_| args.for_grader) {
-        let report =
-            json!({"error": format!("{error:#}"), "build_failed": error.is::<crate::suite::BuildFailure>()});
+        let report = json!({
+            "error": format!("{error:#}"),
+            "build_failed": error.is::<crate::suite::BuildFailure>(),
+            "start_failed": matches!(error.downcast_ref(), Some(ovid_engine::Error::Start(_))),
+        });
         let _ = fs::write(path, report.to_string());
     }
 }

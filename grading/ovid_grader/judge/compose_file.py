@@ -10,6 +10,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -21,10 +22,8 @@ from ovid_grader.lab.lab_images import NAME, LabImages
 from ovid_grader.sandbox.order import Finished, Limits
 from ovid_master.system.text import printable
 
-PROGRAMS = ("docker-compose", "docker compose")
-# The parser needs no daemon.
-PRELUDE = "export DOCKER_HOST=unix:///dev/null; "
-CONFIG = "config --format json"
+PROGRAMS = (["docker-compose"], ["docker", "compose"])
+PROBE = "cd / && echo 'services: {a: {image: a}}' |"
 # The others, such as `secrets`, `ssh` and `additional_contexts`, would give the builder more than the upload.
 BUILD_KEYS = {"context", "dockerfile", "args", "target"}
 IGNORED_BUILD_KEYS = {"labels", "tags", "no_cache", "pull", "cache_from", "cache_to"}
@@ -86,7 +85,7 @@ def read(images: LabImages, lab_name: str, submission: Submission) -> Project:
     # Otherwise the names of the containers would depend on that of the student's folder.
     name = re.sub(r"[^a-z0-9_-]", "", lab_name.lower()).lstrip("_-") or "lab"
     naming = f"grep -qs ^name: {shlex.join(images.compose)} || export COMPOSE_PROJECT_NAME={name}"
-    finished = _run(submission, f"pwd; {naming}; {_program(submission)} {shlex.join(words)} {CONFIG}")
+    finished = _run(submission, _program(submission), f"pwd; {naming};", words)
     outcome = finished.outcome
     if outcome.status != 0:
         blame = Blame.ENVIRONMENT if outcome.error or outcome.interrupted else Blame.SUBMISSION
@@ -96,14 +95,13 @@ def read(images: LabImages, lab_name: str, submission: Submission) -> Project:
     return Project(json.loads(b"{" + config), os.fsdecode(seen), submission.built)
 
 
-def _program(submission: Submission) -> str:
+def _program(submission: Submission) -> list[str]:
     """The first that reads a correct file, so that a later failure is the upload's."""
-    for program in PROGRAMS:
-        script = (
-            f"cd / && echo 'services: {{a: {{image: a}}}}' | {program} --project-name a --file - {CONFIG}"
-        )
-        if _run(submission, script).outcome.status == 0:
-            return program
+    for name, *words in PROGRAMS:
+        if path := shutil.which(name):
+            program = [os.path.realpath(path), *words]
+            if _run(submission, program, PROBE, ["--project-name=a", "--file=-"]).outcome.status == 0:
+                return program
     raise BuildFailed(
         "Docker Compose 2 or later is not installed on the grading machine, or not for all users; install it and "
         "grade again",
@@ -111,8 +109,10 @@ def _program(submission: Submission) -> str:
     )
 
 
-def _run(submission: Submission, script: str) -> Finished:
-    return submission.run_program(Limits(SECONDS_MAX), ["/bin/sh", "-c", PRELUDE + script], "")
+def _run(submission: Submission, program: list[str], prelude: str, flags: list[str]) -> Finished:
+    # The parser needs no daemon.
+    command = f'DOCKER_HOST=unix:///dev/null "$0" {shlex.join(program[1:] + flags)} config --format json'
+    return submission.run_tool(Limits(SECONDS_MAX), f"{prelude} {command}", program[0])
 
 
 def _refusal(why: str) -> BuildFailed:

@@ -243,6 +243,14 @@ class Submission:
         order.command, order.script = command, standard_input
         return self._run(order)
 
+    def run_tool(self, limits: Limits, script: str, program: str) -> Finished:
+        """A script in which one of the caller's programs, `$0`, reads what was built. It must respect TMPDIR."""
+        order = self._order(self.built, limits)
+        order.command = ["/bin/sh", "-c", script, program]
+        order.needed.append(program)
+        order.shares_temporary = False
+        return self._run(order)
+
     def run_ovid(
         self,
         limits: Limits,

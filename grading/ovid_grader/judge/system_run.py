@@ -84,7 +84,7 @@ class SystemTester(Tester):
 
         results = Path(tempfile.mkdtemp(prefix="trace-", dir=self.submission.work))
         finished = self.submission.run_ovid(self.settings.limits, command, str(results), tree)
-        attempt = system_verdict.judge(case, finished, results, self.settings.limits, self._lab.is_shared)
+        attempt = system_verdict.judge(case, finished, results, self.settings.limits, self._lab)
         (results / REPORT).unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):
             (results / "trace.jsonl").rename(results / MASTER_TRACE)

@@ -17,7 +17,7 @@ from typing import Any
 from ovid_grader.judge import replay, verdict
 from ovid_grader.judge.findings import INTERNAL, INVALID, Blame, Finding, notes
 from ovid_grader.judge.tester import Attempt
-from ovid_grader.lab.system_lab import SystemCase
+from ovid_grader.lab.system_lab import SystemCase, SystemLab
 from ovid_grader.sandbox import logs
 from ovid_grader.sandbox.order import Finished, Limits, Outcome
 from ovid_grader.sandbox.system_results import REPORT
@@ -30,7 +30,7 @@ COLOUR = re.compile(r"(?:\x1b|\\u\{1b\})\[[0-9;]*m")
 VALID, VIOLATED = 0, 1  # exit statuses
 
 
-def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, is_shared: bool) -> Attempt:
+def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, lab: SystemLab) -> Attempt:
     """The attempt whose report and logs are in `results`."""
     outcome = finished.outcome
     cause = verdict.stopped(outcome, limits)
@@ -45,8 +45,10 @@ def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, i
         report = {"error": finished.stderr.decode(errors="replace")}
     if "error" in report:
         said = _shown(report["error"])
-        # `ovid test` compiles `go test` and `cargo test` itself.
-        if is_shared and report.get("build_failed"):
+        # `ovid test` compiles `go test` and `cargo test` itself, and a service may lack its program.
+        if (lab.is_shared and report.get("build_failed")) or (
+            lab.images.compose and report.get("start_failed")
+        ):
             return replace(attempt, findings=[Finding(INVALID, said, Blame.SUBMISSION)])
         return replace(attempt, findings=[Finding(INTERNAL, f"`ovid test` failed:\n{said}", Blame.LAB)])
     seeds, shown = report["seeds"], report["shown"] or {}

@@ -220,7 +220,7 @@ def _ruleset(order: Order) -> landlock.Ruleset | None:
         return None
     program = os.path.realpath(order.stepper or "/")
     hidden = [path for path in order.hidden if os.path.realpath(path) != program]
-    shared = [] if order.surroundings else hosts.TEMPORARY
+    shared = hosts.TEMPORARY if order.shares_temporary and not order.surroundings else []
     return landlock.Ruleset(hidden, [*order.needed, program], [order.private, *shared])
 
 

@@ -61,6 +61,9 @@ class Order:
     needed: list[str] = field(default_factory=list)  # seen whatever lies above them
     cgroups: list[str] = field(default_factory=list)
     network: bool = False  # the machine's network instead of a private one
+    shares_temporary: bool = (
+        True  # without namespaces: whether the machine's temporary folders are open to it
+    )
     relay: bool = False  # whether the master may create namespaces for the servers
     surroundings: str = ""  # without namespaces: the view that ovid gives to what it traces
     trial: str = ""  # what to try in place of running the master; see `detection`

@@ -18,6 +18,8 @@ mod output;
 mod request;
 mod template;
 
+use std::time::Duration;
+
 use clap::Parser as _;
 use ovid_agent::text::printable;
 
@@ -55,6 +57,9 @@ impl Context<'_> {
                 Err(Refusal::Unsupported(cause.replace("\n ", "")))
             }
         };
+        if !matches!(result, Err(Refusal::Unsupported(_))) {
+            self.sleep_until(self.now() + REPLY_TIME).await;
+        }
         let mut cluster = self.cluster();
         match result.or_else(Refusal::into_reply) {
             Ok(reply) => Ok(cluster.reply(caller, &reply)?),
@@ -143,5 +148,8 @@ impl<E: Into<anyhow::Error>> From<E> for Refusal {
     }
 }
 
+/// Docker is never faster. The last packets of a killed container arrive meanwhile, and a suite that polls
+/// lets time pass.
+const REPLY_TIME: Duration = Duration::from_millis(20);
 /// The commands that the stand-in replaces.
 pub(crate) const NAMES: [&str; 2] = ["docker", "docker-compose"];

@@ -51,7 +51,10 @@ impl Network {
     }
 
     pub(super) fn end_search(&mut self, id: SocketId, attempt: u32, (host, ip): (u32, IpAddr)) {
-        if self.is_vacant(host, ip) {
+        // The address may have had an owner since this search began.
+        let trusted_until = self.hosts[&host].neighbours.get(&ip);
+        let is_due = trusted_until.is_none_or(|&until| until + DELAY_FIRST_PROBE + PROBE_TIME <= self.now);
+        if is_due && self.is_vacant(host, ip) {
             self.host(host).neighbours.remove(&ip);
             if self.is_dialling(id, attempt) {
                 self.fail(id, HOST_UNREACHABLE);

@@ -148,6 +148,7 @@ pub(super) struct Create {
 }
 
 #[derive(Args)]
+#[group(skip)]
 pub(super) struct Exec {
     #[arg(short, long)]
     pub(super) interactive: bool,
@@ -344,3 +345,11 @@ fn seconds(text: &str) -> Result<Duration, ParseIntError> {
 /// The version whose messages the stand-in follows.
 pub(super) const VERSION: &str = "version 20.10.24, build ovid";
 const CONTINUE: &str = "ovid-continue";
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_verb_has_conflicting_options() {
+        <super::Request as clap::CommandFactory>::command().debug_assert();
+    }
+}

@@ -37,8 +37,8 @@ class ContainerTest(WithImages):
         self.passes()
 
     def test_a_change_separates_a_hard_link_as_in_overlayfs(self):
-        script = 'same "$(cat /a /b; stat -c %h /a; echo new >/a; cat /b; stat -c %h /a)" "old old 2 old 1"'
-        self.system(Layer().file("/a", "old\n").hardlink("/b", "/a"), script)
+        script = 'same "$(flock /a cat /a /b; stat -c %h /a; echo new >/a; cat /b; stat -c %h /a)" "old old 2 old 1"'
+        self.system(Layer().programs("flock").file("/a", "old\n").hardlink("/b", "/a"), script)
         self.passes()
 
     def test_the_real_user_and_the_cache_do_not_change_a_run(self):

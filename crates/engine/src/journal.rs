@@ -150,7 +150,9 @@ impl Journal {
             events
         });
         for (_, _, event) in &events {
-            if let Event::Output(_, bytes) | Event::Report(_, bytes) = event {
+            if let Event::Output(_, bytes) | Event::CommandOutput(_, _, bytes) | Event::Report(_, bytes) =
+                event
+            {
                 self.count_output(bytes.len());
             }
         }

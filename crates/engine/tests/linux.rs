@@ -159,6 +159,28 @@ fn random_calls_on_files_give_the_results_of_linux() {
 }
 
 #[test]
+fn a_command_runs_beside_a_program_without_a_root() {
+    if in_engine(&["files.py", "0", "0"], 1).is_none() {
+        return;
+    }
+    let (folder, _alone) = (new_folder(), ALONE.lock().unwrap_or_else(PoisonError::into_inner));
+    let (mut program, mut host) = (Program::new("sleep", folder.path(), 0), Host::default());
+    host.mounts = vec![Mount::new("/", "/", false), Mount::new("/node", folder.path(), true)];
+    (program.arguments, program.host) = (vec!["9".into()], Some(host));
+    let mut engine = Engine::new(Settings { seed: 1, shares_cpu: true, steps_max: u64::MAX });
+    engine.network().add_host(1, None);
+    engine.start(1, program).unwrap();
+    let words = ["sh", "-c", "echo $PWD $(cat given-1)"].map(Into::into);
+    engine.execute(1, &ovid_engine::Command::new(words.into())).unwrap();
+    while engine.advance(Time::from_nanos(1_000_000_000)) {}
+    let events: Vec<_> = std::iter::from_fn(|| engine.take_event()).map(|it| it.2).collect();
+    let [Event::CommandOutput(_, _, bytes), Event::CommandExited(_, status)] = &events[..] else {
+        panic!("{events:?}")
+    };
+    assert_eq!((&bytes[..], status.code()), (&b"/node abcd\n"[..], Some(0)));
+}
+
+#[test]
 fn files_look_as_on_linux() {
     assert_agrees(&["disk.py"], 1);
 }

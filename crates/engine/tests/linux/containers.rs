@@ -142,7 +142,10 @@ fn random_changes_of_users_give_the_permissions_of_linux() {
 
 #[test]
 fn a_container_sees_only_its_image() {
-    let Some(mut container) = Container::new("ln -s /data/old link").running(IDLE) else { return };
+    let Some(mut container) = Container::new("ln -s /data/old link; : >opt/a; ln opt/a opt/b").running(IDLE)
+    else {
+        return;
+    };
     let real = container.folder.path().join("image/data/old");
     container.check(
         "",
@@ -166,6 +169,12 @@ fn a_container_sees_only_its_image() {
             ("test -w /proc/sys/kernel/hostname || echo no", "no"),
             ("echo a | cat /dev/stdin >/dev/stderr; head -c3 /dev/urandom | wc -c", "a 3"),
             ("python3 -Sc 'import os; print(os.ttyname(os.openpty()[1]))'", "/dev/pts/0"),
+            ("flock /opt/a stat -c %h /opt/a", "2"),
+            (
+                r#"python3 -Sc "import os, mmap; m = mmap.mmap(os.open('/link', 0), 3, prot=1)
+os.system('echo map >/link'); print(m[:])""#,
+                "b'map'",
+            ),
             ("echo new >/link; cat /data/old", "new"),
         ],
     );
@@ -236,8 +245,8 @@ fn mounts_last_as_long_as_in_docker() {
             ("mkdir /run/a; for it in /new /run/a/new /data/new /data/bound; do echo $it >$it; done", ""),
         ],
     );
-    let resets: [(fn(&mut Engine, u32), _); 3] = [
-        (Engine::kill, "/new /data/bound /data/new old key"),
+    let resets = [
+        (Engine::kill as fn(&mut Engine, u32), "/new /data/bound /data/new old key"),
         (Engine::recreate, "/data/bound /data/new old key"),
         (Engine::wipe, "given old key"),
     ];

@@ -20,6 +20,8 @@ pub(super) struct Inode {
     pub(super) names: BTreeSet<(Ino, Name)>,
     /// The name that /proc shows. A deleted file keeps its last one.
     pub(super) place: Option<(Ino, Name)>,
+    /// How many further names it has in a container's image.
+    pub(super) other_links: u64,
     /// Whether it has never had a name, and may get one.
     pub(super) is_linkable: bool,
     /// In a container, the top of its mount.
@@ -109,6 +111,7 @@ impl Inode {
             attributes,
             names: BTreeSet::new(),
             place: None,
+            other_links: 0,
             is_linkable: false,
             mount: None,
             is_in_memory: false,
@@ -144,13 +147,13 @@ impl Inode {
             inode.content = Content::Shared { source: Source::Image(Arc::clone(node)), is_lent: false };
             inode.allocated.insert(0..facts.length.div_ceil(PAGE));
             inode.written = inode.allocated.clone();
+            inode.other_links = facts.other_links;
         }
         Ok(inode)
     }
 
     pub(super) fn links_in_image(&self) -> u64 {
-        let Content::Shared { source: Source::Image(node), .. } = &self.content else { return 0 };
-        node.facts().map_or(0, |facts| facts.other_links)
+        if self.version == 0 { self.other_links } else { 0 }
     }
 
     pub(super) fn join_mount_of(&mut self, folder: &Self) {

@@ -124,7 +124,7 @@ impl Stepper {
         let first =
             self.root().map_or_else(|| self.host.shown(&self.program.folder), |root| root.directory.clone());
         let shown = match command {
-            Some(command) => first.join(command.directory.clone().unwrap_or_default()),
+            Some(command) => first.join(command.directory.clone().unwrap_or_default()).components().collect(),
             None if self.has_root() => first,
             None => return Ok(self.program.folder.clone()),
         };

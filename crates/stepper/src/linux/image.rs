@@ -20,7 +20,10 @@ impl Stepper {
             Err(error) => self.fail(error),
             Ok(()) => {}
         }
-        let executable = self.host.shown(&self.executable_of(tracee).1);
+        let executable = match self.process_of(tracee).ok().and_then(|process| process.program_file) {
+            Some(inode) => self.storage.files.table().nominal_path(inode),
+            None => self.host.shown(&self.executable_of(tracee).1),
+        };
         let name = executable.file_name().unwrap_or_default().to_string_lossy();
         self.shared.slot(self.current).is_interpreted.set(INTERPRETERS.iter().any(|it| name.starts_with(it)));
     }

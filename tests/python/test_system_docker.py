@@ -74,6 +74,7 @@ class Containers(WithDocker):
             same(at(2, "reaches('right')"), "False")
             control("heal")
             peer = socket.create_connection(("localhost", 7003), 5)
+            time.sleep(0.1)
             docker("kill right")
             same(peer.recv(1), b"")
             run("right", 4)

@@ -206,5 +206,5 @@ fn status_of_run(why: &str) -> i32 {
 }
 
 const CANNOT_START: &str = "unable to start container process";
-/// Docker takes at least this long, and suites come to rely on the gaps between their starts.
-pub(super) const START_TIME: Duration = Duration::from_millis(250);
+/// Docker takes this long on a busy machine. Programs come to rely on the gaps between their starts.
+pub(super) const START_TIME: Duration = Duration::from_secs(1);

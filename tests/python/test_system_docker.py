@@ -138,6 +138,11 @@ class Containers(WithDocker):
         seeds = self.report("--seeds", 2, "--jobs", 1, "--crash-points", 0, status=0)["seeds"]
         self.assertEqual(self.report("--seed", 2, status=0)["seeds"][0]["hash"], seeds[1]["hash"])
 
+    def test_a_phase_that_may_fail_leaves_no_containers_behind(self):
+        self.suite("run('left', 2)\nsame(at(2), 'up')", f"time-limit = 2\n{COMMAND}")
+        self.edit("system.toml", "once =", "phases = ['during', 'after']\ncases.leaky =")
+        self.assertGreater(self.passes().count("docker run left"), 1)
+
 
 class Services(WithDocker):
     def project(self, script):

@@ -242,8 +242,8 @@ impl Machine {
         if self.container.is_some() { Ok(()) } else { files.remove(&self.temporary_folder().join(EXIT_FILE)) }
     }
 
-    /// A shell that runs the commands side by side, and ends with the first of them. The server of a container
-    /// is its main process instead.
+    /// A shell that runs the commands side by side, and ends with the first of them. The server of a
+    /// container is its main process instead.
     pub(crate) fn program(
         &self,
         commands: &[Command],

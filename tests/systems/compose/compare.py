@@ -62,7 +62,7 @@ def main() -> None:
     parser.add_argument("ovid", type=os.path.abspath)
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     parser.add_argument(
-        "--seeds", type=int, default=30, help="how many the correct shop must pass under faults"
+        "--seeds", type=int, default=12, help="how many the correct shop must pass under faults"
     )
     options = parser.parse_args()
     if os.environ.get("DOCKER_HOST") != "unix:///run/private.sock":

@@ -37,6 +37,7 @@ mod members;
 mod message;
 mod outputs;
 mod preference;
+mod row_buffer;
 mod space;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -96,7 +96,7 @@ impl<K: Serialize + Ord + Clone, V> Table<K, V> {
             let json = serde_json::to_vec(&key).ok();
             slice.spend(json.as_ref().map_or(0, Vec::len));
             if let (Some((id, garbage)), Some(json)) = (&garbage, json) {
-                lock(garbage).push((*id, Bytes::copy_from_slice(&json)));
+                lock(garbage).insert((*id, Bytes::copy_from_slice(&json)));
             }
         }
     }
@@ -185,9 +185,8 @@ impl<K: Serialize, V> Drop for Table<K, V> {
     fn drop(&mut self) {
         let (Some((id, garbage)), Some(entries)) = (self.garbage(), self.entries.get()) else { return };
         let changed = entries.take_changed();
-        let keys: BTreeSet<_> =
-            entries.keys().chain(&changed).filter_map(|key| serde_json::to_vec(key).ok()).collect();
-        lock(&garbage).extend(keys.into_iter().map(|key| (id, key.into())));
+        let keys = entries.keys().chain(&changed).filter_map(|key| serde_json::to_vec(key).ok());
+        lock(&garbage).extend(keys.map(|key| (id, key.into())));
     }
 }
 
@@ -214,8 +213,9 @@ impl<'de, K: Serialize + DeserializeOwned + Ord, V: DeserializeOwned> Deserializ
 
 /// A table's ID and the JSON of one of its keys.
 pub(crate) type EntryKey = (u64, Bytes);
-/// The rows that no longer belong to any table and must be deleted.
-type Garbage = Mutex<Vec<EntryKey>>;
+/// The rows that no longer belong to any table and must be deleted. Unlike a vector, a tree never moves all
+/// its entries in one turn.
+type Garbage = Mutex<BTreeSet<EntryKey>>;
 
 /// The rows of all tables of a replica, on their way to or from the snapshot.
 #[derive(Default)]
@@ -264,17 +264,17 @@ impl TableStore {
     pub(crate) fn take_changes(&mut self, slice: &mut Slice) -> BTreeMap<EntryKey, Option<Bytes>> {
         let mut garbage = lock(&self.garbage);
         while !slice.is_spent()
-            && let Some(key) = garbage.pop()
+            && let Some(key) = garbage.pop_first()
         {
             slice.spend(key.1.len());
             self.changes.insert(key, None);
         }
-        garbage.shrink_to_fit();
         std::mem::take(&mut self.changes)
     }
 
     pub(crate) fn restore_row(&mut self, (id, key): EntryKey, value: Bytes) {
-        Arc::make_mut(self.restored.entry(id).or_default()).push((key, value));
+        let rows = Arc::make_mut(self.restored.entry(id).or_default());
+        rows.insert(rows.len(), (key, value));
     }
 
     /// Deserializes a state. `ids` lists its tables, whose rows must already have been passed to
@@ -309,7 +309,7 @@ impl TableStore {
     pub(crate) fn inline(&self, state: &mut Value, ids: &[u64]) -> serde_json::Result<()> {
         if let Some(id) = state.as_u64().filter(|id| ids.binary_search(id).is_ok()) {
             let mut map = Map::new();
-            for (key, value) in self.restored.get(&id).into_iter().flat_map(|rows| rows.iter()) {
+            for (key, value) in self.restored.get(&id).into_iter().flat_map(|rows| rows.values()) {
                 let key = match serde_json::from_slice(key)? {
                     Value::String(text) => text,
                     other => other.to_string(),
@@ -329,7 +329,7 @@ impl TableStore {
     /// Deletes the restored rows that no state has claimed.
     pub(crate) fn finish_restore(&mut self) {
         for (id, rows) in std::mem::take(&mut self.restored) {
-            self.changes.extend(rows.iter().map(|(key, _)| ((id, key.clone()), None)));
+            self.changes.extend(rows.values().map(|(key, _)| ((id, key.clone()), None)));
         }
     }
 

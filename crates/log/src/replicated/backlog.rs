@@ -9,8 +9,9 @@
 use std::collections::VecDeque;
 
 use ovid_agent::time::Time;
-use ovid_agent::{Agent, Index, Outbox, Row};
+use ovid_agent::{Agent, Index, Outbox};
 
+use super::row_buffer::RowBuffer;
 use super::{LogInput, LogOutput, Replicated, ReplicatedLog};
 
 #[derive(Debug)]
@@ -22,7 +23,7 @@ pub(super) struct Backlog<M> {
     /// The record with which the service is busy.
     pub(super) record: Option<Index>,
     /// The parts of a snapshot that the service has handed over so far.
-    rows: Option<Vec<Row>>,
+    rows: Option<RowBuffer>,
     pub(super) resume_at: Option<Time>,
 }
 
@@ -91,19 +92,24 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// Adds the service's next rows to `rows`, and stores them once they are complete.
+    /// Adds the service's next rows to `buffer`, and stores them once they are complete.
     pub(super) fn collect_rows(
         &mut self,
         now: Time,
-        mut rows: Vec<Row>,
+        mut buffer: RowBuffer,
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
-        while !self.service.take_some_rows(&mut rows) {
+        let mut rows = loop {
+            if let Some(rows) = buffer.with_room()
+                && self.service.take_some_rows(rows)
+            {
+                break std::mem::take(rows);
+            }
             if self.backlog.can_pause {
-                self.backlog.rows = Some(rows);
+                self.backlog.rows = Some(buffer);
                 return;
             }
-        }
+        };
         // The leader's snapshot has replaced the state to which these rows belong.
         if self.backlog.outputs.iter().any(|output| matches!(output, LogOutput::Restore { .. })) {
             return;

@@ -6,6 +6,7 @@ use log::{info, warn};
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Dest, Index, Input, Outbox, Output, Port, RangeRows, RangeScan, Refusal, Row};
 
+use super::row_buffer::RowBuffer;
 use super::{
     Audits, HostEvent, HostRequest, LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated,
     ReplicatedLog, ReplicatedMessage, commands, level,
@@ -274,7 +275,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     pub(super) fn flush_log_requests(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         while self.halted().is_none() {
             if !self.has_backlog() && std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {
-                self.collect_rows(now, Vec::new(), out);
+                self.collect_rows(now, RowBuffer::default(), out);
             }
             match self.log_requests.pop_front() {
                 Some(LogRequest::Propose(record)) => self.pass_to_log(now, LogInput::Propose { record }, out),

@@ -10,15 +10,16 @@ use serde_json::{Result, from_slice};
 
 use crate::slice::Slice;
 
-/// The JSON of keys and values. It is shared while serde may still try other types for the table.
-pub(super) type Rows = Arc<Vec<(Bytes, Bytes)>>;
+/// The JSON of keys and values, numbered from 0. Unlike a vector, a tree never moves all its entries in one
+/// turn. It is shared while serde may still try other types for the table.
+pub(super) type Rows = Arc<BTreeMap<usize, (Bytes, Bytes)>>;
 
 pub(super) struct Loading<K, V> {
     pub(super) map: BTreeMap<K, V>,
     rows: Rows,
     unparsed: usize,
     /// Lets code without the bounds of `Deserialize` continue.
-    insert: fn(&mut Self, usize) -> Result<()>,
+    insert: fn(&mut BTreeMap<K, V>, &[u8], &[u8]) -> Result<()>,
 }
 
 impl<K, V> Loading<K, V> {
@@ -27,9 +28,8 @@ impl<K, V> Loading<K, V> {
         K: DeserializeOwned + Ord,
         V: DeserializeOwned,
     {
-        let insert = |loading: &mut Self, row: usize| {
-            let (key, value) = &loading.rows[row];
-            loading.map.insert(from_slice(key)?, from_slice(value)?);
+        let insert = |map: &mut BTreeMap<K, V>, key: &[u8], value: &[u8]| {
+            map.insert(from_slice(key)?, from_slice(value)?);
             Ok(())
         };
         Self { map: BTreeMap::new(), unparsed: rows.len(), rows, insert }
@@ -40,12 +40,15 @@ impl<K, V> Loading<K, V> {
         while !slice.is_spent()
             && let Some(row) = self.unparsed.checked_sub(1)
         {
-            (self.insert)(self, row)?;
-            slice.spend(self.rows[row].0.len() + self.rows[row].1.len());
+            let (key, value) = &self.rows[&row];
+            (self.insert)(&mut self.map, key, value)?;
+            slice.spend(key.len() + value.len());
             self.unparsed = row;
         }
         if let Some(rows) = Arc::get_mut(&mut self.rows) {
-            rows.truncate(self.unparsed);
+            while rows.len() > self.unparsed {
+                rows.pop_last();
+            }
         }
         Ok(())
     }

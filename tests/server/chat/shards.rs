@@ -47,6 +47,22 @@ impl Chat {
 }
 
 #[test]
+fn a_single_box_serves_several_shards() {
+    let at = format!("127.0.0.1:{}", free_ports(1).0);
+    let mut boxes = Boxes::new(1, "");
+    let entry = format!(
+        r#""chat": {{"type": "messenger", "replicas": 1, "shards": 2, "boxes": ["{{0}}"],
+        "attrs": {{"clients": {at:?}, "password": {{"memory_kib": 64, "passes": 1}}}}}}"#
+    );
+    boxes.write(1, &entry);
+    boxes.start(0, &[]);
+    let (mut bob, mut received) = (Client::log_in(&at, "bob", &[]), Received::default());
+    Client::log_in(&at, "ann", &[]).post_all("bob", 1..=3);
+    bob.receive_upto(&mut received, 3);
+    assert_eq!(received.texts(), texts(1..=3));
+}
+
+#[test]
 #[expect(clippy::disallowed_methods, reason = "a box has to run for a while between two tries of the export")]
 fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
     let mut grown = Chat::start("");

@@ -81,7 +81,10 @@ impl Service<'_> {
         let target = |name: &str| self.new_member(name, Value::Number(PORT.to_string()));
         let others = (0..self.boxes.len()).filter(|other| *other != position && self.boxes[*other].is_some());
         let others: Vec<Member> = others.map(|other| target(&front_name(&self.entry.name, other))).collect();
-        let mut routes = vec![self.new_member("fronts", Value::Table(others))];
+        let mut routes = Vec::new();
+        if !others.is_empty() {
+            routes.push(self.new_member("fronts", Value::Table(others)));
+        }
         for shard in 0..self.shards.len() {
             let mut of_shard: Vec<&Member> =
                 members.iter().filter(|it| shard_of(it) == Some(shard + 1)).collect();

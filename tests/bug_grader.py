@@ -80,9 +80,15 @@ class Reordered(Runner):
 
 
 def breaks_promise(tester: ScriptTester, trial: Case) -> bool:
-    """Such a script makes its test wrong or, if the failure does not repeat, undecided. Neither gets points."""
-    attempt = tester.attempt_in_search(holds.preempted(trial, labs.find(tester.lab.for_master)), False)
-    return search.has_failed(attempt)
+    """Whether a script of the search makes its test wrong. As in a grade, the failure is repeated."""
+    trial = holds.preempted(trial, labs.find(tester.lab.for_master))
+    attempt = tester.attempt_in_search(trial, False)
+    if not search.has_failed(attempt):
+        return False
+    confirmed = search.confirm(tester.attempt_in_search, trial, attempt)
+    if confirmed:
+        confirmed[1].drop_traces()
+    return confirmed is not None
 
 
 if __name__ == "__main__":

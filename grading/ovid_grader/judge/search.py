@@ -67,7 +67,7 @@ def search(
         may_excuse = has_failed(first) and not set() < first.virtual.refusals() <= harmless
         why = first.virtual.obstacle(settings.has_power_loss or may_excuse)
         if first.is_unsafe or (has_failed(first) and not why):
-            if confirmed := _confirm(run, trial, first):
+            if confirmed := confirm(run, trial, first):
                 how = f"--seed {trial.seed}" if recorded else f"its script {number}"
                 texts = [f"the search found this with {how}", *confirmed[1].despite()]
                 return Search(found.scripts + 1, [*found.findings, *notes(*texts)], confirmed)
@@ -163,7 +163,7 @@ def has_failed(attempt: Attempt) -> bool:
     return attempt.violation is not None or any(finding.kind == report.FLOOD for finding in attempt.findings)
 
 
-def _confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | None:
+def confirm(run: Run, trial: Case, first: Attempt) -> tuple[Case, Attempt] | None:
     """Repeats a failure, if possible with a script that spells out the faults and ends at the wrong answer."""
     assert first.virtual is not None
     lines = trial.script.splitlines(keepends=True)

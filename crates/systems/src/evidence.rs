@@ -22,6 +22,7 @@ use crate::suite::execution::Progress;
 
 /// What the cluster collects during a run.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Observations {
     /// The numbers and times of the faults that have begun, and of the test's requests.
     pub(crate) faults: Vec<(u64, Time)>,

@@ -305,7 +305,7 @@ impl Server {
             }
             None => scope.lines(role.require("run", "run = \"./server --listen {address}:8000\"")?)?,
         };
-        Ok(Self { run, container, ..Self::without_command(id, role, top, scope)? })
+        Ok(Self { container, run, ..Self::without_command(id, role, top, scope)? })
     }
 
     fn without_command(id: u32, role: &Table<'_>, top: &Table<'_>, scope: &Scope) -> Result<Self, Mistake> {

@@ -192,11 +192,11 @@ fn the_place_of_the_image_does_not_show() {
 
 #[test]
 fn programs_start_with_the_loader_of_the_image() {
-    let build = r#"cd opt; cp $(ldd /bin/sh | grep -o '/[^ ]*/ld-[^ ]*') loader
+    let build = r"cd opt; cp $(ldd /bin/sh | grep -o '/[^ ]*/ld-[^ ]*') loader
         cc -c -fPIE $P/loaded.c; cc -shared -xc /dev/null -o libnear.so; C='cc loaded.o -pthread -o'
         $C moved -Wl,-I/opt/loader,-rpath,'$ORIGIN',--no-as-needed -L. -lnear
         $C fixed -no-pie -Wl,-I/opt/loader; $C static -static; $C lost -Wl,-I/opt/none
-        echo '#!/opt/moved' >script; head -c 2000 moved >cut; chmod +x script cut; cp fixed setuid"#;
+        echo '#!/opt/moved' >script; head -c 2000 moved >cut; chmod +x script cut; cp fixed setuid";
     let Some(mut container) = Container::new(build).running(IDLE) else { return };
     container.check(
         "app",

@@ -14,12 +14,14 @@ use crate::slice::Slice;
 /// turn. It is shared while serde may still try other types for the table.
 pub(super) type Rows = Arc<BTreeMap<usize, (Bytes, Bytes)>>;
 
+type Insert<K, V> = fn(&mut BTreeMap<K, V>, &[u8], &[u8]) -> Result<()>;
+
 pub(super) struct Loading<K, V> {
     pub(super) map: BTreeMap<K, V>,
     rows: Rows,
     unparsed: usize,
     /// Lets code without the bounds of `Deserialize` continue.
-    insert: fn(&mut BTreeMap<K, V>, &[u8], &[u8]) -> Result<()>,
+    insert: Insert<K, V>,
 }
 
 impl<K, V> Loading<K, V> {

@@ -116,7 +116,8 @@ impl FileSystem {
         while let Some(name) = rest.pop() {
             if matches!(&name[..], b"" | b".") {
                 continue;
-            } else if adds_folders && entry.inode.is_none() {
+            }
+            if adds_folders && entry.inode.is_none() {
                 entry.inode = Some(self.add_fixture(&entry, Kind::Folder, 0o755)?);
             }
             let folder = self.enter(&self.operator(), entry.inode)?;

@@ -73,13 +73,13 @@ impl Cluster<'_> {
                 self.tell(News::Notice(notice, text));
             }
             Event::Activity { shape, is_using_disk, receivers } => {
-                self.note_activity(at, host, shape, is_using_disk, &receivers)
+                self.note_activity(at, host, shape, is_using_disk, &receivers);
             }
             Event::CommandOutput(number, stream, bytes) => {
-                self.handle_command(at, (host, number), Event::Output(stream, bytes))?
+                self.handle_command(at, (host, number), Event::Output(stream, bytes))?;
             }
             Event::CommandExited(number, status) => {
-                self.handle_command(at, (host, number), Event::Exited(status))?
+                self.handle_command(at, (host, number), Event::Exited(status))?;
             }
             Event::ReplacingFile => {
                 node.last_replacement = Some(at);

@@ -116,7 +116,7 @@ impl Cluster<'_> {
             match &entry.recipe {
                 None if !is_stopped => entry.removal = None,
                 Some(recipe) if entry.is_plugged && !is_up && recipe.removes_itself => {
-                    self.remove_container(place)
+                    self.remove_container(place);
                 }
                 Some(_) if !is_up => self.unplug(place),
                 _ => {}

@@ -137,7 +137,7 @@ impl Contents {
                 (EntryType::Regular, _) => drop(members.insert(path, (offset, entry.size()))),
                 // A layer that occurs twice is saved once.
                 (EntryType::Symlink, Some(target)) => {
-                    links.push((inside(&path.with_file_name(&*target))?, path))
+                    links.push((inside(&path.with_file_name(&*target))?, path));
                 }
                 (EntryType::Link, Some(target)) => links.push((inside(&target)?, path)),
                 _ => {}

@@ -86,7 +86,7 @@ impl Stepper {
                 status::write_device(call.tracee, buffer, &status, number, is_extended)?;
             }
             Request::Status { buffer, is_extended } => {
-                status::write(call.tracee, buffer, &status, is_extended)?
+                status::write(call.tracee, buffer, &status, is_extended)?;
             }
             Request::Access(wanted) => self.check_in_container(&path, &status, wanted)?,
             Request::SetOwner(user, group) => {

@@ -20,7 +20,11 @@ impl Stepper {
         self.shared.charge_file_call();
         let resource = resource as u32;
         let target = if id == 0 { call.process } else { self.ids.real(id).ok_or(Errno(libc::ESRCH))? };
-        let own = (new != 0 || target != call.process).then(|| self.task().credentials()).unwrap_or_default();
+        let own = if new != 0 || target != call.process {
+            self.task().credentials()
+        } else {
+            std::rc::Rc::default()
+        };
         let is_privileged = || own.may(SYS_RESOURCE);
         if target != call.process
             && self.credentials_of(target).user.real != own.user.real

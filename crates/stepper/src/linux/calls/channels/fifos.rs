@@ -60,7 +60,10 @@ impl Stepper {
         let linked =
             proc::linked_descriptor(call, &targets[0].file.real).filter(|_| flags & libc::O_PATH == 0);
         let channel = linked.and_then(|(owner, number)| self.descriptors.channel(owner, number));
-        if let Some(number) = self.open_across_commands(call, &targets[0].file.real, flags)? {
+        let changes = flags & libc::O_ACCMODE != libc::O_RDONLY || flags & libc::O_TRUNC != 0;
+        if (targets[0].file.is_writable || !changes)
+            && let Some(number) = self.open_across_commands(call, &targets[0].file.real, flags)?
+        {
             if let Some(Kind::Pipe(end)) = channel.as_ref().map(|it| it.kind) {
                 let id = self.stack.channels().reopen_pipe(end, flags);
                 self.install(call, number, id, flags);

@@ -41,7 +41,7 @@ class Project:
         for name, service in config.get("services", {}).items():
             for mount in service.get("volumes", []):
                 if mount.get("type") == "bind":
-                    mount["source"] = self._inside(mount["source"], f"a bind mount of {name}")
+                    mount["source"] = self._mounted(mount["source"], f"a bind mount of {name}")
             if "build" in service:
                 image = service.setdefault("image", f"{config['name']}-{name}".lower())
                 if not NAME.fullmatch(image):
@@ -52,7 +52,7 @@ class Project:
                 if "environment" in entry:
                     raise _refusal(f"{kind}.{name} would be a variable of the grading machine")
                 if "file" in entry:
-                    entry["file"] = self._inside(entry["file"], f"{kind}.{name}")
+                    entry["file"] = self._mounted(entry["file"], f"{kind}.{name}")
         for name, volume in config.get("volumes", {}).items():
             if "device" in (volume or {}).get("driver_opts", {}):
                 raise _refusal(f"the volume {name} names a device or folder of the machine")
@@ -60,20 +60,27 @@ class Project:
     def _recipe(self, service: str, build: dict[str, Any]) -> Recipe:
         if others := sorted(build.keys() - BUILD_KEYS - IGNORED_BUILD_KEYS):
             raise _refusal(f"the build of {service} may not have `{others[0]}`")
-        context = self._inside(build.get("context", "."), f"the build context of {service}")
-        dockerfile = os.path.join(context, build.get("dockerfile", "Dockerfile"))
+        context = self._inside(_plain(build.get("context", ".")), f"the build context of {service}")
+        dockerfile = os.path.join(context, _plain(build.get("dockerfile", "Dockerfile")))
         # The builder would take a missing value from the caller's environment.
         arguments = {name: value for name, value in build.get("args", {}).items() if value is not None}
         return Recipe(
             context,
             self._inside(dockerfile, f"the Dockerfile of {service}"),
-            {name: value.replace("$$", "$") for name, value in arguments.items()},
+            {_plain(name): _plain(value) for name, value in arguments.items()},
             build.get("target"),
         )
 
+    def _mounted(self, path: str, what: str) -> str:
+        """Takes and returns a path as Compose prints it."""
+        return self._inside(_plain(path), what).replace("$", "$$")
+
     def _inside(self, path: str, what: str) -> str:
-        relative = os.path.relpath(os.path.join(self._seen, path), self._seen)
-        real = os.path.realpath(os.path.join(self._tree, relative))
+        try:
+            relative = os.path.relpath(os.path.join(self._seen, path), self._seen)
+            real = os.path.realpath(os.path.join(self._tree, relative))
+        except (ValueError, RecursionError) as error:
+            raise _refusal(f"{what} is not a valid path: {error}") from error
         if relative.split(os.sep)[0] == os.pardir or not Path(real).is_relative_to(self._tree):
             raise _refusal(f"{what} is outside the upload: {path}")
         return os.path.relpath(real, self._tree)
@@ -113,6 +120,11 @@ def _run(submission: Submission, program: list[str], prelude: str, flags: list[s
     # The parser needs no daemon.
     command = f'DOCKER_HOST=unix:///dev/null "$0" {shlex.join(program[1:] + flags)} config --format json'
     return submission.run_tool(Limits(SECONDS_MAX), f"{prelude} {command}", program[0])
+
+
+def _plain(text: str) -> str:
+    """Compose doubles each `$` in its output."""
+    return text.replace("$$", "$")
 
 
 def _refusal(why: str) -> BuildFailed:

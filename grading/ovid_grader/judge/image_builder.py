@@ -11,20 +11,25 @@ import os
 import re
 import shutil
 import tempfile
-import time
 import uuid
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from ovid_grader.intake import scripts
-from ovid_grader.judge import outside
+from ovid_grader.judge import dockerfile, outside
 from ovid_grader.judge.findings import Blame
-from ovid_grader.judge.submission import BUILD_SECONDS, NETWORK_WORDS, BuildFailed, Submission
+from ovid_grader.judge.image_budget import Budget
+from ovid_grader.judge.submission import NETWORK_WORDS, BuildFailed, Submission
 from ovid_grader.sandbox.view import copy_tree
 from ovid_master.system.text import printable
 
 # A builder gives one status for all failures. An upload that prints these words gains no points by it.
-MACHINE_FAULT = re.compile(r"dial tcp|toomanyrequests|TLS handshake|no space left on device", re.IGNORECASE)
+FULL_DISK = "no space left on device"
+FAILED_STEP = re.compile(
+    r"returned a non-zero code|did not complete successfully|executor failed|runtime: exit status"
+)
+REGISTRY_FAULT = re.compile(r"toomanyrequests|(/v2/|/token|pulling image).*(dial tcp|TLS handshake)")
+OPTION_BYTES_MAX = 1 << 16
 PROBE_SECONDS = 60.0
 
 
@@ -39,15 +44,14 @@ class Recipe:
 
 
 class Builder:
-    """Builds the images of one submission, all within the time limit of one build."""
+    """Builds the images of one submission, all within one budget."""
 
-    def __init__(self, program: str, submission: Submission) -> None:
+    def __init__(self, program: str, submission: Submission, bases: list[str], budget: Budget) -> None:
         self._program = program
         self._submission = submission
         self._check_machine()
-        limits, self._has_network, _ = submission.build_settings
-        self._seconds = limits.seconds or BUILD_SECONDS
-        self._ends_at = time.monotonic() + self._seconds
+        self._bases, self._budget = bases, budget
+        _, self._has_network, _ = submission.build_settings
         self._tree = os.path.join(tempfile.mkdtemp(dir=submission.work), "upload")
         copy_tree(submission.built, self._tree, None, [])
         if dropped := _drop_outer_links(self._tree):
@@ -61,8 +65,7 @@ class Builder:
         tag = f"ovid-upload-{uuid.uuid4().hex}"
         words = ["build", "--force-rm", f"--tag={tag}", f"--file={self._dockerfile(recipe)}"]
         words += [] if self._has_network else ["--network=none"]
-        words += [f"--target={recipe.target}"] if recipe.target else []
-        words += [f"--build-arg={name}={value}" for name, value in recipe.arguments.items()]
+        words += _options(recipe)
         try:
             status, output = self._call(*words, self._path(recipe.context))
             if status != 0:
@@ -75,14 +78,19 @@ class Builder:
                 outside.run([self._program, "rmi", tag], PROBE_SECONDS)
 
     def _dockerfile(self, recipe: Recipe) -> str:
-        """A copy under a fixed name, because Podman passes a file named *.in through the C preprocessor."""
+        """A checked copy under a fixed name, because Podman passes a file named *.in through the C preprocessor."""
         source = self._path(recipe.dockerfile)
         if not os.path.isfile(source):
             raise BuildFailed(printable(f"{recipe.dockerfile}: not a file"))
         copy = os.path.join(tempfile.mkdtemp(dir=self._submission.work), "Dockerfile")
-        for ending in ("", ".dockerignore"):
-            if os.path.isfile(source + ending):
-                shutil.copyfile(source + ending, copy + ending)
+        with open(source, encoding="utf-8-sig", errors="replace") as file:
+            text = file.read(dockerfile.CHARACTERS_MAX + 1)
+        try:
+            Path(copy).write_bytes(dockerfile.restricted(text, self._bases, recipe.arguments).encode())
+        except ValueError as error:
+            raise BuildFailed(printable(f"{recipe.dockerfile} is refused: {error}")) from error
+        if os.path.isfile(f"{source}.dockerignore"):
+            shutil.copyfile(f"{source}.dockerignore", f"{copy}.dockerignore")
         return copy
 
     def _path(self, name: str) -> str:
@@ -92,17 +100,14 @@ class Builder:
         return path
 
     def _call(self, *words: str) -> tuple[int, str]:
-        try:
-            return outside.run([self._program, *words], self._ends_at - time.monotonic())
-        except TimeoutError:
-            raise self._submission.build_timeout(self._seconds) from None
+        return self._budget.run([self._program, *words])
 
     def _failure(self, recipe: Recipe, output: str) -> BuildFailed:
         self._check_machine()
         text = f"{printable(recipe.dockerfile)}: the build has failed\n{output}"
         if not self._has_network and any(word in output.lower() for word in NETWORK_WORDS):
             text += "\n(The build had no network access; --build-network allows it.)"
-        return BuildFailed(text, Blame.ENVIRONMENT if MACHINE_FAULT.search(output) else Blame.SUBMISSION)
+        return BuildFailed(text, blame_for(output))
 
     def _check_machine(self) -> None:
         try:
@@ -114,6 +119,26 @@ class Builder:
                 f"--builder {self._program} does not work on the grading machine; repair it and grade again"
             )
             raise BuildFailed(f"{text}\n{output}", Blame.ENVIRONMENT)
+
+
+def blame_for(output: str) -> Blame:
+    """Who has caused a failed build, going by the builder's last lines."""
+    lacks_registry = REGISTRY_FAULT.search(output) and not FAILED_STEP.search(output)
+    return Blame.ENVIRONMENT if lacks_registry or FULL_DISK in output.lower() else Blame.SUBMISSION
+
+
+def _options(recipe: Recipe) -> list[str]:
+    words = [f"--target={recipe.target.lower()}"] if recipe.target else []
+    # BUILDKIT_SYNTAX would name an image that replaces the parser.
+    words += [
+        f"--build-arg={name}={value}"
+        for name, value in recipe.arguments.items()
+        if not name.startswith("BUILDKIT_")
+    ]
+    text = " ".join(words)
+    if "\0" in text or len(text.encode()) > OPTION_BYTES_MAX:
+        raise BuildFailed(f"`args` and `target` of a build may have {OPTION_BYTES_MAX} bytes, and no NUL")
+    return words
 
 
 def _drop_outer_links(tree: str) -> list[str]:

@@ -26,8 +26,9 @@ def run(
     *,
     folder: str | None = None,
     on_line: Callable[[str], None] = lambda line: None,
+    watch: Callable[[], None] = lambda: None,
 ) -> tuple[int, str]:
-    """The status and the last lines, or TimeoutError."""
+    """The status and the last lines, or TimeoutError. `watch` is called often, and may raise to end the program."""
     with subprocess.Popen(
         command,
         cwd=folder,
@@ -38,7 +39,7 @@ def run(
         start_new_session=True,
     ) as process:
         try:
-            output = _read_until_end(process, limit_seconds, Lines(on_line))
+            output = _read_until_end(process, limit_seconds, Lines(on_line), watch)
         except subprocess.TimeoutExpired as error:
             raise TimeoutError(str(error)) from error
         finally:
@@ -53,7 +54,9 @@ def tail(output: bytes) -> str:
     return "\n".join(printable(line) for line in lines)
 
 
-def _read_until_end(process: subprocess.Popen[bytes], limit_seconds: float | None, lines: Lines) -> bytes:
+def _read_until_end(
+    process: subprocess.Popen[bytes], limit_seconds: float | None, lines: Lines, watch: Callable[[], None]
+) -> bytes:
     """The end of what a program prints until it has ended, whoever else it left its output to; or TimeoutExpired."""
     ends_at = None if limit_seconds is None else time.monotonic() + limit_seconds
     output = b""
@@ -61,6 +64,7 @@ def _read_until_end(process: subprocess.Popen[bytes], limit_seconds: float | Non
     with selectors.DefaultSelector() as selector:
         selector.register(process.stdout, selectors.EVENT_READ)
         while True:
+            watch()
             has_ended = process.poll() is not None
             if selector.select(0 if has_ended else POLL_SECONDS):
                 data = os.read(process.stdout.fileno(), 1 << 16)

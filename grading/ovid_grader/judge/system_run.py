@@ -103,6 +103,7 @@ class SystemTester(Tester):
         """A folder with the suite's files and the servers' files. No sandbox can guess its path."""
         lab, submission, uid = self._lab, self.submission, self.submission.isolation.uid
         files = lab.files | lab.hidden_files if has_hidden_files else lab.files
+        files = {name: file for name, file in files.items() if not lab.images.is_archived(name)}
         tree = os.path.join(tempfile.mkdtemp(dir=self.submission.work), "tree")
         suite = os.path.join(tree, SUITE)
         os.mkdir(tree)

@@ -13,11 +13,14 @@ from pathlib import Path
 
 from ovid_grader.judge import compose_file, outside, overlay
 from ovid_grader.judge.findings import Blame
+from ovid_grader.judge.image_budget import Budget
 from ovid_grader.judge.image_builder import Builder, Recipe
 from ovid_grader.judge.submission import BuildFailed, Submission
 from ovid_grader.lab.lab_images import NO_BUILDER
 from ovid_grader.lab.system_lab import SystemLab
 from ovid_grader.sandbox.work_folder import WorkFolder
+
+IMAGES_MAX = 32  # `ovid test` starts no more services
 
 
 def prepare(lab: SystemLab, submission: Submission, builder: str | None) -> None:
@@ -42,11 +45,8 @@ def prepare(lab: SystemLab, submission: Submission, builder: str | None) -> None
     archived = {name: file for name, file in lab.files.items() if images.is_archived(name)}
     overlay.write(archived, str(folder / "lab"), uid)
     archives = [f"--images={folder / 'lab' / path}" for path in images.archives]
-    archives += _build(recipes, submission, builder, folder)
-    command = [submission.stepper, "test", "--only-unpack", *archives]
-    status, output = outside.run(command, None, {"XDG_CACHE_HOME": str(folder)})
-    if status != 0:
-        raise BuildFailed(f"the images cannot be unpacked:\n{output}", Blame.ENVIRONMENT)
+    _unpack(archives, submission, folder, None)
+    archives += _build(recipes, images.bases, submission, builder, folder)
     if uid is not None:
         for parent, _, names in os.walk(folder, topdown=False):
             for name in (*names, os.curdir):
@@ -55,19 +55,34 @@ def prepare(lab: SystemLab, submission: Submission, builder: str | None) -> None
 
 
 def _build(
-    recipes: dict[str, Recipe], submission: Submission, program: str | None, folder: Path
+    recipes: dict[str, Recipe], bases: list[str], submission: Submission, program: str | None, folder: Path
 ) -> list[str]:
-    """Returns the flags of `ovid test` that name the images."""
+    """Builds and unpacks the images. Returns the flags of `ovid test` that name them."""
     if not recipes:
         return []
     if program is None or program == NO_BUILDER:
         text = "the Compose file builds an image; grade again with --builder docker or --builder podman"
         raise BuildFailed(text, Blame.ENVIRONMENT)
-    builder, flags = Builder(program, submission), []
+    if len(recipes) > IMAGES_MAX:
+        raise BuildFailed(f"the upload builds {len(recipes)} images, but the limit is {IMAGES_MAX}")
+    budget = Budget(submission, folder)
+    builder, flags = Builder(program, submission, bases, budget), []
     for name, recipe in recipes.items():
         # Services often share a Dockerfile.
         archive = folder / f"{list(recipes.values()).index(recipe)}.tar"
         if not archive.exists():
             builder.build(recipe, str(archive))
         flags.append(f"--images={name}={archive}")
+    _unpack(flags, submission, folder, budget)
     return flags
+
+
+def _unpack(flags: list[str], submission: Submission, folder: Path, budget: Budget | None) -> None:
+    """The lab's own images need no budget."""
+    command, variables = (
+        [submission.stepper, "test", "--only-unpack", *flags],
+        {"XDG_CACHE_HOME": str(folder)},
+    )
+    status, output = budget.run(command, variables) if budget else outside.run(command, None, variables)
+    if status != 0:
+        raise BuildFailed(f"the images cannot be unpacked:\n{output}", Blame.ENVIRONMENT)

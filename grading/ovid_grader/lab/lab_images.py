@@ -12,6 +12,19 @@ from ovid_grader.lab.lab_files import Files
 
 NO_BUILDER = "none"
 NAME = re.compile(r"[a-z0-9][\w./:-]*")
+SYSTEM_BASES = ("alpine", "busybox", "debian", "ubuntu")
+LANGUAGE_BASES = (
+    "eclipse-temurin",
+    "gcc",
+    "golang",
+    "gradle",
+    "maven",
+    "node",
+    "openjdk",
+    "python",
+    "ruby",
+    "rust",
+)
 
 
 @dataclass
@@ -23,6 +36,7 @@ class LabImages:
     compose: list[str] = field(default_factory=list)  # the lab's or the upload's
     profiles: list[str] = field(default_factory=list)
     commands: set[str] = field(default_factory=set)  # the images that a command can replace
+    bases: list[str] = field(default_factory=lambda: [*SYSTEM_BASES, *LANGUAGE_BASES])  # for Dockerfiles
 
     def is_archived(self, name: str) -> bool:
         """Whether a file of the lab is an archive, or part of an OCI layout."""
@@ -47,8 +61,8 @@ def named(system: str, key: str) -> list[str]:
     return [posixpath.normpath(path) for path in system_keys.elements(system, (key,))]
 
 
-def read(contexts: object, systems: list[str], files: Files) -> LabImages:
-    """`contexts` is from lab.json, and `systems` are the texts of all system files. A mistake is a ValueError."""
+def read(contexts: object, bases: object, systems: list[str], files: Files) -> LabImages:
+    """The first two are from lab.json, and `systems` are the texts of all system files. A mistake is a ValueError."""
     if not isinstance(contexts, dict) or not all(
         NAME.fullmatch(name) and isinstance(path, str) and (path == "." or lab_files.is_inside(path))
         for name, path in contexts.items()
@@ -63,6 +77,10 @@ def read(contexts: object, systems: list[str], files: Files) -> LabImages:
         profiles=_common(systems, "profiles"),
         commands=set.intersection(*commands),
     )
+    if bases is not None:
+        if not isinstance(bases, list) or not all(isinstance(it, str) and NAME.match(it) for it in bases):
+            raise ValueError('bases: must list the images that a Dockerfile may use, as in ["python"]')
+        images.bases = bases
     for path in images.archives:
         if not any(map(LabImages(archives=[path]).is_archived, files)):
             raise ValueError(f'the archive {path} is not among the lab\'s "files"')

@@ -25,7 +25,19 @@ FILE = labs.SYSTEM_FILE
 TESTS = "tests"
 # The only test of a lab whose suite has no known names.
 WHOLE = "system"
-KEYS = {"name", "files", "programs", "sources", "tests", "seeds", "shared", "images", "points", "visibility"}
+KEYS = {
+    "name",
+    "files",
+    "programs",
+    "sources",
+    "tests",
+    "seeds",
+    "shared",
+    "images",
+    "bases",
+    "points",
+    "visibility",
+}
 KEYS_OF_TEST = {"system", "test", "seeds", "crash points"}
 # Without "files", the lab brings these and its test files. Other source files could be a solution.
 SUITE_FILE = re.compile(r"build|.*\.toml|conftest\.py|pytest\.ini|go\.(mod|sum)")
@@ -89,7 +101,8 @@ class SystemLab(GradedLab):
     def rules(self) -> object:
         """All files that a run can depend on."""
         files = [lab_files.digests(each) for each in (self.files, self.hidden_files)]
-        return [self.is_shared, self.required(), *files, *self.images.contexts.items()]
+        bases = [self.images.bases] if "bases" in self.settings else []
+        return [self.is_shared, self.required(), *files, *self.images.contexts.items(), *bases]
 
     def fault_tests(self, cases: list[Case]) -> list[str]:
         """None, because `ovid test` has its own network."""
@@ -153,6 +166,7 @@ class SystemLab(GradedLab):
             "sources": self.sources,
             "shared": self.is_shared,
             **({"images": self.images.contexts} if self.images.contexts else {}),
+            **({"bases": self.images.bases} if "bases" in self.settings else {}),
             "tests": {case.name: case.entry() for case in cases},
             **json.loads(points_file([*cases]) or "{}"),
         }
@@ -193,7 +207,9 @@ def _read(home: Path) -> SystemLab:
         if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
             raise ValueError(f"{case.name}: {case.system} is not among the lab's files")
     _check_hidden_versions(lab)
-    lab.images = lab_images.read(settings.get("images", {}), lab.system_texts(), lab.files)
+    lab.images = lab_images.read(
+        settings.get("images", {}), settings.get("bases"), lab.system_texts(), lab.files
+    )
     if not lab.required():
         recipes = [os.path.normpath(f"{path}/Dockerfile") for path in lab.images.contexts.values()]
         lab.sources = [name for name in dict.fromkeys(recipes + lab.images.compose) if name not in lab.files]

@@ -210,6 +210,27 @@ class Supervision(WithProject):
             )
             self.assertRegex(self.ovid("--seed", 1, status=1), f"No progress after healing.*{message}")
 
+    def test_health_from_before_the_faults_is_no_recovery(self):
+        self.project(
+            "web: {image: app, healthcheck: {test: '[ ! -e /wedged ]', interval: 5s, retries: 99}}",
+            "agent web ': >/wedged; id'",
+            "progress-timeout = 8",
+        )
+        self.assertRegex(self.ovid("--seed", 1, status=1), "No progress after healing.*health check gave")
+
+    def test_a_server_that_exits_with_0_after_a_kill_has_not_recovered(self):
+        command = "sh -c '[ -e /pid ] && exit; >/pid; exec agent serve'"
+        top = "faults = ['kill']\ntime-limit = 5\nfault-interval = 1\nprogress-timeout = 5"
+        for policy in ["always", "no"]:
+            with self.subTest(policy):
+                self.project(
+                    f'web: {{image: app, restart: "{policy}", command: "{command}"}}',
+                    top=top,
+                    test="[test]\nrun = 'agent web id; true'",
+                )
+                text = self.ovid("--seeds", 3, "--crash-points", 0, "--shrink-limit", 0, status=1)
+                self.assertRegex(text, "web (is not ready|exited).*exit status 0")
+
     def test_a_stop_has_its_hook_its_signal_and_its_grace_period(self):
         services = """
             web:
@@ -258,6 +279,11 @@ class Inside(WithProject):
         self.passes()
         self.edit("test.sh", "999", "1")
         self.assertIn("expected <b b 1 0>", self.ovid("--seed", 1, status=1))
+
+    def test_a_once_command_fails_if_its_service_crashes_by_itself(self):
+        test = """[test]\nservice = 'web'\nonce = 'agent localhost "exit 70"; sleep 5'"""
+        self.project("web: {image: app, restart: always}", test=test)
+        self.assertIn("its service ended (exit status 70)", self.ovid("--seed", 1, status=1))
 
     def test_the_command_of_a_service_can_be_the_test(self):
         for name, status in [("web", 0), ("absent", 1)]:

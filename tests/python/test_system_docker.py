@@ -185,6 +185,31 @@ class Services(WithDocker):
         self.project(script)
         self.passes()
 
+    def test_no_deps_does_not_wait_for_a_dependency(self):
+        script = """
+            docker("compose stop -t 0")
+            docker("compose up -d db")
+            docker("compose kill db")
+            docker("compose up -d --no-deps web", timeout=5)
+            same(docker("ps --format {{.Names}}"), "shop-web-1")
+            same(docker("compose exec -T web id -u"), "999")
+        """
+        self.project(script)
+        self.edit("compose.json", '"interval": "1s"', '"interval": "5s"')
+        self.passes()
+
+    def test_the_file_of_another_project_is_refused(self):
+        self.put("tls/docker-compose.yml", "services: {}")
+        for start, status in [
+            ("docker compose -f tls/docker-compose.yml", 2),
+            ("cd tls; docker compose -f docker-compose.yml", 2),
+            ("cd tls; docker compose", 2),
+            ("cd tls; docker compose -f ../docker-compose.yml -f $OLDPWD/compose.json", 0),
+        ]:
+            self.project("")
+            self.edit("system.toml", "python3 -S suite.py", f"{start} exec -T db id")
+            self.assertEqual("not the project" in self.ovid("--seed", 1, status=status), status == 2)
+
     def test_any_user_inside_a_service_has_the_controls(self):
         self.project("")
         script = "docker compose kill db && ovid-control start --no-wait db && docker exec shop-db-1 true"

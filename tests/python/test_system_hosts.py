@@ -183,7 +183,7 @@ class ServerFolder(WithServers):
 
     def test_servers_can_neither_use_the_controls_nor_stop_the_faults(self):
         script = """
-            open("/tmp/.ovid/5.request", "w").write("ovid-control\\0kill\\0n1\\0")
+            open("/tmp/.ovid/5.request", "w").write("/\\0ovid-control\\0kill\\0n1\\0")
             same(ask("n1", "os.system('ovid-control heal') >> 8, os.path.exists('/tmp/.ovid')"), "(127, False)")
             report = "print('{\\"ovid_control\\": 5}', file=open(os.environ['ANTITHESIS_SDK_LOCAL_OUTPUT'], 'a'))"
             ask("n1", report)

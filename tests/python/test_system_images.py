@@ -111,6 +111,41 @@ class Images(WithImages):
             path.write_bytes(data)
             self.refuses(message)
 
+    def test_repeated_manifests_are_limited(self):
+        self.system()
+        for count, length, message in [(1001, 1, "too many manifests"), (33, 1 << 20, "exceed 32 MiB")]:
+            files = contents(Image("app", Layer().file("/a"), Cmd=[length * "a"]), form="legacy")
+            files["manifest.json"] = json.dumps(count * json.loads(files["manifest.json"])).encode()
+            write(self.folder / "images.tar", files)
+            self.refuses(message)
+
+    def test_repeated_whiteouts_cost_no_more_in_a_full_folder(self):
+        self.system()
+        seconds = {}
+        for folder in ["empty", "full"]:
+            layer = Layer()
+            for number in range(8000):
+                layer.entry(f"full/{number}", type=tarfile.DIRTYPE).entry(f"{folder}/.wh..wh..opq")
+            # The last entry saves the time for creating the folders.
+            save(self.folder / "images.tar", Image("app", layer.entry(".wh.")))
+            before = os.times().children_user
+            self.refuses("names no file")
+            seconds[folder] = os.times().children_user - before
+        self.assertLess(seconds["full"], 3 * seconds["empty"] + 0.2)
+
+    def test_an_image_without_a_shell_refuses_the_syntax_of_one(self):
+        save(self.folder / "images.tar", image(Layer().programs("true").whiteout("/usr/bin/sh")))
+        self.system(r"""true 'a && $b' "c;d" \| e=f""" + "\n  continued")
+        self.passes()
+        for line in ["true && a", "true ; a", "true | a", "true >a", 'true "$A"', "A=b true", "true\n/a"]:
+            with self.subTest(line):
+                self.system(line)
+                self.refuses("a second command" if "\n" in line else "needs a shell")
+        for table, key in [("[test]", r'setup = "true\na"'), ("[servers]", "run = 'agent serve & a'")]:
+            self.system("true")
+            self.edit("system.toml", table, f"{table}\n{key}")
+            self.refuses("needs a shell")
+
     def test_an_image_is_unpacked_once_and_again_if_the_cache_is_incomplete(self):
         self.marked()
         self.system()

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use serde_json::json;
 
+use crate::cluster::services::Health;
 use crate::cluster::{Cluster, FOREVER, News, describe_exit};
 use crate::damage::Inventory;
 use crate::file::{Command, Kind, Server};
@@ -51,6 +52,8 @@ impl<'a> Context<'a> {
         for &Server { id, ref faults, .. } in &system.servers {
             engine.call(id, move |engine| engine.sync(id));
             cluster.node(id).had_port = cluster.has_open_ports(id);
+            cluster.node(id).was_healthy =
+                cluster.is_running(id) && cluster.status(id).health == Health::Healthy;
             if faults.iter().any(|kind| matches!(kind, Kind::Corrupt | Kind::Truncate)) {
                 cluster.node(id).inventory = cluster.take_inventory(id)?;
             }
@@ -127,8 +130,10 @@ impl<'a> Context<'a> {
             let advice = if server.ready.is_none() { FOR_WORKERS } else { "" };
             return Ok(Some(format!("it has opened no port on {address} or on 0.0.0.0{advice}")));
         }
-        let Some(ready) = &server.ready else { return Ok(None) };
-        let why = self.run(host, ready, server.ready_timeout).await?;
+        let why = match &server.ready {
+            Some(ready) => self.run(host, ready, server.ready_timeout).await?,
+            None => self.confirm_health(server).await?,
+        };
         // The check may need a server or a link that the test has taken away.
         Ok(why.filter(|_| !self.cluster().is_obstructed()))
     }

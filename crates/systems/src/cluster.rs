@@ -105,6 +105,8 @@ pub(crate) struct Node {
     pub(crate) is_installed: bool,
     /// Whether it had an open port when the system became ready.
     pub(crate) had_port: bool,
+    /// Whether it passed its health check then.
+    pub(crate) was_healthy: bool,
     /// When it last renamed or deleted a file.
     pub(crate) last_replacement: Option<Time>,
     /// The shape of the messages of its latest step that was watched.
@@ -140,8 +142,10 @@ pub(crate) struct Process {
     inside: Option<(u32, u64)>,
     /// The status of the shell.
     pub(crate) exit: Option<ExitStatus>,
-    /// Whether a fault has killed it.
+    /// Whether a fault has killed it, or it has died with its service.
     pub(crate) is_killed: bool,
+    /// The exit of that service, unless a fault excuses it.
+    pub(crate) service_exit: Option<ExitStatus>,
     /// Whether its children have exited too.
     pub(crate) has_ended: bool,
     /// The log and the last bytes of standard output and of standard error.
@@ -220,6 +224,7 @@ impl<'a> Cluster<'a> {
                     networks: networks(system, host),
                     is_installed: false,
                     had_port: false,
+                    was_healthy: false,
                     last_shape: 0,
                     output_bytes: 0,
                     inventory,
@@ -445,6 +450,11 @@ impl<'a> Cluster<'a> {
 }
 
 impl Node {
+    /// Whether it has shown that it is no job, whose work would end with status 0.
+    fn has_served(&self) -> bool {
+        self.had_port || self.was_healthy
+    }
+
     /// The files with the standard output and the standard error of its latest process.
     pub(crate) fn logs(&self, folder: &Path) -> [PathBuf; 2] {
         self.logs_of_start(folder, self.starts)

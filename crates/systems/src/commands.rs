@@ -53,8 +53,10 @@ pub(crate) enum Turn {
 pub(crate) struct Ending {
     /// `None` unless it has exited.
     pub(crate) code: Option<i32>,
-    /// Whether a fault has killed it.
+    /// Whether a fault has killed it, or it has died with its service.
     pub(crate) is_killed: bool,
+    /// Whether that service has exited by itself.
+    pub(crate) has_lost_service: bool,
     /// Such as "exit status 1".
     pub(crate) how: String,
     /// Its last lines, to append to a message.
@@ -278,7 +280,8 @@ impl<'a> Context<'a> {
             self.run_suite(host, phase, Turn::Request(number)).await?
         } else {
             let ending = self.launch(host, command, Turn::Request(number)).await?;
-            if ending.is_killed {
+            // No later start makes up for a `once` command.
+            if ending.is_killed && !(role == Role::Once && ending.has_lost_service) {
                 return Ok(None);
             } else if self.is_unavailable(role, &ending) {
                 self.cluster().seen.unavailable += 1;
@@ -315,9 +318,13 @@ impl<'a> Context<'a> {
         let mut cluster = self.cluster();
         let exit = cluster.node(host).process.as_ref().filter(|it| !it.is_killed).map(|it| it.exit);
         let (tails, output) = (cluster.tails(host), cluster.last_output(host));
+        let service_exit = cluster.node(host).process.as_ref().and_then(|it| it.service_exit);
         cluster.stop(host);
         let how = match exit {
-            None if command.service.is_some() => "killed by a fault, or with its service".to_owned(),
+            None if command.service.is_some() => match service_exit {
+                Some(status) => format!("no result, because its service ended ({})", describe_exit(status)),
+                None => "killed by a fault, or with its service".to_owned(),
+            },
             None => "killed by a fault".to_owned(),
             Some(None)
                 if !has_faults || self.system().faults().is_empty() && self.system().test.suite.is_some() =>
@@ -344,6 +351,7 @@ impl<'a> Context<'a> {
         Ok(Ending {
             code: exit.flatten().and_then(|status| status.code()),
             is_killed: exit.is_none(),
+            has_lost_service: service_exit.is_some(),
             how,
             output,
             last_line: last_line.unwrap_or_default().to_owned(),

@@ -100,10 +100,27 @@ impl Container {
         self.arguments = entrypoint.into_iter().chain(command).flatten().collect();
     }
 
+    pub(crate) fn has_shell(&self) -> bool {
+        self.image.mode(Path::new(SHELL)).is_some()
+    }
+
+    /// Refuses a command line whose meaning [`Self::shell_words`] would change.
+    pub(crate) fn check_line(&self, line: &str) -> anyhow::Result<()> {
+        if !self.has_shell()
+            && let Some(character) = crate::shell::first_syntax(line)
+        {
+            bail!(
+                "{character:?} in `{line}` needs a shell, but the image {} has no {SHELL}. Give one program \
+                 with its arguments, and put literal text in single quotes",
+                self.image.name
+            );
+        }
+        Ok(())
+    }
+
     /// The words that run a command line. An image without a shell gets the line's own words.
     pub(crate) fn shell_words(&self, line: &str) -> Vec<String> {
-        let own = shlex::split(line)
-            .filter(|words| !words.is_empty() && self.image.mode(Path::new(SHELL)).is_none());
+        let own = shlex::split(line).filter(|words| !words.is_empty() && !self.has_shell());
         own.unwrap_or_else(|| [SHELL, "-c", line].map(str::to_owned).into())
     }
 

@@ -38,9 +38,9 @@ impl Context<'_> {
             self.wait(FOREVER, |cluster| !cluster.control_requests.is_empty()).await;
             let (host, number) = self.cluster().control_requests.pop_front().expect("the wait has ended");
             let caller = Caller { disk: self.cluster().disk_of(host), number };
-            let words = self.cluster().take_request(caller)?;
+            let (directory, words) = self.cluster().take_request(caller)?;
             if words.first().is_some_and(|name| docker::NAMES.contains(&name.as_str())) {
-                self.spawn(self.clone().serve_docker(caller, words));
+                self.spawn(self.clone().serve_docker(caller, directory, words));
                 continue;
             }
             let admitted = self.cluster().admit_request(&words);

@@ -18,6 +18,7 @@ mod output;
 mod request;
 mod template;
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser as _;
@@ -40,7 +41,12 @@ enum Refusal {
 
 impl Context<'_> {
     /// Carries out one request. Others may overtake it.
-    pub(crate) async fn serve_docker(self, caller: Caller, mut words: Vec<String>) -> anyhow::Result<()> {
+    pub(crate) async fn serve_docker(
+        self,
+        caller: Caller,
+        directory: PathBuf,
+        mut words: Vec<String>,
+    ) -> anyhow::Result<()> {
         let line = printable(&words.join(" "), "").to_string();
         if words[0] == NAMES[1] {
             words.insert(1, "compose".to_owned());
@@ -49,7 +55,7 @@ impl Context<'_> {
         }
         self.cluster().settle_containers();
         let result = match Request::try_parse_from(&words) {
-            Ok(request) => self.dispatch(caller, request).await,
+            Ok(request) => self.dispatch(caller, &directory, request).await,
             Err(help) if !help.use_stderr() => Ok(Reply::text(&help.to_string())),
             Err(error) => {
                 let text = error.to_string();
@@ -76,12 +82,12 @@ impl Context<'_> {
         }
     }
 
-    async fn dispatch(&self, caller: Caller, request: Request) -> Result<Reply, Refusal> {
+    async fn dispatch(&self, caller: Caller, directory: &Path, request: Request) -> Result<Reply, Refusal> {
         match request {
             Request::Plain(verb) | Request::Container(verb) => self.container_verb(caller, verb).await,
             Request::Network(verb) => self.cluster().network_verb(verb),
             Request::PlainImage(verb) | Request::Image(verb) => self.image_verb(verb),
-            Request::Compose(request) => self.compose_verb(caller, request).await,
+            Request::Compose(request) => self.compose_verb(caller, directory, request).await,
             Request::Version => Ok(Reply::lines([format!("Docker {VERSION}")])),
         }
     }

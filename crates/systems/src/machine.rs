@@ -350,7 +350,7 @@ fn is_program(path: &Path) -> bool {
 }
 
 /// Every command sees its folder at this path, so that the real one cannot affect a run.
-const FOLDER: &str = "/tmp/node";
+pub(crate) const FOLDER: &str = "/tmp/node";
 const HOME: &str = "/tmp/home";
 /// Each with the host's own folder that replaces it.
 const TEMPORARY: [(&str, &str); 3] = [("/tmp", "tmp"), ("/var/tmp", "tmp"), ("/dev/shm", "shm")];

@@ -4,6 +4,8 @@ use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::container::Container;
+
 pub(crate) struct Word {
     /// Without quotes. Variables are not expanded.
     pub(crate) text: String,
@@ -53,9 +55,36 @@ pub(crate) fn program(words: &[Word]) -> &[Word] {
     &words[words.iter().take_while(is_prefix).count()..]
 }
 
+/// The first character that makes a line more than a program with literal arguments.
+pub(crate) fn first_syntax(line: &str) -> Option<char> {
+    let line = line.trim();
+    if line.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '_').starts_with('=') {
+        return Some('=');
+    }
+    let (mut characters, mut quote) = (line.chars(), None);
+    while let Some(character) = characters.next() {
+        match (quote, character) {
+            _ if quote == Some(character) => quote = None,
+            (None | Some('"'), '\\') => {
+                characters.next();
+            }
+            (None, '\'' | '"') => quote = Some(character),
+            (None | Some('"'), '$' | '`') | (None, ';' | '&' | '|' | '<' | '>' | '(' | ')' | '*' | '\n') => {
+                return Some(character);
+            }
+            _ => {}
+        }
+    }
+    quote
+}
+
 /// A line that is plainly a command of its own, but would become arguments of the line before it. An
-/// indented line is a continuation. `base` is the working directory.
-pub(crate) fn second_command<'a>(text: &'a str, base: &Path) -> Option<&'a str> {
+/// indented line is a continuation. `base` is the working directory, unless it runs in a container.
+pub(crate) fn second_command<'a>(
+    text: &'a str,
+    base: &Path,
+    container: Option<&Container>,
+) -> Option<&'a str> {
     let margin = |word: &Word| {
         let line = &text[text[..word.span.start].rfind('\n').map_or(0, |at| at + 1)..];
         line.len() - line.trim_start().len()
@@ -75,7 +104,17 @@ pub(crate) fn second_command<'a>(text: &'a str, base: &Path) -> Option<&'a str> 
                 || previous.text.ends_with(['<', '>'])
                 || ["-m", "run", "exec"].contains(&previous.text.as_str())
                 || !first.text.starts_with("./") && words[1..place].iter().all(|it| it.text.starts_with('-'));
-            if word.text == first.text || first.text.starts_with('#') || is_program && !wants_argument {
+            let is_in_image = |container: &Container| {
+                let mode = container.image.mode(&container.root.directory.join(&word.text));
+                word.text.contains('/') && mode.is_some_and(|it| it & 0o111 != 0)
+            };
+            let is_suspect =
+                container.is_some_and(|it| is_in_image(it) || !it.has_shell() && !word.text.starts_with('-'));
+            if is_suspect
+                || word.text == first.text
+                || first.text.starts_with('#')
+                || is_program && !wants_argument
+            {
                 return text[word.span.start..].lines().next();
             }
         }

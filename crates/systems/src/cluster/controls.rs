@@ -265,7 +265,7 @@ impl Cluster<'_> {
     pub(crate) fn stop(&mut self, host: u32) {
         let Some(process) = self.node(host).process.take() else { return };
         self.kill_process(host, process.inside.filter(|_| process.exit.is_none()));
-        self.evict_guests(host);
+        self.evict_guests(host, None);
         if process.is_service || hosts::is_server(host) {
             self.record("died", &json!({"server": host}));
         }

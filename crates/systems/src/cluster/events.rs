@@ -293,15 +293,15 @@ impl Cluster<'_> {
 
     fn note_exit(&mut self, host: u32, status: ExitStatus) -> anyhow::Result<()> {
         let (now, output) = (self.engine.now(), self.last_output(host));
-        self.evict_guests(host);
+        let conditions = self.conditions(host);
+        let is_excused =
+            conditions.holds > 0 || conditions.damage.is_some() || conditions.excused_until >= Some(now);
+        self.evict_guests(host, (!is_excused).then_some(status));
         self.has_changed = true;
         let node = self.nodes.get_mut(&host).expect("it has run a program");
         let Some(process) = &mut node.process else { return Ok(()) };
         process.exit = Some(status);
         node.status.exit = Some(status);
-        let conditions = &node.conditions;
-        let is_excused =
-            conditions.holds > 0 || conditions.damage.is_some() || conditions.excused_until >= Some(now);
         // The file's command for an image may need a program that this machine lacks.
         let has_run = node.machine.container.is_some() || !matches!(status.code(), Some(126 | 127));
         let ordered = node.orders.restart.filter(|_| has_run);

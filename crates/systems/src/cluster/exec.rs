@@ -86,6 +86,8 @@ impl Cluster<'_> {
     ) -> anyhow::Result<()> {
         if !self.is_serving(id) || !self.is_running(id) {
             self.kill_command(host);
+            let exit = self.nodes[&id].process.as_ref().and_then(|it| it.exit);
+            self.node(host).process.iter_mut().for_each(|it| it.service_exit = exit);
             return Ok(());
         }
         let container = self.container(id).expect("the file allows tests only in containers");
@@ -132,11 +134,14 @@ impl Cluster<'_> {
         all.filter(|(_, inside)| inside.0 == id).map(|(host, (_, number))| (host, number)).collect()
     }
 
-    /// Call this when a server has stopped. The commands that have died with it are not to blame.
-    pub(super) fn evict_guests(&mut self, id: u32) {
+    /// Call this when a server has stopped, with its exit if no fault excuses that.
+    pub(super) fn evict_guests(&mut self, id: u32, exit: Option<ExitStatus>) {
         for (host, _) in self.guests(id) {
             let process = self.node(host).process.as_mut().expect("a guest has a process");
-            process.is_killed |= process.exit.is_none_or(|status| status.signal() == Some(SIGKILL));
+            if !process.is_killed && process.exit.is_none_or(|status| status.signal() == Some(SIGKILL)) {
+                process.is_killed = true;
+                process.service_exit = exit;
+            }
         }
     }
 

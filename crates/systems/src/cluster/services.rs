@@ -34,6 +34,8 @@ pub(crate) struct Status {
     backoff: Duration,
     /// The exit after which it was restarted.
     former_exit: Option<ExitStatus>,
+    /// The servers that one request of the test starts together. It then waits for no others.
+    companions: Option<Vec<u32>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -124,6 +126,20 @@ impl Context<'_> {
         self.wait(now + pause, |it| it.is_healed || it.is_calm() || it.nodes[&host].starts != start).await;
     }
 
+    /// Runs a service's health check once more after the faults, and returns how it has failed. The state
+    /// `Healthy` may be from before them, and outlasts several failed checks.
+    pub(crate) async fn confirm_health(&self, server: &Server) -> anyhow::Result<Option<String>> {
+        let check = server.service.as_ref().and_then(|it| it.container.health.as_ref());
+        let is_due = self.cluster().is_healed && self.cluster().is_running(server.id);
+        let Some(check) = check.filter(|_| is_due && !self.cluster().is_obstructed()) else {
+            return Ok(None);
+        };
+        Ok(match self.exec(server.id, &check.command, check.timeout).await? {
+            Some(execution) => execution.failure().map(|how| format!("the health check gave {how}")),
+            None => Some("it has stopped during its health check".to_owned()),
+        })
+    }
+
     async fn watch_health(&self, id: u32, start: u32, check: &HealthCheck) -> anyhow::Result<()> {
         let grace_end = self.cluster().status(id).started_at + check.start_period;
         let is_in_grace = || self.now() < grace_end && self.cluster().status(id).health == Health::Starting;
@@ -188,10 +204,13 @@ impl Cluster<'_> {
     pub(crate) fn unreadiness(&self, server: &Server) -> Option<String> {
         let (id, service) = (server.id, server.service.as_ref()?);
         let (node, status) = (&self.nodes[&id], &self.nodes[&id].status);
+        let is_between_jobs = status.restarts > 0
+            && status.exit.is_some_and(|it| it.success())
+            && (!node.has_served() || self.is_obstructed());
         if node.starts == 0 && (!node.orders.is_stopped || self.system.test.service == Some(id)) {
             let pending = (!node.orders.is_stopped).then(|| "it has not started".to_owned());
             return self.obstacle(id).map(|(why, _)| why).or(pending);
-        } else if self.is_suspended(id) || status.restarts > 0 && status.exit.is_some_and(|it| it.success()) {
+        } else if self.is_suspended(id) || is_between_jobs {
             return None;
         } else if !self.is_serving(id) || !self.is_running(id) {
             return Some(
@@ -243,11 +262,10 @@ impl Cluster<'_> {
             Restart::Always => true,
             Restart::OnFailure(most) => !exit.success() && node.status.restarts < most,
         };
+        let has_failed_to_return = node.starts > 1 && !self.seen.faults.is_empty() && is_early;
+        let is_done = exit.success() && !(has_failed_to_return && node.has_served());
         // The end of a fault starts it at any moment, whereas Compose would wait for what it needs.
-        let is_premature = node.starts > 1
-            && !self.seen.faults.is_empty()
-            && (node.status.was_disturbed || self.is_disturbed(id))
-            && is_early;
+        let is_premature = has_failed_to_return && (node.status.was_disturbed || self.is_disturbed(id));
         let (name, how) = (node.name.clone(), describe_exit(exit) + &self.last_output(id));
         let is_left_to_test = node.orders.restart.is_some() && !is_premature;
         if is_by_policy {
@@ -255,7 +273,7 @@ impl Cluster<'_> {
             status.restarts += 1;
             status.backoff =
                 if is_early { (2 * status.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX) } else { BACKOFF_MIN };
-        } else if (exit.success() || self.is_optional_job(server)) && !server.restarts || is_left_to_test {
+        } else if (is_done || self.is_optional_job(server)) && !server.restarts || is_left_to_test {
             if !self.seen.faults.is_empty() || !exit.success() || is_left_to_test {
                 self.annotate(None, &format!("{name} stays down after {}", describe_exit(exit)));
             }
@@ -292,6 +310,7 @@ impl Cluster<'_> {
     /// What a service waits for before its first start, and whether Compose would give up.
     fn obstacle(&self, id: u32) -> Option<(String, bool)> {
         let mut pending = None;
+        let companions = self.nodes[&id].status.companions.as_ref();
         for Dependency { service, condition, is_required } in
             &self.system.server(id).service.as_ref()?.dependencies
         {
@@ -300,6 +319,7 @@ impl Cluster<'_> {
                 .servers
                 .iter()
                 .filter(|it| it.service.as_ref().is_some_and(|it| it.name == *service))
+                .filter(|it| companions.is_none_or(|all| all.contains(&it.id)))
             {
                 let (name, status) = (&self.nodes[&other.id].name, &self.nodes[&other.id].status);
                 let is_checked = self.container(other.id).is_some_and(|it| it.health.is_some());
@@ -327,6 +347,10 @@ impl Cluster<'_> {
 }
 
 impl Status {
+    pub(crate) fn starting_with(companions: Vec<u32>) -> Self {
+        Self { companions: Some(companions), ..Self::default() }
+    }
+
     /// Call this after a restart that has followed an exit.
     pub(crate) fn follow(&mut self, former: &Self) {
         self.restarts = former.restarts;

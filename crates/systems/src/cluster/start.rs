@@ -25,6 +25,10 @@ impl Cluster<'_> {
         variable: Option<(&str, String)>,
     ) -> anyhow::Result<()> {
         let service = commands[0].service;
+        if let Some(container) = self.container(service.unwrap_or(host)).filter(|_| !is_service) {
+            let Command { text, line, .. } = &commands[0];
+            container.check_line(text).with_context(|| format!("the command in line {line} cannot run"))?;
+        }
         self.on_disk(service.unwrap_or(host), (), Machine::prepare)?;
         if hosts::is_test(host) {
             let has_docker = self.system.has_docker();
@@ -106,6 +110,7 @@ impl Cluster<'_> {
             inside: None,
             exit: None,
             is_killed: false,
+            service_exit: None,
             has_ended: false,
             outputs: [(out?, Vec::new()), (errors?, Vec::new())],
             scanners: Default::default(),

@@ -68,11 +68,13 @@ pub(crate) fn add_variables(
 }
 
 impl Cluster<'_> {
-    /// The words of a request, or none if it is missing or too long.
-    pub(super) fn take_request(&self, caller: Caller) -> io::Result<Vec<String>> {
+    /// The caller's working directory and the words of its request, or none if it is missing or too long.
+    pub(super) fn take_request(&self, caller: Caller) -> io::Result<(PathBuf, Vec<String>)> {
         let bytes = self.take_file(caller, "request", REQUEST_BYTES_MAX)?;
         let bytes = bytes.filter(|it| it.len() <= REQUEST_BYTES_MAX).unwrap_or_default();
-        Ok(String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect())
+        let text = String::from_utf8_lossy(&bytes);
+        let mut words = text.split_terminator('\0').map(str::to_owned);
+        Ok((words.next().unwrap_or_default().into(), words.collect()))
     }
 
     /// The caller's standard input, after [`Reply::with_input`].

@@ -7,13 +7,23 @@ use super::lifecycle::START_TIME;
 use super::request::{Change, Compose, ComposeVerb, Stop};
 use crate::cluster::FOREVER;
 use crate::cluster::services::Status;
-use crate::compose::Project;
+use crate::compose::{Project, default_files};
 use crate::control::mailbox::{Caller, Reply};
+use crate::machine::FOLDER;
 use crate::tasks::Context;
 
 impl Context<'_> {
-    pub(super) async fn compose_verb(&self, caller: Caller, request: Compose) -> Result<Reply, Refusal> {
-        let project = self.system().compose.as_ref().filter(|project| request.is_for(project));
+    pub(super) async fn compose_verb(
+        &self,
+        caller: Caller,
+        directory: &Path,
+        request: Compose,
+    ) -> Result<Reply, Refusal> {
+        let project = self
+            .system()
+            .compose
+            .as_ref()
+            .filter(|project| self.is_for(project, &request, caller, directory));
         let project = project
             .ok_or_else(|| Refusal::Unsupported("this is not the project that `compose` names".to_owned()))?;
         let present = |names: &[String]| {
@@ -72,14 +82,43 @@ impl Context<'_> {
         Ok(Reply::default())
     }
 
-    /// Starts those that are down, in the order of their `depends_on`.
+    /// Whether a request from this working directory means the project.
+    fn is_for(&self, project: &Project, request: &Compose, caller: Caller, directory: &Path) -> bool {
+        let source = &self.system().project.get().expect("the session has begun").0;
+        let container = self.cluster().container(caller.disk).cloned();
+        let mut mounts = Vec::new();
+        if let Some(container) = &container {
+            // The origin of an image's files is unknown, but they are usually a copy of the project.
+            mounts.push((container.root.directory.as_path(), project.folder.clone()));
+            mounts.extend(
+                container.binds.iter().map(|it| (it.target.as_path(), project.folder.join(&it.source))),
+            );
+        } else {
+            mounts.extend([(Path::new("/"), "/".into()), (Path::new(FOLDER), source.clone())]);
+        }
+        mounts.sort_by_key(|(shown, _)| shown.components().count());
+        let real = |path: &Path| {
+            mounts.iter().rev().find_map(|(shown, real)| Some(real.join(path.strip_prefix(shown).ok()?)))
+        };
+        if request.file.is_empty() && request.project_name.is_none() {
+            let mut folders = directory.ancestors().filter_map(real).filter(|it| it.starts_with(source));
+            let nearest = folders.find_map(|it| Some(it.join(default_files(&it).first()?)));
+            return nearest.is_none_or(|path| has_file(project, &path));
+        }
+        let is_own = |file: &String| real(&directory.join(file)).is_some_and(|path| has_file(project, &path));
+        request.project_name.as_ref().is_none_or(|name| *name == project.name)
+            && request.file.iter().all(is_own)
+    }
+
+    /// Starts those that are down, in the order of the `depends_on` among them.
     async fn start_services(&self, places: &[usize]) -> Result<(), Refusal> {
+        let hosts: Vec<_> = places.iter().map(|&it| self.cluster().docker.containers[it].host).collect();
         let mut pending = Vec::new();
         for &place in places {
             let mut cluster = self.cluster();
             if !cluster.is_up(place) {
                 let host = cluster.prepare_start(place, "start")?;
-                *cluster.status(host) = Status::default();
+                *cluster.status(host) = Status::starting_with(hosts.clone());
                 pending.push((host, cluster.node(host).starts));
             }
         }
@@ -144,16 +183,18 @@ impl Context<'_> {
     }
 }
 
-impl Compose {
-    /// A saved configuration does not say from which files it is, so the usual names count too.
-    fn is_for(&self, project: &Project) -> bool {
-        let is_own = |file: &String| {
-            let own = project.files.iter().map(|it| it.file_stem());
-            let usual = ["compose", "docker-compose"].map(|it| Some(it.as_ref()));
-            own.chain(usual).any(|stem| stem == Path::new(file).file_stem())
-        };
-        self.project_name.as_ref().is_none_or(|name| *name == project.name) && self.file.iter().all(is_own)
-    }
+/// Whether a path of this machine is one of the project's files. A saved configuration does not say from
+/// which files it is, so those beside it with its stem or a usual one count too.
+fn has_file(project: &Project, path: &Path) -> bool {
+    let folder = |file: &Path| {
+        let parent = crate::folder::parent(file);
+        parent.canonicalize().or_else(|_| std::path::absolute(parent)).ok()
+    };
+    project.files.iter().filter(|own| folder(own) == folder(path)).any(|own| {
+        let is_saved = own.extension().is_some_and(|it| it.eq_ignore_ascii_case("json"));
+        let stems = [own.file_stem(), Some("compose".as_ref()), Some("docker-compose".as_ref())];
+        own.file_name() == path.file_name() || is_saved && stems.contains(&path.file_stem())
+    })
 }
 
 /// The places of these services' containers, or of all. They are the same in the project and in the daemon.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use crate::container::Container;
 use crate::document::{Item, Mistake, unknown};
 use crate::template::{self, Variables};
 
@@ -88,9 +89,13 @@ impl Scope {
 }
 
 /// Refuses a command whose result would ignore one of its lines. `base` is the folder of the file.
-pub(super) fn check_lines<'a>(items: impl IntoIterator<Item = Item<'a>>, base: &Path) -> Result<(), Mistake> {
+pub(super) fn check_lines<'a>(
+    items: impl IntoIterator<Item = Item<'a>>,
+    base: &Path,
+    container: Option<&Container>,
+) -> Result<(), Mistake> {
     for item in items.into_iter().flat_map(Item::list) {
-        if let Some(line) = crate::shell::second_command(item.text()?, base) {
+        if let Some(line) = crate::shell::second_command(item.text()?, base, container) {
             let what = format!(
                 "`{line}` looks like a second command, but the lines of `{}` are joined, so it would become \
                  arguments. Put && between two commands, or indent a line that continues one",

@@ -137,6 +137,7 @@ pub(super) fn container(
     container.restart = None;
     if let Some(run) = role.get("run") {
         let Command { text, .. } = scope.line(run)?;
+        container.check_line(&text).map_err(|error| run.failure(&error))?;
         // A shell would keep the stop signal from the server.
         let is_plain = |words: &Vec<String>| {
             words.first().is_some_and(|it| it != "exec" && !it.contains('=')) && !text.contains(SHELL_SYNTAX)

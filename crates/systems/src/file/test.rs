@@ -76,6 +76,13 @@ impl Test {
         if let Some(server) = tester {
             scope = scope.inside(server);
         }
+        let joined =
+            ["run", "once", "check", "check-once", "suite"].into_iter().filter_map(|key| table.get(key));
+        check_lines(
+            joined.chain(table.entries("cases")?),
+            base,
+            tester.and_then(|it| it.container.as_deref()),
+        )?;
         let mut commands = listed_commands(&table, &scope, base)?;
         let is_implied = LOAD_KEYS.iter().all(|key| table.get(key).is_none());
         let template = table.get("template");
@@ -89,7 +96,6 @@ impl Test {
         } else if let Some(server) = tester.filter(|it| is_implied && it.service.is_some()) {
             commands.push((Role::Once, scope.command(server.run[0].text.clone(), item.line())));
         }
-        check_lines(table.entries("cases")?.into_iter().chain(table.get("suite")), base)?;
         let mut suite = Suite::new(&table, &scope)?;
         if let Some(suite) = &suite {
             let cases = || scope.command("[test.cases]".to_owned(), item.line());
@@ -221,7 +227,6 @@ fn listed_commands(table: &Table<'_>, scope: &Scope, base: &Path) -> Result<Vec<
     for (key, role) in
         [("run", Role::Run), ("once", Role::Once), ("check", Role::Check), ("check-once", Role::CheckOnce)]
     {
-        check_lines(table.get(key), base)?;
         let listed = table.get(key).map(|item| scope.lines(item)).transpose()?;
         commands.extend(listed.into_iter().flatten().map(|command| (role, command)));
     }

@@ -78,6 +78,12 @@ struct Configuration {
     rootfs: RootFs,
 }
 
+/// What may still be read. An archive can refer to one document many times.
+struct Room {
+    manifests: u32,
+    bytes: u64,
+}
+
 /// Docker's name for this machine's architecture.
 pub(crate) fn architecture() -> String {
     Arch::default().to_string()
@@ -90,16 +96,23 @@ pub(super) fn read(contents: &Contents, stem: &str) -> anyhow::Result<Vec<Entry>
         "it has neither {MANIFEST} nor {INDEX}. Write it with `docker save`, not with `docker export`"
     );
     let mut entries = Vec::new();
+    let room = &mut Room { manifests: MANIFESTS_MAX, bytes: TOTAL_BYTES_MAX };
     if contents.has(MANIFEST) {
-        for saved in document::<Vec<Saved>>(contents, MANIFEST)?.0 {
+        for saved in document::<Vec<Saved>>(contents, MANIFEST, room)?.0 {
+            room.take_manifest()?;
             let names = saved.repo_tags.iter().flatten().map(|it| Reference::parse(it).tagged).collect();
-            entries.push(Entry::read(contents, names, &saved.config, saved.layers.unwrap_or_default())?);
+            entries.push(Entry::read(
+                contents,
+                names,
+                &saved.config,
+                saved.layers.unwrap_or_default(),
+                room,
+            )?);
         }
     }
     if contents.has(INDEX) {
-        let mut room = MANIFESTS_MAX;
-        for descriptor in document::<ImageIndex>(contents, INDEX)?.0.manifests() {
-            entries.extend(follow(contents, descriptor, names(descriptor, stem), &mut room)?);
+        for descriptor in document::<ImageIndex>(contents, INDEX, room)?.0.manifests() {
+            entries.extend(follow(contents, descriptor, names(descriptor, stem), room)?);
         }
     }
     Ok(entries)
@@ -111,8 +124,10 @@ impl Entry {
         names: Vec<String>,
         config: &str,
         members: Vec<String>,
+        room: &mut Room,
     ) -> anyhow::Result<Self> {
-        let (Configuration { architecture, os, created, config, rootfs }, hash) = document(contents, config)?;
+        let (Configuration { architecture, os, created, config, rootfs }, hash) =
+            document(contents, config, room)?;
         let digests = rootfs.diff_ids().iter().cloned();
         ensure!(
             digests.len() == members.len(),
@@ -130,6 +145,13 @@ impl Entry {
                 .map(|(member, digest)| Layer { member, digest })
                 .collect(),
         })
+    }
+}
+
+impl Room {
+    fn take_manifest(&mut self) -> anyhow::Result<()> {
+        self.manifests = self.manifests.checked_sub(1).context("it has too many manifests")?;
+        Ok(())
     }
 }
 
@@ -155,24 +177,25 @@ fn names(descriptor: &Descriptor, stem: &str) -> Vec<String> {
     as_tag.into_iter().chain([Reference::parse(name).tagged]).collect()
 }
 
-/// The images below an entry of an index. `room` is the number of documents that may still be read.
+/// The images below an entry of an index.
 fn follow(
     contents: &Contents,
     descriptor: &Descriptor,
     mut names: Vec<String>,
-    room: &mut u32,
+    room: &mut Room,
 ) -> anyhow::Result<Vec<Entry>> {
-    *room = room.checked_sub(1).filter(|_| names.len() < DEPTH_MAX).context("it has too many manifests")?;
+    room.take_manifest()?;
+    ensure!(names.len() < DEPTH_MAX, "its indexes are nested too deeply");
     names.push(descriptor.digest().to_string());
     let (kind, mut entries) = (descriptor.media_type().to_string(), Vec::new());
     if kind.contains(".index.") || kind.contains(".manifest.list.") {
         // An index also lists the platforms that were not saved.
-        let (index, _) = document::<ImageIndex>(contents, &blob(descriptor))?;
+        let (index, _) = document::<ImageIndex>(contents, &blob(descriptor), room)?;
         for inner in index.manifests().iter().filter(|it| contents.has(&blob(it))) {
             entries.extend(follow(contents, inner, names.clone(), room)?);
         }
     } else if kind.contains(".manifest.") {
-        let (manifest, _) = document::<ImageManifest>(contents, &blob(descriptor))?;
+        let (manifest, _) = document::<ImageManifest>(contents, &blob(descriptor), room)?;
         // Signatures and attestations have manifests too.
         let is_image = manifest.config().media_type().to_string().contains(".image.")
             && manifest.layers().iter().all(|it| it.media_type().to_string().contains(".tar"));
@@ -185,6 +208,7 @@ fn follow(
                 names,
                 &config,
                 manifest.layers().iter().map(blob).collect(),
+                room,
             )?);
         }
     }
@@ -196,9 +220,15 @@ fn blob(descriptor: &Descriptor) -> String {
 }
 
 /// A JSON file and its hash. If the file is named after a hash, the two must agree.
-fn document<T: DeserializeOwned>(contents: &Contents, name: &str) -> anyhow::Result<(T, String)> {
+fn document<T: DeserializeOwned>(
+    contents: &Contents,
+    name: &str,
+    room: &mut Room,
+) -> anyhow::Result<(T, String)> {
     let (mut member, mut bytes) = (contents.open(name)?, Vec::new());
     ensure!(member.limit() <= DOCUMENT_BYTES_MAX, "{name} is larger than 4 MiB");
+    room.bytes =
+        room.bytes.checked_sub(member.limit()).context("its manifests and configurations exceed 32 MiB")?;
     member.read_to_end(&mut bytes)?;
     let hash = stream::hash(&bytes);
     let stated = name.split(['/', '.', ':']).find(|part| part.len() == hash.len());
@@ -212,3 +242,4 @@ const INDEX: &str = "index.json";
 const MANIFESTS_MAX: u32 = 1000;
 const DEPTH_MAX: usize = 8;
 const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
+const TOTAL_BYTES_MAX: u64 = 32 << 20;

@@ -4,7 +4,7 @@
 //! in numbered files, and gets its real folders only when it is complete.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -48,6 +48,8 @@ pub(super) struct Merger {
     /// The folder of the numbered files.
     contents: PathBuf,
     layer: usize,
+    /// The paths at which whiteouts have left only files of this layer.
+    cleared: BTreeSet<PathBuf>,
     /// What all layers have had so far.
     entries: u64,
     bytes: u64,
@@ -151,12 +153,13 @@ impl Merger {
     pub(super) fn new(contents: PathBuf, bytes_max: u64) -> io::Result<Self> {
         fs::create_dir(&contents)?;
         let tree = Tree([(OsString::new(), IMPLIED_FOLDER)].into());
-        Ok(Self { tree, contents, layer: 0, entries: 0, bytes: 0, bytes_max })
+        Ok(Self { tree, contents, layer: 0, cleared: BTreeSet::new(), entries: 0, bytes: 0, bytes_max })
     }
 
     /// Applies the next layer, which may be compressed.
     pub(super) fn apply(&mut self, layer: impl Read, digest: &str) -> anyhow::Result<()> {
         self.layer += 1;
+        self.cleared.clear();
         let room = Cell::new(HEADER_BYTES_MAX);
         let source = Rationed { inner: stream::decompressed(layer)?, room: &room };
         let mut tar = tar::Archive::new(Hashing::new(source));
@@ -203,9 +206,9 @@ impl Merger {
         };
         let folder = self.make_folder(path.parent().expect("it has a name"))?;
         match name.as_bytes().strip_prefix(b".wh.") {
-            Some(b".wh..opq") => self.tree.remove(&folder, self.layer),
+            Some(b".wh..opq") => self.white_out(folder),
             Some(b"" | b"." | b"..") => bail!("this whiteout names no file"),
-            Some(hidden) => self.tree.remove(&folder.join(OsStr::from_bytes(hidden)), self.layer),
+            Some(hidden) => self.white_out(folder.join(OsStr::from_bytes(hidden))),
             None => {
                 let (path, node) = (folder.join(name), self.read_node(entry)?);
                 if node.as_ref().is_none_or(|node| node.kind != Kind::Folder) {
@@ -215,6 +218,14 @@ impl Merger {
             }
         }
         Ok(())
+    }
+
+    /// A repeated whiteout has no effect, and must not scan the layer's files again.
+    fn white_out(&mut self, path: PathBuf) {
+        if self.tree.get(&path).is_some() && !self.cleared.contains(&path) {
+            self.tree.remove(&path, self.layer);
+            self.cleared.insert(path);
+        }
     }
 
     /// Returns the folder's path without links.

@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
 """messages.py chat|herd HOST [PEER...]: keeps Maelstrom's g-set as the messages of one channel.
 
-A Herd node acknowledges a message that only its own disk has, so an element counts once a PEER shows it.
+A Herd node acknowledges and shows a message that only its own disk has, and a fault may destroy that disk.
+So an element counts once a PEER shows it too.
 """
 
 import http.client
 import json
+import random
 import sys
 import time
 
@@ -44,12 +46,13 @@ def read(host):
     while page := call(host, "GET", f"{MESSAGES}?limit=100{before}")["messages"]:
         elements.update(int(message["text"]) for message in page)
         before = f"&before={page[0]['id']}"
-    return sorted(elements)
+    return elements
 
 
 def handle(request):
     if request["type"] == "read":
-        return {"value": read(own)}
+        hosts = [own, random.choice(peers)] if peers else [own]
+        return {"value": sorted(set.intersection(*map(read, hosts)))}
     element = request["element"]
     call(own, "POST", MESSAGES, {"text": str(element)})
     if peers:

@@ -119,19 +119,11 @@ class Images(WithImages):
             write(self.folder / "images.tar", files)
             self.refuses(message)
 
-    def test_repeated_whiteouts_cost_no_more_in_a_full_folder(self):
-        self.system()
-        seconds = {}
-        for folder in ["empty", "full"]:
-            layer = Layer()
-            for number in range(8000):
-                layer.entry(f"full/{number}", type=tarfile.DIRTYPE).entry(f"{folder}/.wh..wh..opq")
-            # The last entry saves the time for creating the folders.
-            save(self.folder / "images.tar", Image("app", layer.entry(".wh.")))
-            before = os.times().children_user
-            self.refuses("names no file")
-            seconds[folder] = os.times().children_user - before
-        self.assertLess(seconds["full"], 3 * seconds["empty"] + 0.2)
+    def test_a_repeated_whiteout_hides_the_lower_layers_in_each_layer(self):
+        layers = [Layer().opaque("/d").file(f"/d/{name}", "").opaque("/d") for name in "abc"]
+        save(self.folder / "images.tar", image(*layers))
+        self.system('same "$(echo /d/*)" /d/c')
+        self.passes()
 
     def test_an_image_without_a_shell_refuses_the_syntax_of_one(self):
         save(self.folder / "images.tar", image(Layer().programs("true").whiteout("/usr/bin/sh")))

@@ -60,7 +60,7 @@ impl Stepper {
         let linked =
             proc::linked_descriptor(call, &targets[0].file.real).filter(|_| flags & libc::O_PATH == 0);
         let channel = linked.and_then(|(owner, number)| self.descriptors.channel(owner, number));
-        let changes = flags & libc::O_ACCMODE != libc::O_RDONLY || flags & libc::O_TRUNC != 0;
+        let changes = flags & O_ACCMODE != libc::O_RDONLY || flags & libc::O_TRUNC != 0;
         if (targets[0].file.is_writable || !changes)
             && let Some(number) = self.open_across_commands(call, &targets[0].file.real, flags)?
         {

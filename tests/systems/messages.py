@@ -2,7 +2,7 @@
 """messages.py chat|herd HOST [PEER...]: keeps Maelstrom's g-set as the messages of one channel.
 
 A Herd node acknowledges and shows a message that only its own disk has, and a fault may destroy that disk.
-So an element counts once a PEER shows it too.
+So an element counts once a PEER's disk has it too.
 """
 
 import http.client
@@ -16,7 +16,9 @@ from node import serve
 service, own, *peers = sys.argv[1:]
 LOGIN = {"nick": "ann", "password": "long enough"} if service == "chat" else {}
 MESSAGES = "channels/tea/messages"
+MARKER = "marker"
 tokens = {}
+replicated = set()
 
 
 def call(host, method, path, body=None):
@@ -44,21 +46,33 @@ def call(host, method, path, body=None):
 def read(host):
     elements, before = set(), ""
     while page := call(host, "GET", f"{MESSAGES}?limit=100{before}")["messages"]:
-        elements.update(int(message["text"]) for message in page)
+        elements.update(int(message["text"]) for message in page if message["text"] != MARKER)
         before = f"&before={page[0]['id']}"
+    return elements
+
+
+def read_durable(host):
+    """Herd shows a received message before syncing it, and public groups have no receipts. But the node's log
+    is ordered, so the acknowledgement of a later message covers it."""
+    elements = read(host)
+    call(host, "POST", MESSAGES, {"text": MARKER})
     return elements
 
 
 def handle(request):
     if request["type"] == "read":
-        hosts = [own, random.choice(peers)] if peers else [own]
-        return {"value": sorted(set.intersection(*map(read, hosts)))}
+        elements = read(own)
+        if peers and not elements <= replicated:
+            replicated.update(read_durable(own) & read_durable(random.choice(peers)))
+            elements &= replicated
+        return {"value": sorted(elements)}
     element = request["element"]
     call(own, "POST", MESSAGES, {"text": str(element)})
     if peers:
         time.sleep(0.1)
-        if element not in read(peers[element % len(peers)]):
+        if element not in read_durable(peers[element % len(peers)]):
             raise OSError("the peer lacks the message")
+        replicated.add(element)
     return {}
 
 

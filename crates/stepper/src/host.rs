@@ -263,7 +263,7 @@ impl Interceptor {
         let offset = rewrite.slot_bytes_used;
         (rewrite.slot, rewrite.slot_bytes_used) =
             (Some(slot), offset + bytes.len().next_multiple_of(8) as u64);
-        // In virtual time, calls run one at a time, so a script's many arguments can take the later slots too.
+        // In virtual time, calls run one at a time, so a script's many arguments can take later slots too.
         let slots = if self.view.files.is_some() { SLOTS - slot } else { 1 };
         if rewrite.slot_bytes_used > slots * SLOT_BYTES {
             return Err(Errno(libc::E2BIG));

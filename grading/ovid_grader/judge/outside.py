@@ -57,7 +57,7 @@ def tail(output: bytes) -> str:
 def _read_until_end(
     process: subprocess.Popen[bytes], limit_seconds: float | None, lines: Lines, watch: Callable[[], None]
 ) -> bytes:
-    """The end of what a program prints until it has ended, whoever else it left its output to; or TimeoutExpired."""
+    """Returns the last output once the program exits, even if a child holds the pipe. May raise TimeoutExpired."""
     ends_at = None if limit_seconds is None else time.monotonic() + limit_seconds
     output = b""
     assert process.stdout is not None

@@ -1,5 +1,5 @@
-//! The users, groups and capabilities of a thread. In a container they exist only here, so a run is the same
-//! whoever starts it. The rules are those of the kernel's `kernel/sys.c` and `security/commoncap.c`.
+//! The users, groups and capabilities of a thread. In a container they exist only here, so the real user
+//! does not affect a run. The rules follow the kernel's `kernel/sys.c` and `security/commoncap.c`.
 //!
 //! **Invariant.** Every effective capability is permitted, and every ambient one is also inheritable.
 

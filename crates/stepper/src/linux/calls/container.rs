@@ -196,8 +196,8 @@ impl Stepper {
         }
     }
 
-    /// `None` for a file without a kind, such as an eventfd. A pipe or socket of the program belongs to
-    /// whoever asks.
+    /// `None` for a file without a kind, such as an eventfd. The calling user is reported as the owner
+    /// of the program's pipes and sockets.
     fn status_in_container(
         &mut self,
         call: &Call,

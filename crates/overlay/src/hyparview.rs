@@ -27,6 +27,7 @@
 //!
 //! **Differences from the paper.**
 //! - Requests are acknowledged and tracked.
+//! - If the passive view is too small for a full `SHUFFLEREPLY`, neighbours fill it up.
 //! - The link to a removed neighbour is *drained*: messages that the neighbour sent before it received the
 //!   `DISCONNECT` still reach the upper layer (the protocol that runs on top of this one). That layer learns
 //!   of the removal when the link closes.

@@ -52,6 +52,21 @@ fn survivors_reconnect_and_become_quiet() {
 }
 
 #[test]
+fn a_young_overlay_stays_connected_when_half_of_its_nodes_crash() {
+    let is_split = |&seed: &u64| {
+        let mut net = Net::new(6, Options::default(), seed);
+        for id in 1..6 {
+            net.act(id, |node, now| node.join(now, Peer(0)));
+        }
+        net.run(Duration::from_millis(500));
+        net.kill_some(3);
+        net.run(seconds(10));
+        net.components() != [3]
+    };
+    assert_eq!((0..1000).filter(is_split).collect::<Vec<_>>(), [0; 0]);
+}
+
+#[test]
 fn two_halves_reconnect_after_a_partition() {
     for seed in 0..2 {
         let mut net = Net::joined(40, Options::default(), seed, seconds(60));

@@ -206,6 +206,16 @@ fn the_last_node_of_a_shuffle_replies_with_as_many_passive_ids_as_it_received() 
     assert!(!now.contains(&0) && !now.contains(&2));
 }
 
+#[test]
+fn neighbours_other_than_the_origin_fill_up_a_short_shuffle_reply() {
+    let mut harness = Harness::new(options(), &[1, 50, 3, 4, 5], &[10]);
+    let effects = harness.receive(1, sample(1));
+    let [Effect::Post(Peer(50), Control::ShuffleReply { ids, .. })] = &effects[..] else {
+        panic!("{effects:?}")
+    };
+    assert_eq!(**ids, [10, 1, 3, 4].map(Peer));
+}
+
 // Section 4.4: "first, the nodes that were sent".
 #[test]
 fn ids_that_were_sent_in_a_shuffle_are_replaced_first() {

@@ -30,7 +30,7 @@ pub(super) fn decode(client: &mut Side<'_>, server: &mut Side<'_>) {
 }
 
 pub(super) fn header_line(name: &[u8], value: &[u8]) -> String {
-    let is_secret = is_one_of(name, &["authorization", "proxy-authorization"]);
+    let is_secret = is_one_of(name, &["authorization", "proxy-authorization", "cookie", "set-cookie"]);
     format!("{}: {}", escaped(name), if is_secret { HIDDEN.to_owned() } else { escaped(value) })
 }
 

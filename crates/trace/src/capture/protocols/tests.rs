@@ -284,6 +284,13 @@ fn conversations() -> [Conversation; 6] {
     [http(), redis(), replication("$5\r\nREDIS"), postgres(), tunnel(), grpc()]
 }
 
+#[test]
+fn cookies_are_hidden() {
+    for name in ["Cookie", "set-cookie"] {
+        assert_eq!(super::http::header_line(name.as_bytes(), b"session=s3cret"), format!("{name}: (hidden)"));
+    }
+}
+
 fn texts(client: &[&str], server: &[&str]) -> Conversation {
     [client, server].map(|writes| writes.iter().map(|&write| write.into()).collect())
 }

@@ -203,13 +203,24 @@ class Compiled(WithSuite):
 
     def test_a_go_binary_cannot_pass_by_printing_or_crashing(self):
         self.put_go()
-        subprocess.run(["go", "test", "-c", "-o", "checks"], cwd=self.folder / "store", check=True)
+        subprocess.run(
+            ["go", "test", "-c", "-ldflags=-s", "-o", "checks"], cwd=self.folder / "store", check=True
+        )
         (self.folder / "store").rename(self.folder / "a")
         for end in "lie", "exit", "panic":
             self.put("system.toml", f"[test]\nsuite = 'cd a && END={end} ./checks'")
             found = verdicts(self.search("--holds", 0, "--fail-fast", status=1))
             self.assertEqual([name for name in found if found[name] == "failed"], ["TestEnd"], end)
         self.assertEqual(verdicts(self.search("--test", "TestData", status=0)), {"TestData": "passed"})
+
+    def test_a_program_that_only_mentions_the_test_package_of_go_gets_no_flags(self):
+        self.require("cc")
+        self.put(
+            "a.c", 'char name[] = "testing/internal/testdeps.";\nint main(int count) { return count - 1; }'
+        )
+        subprocess.run(["cc", "-w", "a.c"], cwd=self.folder, check=True)
+        self.put("system.toml", "[test]\nonce = './a.out'")
+        self.search(status=0)
 
     def test_cached_results_of_go_are_no_evidence(self):
         self.put("output", "=== RUN   TestA\n--- PASS: TestA (0.00s)\nPASS\nok  \texample\t0.1s\n")

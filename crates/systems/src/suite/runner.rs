@@ -103,5 +103,8 @@ fn is_go_binary(path: &Path) -> bool {
         return false;
     }
     let bytes = std::fs::read(path).unwrap_or_default();
-    bytes.starts_with(b"\x7fELF") && memchr::memmem::find(&bytes, b"testing/internal/testdeps").is_some()
+    // Go's table of function names survives stripping, and lists many functions of this package. A
+    // program that only mentions the package, as ovid does here, is no test.
+    let places = memchr::memmem::find_iter(&bytes, b"testing/internal/testdeps.");
+    bytes.starts_with(b"\x7fELF") && places.count() >= 5
 }

@@ -121,7 +121,8 @@ fn random_calls_on_sockets_give_the_results_of_linux() {
 #[test]
 fn random_calls_on_channels_give_the_results_of_linux() {
     let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "1400" } else { "105" };
-    assert_agrees(&["channel_calls.py", "0", count], 1);
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    assert_agrees(&["channel_calls.py", "0", count, &release], 1);
 }
 
 #[test]

@@ -1,7 +1,7 @@
-"""channel_calls.py FIRST COUNT: makes seeded random calls on eventfds, pipes and Unix sockets.
+"""channel_calls.py FIRST COUNT RELEASE: makes seeded random calls on eventfds, pipes and Unix sockets.
 
 The output must be the same on Linux and in the engine. No call blocks, and no socket's buffer fills up, because
-versions of Linux differ in the memory that a message takes.
+versions of Linux differ in the memory that a message takes. RELEASE is that of the real kernel.
 """
 
 import array
@@ -9,6 +9,7 @@ import errno
 import fcntl
 import os
 import random
+import re
 import select
 import socket
 import struct
@@ -21,6 +22,7 @@ EVENTS = select.POLLIN | select.POLLOUT | select.POLLRDHUP
 PREFIX = os.urandom(8).hex()
 SO_PEEK_OFF = 42
 STEPS = 70
+KERNEL = tuple(map(int, re.findall(r"\d+", sys.argv[3])[:2]))
 
 
 class Run:
@@ -70,7 +72,16 @@ class Run:
         poll = select.poll()
         for each in self.files:
             poll.register(each, EVENTS)
-        return f"{name} {file}: {result} {poll.poll(0)} {sorted(self.levels.poll(0))} {sorted(self.edges.poll(0))}"
+        line = f"{name} {file}: {result} {poll.poll(0)} {sorted(self.levels.poll(0))}"
+        edges = sorted(self.edges.poll(0))
+        return line if self.has_other_edges(name, result) else f"{line} {edges}"
+
+    def has_other_edges(self, name, result):
+        """Whether the real kernel has other spurious wake-ups here than today's Linux, which the engine follows.
+
+        Older versions wake the writers of a pipe that stays full, and find ENOTCONN before they allocate a buffer.
+        """
+        return KERNEL < (6, 14) and (result == "ENOTCONN" or (isinstance(self, Pipes) and name == "read"))
 
 
 class Counters(Run):
@@ -229,7 +240,7 @@ def credentials(value):
 
 # An inherited descriptor would shift the numbers.
 os.closerange(3, 1024)
-first, count = map(int, sys.argv[1:])
+first, count = map(int, sys.argv[1:3])
 for seed in range(first, first + count):
     run = (Counters, Pipes, Pipes, Sockets, Sockets, Sockets, Sockets)[seed % 7](seed)
     print("\n".join(f"seed {seed}: {run.step()}" for _ in range(STEPS)))

@@ -138,6 +138,15 @@ class Files(Saving):
         self.put("system.toml", FRAGILE)
         self.put("server", SERVER)
 
+    def test_a_failure_that_no_attempt_has_reproduced_is_never_reported_as_fixed(self):
+        self.put("system.toml", '[test]\nonce = "sh job"')
+        self.put("job", "test $(od -An -N1 -tu1 /dev/urandom) -ne 7")
+        self.assertIn("the file cannot confirm a fix", self.find("--shrink-limit=600")["text"])
+        self.edit("job", "-ne 7", "-ne 256")
+        self.assertIn("missed it even before any edit", self.message("--attempts=3", status=2))
+        self.edit(self.file, "weak = true", "")
+        self.saved("--attempts=3", status=0)
+
     def test_a_saved_failure_runs_first_and_is_in_the_reports(self):
         shown = self.find()
         report = self.report(ON, "--seed=5000", "--seeds=9", "--junit=junit.xml", status=1)

@@ -31,6 +31,7 @@ mod folder;
 mod hosts;
 mod image;
 mod injection;
+mod junit;
 mod machine;
 mod properties;
 mod recovery;

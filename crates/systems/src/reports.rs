@@ -2,7 +2,6 @@
 //! merged.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::fs;
 use std::mem::discriminant;
 use std::path::PathBuf;
@@ -10,7 +9,6 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use ovid_agent::text::{listed, print_result, printable};
 use ovid_maelstrom::history::Validity;
-use ovid_maelstrom::results::html::escape;
 use ovid_maelstrom::results::report::{plural, table, verdict_word};
 use ovid_maelstrom::session::recording::leak_notes;
 use serde::{Deserialize, Serialize};
@@ -20,6 +18,7 @@ use crate::args::{Shard, SystemArgs};
 use crate::evidence::{Evidence, Gap};
 use crate::file::System;
 use crate::image::Digests;
+use crate::junit::{self, Status};
 use crate::properties::{self, Total};
 use crate::results::Shown;
 use crate::run::Recording;
@@ -404,80 +403,47 @@ impl Outcome {
     }
 
     fn junit(&self) -> String {
-        let count = |valid| self.summaries.iter().filter(|summary| summary.valid == valid).count();
+        let mut cases: Vec<_> = self.summaries.iter().map(|summary| self.junit_of_seed(summary)).collect();
         // A property that is false is the failure of its seed.
-        let gaps: Vec<_> =
-            self.totals().into_iter().filter_map(|it| Some((self.gap_of(&it)?, it.name))).collect();
-        let gaps = if self.validity() == Validity::Invalid { Vec::new() } else { gaps };
-        let (name, tests) = (xml_text(&self.file), self.summaries.len() + gaps.len());
-        let (failures, errors) = (count(Validity::Invalid), count(Validity::Unknown) + gaps.len());
-        let mut xml = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
-             <testsuite name=\"{name}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"{errors}\">\n"
-        );
-        for Summary { seed, valid, evidence, replay, .. } in &self.summaries {
-            let _ = write!(xml, "<testcase classname=\"{name}\" name=\"seed {seed}\">");
-            if let Some(gap) = &evidence.gap {
-                let _ = write!(xml, "<error message=\"{}\"/>", xml_text(&gap.to_string()));
-            } else if *valid != Validity::Valid {
-                let shown = self.shown.as_ref().filter(|shown| shown.seed == *seed);
-                let tag = if *valid == Validity::Invalid { "failure" } else { "error" };
-                let finding =
-                    shown.map(|it| it.findings.first().map_or("the run is inconclusive", String::as_str));
-                let message = xml_text(finding.unwrap_or("replay the seed for its report"));
-                let _ = write!(
-                    xml,
-                    "<{tag} message=\"{message}\">{}</{tag}>",
-                    xml_text(shown.map(|it| &it.text).or(replay.as_ref()).map_or("", String::as_str))
-                );
+        if self.validity() != Validity::Invalid {
+            cases.extend(self.totals().into_iter().filter_map(|total| {
+                let message = self.gap_of(&total)?;
+                Some(junit::Case { name: total.name, status: Status::Error, message, details: String::new() })
+            }));
+        }
+        let mut suites = vec![junit::Suite { name: self.file.clone(), cases }];
+        let tests: Vec<_> = self.tests().iter().map(junit_of_test).collect();
+        let saved = self.saved.iter().map(Check::junit).collect();
+        for (kind, cases) in [("tests", tests), ("saved failures", saved)] {
+            if !cases.is_empty() {
+                suites.push(junit::Suite { name: format!("{kind} of {}", self.file), cases });
             }
-            xml += "</testcase>\n";
         }
-        for (gap, property) in &gaps {
-            let (gap, property) = (xml_text(gap), xml_text(property));
-            let _ = writeln!(
-                xml,
-                "<testcase classname=\"{name}\" name=\"{property}\"><error message=\"{gap}\"/></testcase>"
-            );
-        }
-        xml + "</testsuite>\n"
-            + &self.junit_of_tests()
-            + &Check::junit(&self.saved, &self.file)
-            + "</testsuites>\n"
+        junit::Report { class: &self.file, suites }.to_string()
     }
 
-    /// A second `testsuite`, if there are tests.
-    fn junit_of_tests(&self) -> String {
-        let (tests, file) = (self.tests(), xml_text(&self.file));
-        if tests.is_empty() {
-            return String::new();
-        }
-        let [failures, errors, skipped] = [Verdict::Failed, Verdict::Unknown, Verdict::Skipped]
-            .map(|verdict| tests.iter().filter(|test| test.verdict == verdict).count());
-        let mut xml = format!(
-            "<testsuite name=\"tests of {file}\" tests=\"{}\" failures=\"{failures}\" errors=\"{errors}\" \
-             skipped=\"{skipped}\">\n",
-            tests.len()
-        );
-        for test in &tests {
-            let tag = match test.verdict {
-                Verdict::Passed => None,
-                Verdict::Failed => Some("failure"),
-                Verdict::Unknown => Some("error"),
-                Verdict::Skipped => Some("skipped"),
-            };
-            let details = xml_text(format!("{}\n{}", test.message, test.replay.unwrap_or_default()).trim());
-            let result = tag.map(|tag| format!("<{tag} message=\"{}\">{details}</{tag}>", test.rate()));
-            let (name, result) = (xml_text(test.name), result.unwrap_or_default());
-            let _ = writeln!(xml, "<testcase classname=\"{file}\" name=\"{name}\">{result}</testcase>");
-        }
-        xml + "</testsuite>\n"
+    fn junit_of_seed(&self, Summary { seed, valid, evidence, replay, .. }: &Summary) -> junit::Case {
+        let (message, details) = if let Some(gap) = &evidence.gap {
+            (gap.to_string(), String::new())
+        } else if let Some(shown) = self.shown.as_ref().filter(|shown| shown.seed == *seed) {
+            let finding = shown.findings.first().map_or("the run is inconclusive", String::as_str);
+            (finding.to_owned(), shown.text.clone())
+        } else {
+            ("replay the seed for its report".to_owned(), replay.clone().unwrap_or_default())
+        };
+        junit::Case { name: format!("seed {seed}"), status: (*valid).into(), message, details }
     }
 }
 
-/// XML 1.0 has no way to write control characters, or these two.
-pub(crate) fn xml_text(text: &str) -> String {
-    escape(&printable(text, "\n").replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}"))
+fn junit_of_test(test: &totals::Total<'_>) -> junit::Case {
+    let status = match test.verdict {
+        Verdict::Passed => Status::Passed,
+        Verdict::Failed => Status::Failure,
+        Verdict::Unknown => Status::Error,
+        Verdict::Skipped => Status::Skipped,
+    };
+    let details = format!("{}\n{}", test.message, test.replay.unwrap_or_default()).trim().to_owned();
+    junit::Case { name: test.name.to_owned(), status, message: test.rate(), details }
 }
 
 const SHARDS_MAX: u32 = 100_000;

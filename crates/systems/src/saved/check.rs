@@ -1,6 +1,5 @@
 //! The result of one saved failure, and its part of the reports.
 
-use std::fmt::Write as _;
 use std::path::Path;
 
 use ovid_maelstrom::history::Validity;
@@ -11,7 +10,7 @@ use super::attempt::Attempt;
 use super::failure::{Failure, SavedFault};
 use super::search::{Found, Verdict};
 use crate::file::System;
-use crate::reports::xml_text;
+use crate::junit;
 use crate::run::Session;
 
 #[derive(Serialize, Deserialize)]
@@ -79,28 +78,13 @@ impl Check {
         lines
     }
 
-    /// A `testsuite`, if there are any.
-    pub(crate) fn junit(checks: &[Self], title: &str) -> String {
-        if checks.is_empty() {
-            return String::new();
+    pub(crate) fn junit(&self) -> junit::Case {
+        junit::Case {
+            name: self.file.clone(),
+            status: self.valid.into(),
+            message: self.message.clone(),
+            details: self.replay.clone().unwrap_or_default(),
         }
-        let [failures, errors] = [Validity::Invalid, Validity::Unknown]
-            .map(|valid| checks.iter().filter(|it| it.valid == valid).count());
-        let (title, tests) = (xml_text(title), checks.len());
-        let mut xml = format!(
-            "<testsuite name=\"saved failures of {title}\" tests=\"{tests}\" failures=\"{failures}\" \
-             errors=\"{errors}\">\n"
-        );
-        for Self { file, valid, message, replay, .. } in checks {
-            let _ = write!(xml, "<testcase classname=\"{title}\" name=\"{}\">", xml_text(file));
-            if *valid != Validity::Valid {
-                let tag = if *valid == Validity::Invalid { "failure" } else { "error" };
-                let replay = xml_text(replay.as_deref().unwrap_or_default());
-                let _ = write!(xml, "<{tag} message=\"{}\">{replay}</{tag}>", xml_text(message));
-            }
-            xml += "</testcase>\n";
-        }
-        xml + "</testsuite>\n"
     }
 }
 
@@ -138,7 +122,10 @@ fn assess(system: &System, failure: &Failure, runs: &[Verdict]) -> Result<String
         Some((count, _)) => format!("no failure in {all}; each trigger has fired in at least {count}"),
         None => format!("no failure in {all}; it has no fault or hold to aim"),
     };
-    Ok(evidence + if failure.is_weak { WEAK } else { "" })
+    if failure.is_weak {
+        return Err(format!("no failure in {all}, but the attempts missed it even before any edit\n{WEAK}"));
+    }
+    Ok(evidence)
 }
 
 fn describe(system: &System, SavedFault { fault, trigger, .. }: &SavedFault) -> String {
@@ -148,5 +135,5 @@ fn describe(system: &System, SavedFault { fault, trigger, .. }: &SavedFault) -> 
 }
 
 const OBSOLETE: &str = "Make the test reach that code again, or delete the file if the code is gone.";
-const WEAK: &str =
-    "\nThat is weak evidence: even before any edit, the attempts missed it. Run many seeds too.";
+pub(super) const WEAK: &str =
+    "Check the fix with many more seeds than the failure took, and then remove `weak = true` from the file.";

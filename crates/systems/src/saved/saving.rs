@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ovid_maelstrom::history::Validity;
 
+use super::check::WEAK;
 use super::search::{may_lack_data, refine};
 use super::{Check, FOLDER, Failure, Mode, folder, format, is_search, mode};
 use crate::args::SystemArgs;
@@ -76,7 +77,11 @@ fn save(
         folder::write(&copy, &text)?;
         anyhow::bail!("{error:#}. Copy {} there", copy.display());
     }
-    Ok(format!("Saved as {}. Commit it: later searches run it first.", path.display()))
+    let line = format!("Saved as {}. Commit it: later searches run it first.", path.display());
+    if failure.is_weak {
+        return Ok(format!("{line}\nNo similar run has failed, so the file cannot confirm a fix. {WEAK}"));
+    }
+    Ok(line)
 }
 
 /// The file that has this failure, or else a new one.

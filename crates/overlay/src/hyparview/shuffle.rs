@@ -88,8 +88,8 @@ impl<I: Id> HyParView<I> {
         let ids = &ids[..ids.len().min(self.options.shuffle_size())];
         let mut answer = Vec::with_capacity(ids.len() + 1);
         sample(&mut self.rng, self.passive.ids(), ids.len() + 1, &mut answer);
-        // In a young overlay, most passive views are empty. An origin that learnt nothing from the replies could
-        // be cut off for good when its few neighbours crash.
+        // In a young overlay, most passive views are empty. An origin that learnt nothing from the replies
+        // could be cut off for good when its few neighbours crash.
         let missing = ids.len() + 1 - answer.len();
         answer.extend(self.active().filter(|peer| *peer != origin).take(missing));
         self.integrate(std::iter::once(origin).chain(ids.iter().copied()), &answer);

@@ -141,6 +141,8 @@ class Files(Saving):
     def test_a_failure_that_no_attempt_has_reproduced_is_never_reported_as_fixed(self):
         self.put("system.toml", '[test]\nonce = "sh job"')
         self.put("job", "test $(od -An -N1 -tu1 /dev/urandom) -ne 7")
+        self.assertIn("the file cannot confirm a fix", self.find("--shrink-limit=0")["text"])
+        self.file.unlink()
         self.assertIn("the file cannot confirm a fix", self.find("--shrink-limit=600")["text"])
         self.edit("job", "-ne 7", "-ne 256")
         self.assertIn("missed it even before any edit", self.message("--attempts=3", status=2))

@@ -56,7 +56,7 @@ pub(crate) enum Start {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Style {
+enum Style {
     /// One round, with the saved seed and requests.
     Faithful,
     /// The saved seed with its whole load, and as many rounds as fit.
@@ -68,9 +68,14 @@ pub(super) enum Style {
 }
 
 impl Style {
-    pub(super) fn of(number: u64) -> Self {
+    fn of(number: u64) -> Self {
         [Self::Brief, Self::Faithful, Self::Repeated, Self::Reseeded][(number % 4) as usize]
     }
+}
+
+/// Whether an attempt is so close to the saved run that its failure says little about an edited program.
+pub(super) fn is_near_replay(failure: &Failure, number: u64) -> bool {
+    if failure.has_triggers() { Style::of(number) == Style::Faithful } else { number % 8 == 2 }
 }
 
 pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Case {
@@ -82,7 +87,7 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
     let rng = &mut Rng::new(ovid_engine::hash(&(saved.seed, number)));
     let seed = match style {
         // With the same seed, these runs might all be equal.
-        _ if !failure.has_triggers() && number % 8 != 2 => neighbour(saved.seed, number),
+        _ if !failure.has_triggers() && !is_near_replay(failure, number) => neighbour(saved.seed, number),
         Style::Reseeded => neighbour(saved.seed, 2 * turn + 1),
         Style::Brief if turn % 2 == 1 => neighbour(saved.seed, 2 * turn),
         _ => saved.seed,

@@ -9,7 +9,7 @@ use ovid_maelstrom::history::Validity;
 use ovid_maelstrom::session::recording::Symptom;
 use ovid_maelstrom::session::{progress_bar, real_now};
 
-use super::attempt::{self, Style};
+use super::attempt::{self, is_near_replay};
 use super::failure::{ATTEMPTS, Failure, numbered, symptom_of};
 use crate::run::{Recording, Session};
 use crate::suite::Outcome;
@@ -57,8 +57,7 @@ pub(crate) fn search_around(
 /// Shrinking cannot drop a fault that has only shifted the timing, but a trigger finds its moment without it.
 pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Result<Failure> {
     let limit = session.options.search.shrink_limit;
-    // The faithful attempts say little about an edited program.
-    let numbers: Vec<_> = (1..).filter(|&it| Style::of(it) != Style::Faithful).take(SAMPLES_MAX).collect();
+    let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
     let deadline = real_now() + limit;
     for smaller in reductions(&failure) {
         let (failures, _) = sample(session, &smaller, &numbers[..REDUCTION_SAMPLES], 2, deadline)?;
@@ -67,12 +66,16 @@ pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Res
             break;
         }
     }
-    let (failures, runs) = sample(session, &failure, &numbers, FAILURES_SAMPLED, real_now() + limit)?;
-    let is_certain = !failure.has_triggers() && runs == failures && runs > 0;
+    let (mut failures, mut runs) = sample(session, &failure, &numbers, FAILURES_SAMPLED, real_now() + limit)?;
+    // Without triggers, a later pass means something only if other seeds fail now.
+    if runs == 0 && !failure.has_triggers() {
+        failures = u64::from(run(session, &failure, &numbers[..1], None)?.failed.is_some());
+        runs = 1;
+    }
+    let is_certain = !failure.has_triggers() && runs == failures && runs == FAILURES_SAMPLED;
     let least = if is_certain { MARGIN } else { ATTEMPTS };
     failure.attempts = (MARGIN * runs / failures.max(1)).clamp(least, 5 * ATTEMPTS);
-    failure.is_weak =
-        failures == 0 && runs >= if failure.has_triggers() { REDUCTION_SAMPLES as u64 } else { 1 };
+    failure.is_weak = failures == 0 && (runs >= REDUCTION_SAMPLES as u64 || !failure.has_triggers());
     Ok(failure)
 }
 

@@ -90,8 +90,10 @@ impl<I: Id> HyParView<I> {
         sample(&mut self.rng, self.passive.ids(), ids.len() + 1, &mut answer);
         // In a young overlay, most passive views are empty. An origin that learnt nothing from the replies
         // could be cut off for good when its few neighbours crash.
-        let missing = ids.len() + 1 - answer.len();
-        answer.extend(self.active().filter(|peer| *peer != origin).take(missing));
+        if self.own_dialect() {
+            let missing = ids.len() + 1 - answer.len();
+            answer.extend(self.active().filter(|peer| *peer != origin).take(missing));
+        }
         self.integrate(std::iter::once(origin).chain(ids.iter().copied()), &answer);
         self.effects.push_back(Effect::Post(origin, Control::ShuffleReply { number, ids: answer.into() }));
         self.refill(now);

@@ -20,6 +20,11 @@ fn all_other_python_tests_pass() {
     python::run(Tier::System);
 }
 
+#[test]
+fn the_python_sweeps_pass() {
+    python::run(Tier::Sweep);
+}
+
 /// Repeats the tests that use `ovid_sim::tiers`, on one thread to leave time for those with real servers.
 #[test]
 fn the_simulations_hold_with_all_their_seeds() {

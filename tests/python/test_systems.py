@@ -1,17 +1,15 @@
 """`ovid test`: its verdicts on correct and wrong systems, its faults, and the examples for real systems."""
 
 import json
-import os
 import re
 import shutil
-import subprocess
 import sys
 import xml.etree.ElementTree as ET
 from pathlib import Path
 
 import packages  # noqa: F401
 import restricted
-from systems import CHECKOUT, ECHO, EXAMPLES, LISTEN, LOST, NOT_LINEARIZABLE, InFolder
+from systems import ECHO, EXAMPLES, LISTEN, NOT_LINEARIZABLE, InFolder
 
 
 class Register(InFolder):
@@ -360,37 +358,14 @@ time.sleep(99)
 class RealSystems(InFolder):
     """`.ci/long systems` runs the safe configurations with 100 seeds."""
 
-    def check_anomaly(self, name, finding, **variables):
-        # Which seeds fail depends on the machine's programs and paths. So does whether an earlier failure is of
-        # another kind, such as a server that panics on what a power loss has left.
-        first = 1
-        for _ in range(8):
-            words = ["--seed", first, "--seeds", 200, "--shrink-limit", 0]
-            report = self.report(EXAMPLES / name, *words, status=1, **variables)
-            shown, first = report["shown"], report["seeds"][-1]["seed"] + 1
-            if re.search(finding, "\n".join(shown["findings"])):
-                break
-        self.assertRegex("\n".join(shown["findings"]), finding)
-        self.assertTrue(shown["repeatable"], shown["text"])
-        return (Path(shown["results"]) / "trace.jsonl").read_text()
-
     def test_etcd(self):
         self.require("etcd")
         self.ovid(EXAMPLES / "etcd/system.toml", "--seeds", 2, status=0)
-        self.assertIn(
-            '"kind":"POST /v3/kv/range"', self.check_anomaly("etcd/serializable.toml", NOT_LINEARIZABLE)
-        )
-        self.check_anomaly("etcd/no-fsync.toml", NOT_LINEARIZABLE)
-        if os.environ.get("CI") or "3.4.16" in subprocess.check_output(["etcd", "--version"], text=True):
-            self.check_anomaly("etcd/one-member.toml", NOT_LINEARIZABLE)
 
     def test_redis(self):
         self.require("redis-server")
         self.ovid(EXAMPLES / "redis/system.toml", "--seeds", 2, status=0)
-        self.assertIn('"kind":"SADD","text":"SADD set ', self.check_anomaly("redis/sentinel.toml", LOST))
 
     def test_nats(self):
         self.require("nats-server")
         self.ovid(EXAMPLES / "nats/system.toml", "--seeds", 2, status=0)
-        debians = CHECKOUT / "target" / "ci-nats" / "usr" / "sbin"
-        self.check_anomaly("nats/lazy-sync.toml", LOST, PATH=f"{debians}{os.pathsep}{os.environ['PATH']}")

@@ -19,6 +19,20 @@ pub(crate) enum Tier {
     Quick,
     /// All other files, so that a new file runs without being listed.
     System,
+    /// The files in [`SWEEPS`]. They are system tests too, but CI leaves them to `.ci/long`.
+    Sweep,
+}
+
+impl Tier {
+    fn of(file: &str) -> Self {
+        if QUICK.contains(&file) {
+            Self::Quick
+        } else if SWEEPS.contains(&file) {
+            Self::Sweep
+        } else {
+            Self::System
+        }
+    }
 }
 
 /// Runs the files of a tier, and fails if any of their tests does.
@@ -86,10 +100,10 @@ fn files(tier: Tier) -> Vec<String> {
         .map(|entry| entry.expect("an entry").file_name().display().to_string())
         .filter(|name| name.starts_with("test_"))
         .collect();
-    for listed in [QUICK, LONGEST, ON_SHARED_PORTS].concat() {
+    for listed in [QUICK, SWEEPS, LONGEST, ON_SHARED_PORTS].concat() {
         assert!(names.iter().any(|name| name == listed), "{listed} is gone: update the lists in {}", file!());
     }
-    names.retain(|name| QUICK.contains(&&**name) == (tier == Tier::Quick));
+    names.retain(|name| Tier::of(name) == tier);
     let rank = |name: &str| LONGEST.iter().position(|longest| *longest == name).unwrap_or(LONGEST.len());
     names.sort_by_cached_key(|name| (rank(name), name.clone()));
     names
@@ -190,6 +204,9 @@ const QUICK: &[&str] = &[
     "test_tracing.py",
 ];
 
+/// Files that run hundreds of scripts or seeds through code that other files test too.
+const SWEEPS: &[&str] = &["test_episode_ends.py", "test_system_anomalies.py"];
+
 /// The files that start first. Take them from the top of the tables that the tiers print.
 const LONGEST: &[&str] = &[
     "test_docs.py",
@@ -200,6 +217,7 @@ const LONGEST: &[&str] = &[
     "test_system_commands.py",
     "test_system_faults.py",
     "test_system_files.py",
+    "test_system_regressions.py",
     "test_master.py",
 ];
 

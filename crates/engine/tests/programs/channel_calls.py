@@ -22,7 +22,8 @@ EVENTS = select.POLLIN | select.POLLOUT | select.POLLRDHUP
 PREFIX = os.urandom(8).hex()
 SO_PEEK_OFF = 42
 STEPS = 70
-KERNEL = tuple(map(int, re.findall(r"\d+", sys.argv[3])[:2]))
+# The engine follows the later versions.
+IS_OLD_KERNEL = tuple(map(int, re.findall(r"\d+", sys.argv[3])[:2])) < (6, 14)
 
 
 class Run:
@@ -66,6 +67,8 @@ class Run:
         name = self.rng.choice(self.calls.split()) if self.files else "new"
         file = self.rng.choice(self.files or [0])
         try:
+            if IS_OLD_KERNEL and isinstance(self, Sockets) and name in ("write", "send", "give"):
+                self.require_peer(file)
             result = getattr(self, name)(file)
         except OSError as error:
             result = errno.errorcode[error.errno]
@@ -74,14 +77,10 @@ class Run:
             poll.register(each, EVENTS)
         line = f"{name} {file}: {result} {poll.poll(0)} {sorted(self.levels.poll(0))}"
         edges = sorted(self.edges.poll(0))
-        return line if self.has_other_edges(name, result) else f"{line} {edges}"
-
-    def has_other_edges(self, name, result):
-        """Whether the real kernel has other spurious wake-ups here than today's Linux, which the engine follows.
-
-        Older versions wake the writers of a pipe that stays full, and find ENOTCONN before they allocate a buffer.
-        """
-        return KERNEL < (6, 14) and (result == "ENOTCONN" or (isinstance(self, Pipes) and name == "read"))
+        # An old kernel also wakes the writers of a pipe that stays full.
+        if IS_OLD_KERNEL and isinstance(self, Pipes) and name == "read":
+            return line
+        return f"{line} {edges}"
 
 
 class Counters(Run):
@@ -199,6 +198,12 @@ class Sockets(Run):
         # Versions of Linux differ in when a connection inherits from its listener.
         if not sock.getsockopt(SOL_SOCKET, socket.SO_ACCEPTCONN):
             sock.setsockopt(SOL_SOCKET, self.rng.choice((socket.SO_PASSCRED, SO_PEEK_OFF)), 1)
+
+    @on_socket
+    def require_peer(self, sock):
+        """An old kernel looks for a datagram's peer first. A later one may report EPIPE or wake a writer."""
+        if sock.type == socket.SOCK_DGRAM:
+            sock.getpeername()
 
     @on_socket
     def send(self, sock):

@@ -52,21 +52,6 @@ fn survivors_reconnect_and_become_quiet() {
 }
 
 #[test]
-fn a_young_overlay_stays_connected_when_half_of_its_nodes_crash() {
-    let is_split = |&seed: &u64| {
-        let mut net = Net::new(6, Options::default(), seed);
-        for id in 1..6 {
-            net.act(id, |node, now| node.join(now, Peer(0)));
-        }
-        net.run(Duration::from_millis(500));
-        net.kill_some(3);
-        net.run(seconds(10));
-        net.components() != [3]
-    };
-    assert_eq!((0..1000).filter(is_split).collect::<Vec<_>>(), [0; 0]);
-}
-
-#[test]
 fn two_halves_reconnect_after_a_partition() {
     for seed in 0..2 {
         let mut net = Net::joined(40, Options::default(), seed, seconds(60));
@@ -123,8 +108,10 @@ fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
 
 #[test]
 fn a_young_overlay_that_loses_its_contact_and_half_of_its_nodes_stays_connected() {
-    for seed in 0..100 {
-        let mut net = Net::joined(6, Options::default(), seed, Duration::from_millis(2500));
+    for seed in 0..600 {
+        // After 400 ms, most passive views are still empty.
+        let age = Duration::from_millis(if seed < 100 { 2500 } else { 400 });
+        let mut net = Net::joined(6, Options::default(), seed, age);
         for id in [0, 3, 5] {
             net.kill(id);
         }

@@ -149,6 +149,19 @@ class Files(Saving):
         self.edit(self.file, "weak = true", "")
         self.saved("--attempts=3", status=0)
 
+    def test_a_trigger_that_fires_is_no_fix_if_it_has_never_caused_the_failure(self):
+        server = SERVER.replace("exit 3", "date +moment=%s.%N | grep -f moment >&2 && exit 3")
+        self.put("server", server)
+        self.put("moment", ".")
+        text = self.failure()
+        # Only a restart in this very nanosecond fails now.
+        self.put("moment", re.search(r"moment=[\d.]+", text)[0])
+        shown = self.find("--shrink-limit=0")
+        self.assertIn("[[faults]]", self.file.read_text())
+        self.edit("server", "test -e", "sleep 0.01; test -e")
+        self.assertIn("missed it even before any edit", self.message("--attempts=4", status=2))
+        self.assertIn("the file cannot confirm a fix", shown["text"])
+
     def test_a_saved_failure_runs_first_and_is_in_the_reports(self):
         shown = self.find()
         report = self.report(ON, "--seed=5000", "--seeds=9", "--junit=junit.xml", status=1)

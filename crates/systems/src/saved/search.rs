@@ -21,6 +21,12 @@ pub(crate) struct Found {
     pub(super) runs: Vec<Verdict>,
 }
 
+impl Found {
+    fn finished_runs(&self) -> u64 {
+        self.runs.iter().filter(|it| **it != Verdict::Unfinished).count() as u64
+    }
+}
+
 #[derive(PartialEq, Eq)]
 pub(super) enum Verdict {
     /// With the numbers of the faults that have followed their triggers.
@@ -60,22 +66,23 @@ pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Res
     let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
     let deadline = real_now() + limit;
     for smaller in reductions(&failure) {
-        let (failures, _) = sample(session, &smaller, &numbers[..REDUCTION_SAMPLES], 2, deadline)?;
+        let (failures, _) = sample(session, &smaller, &numbers[..SAMPLES_MIN], 2, deadline)?;
         if failures == 2 {
             failure = smaller;
             break;
         }
     }
     let (mut failures, mut runs) = sample(session, &failure, &numbers, FAILURES_SAMPLED, real_now() + limit)?;
-    // Without triggers, a later pass means something only if other seeds fail now.
-    if runs == 0 && !failure.has_triggers() {
-        failures = u64::from(run(session, &failure, &numbers[..1], None)?.failed.is_some());
-        runs = 1;
+    // A later pass means something only if an attempt fails now, so these have no time limit.
+    if failures == 0 && runs < SAMPLES_MIN as u64 && !session.is_stopped() {
+        let found = run(session, &failure, &numbers[usize::try_from(runs)?..SAMPLES_MIN], None)?;
+        failures = u64::from(found.failed.is_some());
+        runs += found.finished_runs();
     }
     let is_certain = !failure.has_triggers() && runs == failures && runs == FAILURES_SAMPLED;
     let least = if is_certain { MARGIN } else { ATTEMPTS };
     failure.attempts = (MARGIN * runs / failures.max(1)).clamp(least, 5 * ATTEMPTS);
-    failure.is_weak = failures == 0 && (runs >= REDUCTION_SAMPLES as u64 || !failure.has_triggers());
+    failure.is_weak = failures == 0;
     Ok(failure)
 }
 
@@ -119,7 +126,7 @@ fn sample(
     while failures < enough && !numbers.is_empty() && real_now() < deadline && !session.is_stopped() {
         let found = run(session, failure, numbers, Some(deadline))?;
         failures += u64::from(found.failed.is_some());
-        runs += found.runs.iter().filter(|it| **it != Verdict::Unfinished).count() as u64;
+        runs += found.finished_runs();
         numbers = &numbers[found.runs.len()..];
     }
     Ok((failures, runs))
@@ -174,6 +181,6 @@ fn judge(session: &Session<'_>, failure: &Failure, run: &Recording) -> Verdict {
 /// The budget is so many times the attempts that one failure has taken.
 const MARGIN: u64 = 8;
 const FAILURES_SAMPLED: u64 = 4;
+const SAMPLES_MIN: usize = 6;
 const SAMPLES_MAX: usize = 24;
-const REDUCTION_SAMPLES: usize = 6;
 const SUSPECTS_MAX: usize = 3;

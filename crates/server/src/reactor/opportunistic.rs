@@ -96,7 +96,7 @@ impl Reactor {
         let (Some(own), Some(socket)) = (&mut self.opportunistic, self.sockets.get(&conn)) else {
             return false;
         };
-        let Some(peer) = socket.peer() else { return false };
+        let peer = socket.peer();
         let allows = own.plaintext == Plaintext::Allow;
         let peer = match (socket.negotiation, step) {
             (Negotiation::Offered { attempt }, Err(error)) if error.kind() == ErrorKind::ConnectionReset => {

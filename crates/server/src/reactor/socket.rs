@@ -65,7 +65,7 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,
-    peer: Option<SocketAddr>,
+    peer: SocketAddr,
     phase: Phase,
     tls: Option<Box<Session>>,
     pub(super) negotiation: Negotiation,
@@ -90,10 +90,7 @@ impl Socket {
         token: Token,
         registry: &Registry,
     ) -> io::Result<Self> {
-        let mut socket =
-            Self::register(TcpStream::connect(address)?, Phase::Connecting, tls, token, registry)?;
-        socket.peer = Some(address);
-        Ok(socket)
+        Self::register(TcpStream::connect(address)?, address, Phase::Connecting, tls, token, registry)
     }
 
     /// Takes over an accepted stream.
@@ -103,14 +100,15 @@ impl Socket {
         token: Token,
         registry: &Registry,
     ) -> io::Result<Self> {
-        refuse_self(&stream)?;
-        stream.set_nodelay(true)?;
+        let peer = stream.peer_addr()?;
+        configure(&stream, peer)?;
         let phase = if tls.is_some() { Phase::Handshaking { dialled: false } } else { Phase::Open };
-        Self::register(stream, phase, tls, token, registry)
+        Self::register(stream, peer, phase, tls, token, registry)
     }
 
     fn register(
         mut stream: TcpStream,
+        peer: SocketAddr,
         phase: Phase,
         tls: Option<Session>,
         token: Token,
@@ -119,10 +117,9 @@ impl Socket {
         // Register both interests up front. With edge triggering, a writable socket causes no spurious
         // wake-ups. Registering for writes only when the buffer is full would cost a system call each time.
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
-        enable_keepalive(&stream)?;
         let writable = phase != Phase::Connecting;
         Ok(Self {
-            peer: stream.peer_addr().ok(),
+            peer,
             stream,
             phase,
             tls: tls.map(Box::new),
@@ -138,7 +135,7 @@ impl Socket {
 
     /// The local and peer addresses.
     pub(super) fn ends(&self) -> Option<(SocketAddr, SocketAddr)> {
-        Some((self.stream.local_addr().ok()?, self.peer?))
+        Some((self.stream.local_addr().ok()?, self.peer))
     }
 
     /// The time of the first write since the peer last sent anything.
@@ -168,8 +165,8 @@ impl Socket {
         self.tls.is_some()
     }
 
-    /// The peer's address, if known. It is cached because the kernel forgets it when the connection breaks.
-    pub(super) fn peer(&self) -> Option<SocketAddr> {
+    /// The peer's address. It is cached because the kernel forgets it when the connection breaks.
+    pub(super) fn peer(&self) -> SocketAddr {
         self.peer
     }
 
@@ -187,12 +184,10 @@ impl Socket {
                 return Err(error);
             }
             match self.stream.peer_addr() {
-                Ok(_) => {}
+                Ok(peer) => configure(&self.stream, peer)?,
                 Err(error) if error.kind() == ErrorKind::NotConnected => return Ok(Progress::NotYet),
                 Err(error) => return Err(error),
             }
-            refuse_self(&self.stream)?;
-            self.stream.set_nodelay(true)?;
             self.writable = true;
             self.phase = Phase::Handshaking { dialled: true };
         }
@@ -439,12 +434,14 @@ fn handshake_ended(dialled: bool) -> io::Error {
     io::Error::new(ErrorKind::UnexpectedEof, why)
 }
 
-/// Rejects a TCP self-connection, which can result from dialling a local port on which nothing listens.
-fn refuse_self(stream: &TcpStream) -> io::Result<()> {
-    if stream.local_addr()? == stream.peer_addr()? {
+/// Sets the options of an established connection. The frequent dials to an absent server do without them.
+fn configure(stream: &TcpStream, peer: SocketAddr) -> io::Result<()> {
+    // This can result from dialling a local port on which nothing listens.
+    if stream.local_addr()? == peer {
         return Err(io::Error::new(ErrorKind::ConnectionRefused, "connected to itself"));
     }
-    Ok(())
+    stream.set_nodelay(true)?;
+    enable_keepalive(stream)
 }
 
 #[cfg(test)]
@@ -463,7 +460,9 @@ mod tests {
         let stream = TcpStream::from_std(stream);
         let accepted = Socket::accepted(stream, None, Token(1), poll.registry()).expect("a socket");
         let address = listener.local_addr().expect("bound");
-        let dialled = Socket::dial(address, None, Token(2), poll.registry()).expect("a socket");
+        let mut dialled = Socket::dial(address, None, Token(2), poll.registry()).expect("a socket");
+        let _other_end = listener.accept().expect("accepted");
+        dialled.finish_connecting(true).expect("connected");
         for socket in [accepted, dialled] {
             assert!(SockRef::from(&socket.stream).keepalive().expect("a socket"));
         }

@@ -102,7 +102,7 @@ impl Reactor {
         if let Some(socket) = socket.filter(failed_by_tls)
             && log_throttle::should_log(&mut self.tls_failures)
         {
-            let peer = socket.peer().map_or_else(|| "?".to_owned(), |peer| peer.to_string());
+            let peer = socket.peer();
             warn!("reactor: encryption failed peer={peer} why=\"{error}\" so_far={}", self.tls_failures);
         }
         if error.kind() == io::ErrorKind::ConnectionRefused {

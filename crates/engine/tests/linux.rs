@@ -147,6 +147,11 @@ fn channels_of_the_machine_are_reported() {
 }
 
 #[test]
+fn socket_options_are_checked_as_on_linux() {
+    assert_agrees(&["options.py"], 1);
+}
+
+#[test]
 fn datagrams_have_the_control_messages_of_linux() {
     let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "1000" } else { "60" };
     assert_agrees(&["datagrams.py", count], 1);

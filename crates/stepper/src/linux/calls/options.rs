@@ -5,6 +5,8 @@
 
 mod ignored;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
@@ -68,6 +70,25 @@ impl Socket {
         Descriptor::socket(libc::AF_INET, self.kind())
     }
 
+    /// Asks the kernel once for each value. Go, for example, sets the same five options on every connection.
+    fn check_option(&self, key @ (level, name): (c_int, c_int), value: &[u8]) -> Result<(), Errno> {
+        thread_local! {
+            static ACCEPTED: RefCell<BTreeSet<([c_int; 3], Vec<u8>)>> = RefCell::default();
+        }
+        let request = ([self.kind(), level, name], value.to_vec());
+        ACCEPTED.with_borrow_mut(|accepted| {
+            if accepted.contains(&request) {
+                return Ok(());
+            }
+            self.model(key)?.set_option(level, name, value)?;
+            if accepted.len() == ACCEPTED_OPTIONS_MAX {
+                accepted.clear();
+            }
+            accepted.insert(request);
+            Ok(())
+        })
+    }
+
     fn path_mtu(&self) -> Result<c_int, Errno> {
         self.network().path_mtu(self.id).map(|bytes| bytes as c_int).ok_or(Errno::NOTCONN)
     }
@@ -91,7 +112,7 @@ impl Socket {
 impl Stepper {
     pub(super) fn set_socket_option(&mut self, call: &Call, socket: &Socket) -> Result<Action, Errno> {
         let [_, level, name, address, length, _] = call.arguments();
-        let key @ (level, name) = (level as c_int, name as c_int);
+        let key @ (_, name) = (level as c_int, name as c_int);
         let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
         match key {
             (IPPROTO_IP, libc::IP_ADD_MEMBERSHIP | libc::MCAST_JOIN_GROUP)
@@ -107,7 +128,7 @@ impl Stepper {
                 return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
             }
             _ if self.has_root() && PRIVILEGED.contains(&key) => return Err(Errno::PERM),
-            _ => socket.model(key)?.set_option(level, name, &value)?,
+            _ => socket.check_option(key, &value)?,
         }
         let first = number(&value, 0);
         let is_timestamp = |key| TIMESTAMPS.iter().any(|&(name, _)| key == (SOL_SOCKET, name));
@@ -295,6 +316,7 @@ const SO_NETNS_COOKIE: c_int = 71;
 const BUFFER_BYTES: usize = 212_992;
 const TCP_INFO_TIMES: std::ops::Range<usize> = 44..60;
 const OPTION_BYTES_MAX: u32 = 1024;
+const ACCEPTED_OPTIONS_MAX: usize = 256;
 pub(super) const FIONBIO: c_int = 0x5421;
 pub(super) const FIOASYNC: c_int = 0x5452;
 pub(super) const FIONREAD: c_int = 0x541b;

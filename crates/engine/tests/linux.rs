@@ -115,7 +115,8 @@ fn assert_same_lines(real: &str, emulated: &str) {
 #[test]
 fn random_calls_on_sockets_give_the_results_of_linux() {
     let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "2000" } else { "100" };
-    assert_agrees(&["calls.py", "0", count], 1);
+    // The other seeds make rare calls: `listen` after `shutdown`, and `bind` after a connection has ended.
+    assert_agrees(&["calls.py", "0", count, "453", "577", "1209", "1336", "5845"], 1);
 }
 
 #[test]

@@ -19,6 +19,10 @@ pub(super) struct Route {
 
 impl Network {
     pub(super) fn bind(&mut self, id: SocketId, address: SocketAddr) -> Result<(), Errno> {
+        // An accepted socket loses its port when its connection ends.
+        if self.sockets[&id].state == State::TimeWait && !self.sockets[&id].is_port_chosen {
+            self.detach_time_wait(id);
+        }
         let socket = &self.sockets[&id];
         if !address.ip().is_unspecified() && !self.is_local(socket.host, address.ip()) {
             return Err(Errno::ADDRNOTAVAIL);
@@ -29,12 +33,12 @@ impl Network {
         let before = std::mem::replace(&mut self.socket(id).local, address);
         let result = if address.port() == 0 { self.choose_port(id, None) } else { self.take_port(id) };
         let socket = self.socket(id);
-        match result {
-            Ok(()) => {
-                (socket.is_address_chosen, socket.is_port_chosen) =
-                    (!address.ip().is_unspecified(), address.port() != 0);
-            }
-            Err(_) => socket.local = before,
+        if result.is_ok() {
+            (socket.is_address_chosen, socket.is_port_chosen) =
+                (!address.ip().is_unspecified(), address.port() != 0);
+        } else {
+            (socket.local, socket.is_address_chosen) = (before, false);
+            socket.forget_automatic_address();
         }
         result
     }

@@ -22,7 +22,8 @@ use crate::links::Cut;
 impl Network {
     pub(super) fn listen(&mut self, id: SocketId, backlog: u32) -> Result<(), Errno> {
         let socket = self.socket(id);
-        if socket.phase != Phase::Unconnected || !matches!(socket.state, Closed | Listen) {
+        let has_dialled = socket.attempt > 0;
+        if has_dialled || socket.phase != Phase::Unconnected || !matches!(socket.state, Closed | Listen) {
             return Err(Errno::INVAL);
         }
         socket.backlog = (backlog as usize).min(BACKLOG_MAX);
@@ -448,6 +449,12 @@ impl Network {
         self.socket(id).state = Established;
         let port = self.socket(id).local.port();
         self.bound.insert((port, id));
+        // A connection inherits the effect of a `shutdown` that came before `listen`.
+        let &mut Socket { is_read_shut, is_write_shut, .. } = self.socket(listener);
+        (self.socket(id).is_read_shut, self.socket(id).is_write_shut) = (is_read_shut, is_write_shut);
+        if is_write_shut {
+            self.send_fin(id);
+        }
         self.socket(listener).acceptable.push_back(id);
         self.wake(listener, READABLE);
     }
@@ -496,6 +503,17 @@ impl Network {
         } else {
             self.set_closed(id);
         }
+    }
+
+    /// Closes a socket in `TIME_WAIT`. Another socket holds its address for the rest of the wait.
+    pub(super) fn detach_time_wait(&mut self, id: SocketId) {
+        let &mut Socket { host, is_v6, options, state, local, expires_at, .. } = self.socket(id);
+        assert_eq!(state, TimeWait);
+        let unowned = Socket::new(host, Owner::Nobody, Protocol::Tcp, is_v6);
+        let rest = self.add(Socket { options, state, local, expires_at, ..unowned });
+        self.bound.insert((local.port(), rest));
+        self.schedule(expires_at, Timer::Expiry(rest));
+        self.set_closed(id);
     }
 
     fn expire_later(&mut self, id: SocketId) {

@@ -81,6 +81,15 @@ fn a_refusal_takes_a_round_trip() {
 }
 
 #[test]
+fn a_socket_that_has_dialled_cannot_listen() {
+    let pair = Pair::new(1);
+    let socket = pair.dial();
+    pair.pass(SECOND);
+    assert_eq!(pair.outcome(socket), Err(Errno::CONNREFUSED));
+    assert_eq!(pair.client.listen(socket, 9), Err(Errno::INVAL));
+}
+
+#[test]
 fn a_link_that_drops_in_either_direction_leaves_a_connection_unanswered_until_it_heals_or_times_out() {
     for link in [(1, 2), (2, 1)] {
         let pair = Pair::new(1);

@@ -1,4 +1,4 @@
-"""calls.py FIRST COUNT: makes seeded random calls on sockets, and prints their results.
+"""calls.py FIRST COUNT [SEED...]: makes seeded random calls on sockets, and prints their results.
 
 The output must be the same on Linux and in the engine. All sockets are on loopback addresses that no other run uses.
 """
@@ -17,13 +17,14 @@ import termios
 EVENTS = select.POLLIN | select.POLLOUT | select.POLLERR | select.POLLHUP | select.POLLRDHUP
 PORTS = (21001, 21002)
 STEPS = 60
+# Each seed has two addresses of its own, since it leaves connections in TIME_WAIT.
+FIRST_HOST = 0x7F14_0000 + int.from_bytes(os.urandom(4), "big") % (200 << 16)
 
 
 class Run:
     def __init__(self, seed):
         self.rng = random.Random(seed)
-        prefix = "127.{}.{}.".format(*(20 + byte % 200 for byte in os.urandom(2)))
-        self.hosts = [f"{prefix}{2 * (seed % 120) + last}" for last in (1, 2)]
+        self.hosts = [socket.inet_ntoa(struct.pack("!I", FIRST_HOST + 2 * seed + it)) for it in (0, 1)]
         self.kind = socket.SOCK_DGRAM if seed % 4 == 3 else socket.SOCK_STREAM
         self.sockets, self.count = {}, 0
         self.epoll = select.epoll()
@@ -152,8 +153,8 @@ def settle(sockets):
 os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
 BARRIER = socket.socket(type=socket.SOCK_DGRAM)
 BARRIER.bind(("127.0.0.1", 0))
-first, count = map(int, sys.argv[1:])
-for seed in range(first, first + count):
+first, count, *others = map(int, sys.argv[1:])
+for seed in sorted({*range(first, first + count), *others}):
     run = Run(seed)
     print("\n".join(f"seed {seed}: {run.step()}" for _ in range(STEPS)))
     for each in run.sockets.values():

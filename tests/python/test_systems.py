@@ -344,12 +344,12 @@ time.sleep(99)
         self.assertIn("system.toml:8: unknown placeholder", self.ovid(status=2))
 
     def test_a_run_that_does_not_repeat_keeps_its_verdict(self):
-        self.write("time.sleep(1)")
-        self.edit(
-            "server.py",
-            "time.sleep(1)",
-            "time.sleep(1 + hash(open('/proc/self/schedstat').read()) % 9999 / 9999)",
-        )
+        # The real CPU time goes into a message. Different sleeps can end together, at the end of a hold.
+        self.write("""
+time.sleep(1)
+socket.create_connection(("n1", 8000)).send(open("/proc/self/schedstat", "rb").read())
+time.sleep(0.1)
+""")
         text = self.ovid("--seed", 1, status=1)
         self.assertIn("NOT REPEATABLE", text)
         self.assertIn("reads /proc/self/schedstat", text)

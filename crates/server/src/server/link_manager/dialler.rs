@@ -10,7 +10,7 @@ use ovid_agent::time::Time;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The maximum backoff while few servers are absent. A newly started server is dialled within this time.
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
-/// The average interval between dials when many servers are absent. The maximum backoff is this times the
+/// The average interval between dials when many servers are absent. The backoff is at least this times the
 /// number of absent servers.
 const SPACING: Duration = Duration::from_micros(350);
 /// The maximum number of dials started in one iteration of the event loop. Further dials wait for later
@@ -52,15 +52,15 @@ impl Dialler {
     /// a stable link.
     pub(super) fn failed(&mut self, peer: ServerId, up: Option<Duration>, now: Time) -> Duration {
         let absent = u32::try_from(self.queue.len() + 1).unwrap_or(u32::MAX);
-        let longest = match up {
-            None => BACKOFF_MAX.max(SPACING * absent),
-            Some(_) => WAIT_AFTER_REFUSAL,
+        let (shortest, longest) = match up {
+            None => (BACKOFF_MIN.max(SPACING * absent), BACKOFF_MAX.max(SPACING * absent)),
+            Some(_) => (BACKOFF_MIN, WAIT_AFTER_REFUSAL),
         };
         let wait = &mut self.waits[peer.index()];
         if up.is_some_and(|up| up >= STABLE_AFTER) {
             *wait = Duration::ZERO;
         }
-        *wait = (*wait * 2).clamp(BACKOFF_MIN, longest);
+        *wait = (*wait * 2).clamp(shortest, longest);
         let wait = *wait;
         self.dial_at(peer, now + wait);
         wait
@@ -148,8 +148,8 @@ mod tests {
             }
             now = now + Duration::from_millis(1);
         }
-        // The first rounds are faster. After them, 2,900 dials per second make about 86,000 in total.
-        assert!((40_000..140_000).contains(&dials), "{dials} dials in 30 s");
+        // After the first round, 2,900 dials per second make about 86,000.
+        assert!((40_000..100_000).contains(&dials), "{dials} dials in 30 s");
     }
 
     #[test]

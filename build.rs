@@ -31,14 +31,14 @@ const FOLDERS: [(&str, &[&str]); 13] = [
 /// The text of the lab for students.
 const FILE: &str = "docs/lab/chatroom.md";
 /// The crates that the features `service` and `s3` need.
-const CRATES: [&str; 12] = [
-    "agent", "engine", "grid", "log", "overlay", "server", "service", "sim", "stepper", "store", "testbed",
-    "trace",
+const CRATES: [&str; 13] = [
+    "agent", "checkers", "engine", "grid", "log", "overlay", "server", "service", "sim", "stepper", "store",
+    "testbed", "trace",
 ];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    if std::env::var_os("CARGO_FEATURE_FULL").is_none() {
+    if std::env::var_os("CARGO_FEATURE_TESTER").is_none() {
         return;
     }
     let root = PathBuf::from(variable("CARGO_MANIFEST_DIR"));
@@ -53,7 +53,9 @@ fn main() {
     let public = found.iter().filter(|path| is_for_students(&root, path)).cloned().collect();
     write_list(&root, public, "student.rs");
     write_list(&root, found, "course.rs");
-    write_list(&root, source(&root), "source.rs");
+    if std::env::var_os("CARGO_FEATURE_FULL").is_some() {
+        write_list(&root, source(&root), "source.rs");
+    }
 }
 
 /// A file is for students only if a rule here names it, so a lab's new files stay private.

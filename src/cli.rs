@@ -5,10 +5,10 @@
 mod bench;
 #[cfg(feature = "full")]
 mod chaos;
-#[cfg(feature = "full")]
+#[cfg(feature = "tester")]
 mod guide;
 mod host;
-#[cfg(feature = "full")]
+#[cfg(feature = "tester")]
 mod manual;
 #[cfg(feature = "full")]
 mod new;
@@ -18,10 +18,12 @@ mod reference;
 pub(crate) mod service;
 #[cfg(feature = "full")]
 mod sim;
-#[cfg(feature = "full")]
+#[cfg(feature = "tester")]
 mod student;
+#[cfg(feature = "tester")]
+mod tester;
 mod trace;
-#[cfg_attr(not(feature = "full"), path = "cli/whole/absent.rs")]
+#[cfg(feature = "full")]
 mod whole;
 
 use std::io::ErrorKind;
@@ -29,12 +31,14 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use ovid_agent::text;
-#[cfg(feature = "full")]
-pub use ovid_labs::cli::File;
+#[cfg(feature = "tester")]
+pub use ovid_course::File;
 use ovid_server::cli::report;
 use ovid_server::cli::server::{self, Lab};
 
-#[cfg(feature = "full")]
+#[cfg(feature = "tester")]
+use self::guide::explain;
+#[cfg(feature = "tester")]
 #[doc(hidden)]
 pub use self::student::run as run_for_students;
 use crate::registry::Registry;
@@ -74,41 +78,86 @@ enum Command {
     /// Run servers in virtual time, for the master
     #[command(hide = true)]
     Engine(host::EngineArgs),
+    #[cfg(feature = "tester")]
+    #[command(flatten)]
+    Tester(tester::Command),
+    #[cfg(feature = "full")]
     #[command(flatten)]
     Whole(whole::Command),
+    /// Print the completion script for a shell.
+    #[cfg(feature = "tester")]
+    Completions(manual::CompletionsArgs),
+    /// Write a manual page for each command.
+    #[cfg(feature = "tester")]
+    Man(manual::ManArgs),
+}
+
+/// What a program built on this library can add to the command line, besides agent types.
+#[derive(Default)]
+struct Extras {
+    /// More scenarios for `ovid sim`.
+    #[cfg(feature = "full")]
+    scenarios: Vec<Box<dyn ovid_sim::Scenario>>,
+    /// The scripts, tests and starter code of a course.
+    #[cfg(feature = "tester")]
+    files: &'static [File],
 }
 
 /// Runs the command in the process's arguments. Configurations can use the agent types in `registry`.
 pub fn run(registry: Registry) -> ExitCode {
-    start(registry, whole::Extras::default())
+    start(registry, Extras::default())
 }
 
 /// Like [`run`], and adds `scenarios` to the built-in ones of `ovid sim`.
 #[cfg(feature = "full")]
 pub fn run_with(registry: Registry, scenarios: Vec<Box<dyn ovid_sim::Scenario>>) -> ExitCode {
-    start(registry, whole::Extras { scenarios, ..whole::Extras::default() })
+    start(registry, Extras { scenarios, ..Extras::default() })
 }
 
 /// Like [`run`], but the commands `master`, `grade` and `lab` take their scripts, tests and starter code from
 /// `files`.
-#[cfg(feature = "full")]
+#[cfg(feature = "tester")]
 pub fn run_with_files(registry: Registry, files: &'static [File]) -> ExitCode {
-    start(registry, whole::Extras { files, ..whole::Extras::default() })
+    let extras = Extras {
+        files,
+        #[cfg(feature = "full")]
+        scenarios: Vec::new(),
+    };
+    start(registry, extras)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`main` has no further use for it")]
-fn start(registry: Registry, extras: whole::Extras) -> ExitCode {
+#[cfg_attr(not(feature = "tester"), expect(unused_variables, reason = "this build has no extras"))]
+fn start(registry: Registry, extras: Extras) -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return print_usage(&whole::explain(error)),
+        Err(error) => return print_usage(&explain(error)),
     };
     exit_code(match cli.command {
         Command::Server(args) => server::run(&args, &LABS, &registry),
         Command::Trace(command) => trace::run(&command),
         Command::Host(args) => host::run(args),
         Command::Engine(args) => host::run_engine(&args),
-        Command::Whole(command) => whole::run(command, &registry, extras),
+        #[cfg(feature = "tester")]
+        Command::Tester(command) => tester::run(command, extras.files),
+        #[cfg(feature = "full")]
+        Command::Whole(command) => whole::run(command, &registry, extras.scenarios),
+        #[cfg(feature = "tester")]
+        Command::Completions(args) => manual::print_completions(&args),
+        #[cfg(feature = "tester")]
+        Command::Man(args) => manual::write_pages(&args),
     })
+}
+
+/// If `error` reports an unknown command, adds a tip that explains how to build the full program.
+#[cfg(not(feature = "tester"))]
+fn explain(mut error: clap::Error) -> clap::Error {
+    use clap::error::{ContextKind, ContextValue, ErrorKind};
+    if error.kind() == ErrorKind::InvalidSubcommand {
+        let tip = "this is the reduced build for labs; `cargo build --release` builds the full program";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 /// Prints the help, the version or a usage error. Unlike [`clap::Error::exit`], it reports a failed write.

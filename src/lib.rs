@@ -10,6 +10,7 @@
 //! # Cargo features
 //!
 //! - `full`, the default, enables everything.
+//! - `tester` has the commands for testing and grading, without the services, TLS and S3.
 //! - `service` has what a program needs to run and simulate a service of its own, with half the dependencies.
 //!   It lacks the built-in agent types and scenarios, simulation of entire servers, HTTP/2, outgoing HTTP
 //!   requests, Postgres, password hashing, SRV records, line editing and progress bars.

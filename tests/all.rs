@@ -4,14 +4,21 @@
 //! Tests share no ports or folders, and wait for conditions instead of sleeping. [`support`] has the helpers.
 //! To run a subset, name a module: `cargo test --test all core::links`.
 
+#[cfg(feature = "full")]
 mod command_line;
+#[cfg(feature = "full")]
 mod configs;
+#[cfg(feature = "full")]
 mod core;
 mod course;
+#[cfg(feature = "full")]
 mod daemons;
+#[cfg(feature = "full")]
 mod log;
 mod python;
+#[cfg(feature = "full")]
 mod released;
+#[cfg(feature = "full")]
 mod sim;
 #[expect(dead_code, unused_imports, reason = "some helpers are only for the system tests")]
 mod support;

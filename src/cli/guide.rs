@@ -28,7 +28,13 @@ const START: &str =
   ovid grade mine            build that submission and run the lab's tests
   ovid test --init           write an example that shows how to test any server
   ovid test                  run it in virtual time, inject faults and check the results
-  ovid sim raft --runs 10    test Raft in a deterministic simulation with fault injection";
+";
+const START_SIMULATOR: &str =
+    "  ovid sim raft --runs 10    test Raft in a deterministic simulation with fault injection\n";
+
+const IS_FULL: bool = cfg!(feature = "full");
+const NEEDS_FULL: &str = "this build has only the commands for testing and grading; `cargo install --locked \
+                          --path .` installs the full program";
 
 /// The flags of the Python scripts, one per line: command, heading, flag, value name and help,
 /// separated by tabs. `tests/python/test_script_flags.py` generates the file from the scripts and checks that
@@ -72,6 +78,7 @@ pub(super) fn explain(mut error: Error) -> Error {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             return documented().try_get_matches().err().unwrap_or(error);
         }
+        ErrorKind::InvalidSubcommand if is_left_out(first) => Some(NEEDS_FULL),
         ErrorKind::InvalidSubcommand => {
             GUESSES.iter().find(|(guesses, _)| guesses.contains(&first)).map(|(_, tip)| *tip)
         }
@@ -92,6 +99,14 @@ pub(super) fn explain(mut error: Error) -> Error {
     error
 }
 
+/// Whether only the full program has this command.
+fn is_left_out(name: &str) -> bool {
+    !IS_FULL
+        && name != "help"
+        && GROUPS.iter().any(|(_, names)| names.contains(&name))
+        && Cli::command().find_subcommand(name).is_none()
+}
+
 /// The template of `ovid --help`.
 fn overview() -> StyledStr {
     let mut root = Cli::command();
@@ -99,8 +114,14 @@ fn overview() -> StyledStr {
     root.build();
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let mut page =
-        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Start here:{header:#}\n{START}\n");
+        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Start here:{header:#}\n{START}");
+    if IS_FULL {
+        page += START_SIMULATOR;
+    }
     for (audience, names) in GROUPS {
+        if names.iter().all(|name| is_left_out(name)) {
+            continue;
+        }
         write!(page, "\n{header}{audience}:{header:#}\n").expect("writing to a string cannot fail");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
@@ -148,7 +169,11 @@ mod tests {
     fn every_command_is_in_one_group() {
         let mut root = documented();
         root.build();
-        let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .filter(|name| !is_left_out(name))
+            .collect();
         let listed = root.get_subcommands().filter(|command| !command.is_hide_set());
         let commands: BTreeSet<&str> = listed.map(Command::get_name).collect();
         assert_eq!(grouped.len(), commands.len());

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 use clap_complete::Shell;
+use ovid_agent::text::print_result;
 
 use super::guide::documented;
 
@@ -46,7 +47,8 @@ pub(super) fn print_completions(args: &CompletionsArgs) -> anyhow::Result<ExitCo
     if args.shell == Shell::Bash {
         script.extend_from_slice(FILES_IN_BASH.as_bytes());
     }
-    ovid_grid::grid::show(&[String::from_utf8(script).context("completions are text")?])?;
+    let script = String::from_utf8(script).context("completions are text")?;
+    print_result(&script).context("cannot write to standard output")?;
     Ok(ExitCode::SUCCESS)
 }
 

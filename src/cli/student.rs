@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use clap::{Parser, Subcommand};
-use ovid_labs::cli::{CourseCommand, File};
+use ovid_course::File;
 
-use super::{exit_code, host, print_usage, trace};
+use super::{exit_code, host, print_usage, tester, trace};
 
 /// Runs and tests your solution of a lab. This is ovid for students, which has no solutions.
 #[derive(Debug, Parser)]
@@ -21,14 +21,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     #[command(flatten)]
-    Course(CourseCommand),
-    /// Test a Gossip Glomers (Maelstrom) node, without a JVM.
-    #[command(subcommand, alias = "glomers")]
-    Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
-    /// Test any distributed system or test suite in virtual time, with fault injection.
-    ///
-    /// The exit status is 0 if all seeds are valid, 1 at a failure, and 2 if the test could not decide.
-    Test(Box<ovid_systems::SystemArgs>),
+    Tester(tester::Command),
     /// Draw the trace of a run as a web page, or convert it.
     #[command(subcommand)]
     Trace(trace::TraceCommand),
@@ -48,9 +41,7 @@ pub fn run(files: &'static [File]) -> ExitCode {
         Err(error) => return print_usage(&error),
     };
     exit_code(match cli.command {
-        Command::Course(command) => command.run(files),
-        Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
-        Command::Test(args) => ovid_systems::test(&args, files),
+        Command::Tester(command) => tester::run(command, files),
         Command::Trace(command) => trace::run(&command),
         Command::Host(args) => host::run(args),
         Command::Engine(args) => host::run_engine(&args),

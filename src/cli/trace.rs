@@ -47,7 +47,7 @@ pub(super) enum TraceCommand {
         traces: TraceArgs,
     },
     /// For the master: decode the well-known protocols in the capture on standard input
-    #[cfg(feature = "full")]
+    #[cfg(feature = "tester")]
     #[command(hide = true)]
     Decode,
 }
@@ -81,7 +81,7 @@ pub(super) fn run(command: &TraceCommand) -> anyhow::Result<ExitCode> {
             let stats = Stats::of(&traces.history()?);
             write(Path::new("-"), |out| write!(out, "{stats}"))?;
         }
-        #[cfg(feature = "full")]
+        #[cfg(feature = "tester")]
         TraceCommand::Decode => {
             let capture = io::read_to_string(io::stdin()).context("cannot read the capture")?;
             write(Path::new("-"), |out| {

@@ -5,26 +5,13 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use ovid_agent::Registry;
 use ovid_grid::{backup, cert, grid, inspect};
-use ovid_labs::cli::{CourseCommand, File};
 use ovid_sim::Scenario;
 
-pub(super) use super::guide::explain;
-use super::{bench, chaos, manual, new, sim};
-
-/// What a program built on this library can add to the command line, besides agent types.
-#[derive(Default)]
-pub(super) struct Extras {
-    /// More scenarios for `ovid sim`.
-    pub(super) scenarios: Vec<Box<dyn Scenario>>,
-    /// The scripts, tests and starter code of a course.
-    pub(super) files: &'static [File],
-}
+use super::{bench, chaos, new, sim};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub(super) enum Command {
-    #[command(flatten)]
-    Course(CourseCommand),
     /// Write a Rust crate with a replicated service and its simulation test.
     New(new::NewArgs),
     /// Start, inspect and reconfigure the servers of a configuration.
@@ -47,27 +34,19 @@ pub(super) enum Command {
     /// List, verify and restore backups.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Test a Gossip Glomers (Maelstrom) node, without a JVM.
-    #[command(subcommand, alias = "glomers")]
-    Maelstrom(ovid_maelstrom::cli::MaelstromCommand),
-    /// Test any distributed system in virtual time, with fault injection.
-    ///
-    /// The exit status is 0 if all seeds are valid, 1 at a failure, and 2 if the test could not decide or
-    /// could not run.
-    Test(Box<ovid_systems::SystemArgs>),
     /// Create TLS certificates for tests and small clusters.
     Cert(cert::CertArgs),
     /// Run a deterministic simulation with fault injection.
     Sim(sim::SimArgs),
-    /// Print the completion script for a shell.
-    Completions(manual::CompletionsArgs),
-    /// Write a manual page for each command.
-    Man(manual::ManArgs),
 }
 
-pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyhow::Result<ExitCode> {
+/// `scenarios` are added to the built-in ones of `ovid sim`.
+pub(super) fn run(
+    command: Command,
+    registry: &Registry,
+    scenarios: Vec<Box<dyn Scenario>>,
+) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Course(command) => command.run(extras.files),
         Command::New(args) => new::run(&args),
         Command::Grid(args) => grid::run(args, registry, Some(&EXAMPLES)),
         Command::Bench(args) => bench::run(args),
@@ -77,12 +56,8 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Herd(args) => ovid_herd::cli::run(&args, registry),
         Command::Log(command) => inspect::run(&command),
         Command::Backup(command) => backup::run(&command, registry),
-        Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
-        Command::Test(args) => ovid_systems::test(&args, extras.files),
         Command::Cert(args) => cert::run(&args),
-        Command::Sim(args) => sim::run(&args, extras.scenarios),
-        Command::Completions(args) => manual::print_completions(&args),
-        Command::Man(args) => manual::write_pages(&args),
+        Command::Sim(args) => sim::run(&args, scenarios),
     }
 }
 

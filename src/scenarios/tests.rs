@@ -43,7 +43,7 @@ fn some_message(run: &SteppedRun) -> (u64, usize, usize) {
 #[test]
 fn recording_steps_changes_nothing_about_a_run() {
     for scenario in scenarios() {
-        let plan = Plan { steps: 20, ..scenario.default_plan() };
+        let plan = Plan { steps: ovid_sim::tiers::size(5, 20), ..scenario.default_plan() };
         let unwatched = run_safely(&*scenario, &plan, None);
         let stepped = step_through(&*scenario, &plan, &Edits::new());
         assert_eq!(stepped.outcome, unwatched, "{}", scenario.name());

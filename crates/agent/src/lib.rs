@@ -21,6 +21,7 @@ mod commands;
 pub mod compute;
 pub mod cpu_limit;
 mod deprecated;
+pub mod digest;
 mod division;
 mod erased;
 mod gateway;

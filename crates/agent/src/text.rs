@@ -10,10 +10,12 @@ mod decode;
 mod escape;
 pub mod metrics;
 mod output;
+mod table;
 
 pub use self::decode::{NotText, Utf8Reader, look_alike, plain};
 pub use self::escape::{Shown, printable, printable_bytes, stdout};
 pub use self::output::{is_closed_output, print_note, print_result};
+pub use self::table::table;
 
 /// Joins the entries with commas, or returns `none` if there are none.
 pub fn listed(entries: impl IntoIterator<Item: ToString>) -> String {

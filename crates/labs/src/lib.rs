@@ -1,7 +1,6 @@
-//! The lab protocols, their simulation scenarios, and the commands for running a course.
+//! ovid's own solutions of the labs, and their simulation scenarios.
 
 pub mod bayou;
 pub mod chain;
-pub mod cli;
 pub mod commit;
 pub mod paxos;

@@ -25,5 +25,7 @@ mod deprecated;
 pub mod embed;
 #[warn(missing_docs)]
 pub mod member;
+#[cfg(feature = "pages")]
+pub mod pages;
 pub mod reactor;
 pub mod server;

@@ -8,14 +8,12 @@
 #![warn(missing_docs)]
 pub mod address_swaps;
 mod delay;
-mod digest;
 pub mod driver;
 pub mod explore;
 mod faults;
 pub mod flood;
 pub mod histories;
 pub mod host_work;
-pub mod linear;
 pub mod network;
 pub mod queue;
 mod rollbacks;
@@ -27,10 +25,11 @@ pub mod stepping;
 pub mod tiers;
 pub mod world;
 
+pub use ovid_agent::digest::Digest;
 pub use ovid_agent::hash::scramble;
+pub use ovid_checkers::{linear, shrink_list};
 
 pub use self::delay::Delay;
-pub use self::digest::Digest;
 pub use self::driver::{Checker, Service, run_service, run_service_with_rollbacks};
 pub use self::explore::{Exploration, Model, ShortestPath, explore};
 pub use self::faults::{Faults, Severity};
@@ -38,7 +37,7 @@ pub use self::run::{PlanError, panic_text, parse_faults, replay_command, run_saf
 pub use self::scenario::{
     Carrier, FailureModel, Fault, Figures, Outcome, Plan, Scenario, UNDECIDED, Violation,
 };
-pub use self::shrink::{Shrunk, shrink, shrink_list};
+pub use self::shrink::{Shrunk, shrink};
 pub use self::world::{
     Announcement, Answer, BrokenRule, CommandOutcome, ConnectionId, Contents, Damage, Happened, HttpOutcome,
     HttpReply, LinkState, OUTSIDE, OutsideEvent, PartitionId, ReceivedCommand, RequestId, SentRequest,

@@ -9,6 +9,5 @@ pub mod chaos;
 pub mod cli;
 #[cfg(feature = "full")]
 mod deprecated;
-pub mod pages;
 #[cfg(feature = "full")]
 pub mod sim;

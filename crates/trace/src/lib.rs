@@ -5,7 +5,7 @@
 //! field for them.
 
 #![warn(missing_docs)]
-#[cfg(feature = "full")]
+#[cfg(feature = "tester")]
 pub mod capture;
 mod clocks;
 mod event;
@@ -14,6 +14,8 @@ mod kinds;
 mod messages;
 mod names;
 pub mod page;
+#[cfg(feature = "tester")]
+pub mod plot;
 mod read;
 pub mod shiviz;
 pub mod stats;

@@ -1,7 +1,7 @@
 //! Rewrites ovid's manifests for the copy in a builder's crate, as `cargo package` would.
 //!
 //! Each result stands alone, so the copy builds inside or outside any workspace. It names nothing that is not
-//! copied: no tests, no program, and none of the crates that only the feature `full` needs.
+//! copied: no tests, no program, and none of the crates that only the features `tester` and `full` need.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ pub(super) fn standalone(manifest: &str, root: &str, to_root: &str) -> String {
         package[key] = value.clone();
     }
     let features =
-        entries(&own["features"]).filter(|(name, _)| !["default", "full"].contains(&name.as_str()));
+        entries(&own["features"]).filter(|(name, _)| !["default", "tester", "full"].contains(&name.as_str()));
     let features: Map<_, _> = features.map(|(name, value)| (name.clone(), value.clone())).collect();
     let is_needed = |(name, dependency): &(&String, &Value)| {
         let switch = Value::from(format!("dep:{name}"));

@@ -82,7 +82,6 @@ impl HttpSettings {
 impl HttpSettings {
     /// Validates a complete request, including its body, and converts it to the form that the agent receives.
     /// On failure, returns the response to send to the client.
-    #[cfg(feature = "service")]
     #[doc(hidden)]
     pub fn accept(&self, request: &HttpRequest, at: SocketAddr) -> Result<HttpRequest, HttpResponse> {
         let user = self.admit(request, at)?;
@@ -95,7 +94,6 @@ impl HttpSettings {
     }
 
     /// Returns the response for a request whose body exceeds the limit.
-    #[cfg(feature = "service")]
     #[doc(hidden)]
     pub fn body_too_long(&self) -> HttpResponse {
         HttpResponse::error(413, format!("the body is too large: the limit is {} bytes", self.body_bytes_max))

@@ -1,10 +1,10 @@
 //! The checker for the `lin-kv` workload: the operations on each key must be linearizable.
 //!
-//! [`ovid_sim::linear`] searches for a valid order of the operations. If the search for one key exceeds its
-//! budget, the result is unknown.
+//! [`ovid_checkers::linear`] searches for a valid order of the operations. If the search for one key
+//! exceeds its budget, the result is unknown.
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
-use ovid_sim::linear::{self, History, Model};
+use ovid_checkers::linear::{self, History, Model};
 
 use super::{Report, SEARCH_LIMIT, search_budget, seconds};
 use crate::history::{Finding, Operation, Outcome, RegisterAnswer, RegisterCall, Verdict};

@@ -27,8 +27,8 @@ pub struct ServeArgs {
     store: PathBuf,
 }
 
-/// The signature of `ovid_testbed::pages::serve`. The root package passes that function in, so that this
-/// crate builds without the server and its HTTP stack.
+/// The signature of `ovid_server::pages::serve`. The root package passes that function in, so that this
+/// crate builds without the server.
 pub type ServePages = fn(
     SocketAddr,
     bool,

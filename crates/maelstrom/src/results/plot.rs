@@ -1,7 +1,7 @@
 //! Plots request latency over time as an SVG file.
 
 use ovid_agent::time::Time;
-use ovid_overlay::sim::experiments::{Axis, Plot, Series};
+use ovid_trace::plot::{Axis, Plot, Series};
 
 use super::report::milliseconds;
 use crate::workload::Timed;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use ovid_agent::digest::Digest;
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
 use ovid_engine::{CallLog, Debugging, Notice};
-use ovid_sim::Digest;
 use ovid_trace::{Event, Trace, What};
 use serde_json::{Value, json};
 

@@ -192,7 +192,7 @@ impl<S: Subject> Search<'_, S> {
         flag: fn(&mut Case) -> &mut Option<Numbers>,
     ) {
         let numbers = items(self.best()).iter().map(|&(number, _)| number).collect();
-        ovid_sim::shrink_list(numbers, self.session.jobs, |candidates| {
+        ovid_checkers::shrink_list(numbers, self.session.jobs, |candidates| {
             let with = |numbers: &Vec<u64>| {
                 let mut case = self.best().case.clone();
                 *flag(&mut case) = Some(Numbers::of(numbers));

@@ -11,7 +11,6 @@ mod healing;
 mod network;
 mod paper;
 mod partition;
-mod plot;
 mod plumtree;
 mod reference_model;
 mod reliability;
@@ -22,10 +21,10 @@ mod shape;
 use std::time::Duration;
 
 use ovid_sim::FailureModel;
+pub use ovid_trace::plot::{Axis, Plot, Series};
 
 use self::graph::Graph;
 use self::network::Network;
-pub use self::plot::{Axis, Plot, Series};
 pub use self::reference_model::ReferenceModel;
 pub use self::report::{Goal, Report, Table};
 pub use self::samples::{Sample, Samples, float, shown, thousands};

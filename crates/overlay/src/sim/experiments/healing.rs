@@ -3,9 +3,9 @@
 //! node) once.
 
 use ovid_agent::Peer;
+use ovid_trace::plot::{Axis, Plot, Series};
 
 use super::network::{Network, flooding};
-use super::plot::{Axis, Plot, Series};
 use super::samples::{float, shown};
 use super::{Experiment, Report, Sample, Samples, Setup, Table, Unit, paper};
 use crate::{Flood, Nothing};

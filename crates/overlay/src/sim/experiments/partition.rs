@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ovid_agent::Peer;
 use ovid_agent::time::Time;
+use ovid_trace::plot::{Axis, Plot, Series};
 
 use super::network::{Network, flooding};
-use super::plot::{Axis, Plot, Series};
 use super::samples::{duration, float, percent, shown};
 use super::{Experiment, Goal, Report, Sample, Samples, Setup, Table, Unit};
 use crate::{Flood, Nothing};

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use ovid_agent::Peer;
+use ovid_trace::plot::{Axis, Plot, Series};
 
 use super::network::{MeasuredLayer, Network, SOURCES_MAX};
 use super::paper::plumtree as paper;
-use super::plot::{Axis, Plot, Series};
 use super::samples::{duration, float, percent, shown};
 use super::{Experiment, Goal, Report, Sample, Samples, Setup, Table, Unit};
 use crate::{BroadcastOptions, Flood, Nothing, Plumtree, PlumtreeOptions};

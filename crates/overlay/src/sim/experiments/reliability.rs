@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use ovid_agent::Peer;
+use ovid_trace::plot::{Axis, Plot, Series};
 
 use super::network::{BROADCAST_UNITS, CYCLES, Network, flooding};
-use super::plot::{Axis, Plot, Series};
 use super::samples::{duration, float, percent, shown};
 use super::{Experiment, Goal, Graph, ReferenceModel, Report, Sample, Samples, Setup, Table, Unit, paper};
 use crate::{Flood, Nothing};

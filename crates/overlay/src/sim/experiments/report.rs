@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use ovid_trace::plot::Plot;
 use serde::Serialize;
-
-use super::plot::Plot;
 
 /// The results of an experiment.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -1,8 +1,9 @@
 //! Graph properties of the active views: degree, clustering and path length (`HyParView`, Section 5.4, Figure
 //! 5, Table 1).
 
+use ovid_trace::plot::{Axis, Plot, Series};
+
 use super::network::{CYCLES, flooding};
-use super::plot::{Axis, Plot, Series};
 use super::samples::{float, percent, shown};
 use super::{Experiment, Goal, Graph, ReferenceModel, Report, Sample, Samples, Setup, Table, Unit, paper};
 

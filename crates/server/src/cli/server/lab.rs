@@ -50,11 +50,17 @@ impl LabProcess {
         registry: &Registry,
     ) -> anyhow::Result<Self> {
         let lab = labs.iter().find(|lab| lab.servers == kind || lab.clients == Some(kind));
-        let Some(lab) = lab.filter(|_| registry.knows(kind)) else {
+        let Some(lab) = lab else {
             let all = labs.iter().flat_map(|lab| [Some(lab.servers), lab.clients]).flatten();
             let known: Vec<&str> = all.filter(|kind| registry.knows(kind)).chain(["chatroom"]).collect();
             bail!("--lab {kind}: there is no such lab; expected one of {}", known.join(", "));
         };
+        if !registry.knows(kind) {
+            bail!(
+                "--lab {kind}: this build lacks ovid's own solution of that lab; `cargo install --locked \
+                 --path .` installs the full program"
+            );
+        }
         if id >= n {
             return Err(GridError::IdOutOfRange { id, n }.into());
         }

@@ -12,10 +12,10 @@ use std::net::SocketAddr;
 
 use anyhow::ensure;
 use clap::Args;
+use ovid_server::pages;
 use ovid_sim::{Carrier, Fault, Plan, Scenario, validate};
 
 use super::{SimArgs, batch, find};
-use crate::pages;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Stepping through a run")]

@@ -1,5 +1,7 @@
 //! Renders plots as SVG, with light and dark colour schemes.
 
+#![expect(missing_docs, reason = "not in the supported interface")]
+
 use std::fmt::{self, Write as _};
 
 use ovid_agent::sorted::SortedSet;
@@ -16,11 +18,11 @@ pub struct Plot {
 
 #[derive(Clone, Debug)]
 pub struct Axis {
-    pub(crate) label: &'static str,
+    pub label: &'static str,
     /// Whether the scale is logarithmic.
-    pub(crate) logarithmic: bool,
+    pub logarithmic: bool,
     /// Values that the axis range must include in addition to the data points.
-    pub(crate) holds: Vec<f64>,
+    pub holds: Vec<f64>,
 }
 
 /// A data series, drawn in one colour.
@@ -53,7 +55,8 @@ impl Axis {
     }
 
     /// Extends the axis range to include `value`.
-    pub(crate) fn holding(mut self, value: f64) -> Self {
+    #[must_use]
+    pub fn holding(mut self, value: f64) -> Self {
         self.holds.push(value);
         self
     }

@@ -1,6 +1,6 @@
 //! A digest that identifies a run. Identical runs have the same digest on every machine and in every build.
 
-use ovid_agent::hash::{GOLDEN_RATIO, scramble};
+use crate::hash::{GOLDEN_RATIO, scramble};
 
 /// An order-sensitive running hash of words and bytes. The algorithm must not change, because users record
 /// digests and compare them across versions.

@@ -4,8 +4,9 @@ use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::{Args, Subcommand};
-use ovid_grid::grid::{show, table};
+use ovid_agent::text::{print_result, table};
 
 use super::File;
 
@@ -97,7 +98,7 @@ fn labs(files: &[File]) -> Vec<Vec<String>> {
 }
 
 fn list(files: &[File]) -> anyhow::Result<ExitCode> {
-    show(&table::lines(&labs(files)))?;
+    print_result(&table(&labs(files)).join("\n")).context("cannot write to standard output")?;
     Ok(ExitCode::SUCCESS)
 }
 

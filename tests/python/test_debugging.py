@@ -86,7 +86,7 @@ class Runs(InVirtualTime):
 
     def test_a_stopped_run_has_stacks_and_core_files(self):
         steps = "0 do def stuck_here(): time.sleep(9)\n0 do stuck_here()\n0 show 1 -> 1"
-        done, files = self.run_steps(steps, "--stop-at", 45, "--cores")
+        done, files = self.run_steps(steps, "--stop-at", 45)
         self.assertEqual(done.returncode, 1)
         self.assertRegex(done.stdout, r"^test not run\n    Stopped at .*\s+server 0: .*\n +thread .* sleeps")
         self.assertIn("in stuck_here", (files / "stacks.txt").read_text())
@@ -96,6 +96,11 @@ class Runs(InVirtualTime):
         gdb = ["gdb", "-batch", "-nx", "-ex", "bt", *command.groups()]
         trace = subprocess.run(gdb, capture_output=True, text=True, check=False).stdout
         self.assertRegex(trace, r"(?s)#0 [^\n]*(sleep|select|syscall).*PyEval_Eval")
+
+    def test_core_files_can_be_turned_off(self):
+        _, files = self.run_steps("0 do time.sleep(9)\n0 show 1 -> 1", "--stop-at", 45, "--no-cores")
+        self.assertTrue((files / "stacks.txt").exists())
+        self.assertEqual([*files.glob("*.core"), *files.glob("*.exe")], [])
 
     def test_only_the_same_submission_gets_its_build_cache_back(self):
         def builds():

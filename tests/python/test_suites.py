@@ -387,11 +387,11 @@ class Checks(WithSuite):
             "./one\novid-control heal",
             "./one\ntest -e a",
         ):
-            self.put("system.toml", f"[test]\ncheck = '''\n{lines}\n'''")
+            self.put("system.toml", f"[test]\ncheck-once = '''\n{lines}\n'''")
             self.assertRegex(self.ovid(status=2), "system.toml:4: .* second command")
         joined = ["./one &&\n./two", "./one\n  ./two", "./one \\\n./two", "./one\n--all", "sh\n./two"]
         for lines in [*joined, "timeout 5\n./two", './one "\n./two"', "./one\n./system.toml"]:
-            self.put("system.toml", f"[test]\ncheck = '''\n{lines}\n'''")
+            self.put("system.toml", f"[test]\ncheck-once = '''\n{lines}\n'''")
             self.search(status=0)
 
 

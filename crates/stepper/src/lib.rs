@@ -119,6 +119,9 @@ pub struct Program {
     pub disk_bytes_max: Option<u64>,
     /// The most memory that its processes may use together.
     pub memory_bytes_max: Option<u64>,
+    /// The absolute paths of the machine's Unix sockets that it can connect to. A run that does so may not
+    /// repeat.
+    pub machine_sockets: Vec<PathBuf>,
     /// The nominal path of one of the host's files. What the program writes to it goes to [`Step::reports`].
     pub report_file: Option<PathBuf>,
     /// Whether frequent calls are answered inside the program. This affects only the speed.
@@ -145,6 +148,7 @@ impl Program {
             power_loss: PowerLoss::Harmless,
             disk_bytes_max: None,
             memory_bytes_max: None,
+            machine_sockets: Vec::new(),
             report_file: None,
             patches_calls: true,
             logs_calls: false,
@@ -402,6 +406,16 @@ impl Notice {
         Self::Ignored(format!("{BREAKPOINT} at {place} without a terminal"))
     }
 
+    /// The program has tried to reach a socket that is not among its [`Program::machine_sockets`].
+    pub fn of_machine_socket(path: &std::path::Path) -> Self {
+        Self::Refused(format!("{MACHINE_SOCKET} {}", path.display()))
+    }
+
+    /// Whether it comes from [`Notice::of_machine_socket`].
+    pub fn is_machine_socket(&self) -> bool {
+        matches!(self, Self::Refused(what) if what.starts_with(MACHINE_SOCKET))
+    }
+
     /// Whether it comes from [`Notice::of_breakpoint`].
     pub fn is_breakpoint(&self) -> bool {
         matches!(self, Self::Ignored(what) if what.starts_with(BREAKPOINT))
@@ -474,4 +488,5 @@ pub fn exit_code(status: ExitStatus) -> i32 {
 pub const EPOCH_NS: u64 = 1_704_067_200_000_000_000;
 /// The path at which every program sees its [`Program::folder`], so that the real path cannot affect a run.
 pub const WORKING_DIRECTORY: &str = "/dev/shm/node";
+const MACHINE_SOCKET: &str = "connects to the machine's socket";
 const BREAKPOINT: &str = "calls breakpoint()";

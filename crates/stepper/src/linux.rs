@@ -42,6 +42,7 @@ mod arch;
 mod area;
 #[cfg_attr(not(feature = "preemption"), path = "linux/backtraces/absent.rs")]
 mod backtraces;
+mod bridges;
 mod call_log;
 mod calls;
 mod commands;
@@ -102,6 +103,7 @@ use std::rc::Rc;
 use self::addresses::LatestSpace;
 use self::agents::Agents;
 use self::area::Area;
+use self::bridges::Bridges;
 use self::call_log::CallLog;
 use self::calls::aio::Aio;
 use self::calls::segments::Segment;
@@ -183,6 +185,7 @@ pub struct Stepper {
     stack: Rc<Stack>,
     interfaces: Vec<Interface>,
     redials: Redials,
+    bridges: Bridges,
 
     // What the caller is told.
     /// `None` unless `Program::logs_calls` is set.
@@ -235,6 +238,7 @@ impl Stepper {
             progress: Progress::default(),
             holds: Holds::new(!program.seed),
             redials: Redials::default(),
+            bridges: Bridges::default(),
             signals: Signals::default(),
             shared_words: SharedWords::default(),
             memory_files: Rc::default(),
@@ -284,6 +288,7 @@ impl Stepper {
         self.maintain_files();
         // Hosts can share files.
         self.progress.are_files_stale = true;
+        self.copy_bridges();
         self.stack.deliver_wakes();
         self.stack.note_news();
         self.tend_all_places();
@@ -309,6 +314,7 @@ impl Stepper {
         self.fire_timers();
         match self.pick() {
             Some((slot, is_signalled)) => self.run(slot, is_signalled),
+            None if self.await_bridges() => {}
             None if self.shared.skip_to(self.next_deadline()) => {}
             None => return Some(self.end_step(true)),
         }
@@ -428,7 +434,8 @@ impl Stepper {
         // The lower bound keeps a timer with a tiny interval from stalling virtual time.
         let timer = self.next_timer(false).map(|due_ns| due_ns.max(self.shared.clock.now() + TIMER_SLACK_NS));
         let due_ns = if self.agents.is_steady() { self.next_steady_due() } else { self.shared.next_due() };
-        timer.into_iter().chain(self.aio.next_deadline()).fold(due_ns, u64::min)
+        let bridge = self.bridges.next_deadline(self.shared.clock.now());
+        timer.into_iter().chain(self.aio.next_deadline()).chain(bridge).fold(due_ns, u64::min)
     }
 
     fn notice(&mut self, notice: Notice) {
@@ -478,6 +485,9 @@ impl Stepper {
         self.touch_files();
         // The real ids must not decide the order in which the peers see the connections close.
         self.descriptors.close_all(|process| self.ids.shown(process));
+        if !self.bridges.is_empty() {
+            self.bridges.close(&mut self.stack.channels());
+        }
     }
 }
 

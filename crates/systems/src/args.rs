@@ -14,7 +14,7 @@ use ovid_maelstrom::session::debugging::DebugArgs;
 use ovid_maelstrom::session::replay::{RunHash, quoted};
 use serde::{Deserialize, Serialize};
 
-use crate::file::{self, Permissions, System};
+use crate::file::{self, NodeFiles, Permissions, System};
 use crate::saved::SavedArgs;
 use crate::shell;
 
@@ -79,6 +79,10 @@ pub struct SystemArgs {
     #[arg(long, value_name = "DIR", default_value = "store")]
     #[arg(default_value_if("command", ArgPredicate::IsPresent, SUITE_STORE))]
     pub(crate) store: PathBuf,
+    /// Which of each host's files go to the folder nodes in the results [default: auto, or changed with a
+    /// COMMAND or --server-folder]
+    #[arg(long, value_name = "WHICH", value_enum)]
+    node_files: Option<NodeFiles>,
     /// The real time to spend on shrinking a failure, in seconds [default: 60, or 0 for one seed]
     #[arg(long, value_name = "SECONDS")]
     pub(crate) shrink_limit: Option<u32>,
@@ -185,6 +189,13 @@ impl SystemArgs {
             )?,
         };
         system.test.build.take_if(|_| self.no_build);
+        // A grade must not depend on the machine, and the results must not get a copy of hidden tests.
+        if !self.for_grader {
+            system.limits.room = file::Room::of_machine(&self.store);
+            let is_plain = self.command.is_empty() && self.server_folder.is_none();
+            system.node_files =
+                self.node_files.unwrap_or(if is_plain { NodeFiles::Auto } else { NodeFiles::Changed });
+        }
         match &mut system.test.suite {
             Some(suite) => suite.chosen.clone_from(&self.tests),
             None if self.tests.is_empty() => {}

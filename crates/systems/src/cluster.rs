@@ -4,6 +4,7 @@
 pub(crate) mod controls;
 mod events;
 pub(crate) mod exec;
+mod export;
 mod limits;
 pub(crate) mod services;
 mod start;
@@ -446,17 +447,6 @@ impl<'a> Cluster<'a> {
             self.retire(host, process);
         }
         self.engine.try_call((), |engine| engine.network().record().map_or(Ok(()), Record::flush))?;
-        Ok(())
-    }
-
-    /// Leaves what the servers and the test have changed in their folders in `files`.
-    pub(crate) fn export_files(&self) -> io::Result<()> {
-        let servers = self.system.servers.iter().map(|server| (server.id, self.system.name(server.id)));
-        let servers = servers.filter(|(id, _)| !self.system.is_spare(*id) || self.nodes[id].starts > 0);
-        for (host, name) in servers.chain(self.system.has_test().then(|| (CONTROL, "test".to_owned()))) {
-            let to = self.folder.join("files").join(name);
-            self.on_disk(host, (), move |machine, files| files.export(&machine.data_folders()[0], &to))?;
-        }
         Ok(())
     }
 }

@@ -6,6 +6,9 @@ mod fault_kinds;
 mod fleet;
 mod layout;
 mod limits;
+mod node_files;
+mod released;
+mod room;
 mod services;
 mod suite;
 mod templates;
@@ -34,6 +37,8 @@ pub(crate) use self::fault_kinds::{Custom, Kind};
 use self::fleet::{Fleet, Group};
 pub(crate) use self::layout::Layout;
 pub(crate) use self::limits::{Limit, Limits};
+pub(crate) use self::node_files::NodeFiles;
+pub(crate) use self::room::Room;
 pub(crate) use self::services::{Permissions, main_command};
 pub(crate) use self::suite::{Phase, Suite};
 use self::templates::Finder;
@@ -75,6 +80,9 @@ pub(crate) struct System {
     /// The most servers that one fault hits.
     pub(crate) victims_max: usize,
     pub(crate) limits: Limits,
+    /// The Unix sockets of the machine that the hosts can reach.
+    pub(crate) machine_sockets: Vec<PathBuf>,
+    pub(crate) node_files: NodeFiles,
     pub(crate) sanitizers: Policy,
     /// The folder of the file and its image, once the session has a place for that.
     pub(crate) project: OnceLock<(PathBuf, Image)>,
@@ -258,6 +266,8 @@ impl System {
                 .expect("a small number"),
             project: OnceLock::new(),
             limits: Limits::new(&top)?,
+            machine_sockets: absolute_paths(&top, MACHINE_SOCKETS)?,
+            node_files: NodeFiles::Changed,
             sanitizers: top.get("sanitizers").map_or(Ok(Policy::Fail), policy)?,
             digest: digest.finish(),
             servers,
@@ -362,6 +372,14 @@ fn seconds(table: &Table<'_>, key: &str, range: RangeInclusive<f64>) -> Result<O
     table.get(key).map(|item| item.number(range).map(Duration::from_secs_f64)).transpose()
 }
 
+fn absolute_paths(table: &Table<'_>, key: &str) -> Result<Vec<PathBuf>, Mistake> {
+    let path = |item: Item<'_>| {
+        let path = Some(PathBuf::from(item.text()?)).filter(|path| path.is_absolute());
+        path.ok_or_else(|| item.mistake(format!("`{key}` must be a list of absolute paths")))
+    };
+    table.get(key).into_iter().flat_map(Item::list).map(path).collect()
+}
+
 fn policy(item: Item<'_>) -> Result<Policy, Mistake> {
     let policy = Policy::from_str(item.text()?, false).ok();
     policy.ok_or_else(|| item.mistake("`sanitizers` must be \"fail\" or \"note\""))
@@ -374,7 +392,7 @@ fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     })
 }
 
-const KEYS: [&str; 19] = [
+const KEYS: [&str; 20] = [
     "faults",
     "client",
     "setup",
@@ -391,6 +409,7 @@ const KEYS: [&str; 19] = [
     "servers",
     "test",
     "custom-faults",
+    MACHINE_SOCKETS,
     Limit::Output.key(),
     Limit::Memory.key(),
     Limit::Disk.key(),
@@ -425,6 +444,7 @@ const ROLE_KEYS: [&str; 14] = [
     "ready-timeout",
     "stop-timeout",
 ];
+pub(crate) const MACHINE_SOCKETS: &str = "machine-sockets";
 const TIMEOUTS: RangeInclusive<f64> = 0.001..=86_400.0;
 const CUSTOM_FAULTS_MAX: usize = 16;
 const SERVERS_MAX: u64 = 32;
@@ -473,13 +493,18 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_in_mib_and_have_defaults() {
-        let limits = |keys: &str| {
-            let system = System::parse(&format!("{keys}\n[test]\nonce = 'a'"), Path::new("")).unwrap();
+    fn limits_are_in_mib_and_their_defaults_follow_the_machine() {
+        let limits = |keys: &str, gib: u64| {
+            let mut system = System::parse(&format!("{keys}\n[test]\nonce = 'a'"), Path::new("")).unwrap();
+            system.limits.room = Room { memory: gib << 30, disk: (2 * gib) << 30 };
             [Limit::Output, Limit::Memory, Limit::Disk].map(|limit| system.limits.bytes(limit))
         };
-        assert_eq!(limits(""), [256 << 20, 4 << 30, 4 << 30]);
-        assert_eq!(limits("output-limit = 1\nmemory-limit = 2\ndisk-limit = 3"), [1 << 20, 2 << 20, 3 << 20]);
+        assert_eq!(limits("", 0), [256 << 20, 4 << 30, 4 << 30]);
+        assert_eq!(limits("", 10), [5 << 30, 9 << 30, 18 << 30]);
+        assert_eq!(
+            limits("output-limit = 1\nmemory-limit = 2\ndisk-limit = 3", 10),
+            [1 << 20, 2 << 20, 3 << 20]
+        );
     }
 
     #[test]

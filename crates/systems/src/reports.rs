@@ -197,7 +197,8 @@ impl Outcome {
     }
 
     pub(crate) fn validity(&self) -> Validity {
-        let all = || self.summaries.iter().map(|it| it.valid).chain(self.saved.iter().map(|it| it.valid));
+        let all =
+            || self.summaries.iter().map(|it| it.valid).chain(self.saved.iter().filter_map(Check::validity));
         let has = |validity| all().any(|other| other == validity);
         if has(Validity::Invalid) {
             Validity::Invalid

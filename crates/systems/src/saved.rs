@@ -10,6 +10,7 @@
 //! - An attempt depends only on the files and on its number, so one command repeats it.
 //! - An attempt injects only faults that the system's file allows today.
 //! - A saved failure passes only if each of its triggers has fired in a run that has passed.
+//! - A file that the user has neither asked for nor kept changes a verdict only by failing.
 
 mod attempt;
 mod check;
@@ -44,10 +45,11 @@ use crate::run::{Recording, Session};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SavedArgs {
-    /// What a search does with the folder ovid-regressions beside FILE
+    /// What a search does with the folder ovid-regressions beside FILE [default: on, but a failure that is
+    /// saved without this flag is provisional]
     #[arg(long = "saved-failures", value_name = "MODE", env = "OVID_SAVED_FAILURES", hide_env_values = true)]
-    #[arg(value_enum, default_value_t = Mode::On)]
-    mode: Mode,
+    #[arg(value_enum)]
+    mode: Option<Mode>,
     /// Instead of seeds, run only this saved failure, or those in this folder
     #[arg(id = "saved", long, value_name = "PATH", conflicts_with_all = OTHER_RUNS)]
     pub(crate) path: Option<PathBuf>,
@@ -94,16 +96,20 @@ pub(crate) fn check_all(
     session: &Session<'_>,
 ) -> anyhow::Result<(Vec<Check>, Option<Recurrence>)> {
     let (mut checks, mut first) = (Vec::new(), None);
-    for path in chosen_files(args)? {
+    let paths = chosen_files(args)?;
+    let is_asked = args.saved.mode.is_some() || args.saved.path.is_some();
+    let provisional = if is_asked { Vec::new() } else { folder::provisional(&paths) };
+    for path in paths {
+        let is_provisional = provisional.contains(&path);
         match folder::load(args, session.subject, &path).map(|it| it.and_then(|it| admit(args, it))) {
             Ok(Ok(failure)) => {
                 let (check, recurrence) = check_one(args, session, &failure)?;
-                checks.push(check);
+                checks.push(check.weighed(is_provisional));
                 first = first.or(recurrence);
             }
             Ok(Err(omission)) if omission.is_expected && args.saved.path.is_none() => {}
             Ok(Err(omission)) => print_note(&omission.describe(&path)),
-            Err(error) => checks.push(Check::unusable(&path, &error)),
+            Err(error) => checks.push(Check::unusable(&path, &error).weighed(is_provisional)),
         }
     }
     if let Some(path) = args.saved.path.as_ref().filter(|_| args.saved.replaces_seeds()) {
@@ -145,7 +151,11 @@ pub(crate) fn advice(args: &SystemArgs, system: &System) -> Option<String> {
 
 /// A graded program's folder must neither add runs nor get files.
 fn mode(args: &SystemArgs) -> Mode {
-    if args.for_grader || args.server_folder.is_some() { Mode::Off } else { args.saved.mode }
+    if args.for_grader || args.server_folder.is_some() {
+        Mode::Off
+    } else {
+        args.saved.mode.unwrap_or(Mode::On)
+    }
 }
 
 fn is_search(args: &SystemArgs) -> bool {

@@ -63,7 +63,7 @@ class Debugging:
         flags = self._flags
         wanted = {
             "folder": text_of(self._out.capture.folder.absolute()),
-            "cores": flags.cores,
+            "cores": flags.writes_cores,
             "exec": [[int(host), text_of(command)] for host, command in flags.exec],
             "shell": None if flags.shell is None else int(flags.shell),
             "hosts": sorted(self._grid.servers),

@@ -14,6 +14,7 @@ PORT = 5678
 NEEDS = {
     "stop_at": None,
     "cores": "stop_at",
+    "no_cores": "stop_at",
     "exec": "stop_at",
     "shell": "stop_at",
     "attach": None,
@@ -21,6 +22,7 @@ NEEDS = {
     "debug_port": "attach",
 }
 NAMES = tuple(NEEDS)
+SWITCHES = ("cores", "no_cores")
 
 
 @dataclass(frozen=True)
@@ -34,6 +36,7 @@ class DebugFlags:
     attach: str | None = None
     debugger: str | None = None
     debug_port: int | None = None
+    no_cores: bool = False
 
     @staticmethod
     def of(options: argparse.Namespace) -> DebugFlags:
@@ -73,11 +76,17 @@ class DebugFlags:
         """Whether the stop shows stacks and writes files. A debugger shows the stacks itself."""
         return bool(self.stop_at and (self.attach is None or self.cores or self.exec or self.shell))
 
+    @property
+    def writes_cores(self) -> bool:
+        """Whether the stop of a script writes core files. Beside a debugger, they must be asked for."""
+        return self.cores or not (self.no_cores or self.attach is not None)
+
     def words(self) -> list[str]:
         """The arguments that give these values again."""
-        values = {_flag(name): getattr(self, name) for name in NAMES if name not in ("cores", "exec")}
+        values = {_flag(name): getattr(self, name) for name in NAMES if name not in (*SWITCHES, "exec")}
         words = [f"{flag}={value}" for flag, value in values.items() if value is not None]
-        return words + ["--cores"] * self.cores + [word for pair in self.exec for word in ("--exec", *pair)]
+        words += [_flag(name) for name in SWITCHES if getattr(self, name)]
+        return words + [word for pair in self.exec for word in ("--exec", *pair)]
 
 
 def add_to(parser: argparse.ArgumentParser) -> None:
@@ -89,7 +98,11 @@ def add_to(parser: argparse.ArgumentParser) -> None:
         metavar="WHEN",
         help="stop at a virtual second, at an event of the page or at the `end`, and show the servers' stacks",
     )
-    group.add_argument("--cores", action="store_true", help="with --stop-at: write core files")
+    cores = group.add_mutually_exclusive_group()
+    cores.add_argument(
+        "--cores", action="store_true", help="with --stop-at: write core files (the default for scripts)"
+    )
+    cores.add_argument("--no-cores", action="store_true", help="with --stop-at: write no core files")
     group.add_argument(
         "--exec",
         nargs=2,

@@ -31,6 +31,9 @@ pub struct DebugArgs {
     /// At the stop, write a core file of each server's processes
     #[arg(long, requires = "stop_at")]
     cores: bool,
+    /// The default. The grader passes this flag on from the labs, where core files are the default
+    #[arg(long, hide = true, requires = "stop_at", conflicts_with = "cores")]
+    no_cores: bool,
     /// At the stop, run a command on a host, in a copy of the run. Can be repeated
     #[arg(long, num_args = 2, value_names = ["HOST", "COMMAND"], requires = "stop_at")]
     exec: Vec<String>,
@@ -93,7 +96,7 @@ impl DebugArgs {
             look: Look {
                 hosts: site.hosts.clone(),
                 folder: site.folder.clone(),
-                writes_cores: self.cores,
+                writes_cores: self.cores && !self.no_cores,
                 commands: commands.collect::<anyhow::Result<_>>()?,
                 shell: find("--shell", self.shell.as_deref())?,
             },

@@ -85,6 +85,11 @@ impl Files {
     }
 
     /// Cannot be called.
+    pub fn export_whole(&self, _: &Path, _: &Path, _: u64, _: u64) -> io::Result<bool> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn export(&self, _: &Path, _: &Path) -> io::Result<()> {
         match self.0 {}
     }

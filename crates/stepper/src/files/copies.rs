@@ -62,11 +62,48 @@ impl FileSystem {
         changes
     }
 
-    /// Writes those changes into a real folder, without pipes and sockets.
-    pub(super) fn export(&mut self, folder: Ino, to: &Path) -> io::Result<()> {
+    /// Like [`Self::changes`], with the unchanged files too. `None` if those exceed one of the limits. What
+    /// the user cannot read is left out.
+    pub(super) fn whole(
+        &mut self,
+        folder: Ino,
+        mut count_max: u64,
+        mut bytes_max: u64,
+    ) -> Option<Vec<(PathBuf, Ino)>> {
+        let (mut all, mut unvisited) = (Vec::new(), vec![(PathBuf::new(), folder)]);
+        while let Some((path, folder)) = unvisited.pop() {
+            let unseen = self.inode(folder).entries.rest_of_image().map_or(0, |rest| rest.len() as u64);
+            if unseen > count_max {
+                return None;
+            } else if self.adopt_all(folder).is_err() {
+                self.take_trouble();
+            }
+            let entries = self.inode(folder).entries.starting_at(0);
+            let entries: Vec<_> =
+                entries.map(|(_, name, it)| (path.join(OsStr::from_bytes(name)), it)).collect();
+            for (path, inode) in entries {
+                if self.inode(inode).version == 0 {
+                    count_max = count_max.checked_sub(1)?;
+                    bytes_max = bytes_max.checked_sub(self.length(inode).unwrap_or(0))?;
+                    if self.kind(inode) == Kind::Regular && self.readable_path(inode).is_err() {
+                        self.take_trouble();
+                        continue;
+                    }
+                }
+                if self.kind(inode) == Kind::Folder {
+                    unvisited.push((path.clone(), inode));
+                }
+                all.push((path, inode));
+            }
+        }
+        Some(all)
+    }
+
+    /// Writes such a list of files into a real folder, without pipes and sockets.
+    pub(super) fn export(&mut self, files: Vec<(PathBuf, Ino)>, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
         let mut exported = std::collections::BTreeMap::new();
-        for (path, inode) in self.changes(folder) {
+        for (path, inode) in files {
             let path = to.join(path);
             let written =
                 fs::create_dir_all(path.parent().unwrap_or(to)).and_then(|()| match exported.get(&inode) {

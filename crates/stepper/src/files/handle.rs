@@ -144,7 +144,16 @@ impl Files {
     /// Copies what the host has created or changed below a folder into the real folder `to`.
     pub fn export(&self, folder: &Path, to: &Path) -> io::Result<()> {
         let folder = self.with(|table| table.find(folder))?;
-        self.table().export(folder, to)
+        let changes = self.table().changes(folder);
+        self.table().export(changes, to)
+    }
+
+    /// Like [`Self::export`], with the unchanged files too. If those exceed `count_max` or `bytes_max`, it
+    /// copies nothing and returns `false`.
+    pub fn export_whole(&self, folder: &Path, to: &Path, count_max: u64, bytes_max: u64) -> io::Result<bool> {
+        let folder = self.with(|table| table.find(folder))?;
+        let Some(files) = self.table().whole(folder, count_max, bytes_max) else { return Ok(false) };
+        self.table().export(files, to).map(|()| true)
     }
 
     /// Makes all changes durable, except those whose sync has failed.

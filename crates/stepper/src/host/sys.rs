@@ -167,6 +167,17 @@ pub(crate) fn poll_now(entries: &mut [pollfd]) {
     let _ = retry(|| unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as u64, 0) }.into());
 }
 
+/// Waits at most so long for an event, and returns whether there is one.
+pub(crate) fn poll_for(entries: &mut [pollfd], limit_ns: u64) -> bool {
+    let limit = libc::timespec {
+        tv_sec: (limit_ns / 1_000_000_000).cast_signed(),
+        tv_nsec: (limit_ns % 1_000_000_000).cast_signed(),
+    };
+    let count = entries.len() as libc::nfds_t;
+    // SAFETY: `entries` has `count` elements, and the mask may be null.
+    unsafe { libc::ppoll(entries.as_mut_ptr(), count, &raw const limit, std::ptr::null()) > 0 }
+}
+
 pub(crate) fn signal_thread(process: i32, thread: i32, signal: c_int) {
     // SAFETY: the call takes no pointers.
     unsafe { libc::syscall(libc::SYS_tgkill, process, thread, signal) };

@@ -68,7 +68,7 @@ impl Stepper {
         files: Files,
         network: Option<Box<dyn Network>>,
     ) -> io::Result<Self> {
-        let is_inside = !files.channels().has_names_on_machine();
+        let is_inside = !files.channels().has_names_on_machine() && self.bridges.is_empty();
         require(is_inside, "it uses a Unix socket or a named pipe outside its folders")?;
         let (mut forks, clones, descriptors) = self.fork_processes(purpose)?;
         let sets = self.epoll_sets(&descriptors).map_err(because("its epoll sets cannot be read"))?;
@@ -192,6 +192,7 @@ impl Stepper {
             latest_space: LatestSpace::default(),
             holds: self.holds.clone(),
             redials: self.redials.clone(),
+            bridges: super::Bridges::default(),
             tasks,
             processes: self.processes.duplicate(&copier.tracees),
             private: Rc::clone(&self.private),

@@ -16,7 +16,7 @@ use super::{Cluster, Process, Trigger};
 use crate::aim::Source;
 use crate::certificates;
 use crate::crash_points::{Moment, Survey};
-use crate::file::{Kind, Limit, SECONDS_MAX};
+use crate::file::{Kind, Limit, MACHINE_SOCKETS, SECONDS_MAX};
 use crate::hosts::{self, CLIENTS};
 use crate::machine::Machine;
 use crate::properties::{self, Assertion, PROPERTIES_MAX, Reader, Record, SDK_NOTICE};
@@ -70,7 +70,12 @@ impl Cluster<'_> {
                 self.has_changed = true;
             }
             Event::Notice(notice) => {
-                let text = format!("{} {notice}.", node.name);
+                let mut text = format!("{} {notice}.", node.name);
+                if notice.is_machine_socket() {
+                    text = format!(
+                        "{text} To allow it, list its path in `{MACHINE_SOCKETS}` in the system file."
+                    );
+                }
                 self.tell(News::Notice(notice, text));
             }
             Event::Activity { shape, disk_use, messages } => {

@@ -93,6 +93,7 @@ impl Cluster<'_> {
         }
         program.disk_bytes_max = Some(self.system.limits.bytes(Limit::Disk));
         program.memory_bytes_max = Some(self.system.limits.bytes(Limit::Memory));
+        program.machine_sockets.clone_from(&self.system.machine_sockets);
         program.is_interactive = is_client;
         program.stall_limit = STALL_LIMIT;
         program.cancel = Arc::clone(&self.cancel);

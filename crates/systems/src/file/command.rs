@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ovid_agent::text::{print_note, printable};
+
 use crate::container::Container;
-use crate::document::{Item, Mistake, unknown};
+use crate::document::{Item, Mistake, Table, unknown};
 use crate::template::{self, Variables};
 
 /// A script for `sh -c`.
@@ -88,8 +90,10 @@ impl Scope {
     }
 }
 
-/// Refuses a command whose result would ignore one of its lines. `base` is the folder of the file.
+/// Refuses a command whose result seems to ignore one of its lines, or warns if 0.4.0 accepted the file.
+/// `base` is the folder of the file.
 pub(super) fn check_lines<'a>(
+    top: &Table<'_>,
     items: impl IntoIterator<Item = Item<'a>>,
     base: &Path,
     container: Option<&Container>,
@@ -101,7 +105,11 @@ pub(super) fn check_lines<'a>(
                  arguments. Put && between two commands, or indent a line that continues one",
                 item.key
             );
-            return Err(item.mistake_at(line, what));
+            let mistake = item.mistake_at(line, what);
+            if !super::released::has_only_old_keys(top) {
+                return Err(mistake);
+            }
+            print_note(&printable(&format!("Warning: line {}: {}.", mistake.line, mistake.what), ""));
         }
     }
     Ok(())

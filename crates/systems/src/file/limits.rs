@@ -1,5 +1,6 @@
 //! The limits on what each host may use.
 
+use super::Room;
 use crate::document::{Mistake, Table};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,12 +11,14 @@ pub(crate) enum Limit {
     Disk,
 }
 
-/// The value of each limit, in MiB.
+/// The limits that the file sets, in MiB.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
-    output: u64,
-    memory: u64,
-    disk: u64,
+    output: Option<u64>,
+    memory: Option<u64>,
+    disk: Option<u64>,
+    /// It decides the other limits.
+    pub(crate) room: Room,
 }
 
 impl Limit {
@@ -40,22 +43,23 @@ impl Limit {
 
 impl Limits {
     pub(super) fn new(top: &Table<'_>) -> Result<Self, Mistake> {
-        let read = |limit: Limit, default| {
-            top.get(limit.key()).map_or(Ok(default), |item| item.integer(1..=MIB_MAX))
-        };
+        let read = |limit: Limit| top.get(limit.key()).map(|item| item.integer(1..=MIB_MAX)).transpose();
         Ok(Self {
-            output: read(Limit::Output, 256)?,
-            memory: read(Limit::Memory, 4096)?,
-            disk: read(Limit::Disk, 4096)?,
+            output: read(Limit::Output)?,
+            memory: read(Limit::Memory)?,
+            disk: read(Limit::Disk)?,
+            room: Room::default(),
         })
     }
 
     pub(crate) fn mib(self, limit: Limit) -> u64 {
-        match limit {
-            Limit::Output => self.output,
-            Limit::Memory => self.memory,
-            Limit::Disk => self.disk,
-        }
+        // The results hold the output up to three times.
+        let (given, least, room_bytes) = match limit {
+            Limit::Output => (self.output, 256, self.room.disk / 4),
+            Limit::Memory => (self.memory, 4096, self.room.memory / 10 * 9),
+            Limit::Disk => (self.disk, 4096, self.room.disk / 10 * 9),
+        };
+        given.unwrap_or((room_bytes >> 20).clamp(least, MIB_MAX))
     }
 
     pub(crate) fn bytes(self, limit: Limit) -> u64 {

@@ -16,12 +16,15 @@ use crate::run::Session;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Check {
     pub(super) file: String,
-    pub(crate) valid: Validity,
+    pub(super) valid: Validity,
     runs: usize,
     message: String,
     /// The command that repeats the run that has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replay: Option<String>,
+    /// Set if it has no verdict, but the user has not chosen to keep the file.
+    #[serde(default, rename = "ignored", skip_serializing_if = "std::ops::Not::not")]
+    is_ignored: bool,
 }
 
 impl Check {
@@ -52,16 +55,34 @@ impl Check {
             runs: found.runs.len(),
             message,
             replay: None,
+            is_ignored: false,
         }
     }
 
     pub(super) fn unusable(path: &Path, error: &anyhow::Error) -> Self {
-        let message = format!("{error:#}\nUntil it can run or is deleted, the test is not valid.");
-        Self { file: path.display().to_string(), valid: Validity::Unknown, runs: 0, message, replay: None }
+        let (file, message) = (path.display().to_string(), format!("{error:#}"));
+        Self { file, valid: Validity::Unknown, runs: 0, message, replay: None, is_ignored: false }
+    }
+
+    /// Decides what a result without a verdict means for the test, and says so.
+    pub(super) fn weighed(mut self, is_provisional: bool) -> Self {
+        self.is_ignored = is_provisional && self.valid == Validity::Unknown;
+        if self.is_ignored {
+            self.message += IGNORED;
+        } else if self.runs == 0 && self.valid == Validity::Unknown {
+            self.message += "\nUntil it can run or is deleted, the test is not valid.";
+        }
+        self
+    }
+
+    /// Its share in the test's verdict.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        (!self.is_ignored).then_some(self.valid)
     }
 
     pub(crate) fn gap(&self) -> Option<String> {
-        (self.valid == Validity::Unknown).then(|| format!("It is not known whether {} is fixed.", self.file))
+        let is_unknown = self.validity() == Some(Validity::Unknown);
+        is_unknown.then(|| format!("It is not known whether {} is fixed.", self.file))
     }
 
     pub(crate) fn table(checks: &[Self]) -> Vec<String> {
@@ -81,7 +102,7 @@ impl Check {
     pub(crate) fn junit(&self) -> junit::Case {
         junit::Case {
             name: self.file.clone(),
-            status: self.valid.into(),
+            status: self.validity().map_or(junit::Status::Skipped, Into::into),
             message: self.message.clone(),
             details: self.replay.clone().unwrap_or_default(),
         }
@@ -134,6 +155,8 @@ fn describe(system: &System, SavedFault { fault, trigger, .. }: &SavedFault) -> 
     format!("fault {}, {}{}", fault.number, system.fault_name(fault.kind), moment.unwrap_or_default())
 }
 
+const IGNORED: &str = "\nThe file is provisional, so this does not count. To keep it as a test, add it to Git or \
+                       remove `provisional = true`.";
 const OBSOLETE: &str = "Make the test reach that code again, or delete the file if the code is gone.";
 pub(super) const WEAK: &str =
     "Check the fix with many more seeds than the failure took, and then remove `weak = true` from the file.";

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use ovid_agent::text::printable;
@@ -68,6 +69,20 @@ pub(super) fn load(
 /// The failures of this test that can be read.
 pub(super) fn usable(args: &SystemArgs, system: &System) -> Vec<Failure> {
     list(&of(args)).iter().flatten().filter_map(|path| load(args, system, path).ok()?.ok()).collect()
+}
+
+/// Those of the files that ovid has saved unasked, and that the user has not chosen to keep, either by
+/// removing their mark or by adding them to Git.
+pub(super) fn provisional(paths: &[PathBuf]) -> Vec<PathBuf> {
+    let is_marked = |path: &Path| {
+        path.is_file() && document::read(path, "").is_ok_and(|source| format::is_provisional(&source))
+    };
+    let is_in_git = |path: &Path| {
+        let mut git = Command::new("git");
+        git.args(["--literal-pathspecs", "ls-files", "--error-unmatch", "--"]).args(path.file_name());
+        git.current_dir(crate::folder::parent(path)).output().is_ok_and(|it| it.status.success())
+    };
+    paths.iter().filter(|path| is_marked(path) && !is_in_git(path)).cloned().collect()
 }
 
 /// `rank` counts the earlier failures with this symptom. Shards that find one failure choose the same name.

@@ -22,7 +22,7 @@ use crate::faults::{self, Fault, micros};
 use crate::file::{Kind, SECONDS_MAX, System};
 use crate::hosts::{self, CHECKER, CLIENTS};
 
-pub(super) fn write(system: &System, failure: &Failure) -> String {
+pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) -> String {
     let mut lines = vec![HEADER.to_owned(), format!("version = {VERSION}")];
     lines.push(match &failure.owner {
         Owner::System(name) => format!("system = {}", string(name)),
@@ -33,6 +33,7 @@ pub(super) fn write(system: &System, failure: &Failure) -> String {
     lines.push(format!("symptom = {}", string(&failure.symptom)));
     lines.push(format!("attempts = {}", failure.attempts));
     lines.extend(failure.is_weak.then(|| "weak = true".to_owned()));
+    lines.extend(is_provisional.then(|| "provisional = true".to_owned()));
     lines.extend(failure.faults.iter().flat_map(|saved| write_fault(system, saved)));
     if let Some(hold) = &failure.hold {
         lines.push(format!("\n[hold]\nplace = {}", string(&hold.place)));
@@ -65,6 +66,14 @@ pub(super) fn owner(source: &str) -> Result<Owner, Mistake> {
         (None, Some(line)) => Ok(Owner::Command(line.text()?.to_owned())),
         _ => Err(root.mistake("the file needs either `system` or `command`")),
     }
+}
+
+/// Whether ovid has saved the file without being asked to. A damaged file does not say so.
+pub(super) fn is_provisional(source: &str) -> bool {
+    document::parse(source).is_ok_and(|document| {
+        let top = Item::root(source, &document).table(&KEYS, |_| None);
+        top.and_then(|top| flag(&top, "provisional")).unwrap_or(false)
+    })
 }
 
 pub(super) fn read(system: &System, owner: Owner, source: &str) -> Result<Failure, Mistake> {
@@ -285,8 +294,19 @@ fn list(values: impl IntoIterator<Item: Display>) -> String {
 const VERSION: u64 = 1;
 const HEADER: &str =
     "# A failure that `ovid test` has found, and runs before its seeds. Keep it in version control.";
-const KEYS: [&str; 11] = [
-    "version", "system", "command", "test", "finding", "symptom", "attempts", "weak", "faults", "hold", "run",
+const KEYS: [&str; 12] = [
+    "version",
+    "system",
+    "command",
+    "test",
+    "finding",
+    "symptom",
+    "attempts",
+    "weak",
+    "provisional",
+    "faults",
+    "hold",
+    "run",
 ];
 const RUN_KEYS: [&str; 7] =
     ["seed", "time-limit", "crash-point", "only-faults", "only-requests", "holds", "hash"];

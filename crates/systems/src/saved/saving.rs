@@ -71,7 +71,7 @@ fn save(
     if path.exists() {
         return Ok(known(&path));
     }
-    let text = format::write(session.subject, &failure);
+    let text = format::write(session.subject, &failure, args.saved.mode.is_none());
     if let Err(error) = folder::write(&path, &text) {
         let copy = args.store.join(FOLDER).join(path.file_name().unwrap_or_default());
         folder::write(&copy, &text)?;

@@ -1,6 +1,9 @@
 //! The calls that create, connect and describe Unix sockets.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use libc::{AF_UNIX, AT_FDCWD, SOL_SOCKET, c_int};
@@ -109,6 +112,13 @@ impl Stepper {
             return Ok(Action::Return(0));
         }
         self.bind_for_credentials(&socket)?;
+        if socket.kind == Kind::Socket(libc::SOCK_STREAM)
+            && let Some(path) = self.machine_socket(path_in(&given)?)
+        {
+            let identity = self.identity();
+            self.bridges.connect(&mut socket.table(), socket.id, &path, &identity)?;
+            return Ok(Action::Return(0));
+        }
         let name = self.name_at(call, &socket, &given)?;
         let result = socket.table().connect(socket.id, &name, self.identity());
         if result == Err(Errno::AGAIN) && !socket.mode().is_nonblocking {
@@ -131,6 +141,10 @@ impl Stepper {
         let path = path_in(given)?;
         if path[0] == 0 {
             return Ok(self.abstract_name(socket, path));
+        } else if socket.kind == Kind::Socket(libc::SOCK_DGRAM)
+            && let Some(path) = self.machine_socket(path)
+        {
+            return self.bridges.relay(&mut socket.table(), self.stack.program, &path);
         }
         self.prepare_files();
         let file = self.host.locate(call, AT_FDCWD, path, Last::Follow, self)?;
@@ -143,14 +157,21 @@ impl Stepper {
             let metadata = file.real.metadata()?;
             let name = Name::on_machine(&metadata);
             if metadata.file_type().is_socket() && socket.table().is_foreign(&name) {
-                let what = format!("connects to the machine's socket {}", file.shown.display());
-                self.notice(Notice::Refused(what));
+                self.notice(Notice::of_machine_socket(&file.shown));
             }
             return Ok(name);
         };
         let table = self.storage.files.table();
         let inode = table.existing(entry)?;
         table.check_access(&self.host.caller, inode, WRITE).map(|()| Name::Own(inode))
+    }
+
+    /// The socket at this path, if it is one of the machine that the program may reach.
+    fn machine_socket(&mut self, path: &[u8]) -> Option<PathBuf> {
+        let path = Path::new(OsStr::from_bytes(path));
+        let path = self.program.machine_sockets.iter().find(|it| *it == path)?.clone();
+        self.notice(Notice::Leak(format!("talks to the machine's socket {}", path.display())));
+        Some(path)
     }
 
     fn bind_unix(&mut self, call: &Call, socket: &Channel) -> Result<(), Errno> {

@@ -21,9 +21,8 @@ from collections.abc import Callable
 sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
 
 from ovid_grader import GRADING
-from ovid_grader.commands import autograder, debug_options, doctor, lab_check, lab_choice, lab_mutation
+from ovid_grader.commands import debug_options, lab_choice
 from ovid_grader.commands import options as command_line
-from ovid_grader.commands.class_run import ClassRun
 from ovid_grader.commands.options import PROGRAM
 from ovid_grader.intake import given_submission
 from ovid_grader.judge import confined_model, failures, replay_file, run_folder, runtimes, upload_images
@@ -98,7 +97,10 @@ class Grading:
     def main(self) -> int:
         """Everything that can be wrong with the call is found before anything runs."""
         options = self.options
+        # Each of the other commands imports its modules itself, which would slow down every grade.
         if options.doctor:
+            from ovid_grader.commands import doctor
+
             return ALL_CORRECT if doctor.report(self.progress.say) else SOME_WRONG
         self.choice = lab_choice.choose(options)
         lab = self.lab = self.choice.lab
@@ -132,6 +134,8 @@ class Grading:
                 self.progress.say(f"{case.name}  {reports.number(case.points)}")
             return ALL_CORRECT
         if options.autograder_zip:
+            from ovid_grader.commands import autograder
+
             notes = autograder.create(self.parser, options, lab, self.cases)
             self.progress.say(f"wrote {options.autograder_zip}: {len(self.cases)} tests")
             for note in notes:
@@ -152,6 +156,8 @@ class Grading:
                 separation.release()
                 for finding in self._missing_features(separation):
                     self.progress.note(finding.text)
+            from ovid_grader.commands.class_run import ClassRun
+
             return ClassRun(self.parser, options, lab, self.cases, self.progress).main(
                 self.lab.fault_tests(self.cases)
             )
@@ -209,6 +215,8 @@ class Grading:
 
     def _check(self, cases: list[Case]) -> int:
         """Check the lab itself."""
+        from ovid_grader.commands import lab_check, lab_mutation
+
         options = self.options
         separation = command_line.isolation_of(options, self.lab.traits.uses_relay, Sandboxes())
         separation.release()

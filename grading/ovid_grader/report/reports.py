@@ -20,7 +20,6 @@ import urllib.parse
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace
 from fractions import Fraction
-from xml.sax.saxutils import escape, quoteattr
 
 from ovid_grader.judge.checks import count_gaps
 from ovid_grader.judge.findings import (
@@ -327,6 +326,9 @@ def autolab(summary: Summary) -> str:
 
 def junit(summary: Summary) -> str:
     """JUnit's XML."""
+    # It imports an HTTP client, which would slow down the start of every grade.
+    from xml.sax.saxutils import escape, quoteattr
+
     errors = len(summary.results) if summary.build_failed else 0
     skipped = summary.count(NOT_RUN) - errors
     moment = datetime.datetime.fromtimestamp(summary.started_at, datetime.timezone.utc).strftime(
@@ -353,6 +355,8 @@ def junit(summary: Summary) -> str:
 
 
 def _junit_body(summary: Summary, result: Result) -> list[str]:
+    from xml.sax.saxutils import escape, quoteattr
+
     output = summary.output_of(result)
     if result.verdict == WRONG:
         message = quoteattr(clean(render(result.findings).partition("\n")[0]))

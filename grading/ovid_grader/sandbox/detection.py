@@ -86,7 +86,9 @@ def build_program() -> str | None:
     is_checkout = all(os.path.isfile(os.path.join(CHECKOUT, name)) for name in ("Cargo.toml", "master/build"))
     if not is_checkout or sys.platform != "linux" or own_program.VARIABLE in os.environ:
         return None
-    print("building ovid, which traces the servers; the first build takes about a minute", file=sys.stderr)
+    print(
+        "building ovid, which traces the servers; the first build can take several minutes", file=sys.stderr
+    )
     subprocess.run([os.path.join(MASTER, "build")], stdin=subprocess.DEVNULL, stdout=sys.stderr, check=False)
     return own_program.find_any()
 

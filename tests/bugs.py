@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import quote, unquote
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "grading"))
 sys.path.insert(0, str(Path(__file__).resolve().with_name("systems")))
@@ -37,8 +38,10 @@ from ovid_grader.lab import patches
 from ovid_grader.report.progress import Progress
 
 SOLUTIONS = ROOT / "tests" / "python" / "solutions"
-# The scripts that have caught each bug before. They decide only the order of the scripts.
-CAUGHT = ROOT / "target" / "bugs.json"
+# The scripts or seeds that have caught each bug before. They decide only what is tried first.
+RECORDED = ROOT / "tests" / "bugs.json"
+# The same from the runs in this checkout, with a file for each bug.
+CAUGHT = ROOT / "target" / "bugs"
 MISTAKE = "const mistake = false"
 # The other examples test the sandbox.
 EXAMPLES = [
@@ -82,7 +85,13 @@ class Finding(Bug):
 
     def search(self, seeds: range, hints: list[str]) -> Iterator[str | None]:
         for seed in seeds:
-            failing = findings.search(os.environ["OVID_BIN"], self.test, (seed - 1) * findings.SEEDS + 1)
+            first = (seed - 1) * findings.SEEDS + 1
+            failing = None
+            # Only a seed that this search would reach anyway is tried first.
+            for known in (int(hint.removeprefix("seed ")) for hint in hints):
+                if failing is None and first < known < first + findings.SEEDS:
+                    failing = findings.search(os.environ["OVID_BIN"], self.test, known, 2)
+            failing = failing or findings.search(os.environ["OVID_BIN"], self.test, first)
             yield None if failing is None else f"seed {failing}"
 
 
@@ -233,21 +242,42 @@ def measure(bug: Bug, seeds: range, hints: list[str], progress: Progress) -> tup
     return is_found, row, hints
 
 
+def known_hints() -> dict[str, list[str]]:
+    hints: dict[str, list[str]] = json.loads(RECORDED.read_text())
+    return hints | {unquote(path.stem): json.loads(path.read_text()) for path in CAUGHT.glob("*.json")}
+
+
+def record() -> None:
+    hints = known_hints()
+    lines = [
+        f" {json.dumps(it.name)}: {json.dumps(hints[it.name][:3])}"
+        for it in known_bugs()
+        if hints.get(it.name)
+    ]
+    RECORDED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
+def shard(text: str) -> slice:
+    index, count = map(int, text.split("/"))
+    if not 1 <= index <= count:
+        raise ValueError(text)
+    return slice(index - 1, None, count)
+
+
 def measure_all(bugs: list[Bug], seeds: range) -> bool:
     progress, width, lost = Progress(), max(len(bug.name) for bug in bugs), []
-    try:
-        hints: dict[str, list[str]] = json.loads(CAUGHT.read_text())
-    except (OSError, ValueError):
-        hints = {}
-    CAUGHT.parent.mkdir(exist_ok=True)
+    hints = known_hints()
+    CAUGHT.mkdir(parents=True, exist_ok=True)
     for number, bug in enumerate(bugs, 1):
         try:
             is_found, row, hints[bug.name] = measure(bug, seeds, hints.get(bug.name, []), progress)
+            draft = CAUGHT / f"{quote(bug.name, safe='')}.draft"
+            draft.write_text(json.dumps(hints[bug.name]))
+            draft.replace(draft.with_suffix(".json"))
         except (Failure, OSError) as failure:
             is_found, row = False, f"ERROR: {failure}"
         progress.say(f"{number:3}/{len(bugs)}  {bug.name:{width}}  {row}")
         lost += [] if is_found else [bug.name]
-        CAUGHT.write_text(json.dumps(hints, indent=1))
     progress.end()
     print(
         f"found {len(bugs) - len(lost)} of {len(bugs)} bugs", *(f"not found: {it}" for it in lost), sep="\n"
@@ -263,6 +293,12 @@ def main() -> None:
     )
     parser.add_argument("--seed", type=at_least_one, default=1, help="the first seed (1)")
     parser.add_argument("--seeds", type=at_least_one, default=1, help="the number of seeds for each bug (1)")
+    parser.add_argument(
+        "--shard", type=shard, default=slice(None), metavar="K/N", help="only one share of them"
+    )
+    parser.add_argument(
+        "--record", action="store_true", help="only save what has caught them in tests/bugs.json"
+    )
     parser.add_argument("--list", action="store_true", help="only print the names")
     parser.add_argument(
         "--submission",
@@ -283,8 +319,12 @@ def main() -> None:
     for text in options.k or []:
         if not any(text in bug.name for bug in bugs):
             parser.error(f"no bug has {text!r} in its name; --list shows the names")
-    bugs = [bug for bug in bugs if any(text in bug.name for text in options.k or [""])]
-    if options.list:
+    bugs = [bug for bug in bugs if any(text in bug.name for text in options.k or [""])][options.shard]
+    if not bugs:
+        parser.error("this share has no bug")
+    elif options.record:
+        record()
+    elif options.list:
         print(*(bug.name for bug in bugs), sep="\n")
     elif not measure_all(bugs, range(options.seed, options.seed + options.seeds)):
         sys.exit(1)

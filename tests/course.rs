@@ -84,7 +84,7 @@ fn the_program_has_the_files_of_the_checkout() {
 
 #[test]
 fn the_program_for_students_grades_but_has_no_solutions() {
-    let _ports = crate::support::python::lock_lab_ports();
+    let _ports = crate::support::lock_lab_ports();
     let (scratch, program) = (Scratch::new(), env!("CARGO_BIN_EXE_ovid-student"));
     let run = |arguments: &[&str]| scratch.in_folder("", Command::new(program)).args(arguments).run();
     run(&["lab", "init", "mine"]).ok();
@@ -127,7 +127,7 @@ fn the_program_for_students_grades_but_has_no_solutions() {
 
 #[test]
 fn the_starter_code_of_a_lab_passes_a_test() {
-    let _ports = crate::support::python::lock_lab_ports();
+    let _ports = crate::support::lock_lab_ports();
     let scratch = Scratch::new();
     let next = scratch.run("", &["lab", "init", "mine", "--language", "python"]);
     assert!(next.contains("cd mine\n"), "{next}");
@@ -246,6 +246,7 @@ fn the_scripts_use_the_names_of_the_commands_in_their_messages() {
     scratch.refuses(&["grade"], &["there is no submission in this folder", "--submission DIR"]);
 }
 
+#[cfg(feature = "full")]
 #[test]
 fn example_configurations_are_valid() {
     let scratch = Scratch::new();
@@ -263,6 +264,7 @@ fn example_configurations_are_valid() {
     scratch.refuses(&["grid", "init", "chat.json"], &["chat.json already exists"]);
 }
 
+#[cfg(feature = "full")]
 #[test]
 fn completions_and_manual_pages_cover_every_command() {
     let scratch = Scratch::new();

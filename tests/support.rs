@@ -2,9 +2,9 @@
 
 pub(crate) mod browser;
 pub(crate) mod grid;
+mod lab_ports;
 mod net;
 mod process;
-pub(crate) mod python;
 mod skip;
 
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use std::{env, fs, thread};
 
 use tempfile::TempDir;
 
+pub(crate) use self::lab_ports::lock_lab_ports;
 pub(crate) use self::net::{Master, connect, free_ports, has_ipv6, http, localhost, loopback_network};
 pub(crate) use self::process::{Console, Finished, OVID, Process, Run, cargo, in_own_process, ovid};
 pub(crate) use self::skip::skip;

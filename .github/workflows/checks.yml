@@ -1,4 +1,4 @@
-# The quick tests, the grader and .ci/checks. The system tests need root, and are left to .ci/run.
+# The quick tests, the grader and the lints. The system tests need root, and are left to .ci/run.
 name: checks
 
 on:
@@ -34,15 +34,7 @@ jobs:
         run: >-
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
           --target aarch64-unknown-linux-gnu
-      - name: Install the other tools
-        run: .ci/tools
       - name: Allow mounts in user namespaces
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - name: Check the formatting
-        run: cargo fmt --all --check
-      - name: Run the quick tests
-        run: source .ci/environment && cargo test --locked --no-fail-fast
-      - name: Grade ovid's own chat room
-        run: source .ci/environment && python3 grading/grading.py
-      - name: Check lints, documentation and dependencies
-        run: source .ci/environment && .ci/checks
+      - name: Run the checks
+        run: .ci/run 'lint/*' quick grade/chatroom documentation site

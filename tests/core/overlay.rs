@@ -124,7 +124,7 @@ fn messages_reach_all_servers_in_the_order_of_their_senders() {
 #[test]
 fn connections_match_the_active_views() {
     const LASTS_MS_MAX: u32 = 50;
-    for seed in [2, 3] {
+    for seed in ovid_sim::tiers::sample([2, 3]) {
         let mut world = World::of_overlay(15, seed);
         world.run_ms(10_000);
         let (mut lasting, mut seen) = (BTreeMap::new(), 0);

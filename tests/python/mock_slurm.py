@@ -1,6 +1,6 @@
 """mock_slurm.py FOLDER sbatch|squeue|scancel ARGUMENT...: as much of Slurm as `ovid slurm` uses.
 
-Each task is a process group, with its id and its state in FOLDER. `.ci/long slurm` runs the same tests on real Slurm.
+Each task is a process group, with its id and its state in FOLDER. A release runs the same tests on real Slurm.
 """
 
 import contextlib

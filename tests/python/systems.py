@@ -40,12 +40,16 @@ listener = socket.create_server(("0.0.0.0", 8000))
 
 class InFolder(unittest.TestCase):
     program = OVID
+    crash_points = ("--crash-points=0",)
 
     def setUp(self):
         self.folder = Path(tempfile.mkdtemp())
         self.addCleanup(shutil.rmtree, self.folder)
 
     def ovid(self, *words, status, prefix=(), **variables):
+        # Crash points triple the cost of a search. One that finds nothing needs them only if they are its subject.
+        if status != 1 and "--seeds" in words and not any("--crash-point" in str(it) for it in words):
+            words = (*self.crash_points, *words)
         done = subprocess.run(
             [*prefix, self.program, "test", *map(str, words)],
             cwd=self.folder,

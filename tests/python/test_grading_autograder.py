@@ -61,17 +61,21 @@ class Autograder(unittest.TestCase):
             check=False,
         )
 
-    def zip(self, name: str, languages: str = "python") -> Path:
+    def zip(self, name: str, languages: str = "python", is_runnable: bool = False) -> Path:
+        """A debug build takes seconds to compress, so only a zip that has to grade gets the real program."""
+        environment = None if is_runnable else {**os.environ, "OVID_BIN": shutil.which("true")}
         path = self.folder / name
         words = ["--autograder-zip", path, "--tests", self.folder / "tests", "--one-pace", "--limit", "50"]
         words += ["--languages", languages] if languages else []
-        subprocess.run([sys.executable, GRADER, *words], check=True, capture_output=True, timeout=60)
+        subprocess.run(
+            [sys.executable, GRADER, *words], check=True, capture_output=True, timeout=300, env=environment
+        )
         return path
 
     def run_on(self, submission: Path) -> dict:
         root = self.folder / "autograder"
         root.mkdir(mode=0o755)
-        with zipfile.ZipFile(self.zip("a.zip")) as archive:
+        with zipfile.ZipFile(self.zip("a.zip", is_runnable=True)) as archive:
             archive.extractall(root / "source")
         shutil.copy(root / "source" / "run_autograder", root / "run_autograder")
         # Uploads arrive in a folder of their own, and without their executable bits.

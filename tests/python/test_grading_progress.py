@@ -12,7 +12,7 @@ import unittest
 from unittest import mock
 
 import packages  # noqa: F401
-from grading_support import GRADER, SERVE, WithFolder, wait_for, write_submission, write_tests
+from grading_support import GRADER, REAL_TIME, SERVE, WithFolder, wait_for, write_submission, write_tests
 
 from ovid_grader.report.progress import Progress
 
@@ -73,7 +73,7 @@ class Building(WithFolder):
         ours, theirs = pty.openpty()
         self.addCleanup(os.close, ours)
         process = subprocess.Popen(
-            [sys.executable, GRADER, "--submission", slow, "--tests", self.tests, "--runs", "none"],
+            [sys.executable, GRADER, "--submission", slow, "--tests", self.tests, *REAL_TIME],
             stdout=subprocess.DEVNULL,
             stderr=theirs,
             env={**os.environ, "TERM": "xterm"},

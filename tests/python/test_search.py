@@ -12,6 +12,7 @@ from collections import Counter
 from unittest import mock
 
 import packages  # noqa: F401
+import tiers
 from grading_support import CHECKOUT, grade
 from probe_support import START
 from test_relay import CONNECT
@@ -237,32 +238,38 @@ class Search(InVirtualTime):
         again = subprocess.run(command, capture_output=True, text=True, cwd="/", check=False)
         self.assertRegex(again.stdout, f'(?s)^seed-1 wrong .*broken promise "{promise}"')
 
+    @tiers.release_only
     def test_a_raft_that_saves_only_when_told_to_crash(self):
         late = self.mutant("raft/solution", "storage.py", "        self._file.flush()\n", "")
         self.assert_found("(One log|Acknowledged is final)", "raft", late)
 
+    @tiers.release_only
     def test_a_raft_whose_candidates_vote_for_their_rivals(self):
         vote = "self.storage.save_vote(self.term + 1, "
         generous = self.mutant("raft/solution", "raft.py", f"{vote}self.me)", f"{vote}None)")
         self.assert_found("(One log|Acknowledged is final)", "raft", generous)
 
+    @tiers.release_only
     def test_a_server_that_cannot_read_its_log_after_a_kill(self):
         careless = self.mutant("commit/reference", "state.py", 'f"{path}.new", "w"', 'path, "w"')
         state = careless / "state.py"
         state.write_text(state.read_text().replace('os.replace(f"{path}.new", path)', ""))
         self.assert_found("Restart", "commit", careless)
 
+    @tiers.release_only
     def test_a_raft_that_sends_its_whole_backlog_in_one_datagram(self):
         greedy = self.mutant("raft/solution", "raft.py", "first + self.BATCH_MAX", "")
         said = self.search("raft", greedy, "--shrink-seconds", 0)
         self.assertRegex(said, "(?s)^generated/seed-1 wrong .*does not show.*with its script 3")
 
+    @tiers.release_only
     def test_a_raft_whose_candidates_keep_the_votes_of_earlier_terms(self):
         kept = "None, self.votes if self.role == CANDIDATE else set(), 0.0"
         hoarder = self.mutant("raft/solution", "raft.py", "None, set(), 0.0", kept)
         said = self.search("raft", hoarder, "--shrink-seconds", 0, test="generated/seed-2")
         self.assertRegex(said, '(?s)^generated/seed-2 wrong .*"(One log|Acknowledged is final)"')
 
+    @tiers.release_only
     def test_a_commit_server_that_writes_its_log_late(self):
         save = "self.state.save(self.log_path)"
         late = self.mutant(
@@ -359,8 +366,9 @@ class Search(InVirtualTime):
         strips = self.mutant("chatroom/reference", "server.py", command, command + "; text = text.lstrip()")
         self.assert_found("Delivery", "chatroom", strips)
 
+    @tiers.sampled
     def test_the_references_pass_with_power_loss(self):
-        for lab in LABS:
+        for lab in tiers.size(["chain"], LABS):
             with self.subTest(lab):
                 folder = CHECKOUT / "labs" / lab / ("solution" if lab == "raft" else "reference")
                 said = self.search(lab, folder, "--search", 2, "--power-loss")

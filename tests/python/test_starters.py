@@ -18,6 +18,7 @@ import unittest
 from pathlib import Path
 
 import packages  # noqa: F401
+import tiers
 from grading_support import CHECKOUT, PATIENCE_SECONDS, WithFolder, grade, wait_for, write_tests
 from playground import free_ports
 
@@ -201,8 +202,10 @@ class StarterTests:
         done = grade("--submission", STARTERS / self.language, "--tests", self.tests, *isolation)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
+    @tiers.sampled
     def test_each_lab_answers_the_master_and_knows_all_commands(self) -> None:
-        for lab in SCRIPTS:
+        # A commit tries all labs only where no compiler runs. The Rust starters are linted too.
+        for lab in tiers.size(list(SCRIPTS)[: None if self.language == "python" else 1], SCRIPTS):
             with self.subTest(lab):
                 folder = build(starters.files(lab, self.language), self.folder / lab)
                 definition = json.loads((CHECKOUT / "labs" / lab / "lab.json").read_text())

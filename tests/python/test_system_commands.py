@@ -5,6 +5,7 @@ import os
 import xml.etree.ElementTree as ET
 
 import packages  # noqa: F401
+import tiers
 from systems import CHECKOUT, InFolder
 
 # Two accounts. Without --atomic, a transfer is two writes.
@@ -260,6 +261,7 @@ class Examples(InFolder):
             self.skipTest("pytest is not installed; .ci/tools installs it")
         self.path = f"{self.python}{os.pathsep}{os.environ['PATH']}"
 
+    @tiers.release_only
     def test_a_job_queue_with_the_sdk_for_python(self):
         self.require("redis-server")
         self.ovid("--init", "--example", "queue", status=0)
@@ -278,11 +280,12 @@ class Examples(InFolder):
         self.ovid("--init", "--example", "beanstalkd", status=0)
         self.assertIn("| job 1 is ", self.failure())
 
+    @tiers.sampled
     def test_a_pytest_suite_on_postgresql(self):
         self.ovid("--init", "--example", "bank", status=0)
         self.edit("system.toml", '"partition", "reset", "terminate", "kill", ', "")
         options = self.with_postgresql()
-        self.ovid("--seeds", 2, status=0, **options)
+        self.ovid("--seeds", 2, *tiers.size([], ["--crash-points=20"]), status=0, **options)
         self.edit("system.toml", "-h 0.0.0.0", "-h 0.0.0.0 -c synchronous_commit=off")
         text = self.failure("--fail-fast", **options)
         self.assertRegex(text, r"(?s)The test test_bank.py::\S+ has failed.*power-loss n1")

@@ -4,9 +4,13 @@ import os
 import shutil
 
 import restricted
+import tiers
 from systems import CHECKOUT, InFolder
 
+ALL_POINTS = "--crash-points=20"
 
+
+@tiers.sampled
 class PowerLoss(InFolder):
     def write(self, store):
         source = CHECKOUT / "tests/systems/disk"
@@ -15,10 +19,13 @@ class PowerLoss(InFolder):
         self.edit("system.toml", "counter.py Sqlite", f"-S counter.py {store}")
 
     def check(self, *stores, **options):
-        for store in stores:
+        for store in tiers.size(stores[:1], stores):
             with self.subTest(store):
                 self.write(store)
-                self.assertRegex(self.ovid("--seeds", 3, status=0, **options), r"[1-9]\d* power-loss")
+                self.assertRegex(
+                    self.ovid("--seeds", 3, *tiers.size([], [ALL_POINTS]), status=0, **options),
+                    r"[1-9]\d* power-loss",
+                )
                 self.edit("system.toml", " fixed", "")
                 self.assertIn("LOST: the disk has", self.failure(**options))
 
@@ -45,7 +52,9 @@ class PowerLoss(InFolder):
     def test_a_failed_sync_of_a_mapping_can_be_repaired(self):
         self.write("StoreAgain")
         self.edit("system.toml", '"power-loss"', '"sync-error", "power-loss"')
-        self.assertRegex(self.ovid("--seeds", 6, status=0), r"[1-9]\d* sync-error")
+        self.assertRegex(
+            self.ovid("--seeds", 6, *tiers.size([], [ALL_POINTS]), status=0), r"[1-9]\d* sync-error"
+        )
 
 
 class Files(InFolder):

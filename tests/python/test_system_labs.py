@@ -413,7 +413,7 @@ class OwnPrograms(WithLab):
 
 
 class Shards(WithLab):
-    """`.ci/long labs` checks all tests and all wrong solutions."""
+    """A release checks all tests and all wrong solutions."""
 
     def setUp(self):
         super().setUp()

@@ -8,6 +8,7 @@ import sys
 import unittest
 from xml.etree import ElementTree
 
+import tiers
 from compose_support import WithProject
 from systems import CHECKOUT, InFolder
 
@@ -69,12 +70,13 @@ class Saving(InFolder):
 
 
 class Edits(Saving):
+    @tiers.sampled
     def test_a_crash_window_outlasts_edits_and_passes_only_after_its_fix(self):
         install("window", self.folder)
         bug, replay = BUGS["window"], shlex.split(self.find("--shrink-limit=600")["replay"])[2:]
         self.assertEqual(self.message(status=1), "still fails, in the saved run")
         self.disable_seed()
-        for title in ("a synced write", "new names", "more requests", "a wrong fix"):
+        for title in ["a wrong fix", *tiers.size([], ["a synced write", "new names", "more requests"])]:
             with self.subTest(title), edited(self.folder, bug.edits[title]):
                 report = self.saved("--attempts=99", status=1)
                 self.assertIn("still fails, in attempt", report["saved"][0]["message"])

@@ -356,7 +356,7 @@ time.sleep(0.1)
 
 
 class RealSystems(InFolder):
-    """`.ci/long systems` runs the safe configurations with 100 seeds."""
+    """A release and the soak run the safe configurations with more seeds."""
 
     def test_etcd(self):
         self.require("etcd")

@@ -16,7 +16,17 @@ fn value(report: &Value, what: &str, at: &str) -> f64 {
 #[test]
 fn a_small_overlay_is_connected_with_short_paths_for_any_job_count() {
     let report = |jobs: &str| {
-        let args = ["--experiment", "paths", "--nodes", "100", "--seeds", "2", "--jobs", jobs, "--json"];
+        let args = [
+            "--experiment",
+            "paths",
+            "--nodes",
+            ovid_sim::tiers::size("40", "100"),
+            "--seeds",
+            "2",
+            "--jobs",
+            jobs,
+            "--json",
+        ];
         let mut report = overlay(&args).json();
         assert!(report.as_object_mut().expect("an object").remove("elapsed_ms").is_some());
         report

@@ -42,7 +42,7 @@ fn the_same_plan_gives_the_same_run() {
             let plan = Plan {
                 carrier,
                 faults: scenario.faults(carrier),
-                steps: usual.steps.min(tiers::size(12, 60)),
+                steps: usual.steps.min(tiers::size(6, 60)),
                 ..usual
             };
             let (first, trace) = traced(scenario, &plan);
@@ -72,7 +72,7 @@ fn digests_are_the_same_on_every_machine() {
 #[test]
 fn every_scenario_holds_for_some_seeds_on_every_carrier_and_with_both_failure_models() {
     for_each_scenario(|scenario| {
-        for &carrier in scenario.carriers() {
+        for &carrier in tiers::sample(scenario.carriers()) {
             for (seed, failure_model) in
                 tiers::sample([(101, FailureModel::Rst), (102, FailureModel::Send), (103, FailureModel::Rst)])
             {

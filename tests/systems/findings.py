@@ -117,12 +117,12 @@ def check_without_faults(ovid: str, test: str) -> None:
         raise Failure(f"the test does not pass without faults\n{output}")
 
 
-def search(ovid: str, test: str, first_seed: int) -> int | None:
+def search(ovid: str, test: str, first_seed: int, count: int = SEEDS) -> int | None:
     """Returns the first failing seed, if there is one."""
     store = FOLDER / "store" / test.removesuffix(".toml")
     shutil.rmtree(store, ignore_errors=True)
     report = store / "report.json"
-    flags = [f"--seed={first_seed}", f"--seeds={SEEDS}", "--shrink-limit=0", "--jobs=1"]
+    flags = [f"--seed={first_seed}", f"--seeds={count}", "--shrink-limit=0", "--jobs=1"]
     status, output = run(
         *pinned(ovid, "test", EXAMPLES / test, *flags, f"--store={store}", f"--json={report}")
     )

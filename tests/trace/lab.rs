@@ -3,7 +3,7 @@
 use ovid::trace::{Event, History, Trace, What, page};
 
 use crate::support::browser::browser;
-use crate::support::{Run, ovid, python, root, temp_dir};
+use crate::support::{Run, lock_lab_ports, ovid, root, temp_dir};
 
 /// Ten seconds of a run with periodic `status` messages, in which server 1 gives a wrong answer.
 fn run() -> Vec<Event> {
@@ -81,7 +81,7 @@ const CAUSES: [(&str, &str, [&str; 2]); 5] = [
 #[test]
 fn the_first_view_of_a_wrong_raft_shows_the_messages_that_caused_the_violation() {
     let Some(mut browser) = browser() else { return };
-    let _ports = python::lock_lab_ports();
+    let _ports = lock_lab_ports();
     let folder = temp_dir();
     for (name, test, patterns) in CAUSES {
         let patch = root().join(format!("labs/raft/wrong/{name}.patch"));

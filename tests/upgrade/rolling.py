@@ -1,6 +1,6 @@
 """Upgrades real servers from a released version, as docs/run/upgrading.md describes it.
 
-`.ci/long upgrades` builds the releases and runs this. Clients write through every server meanwhile. After
+`.ci/release 'upgrade/*'` builds the releases and runs this. Clients write through every server meanwhile. After
 each step, every server must accept new writes and have every acknowledged write exactly once.
 """
 
@@ -26,7 +26,7 @@ import ovid_chat
 
 FIRST_RELEASE = "d053322"
 # The releases that have today's feature levels and stored formats.
-CURRENT_RELEASES = ("5c4e4beb", "57b29c28", "86bc1ce9")
+CURRENT_RELEASES = ("5c4e4beb", "57b29c28", "86bc1ce9", "fefb6314")
 SERVICES = {
     "store": Store,
     "local-stores": LocalStores,

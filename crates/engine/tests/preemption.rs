@@ -83,7 +83,7 @@ impl Subject {
     }
 
     fn check(&self) {
-        for seed in 1..=3 {
+        for seed in 1..=if std::env::var_os("OVID_ALL_SEEDS").is_some() { 3 } else { 1 } {
             let (count, holds) = self.run("correct", seed, u64::MAX);
             assert_eq!(count, CORRECT);
             assert!(holds.len() > 3, "{holds:?}");

@@ -1,5 +1,5 @@
-//! Divides the seeds of ovid's own slow tests between the two tiers: `cargo test` runs a sample, and
-//! `cargo test --test system` repeats these tests with all of them.
+//! Divides the seeds of ovid's own slow tests between two tiers: `cargo test` runs a sample, and
+//! `.ci/release` repeats these tests with all of them.
 
 /// Returns only the first of these seeds or cases in the first tier, and all of them in the second.
 ///

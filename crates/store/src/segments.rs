@@ -200,7 +200,7 @@ impl<F: Files> Segments<F> {
 
     /// Appends an entry, which must have the next index.
     pub(super) fn append(&mut self, entry: &Entry) -> Result<(), FileError> {
-        debug_assert_eq!(entry.index, self.map.next());
+        assert_eq!(entry.index, self.map.next());
         let location = self.put(ItemKind::Entry { term: entry.term, record: &entry.record })?;
         self.map.append(entry.term, location);
         Ok(())

@@ -3,7 +3,7 @@
 
 Both sides run as an ordinary user in a chroot that has the files of all the shop's images, so the programs and their
 libraries are identical. The CPU time is that of a control group, which leaves out other jobs on the machine.
-It needs root, and the images of `.ci/long compose`. docs/results/compose.md has the results.
+It needs root, and the images of debian_images.py. docs/results/compose.md has the results.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def main() -> None:
     options = parser.parse_args()
     compose = shutil.which("docker-compose")
     if os.geteuid() != 0 or compose is None or not ARCHIVE.exists():
-        parser.error("run this as root, after `.ci/long compose`, with target/ci-bin in PATH")
+        parser.error("run this as root, after debian_images.py, with target/ci-bin in PATH")
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
         root = Path(folder)
         install(root)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs this folder's projects under `docker compose up` and under `ovid test`, and compares them test by test.
 
-It must run under `with-docker`, as in `.ci/long compose`. docs/results/compose.md has the results.
+It must run under `with-docker`, as in the job `compose` of .ci/jobs.mk. docs/results/compose.md has the results.
 """
 
 from __future__ import annotations

@@ -319,7 +319,7 @@ fn the_simulation_is_deterministic() {
 
 #[test]
 fn a_chat_with_shards_keeps_the_guarantees_while_it_grows() {
-    for shards in 1..=2 {
+    for shards in tiers::sample(1..=2) {
         let plan = Plan { servers: 18, steps: 160, ..plan(u64::from(shards) + 1) };
         let mut chat = super::sharded::ShardedChat::new(&plan);
         chat.begins_with = shards;

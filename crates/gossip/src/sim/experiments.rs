@@ -299,12 +299,14 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow, so a release runs it"]
     fn lost_packets_cause_few_suspicions_however_many_members_there_are() {
         let samples = ["called dead", "IP bytes"].map(|what| worst(200, "loss", 10, what));
         assert!(samples[0] == 0.0 && samples[1] < 450.0, "{samples:?}");
     }
 
     #[test]
+    #[ignore = "slow, so a release runs it"]
     fn many_members_that_stop_for_two_seconds_can_all_refute() {
         let setup = Setup { members: 300, seed: 1, seeds: 1, latency: Duration::from_micros(500) };
         let mut network = Network::new(&setup, setup.seed);
@@ -314,7 +316,12 @@ mod tests {
 
     #[test]
     fn equal_seeds_give_equal_figures() {
-        let setup = Setup { members: 30, seed: 3, seeds: 1, latency: Duration::from_millis(1) };
+        let setup = Setup {
+            members: ovid_sim::tiers::size(12, 30),
+            seed: 3,
+            seeds: 1,
+            latency: Duration::from_millis(1),
+        };
         let run = |experiment: &Experiment| experiment.run(&setup, Unit { seed: 3, level: 1 });
         for experiment in &ALL {
             assert_eq!(run(experiment), run(experiment), "{}", experiment.name);

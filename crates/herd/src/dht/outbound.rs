@@ -49,7 +49,7 @@ impl Dht {
     }
 
     pub(super) fn transmit(&mut self, to: SocketAddr, bytes: Vec<u8>, work: Work) {
-        debug_assert!(bytes.len() <= PACKET_BYTES_MAX, "{} bytes in a packet", bytes.len());
+        assert!(bytes.len() <= PACKET_BYTES_MAX, "{} bytes in a packet", bytes.len());
         self.traffic.sent(work, bytes.len());
         self.transmissions.push_back(Transmission { to, bytes: bytes.into() });
     }

@@ -67,7 +67,7 @@ fn inject_fault(cluster: &mut Cluster) {
 
 #[test]
 fn the_guarantees_of_a_log_hold_under_faults() {
-    let seeds = std::env::var("SEEDS").map_or(6, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("SEEDS").map_or(ovid_sim::tiers::size(3, 6), |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut cluster = Cluster::new(seed, seed % 3 > 0);

@@ -61,6 +61,7 @@ fn link_cost_us(optimise_period: Duration) -> u128 {
 
 // The X-BOT paper, Section 5: the effect of replacing slow links with faster ones.
 #[test]
+#[ignore = "slow, so a release runs it"]
 fn optimisation_lowers_latency_without_losing_links() {
     let (left_alone, optimised) = (link_cost_us(Duration::ZERO), link_cost_us(Duration::from_secs(1)));
     assert!(
@@ -73,7 +74,9 @@ fn optimisation_lowers_latency_without_losing_links() {
 #[test]
 fn all_rules_hold_while_links_are_optimised_under_faults() {
     let scenario = OverlayScenario { optimise_period: Duration::from_millis(500) };
-    for (seed, failure_model) in [(201, FailureModel::Rst), (202, FailureModel::Send)] {
+    for (seed, failure_model) in
+        ovid_sim::tiers::sample([(201, FailureModel::Rst), (202, FailureModel::Send)])
+    {
         let plan = Plan { seed, failure_model, ..scenario.default_plan() };
         assert_eq!(scenario.run(&plan, None).violation, None, "{}", replay_command("ovid", &scenario, &plan));
     }

@@ -110,7 +110,7 @@ fn bank<const IS_KEYED: bool, const BUG: u8>(configuration: &str) -> Simulation<
         .invariant("balanced", |step| step.after.balances.values().sum::<i64>() == 0)
 }
 
-/// The number of runs. `.ci/long` overrides `default` through an environment variable.
+/// The number of runs. The soak overrides `default` through an environment variable.
 fn runs(default: u64) -> u64 {
     std::env::var("OVID_SERVICE_RUNS").map_or(tiers::size(1, default), |runs| runs.parse().unwrap())
 }
@@ -246,6 +246,7 @@ fn the_checkers_catch_a_refused_request_and_a_misplaced_scheduled_command() {
 }
 
 #[test]
+#[ignore = "slow, so a release runs it"]
 fn the_checker_catches_a_key_that_is_too_large_to_move() {
     #[derive(Default, PartialEq, Serialize, Deserialize)]
     struct Padding(String);

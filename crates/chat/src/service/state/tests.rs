@@ -394,6 +394,7 @@ fn the_pages_of_a_deleted_group_are_removed_gradually() {
 }
 
 #[test]
+#[ignore = "slow, so a release runs it"]
 fn memory_stays_bounded_with_a_million_messages() {
     const USERS: u64 = 2_000;
     let mut state = State::new();

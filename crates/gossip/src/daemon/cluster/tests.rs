@@ -25,7 +25,7 @@ fn members_find_each_other_through_one_contact() {
 
 #[test]
 fn all_members_detect_a_failure_without_false_positives() {
-    for seed in 0..20 {
+    for seed in 0..tiers::size(2, 20) {
         let mut network = Network::joined(seed, 30);
         network.sim.kill(7);
         let time = network.time_until(seconds(10.0), |network| network.all_know(7, MemberState::Failed));
@@ -71,7 +71,7 @@ fn an_isolated_member_causes_no_false_positives_in_others() {
 
 #[test]
 fn a_member_finds_the_others_after_all_of_them_have_restarted() {
-    for seed in 0..20 {
+    for seed in 0..tiers::size(2, 20) {
         let mut network = Network::joined(seed, 20);
         // Restart all members except member 7. They get new ids, do not know member 7, and cannot decrypt the
         // packets that it addresses to their old ids.
@@ -162,7 +162,7 @@ fn pruning_removes_a_member_everywhere_whether_it_has_failed_or_left() {
 
 #[test]
 fn stale_gossip_does_not_resurrect_a_member_that_has_left() {
-    for seed in 0..20 {
+    for seed in 0..tiers::size(2, 20) {
         let mut network = Network::joined(seed, 12);
         let now = network.sim.now;
         network.member(9).set(now, "event/1", "x").expect("short");

@@ -5,6 +5,7 @@ use super::node::Flaw;
 use super::{DhtScenario, Users};
 
 #[test]
+#[ignore = "slow, so a release runs it"]
 fn each_checker_finds_a_node_that_breaks_its_rule() {
     let calm = Plan { servers: 6, steps: 120, faults: [].into(), ..DhtScenario.default_plan() };
     let found = |flaw| run_service(&mut Users::new(&calm, flaw), &calm, None).violation;

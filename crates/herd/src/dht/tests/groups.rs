@@ -60,6 +60,7 @@ fn a_node_can_list_more_groups_than_it_has_slots_per_key() {
 }
 
 #[test]
+#[ignore = "slow, so a release runs it"]
 fn the_directory_grows_with_the_number_of_groups_and_no_key_has_many_records() {
     let mut network = Network::new(30);
     let names: SortedSet<String> =

@@ -128,7 +128,7 @@ fn with_large_drift(plan: &mut Plan, cluster: &mut Cluster) {
 
 #[test]
 fn the_correct_raft_keeps_its_guarantees() {
-    for seed in 1..=SEEDS {
+    for seed in 1..=tiers::size(3, SEEDS) {
         let plan = plan(seed);
         let violation = RaftScenario.run(&plan, None).violation;
         assert_eq!(violation, None, "{}", replay_command("ovid", &RaftScenario, &plan));
@@ -145,13 +145,14 @@ fn forks_after_rollbacks_are_reported_and_unnoticed_ones_are_caught() {
         run_service_with_rollbacks(&mut cluster, &plan, None).violation
     };
     let seeds = (1..RUNS).filter(|seed| seed % 4 >= 2);
-    for seed in seeds.clone().take(20) {
+    for seed in seeds.clone().take(tiers::size(2, 20)) {
         assert_eq!(run(seed, true), None, "seed {seed}");
     }
     let caught = seeds.filter_map(|seed| Some((seed, run(seed, false)?)));
-    let caught: Vec<_> = caught.filter(|(_, it)| it.checker == "safe or reported").take(3).collect();
+    let caught: Vec<_> =
+        caught.filter(|(_, it)| it.checker == "safe or reported").take(tiers::size(1, 3)).collect();
     println!("{caught:#?}");
-    assert_eq!(caught.len(), 3);
+    assert_eq!(caught.len(), tiers::size(1, 3));
 }
 
 #[test]

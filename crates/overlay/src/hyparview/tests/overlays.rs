@@ -53,7 +53,7 @@ fn survivors_reconnect_and_become_quiet() {
 
 #[test]
 fn two_halves_reconnect_after_a_partition() {
-    for seed in 0..2 {
+    for seed in tiers::sample(0..2) {
         let mut net = Net::joined(40, Options::default(), seed, seconds(60));
         assert_eq!(roots(&net), [Peer(0)], "seed {seed}");
         net.sim.partition(|id| id < 20);
@@ -85,7 +85,7 @@ fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
     // The nodes are killed after `age` seconds and restart `away` seconds later. The pairs cover four states
     // of the survivors' island name at the restart: new, established, about to expire, and long expired.
     for (age, away) in [(5, 1), (30, 1), (30, 8), (30, 15), (30, 40)] {
-        for seed in 0..12 {
+        for seed in 0..tiers::size(2, 12) {
             let mut net = Net::joined(16, Options::default(), seed, seconds(age));
             for id in dead {
                 net.kill(id);
@@ -103,12 +103,12 @@ fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
             assert_eq!(roots(&net), [Peer(0)], "{case}");
         }
     }
-    assert!(islands >= 15, "only {islands} of 60 runs split into islands");
+    assert!(islands >= tiers::size(1, 15), "only {islands} runs split into islands");
 }
 
 #[test]
 fn a_young_overlay_that_loses_its_contact_and_half_of_its_nodes_stays_connected() {
-    for seed in 0..600 {
+    for seed in (0..600).step_by(tiers::size(6, 1)) {
         // After 400 ms, most passive views are still empty.
         let age = Duration::from_millis(if seed < 100 { 2500 } else { 400 });
         let mut net = Net::joined(6, Options::default(), seed, age);

@@ -151,6 +151,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 20, ..ProptestConfig::default() })]
     #[test]
+    #[ignore = "slow, so a release runs it"]
     fn the_overlay_reconnects_after_crashes_joins_and_leaves(
         seed: u64, events in proptest::collection::vec((0_u8..4, 0_usize..30, 0_u64..4_000), 1..40),
     ) {

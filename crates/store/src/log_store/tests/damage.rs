@@ -42,12 +42,13 @@ fn segments(files: &Memory) -> Vec<String> {
 
 #[test]
 fn a_changed_byte_is_detected_and_loses_at_most_its_entry() {
+    let stride = if std::env::var_os("OVID_ALL_SEEDS").is_some() { 1 } else { 7 };
     for (seed, with) in [(20, 0x01), (21, 0xFF)] {
         let (files, model) = stored(seed, 45);
         for name in segments(&files) {
             let bytes = files.bytes(&name);
             let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            for at in 0..end {
+            for at in (0..end).step_by(stride) {
                 let damaged = files.copy();
                 damaged.damage(&name, |bytes| bytes[at] ^= with);
                 let mut opened = open(&damaged).expect("opened");

@@ -186,7 +186,8 @@ fn check(files: &Memory, states: &[Rowset], upto: usize, context: &str) -> usize
 fn rows_of_the_older_database_version_are_opened_after_any_crash() {
     // The file is rewritten from scratch for each crash point, which is slow. So by default the crash is
     // injected at only a sample of the file system calls.
-    let (seeds, stride) = seeds().map_or((1, 17), |seeds| (seeds, 1));
+    let (seeds, stride) = seeds()
+        .map_or((1, if std::env::var_os("OVID_ALL_SEEDS").is_some() { 17 } else { 67 }), |seeds| (seeds, 1));
     let mut crashes = 0_u64;
     for seed in 0..seeds {
         let (changes, states) = script(seed);

@@ -1,0 +1,325 @@
+# The jobs of the three tiers: commit, release and soak. .github/CONTRIBUTING.md says how to run them.
+#
+# A rule is a job, and its recipe is one bash script. `job` runs it within `minutes`, and skips it if it has passed with
+# the same script and `inputs`. Those are paths, of which the last that covers a file decides; `-` excludes. A job
+# without inputs always runs.
+#
+# A tier lists its jobs in lanes, the longest first. `tier` runs the lanes in this order:
+#   first       cheap lints, installations, builds and the quick tests
+#   busy        tests that partly wait, two per core
+#   compute     tests that use one core all the time, one per core
+#   waiting     tests that mostly wait and have real deadlines, three per core; beside them, one at a time,
+#   background  compilers, at the lowest priority
+#   alone       tests that need the whole machine
+
+SHELL = .ci/job
+.SHELLFLAGS = $(before) $@ $(minutes) $(inputs)
+.ONESHELL:
+# Many jobs have the name of a folder.
+MAKEFLAGS += --always-make
+
+minutes = 20
+inputs = $(code)
+
+code = . -docs -README.md -ARCHITECTURE.md -CHANGELOG.md -.github -.ci .ci/environment .ci/tools
+program = $(code) -tests tests/chatroom
+tester = $(program) $(addprefix -crates/,chat gossip grid herd irc kvs labs service sim store testbed) -clients
+services = $(program) $(addprefix -crates/,course engine maelstrom stepper systems) -grading -labs -master
+
+python = target/ci-python/bin/python
+cargo-test = cargo test --locked --no-fail-fast
+# The system tests' program has assertions, and the others are what users run.
+ifeq ($(tier),commit)
+ovid = $(CURDIR)/target/debug/ovid
+build = build/tests tools
+else
+ovid = $(CURDIR)/target/release/ovid
+build = build/release tools
+endif
+with-ovid = export OVID_BIN=$(ovid)
+grade = OVID_BIN=$(ovid) python3 grading/grading.py
+labs = commit paxos raft chain bayou
+restricted = docker-root docker-user ubuntu
+
+# Installations and builds
+
+tools: private inputs = .ci/tools
+tools:
+	.ci/tools
+
+build/%: private inputs =
+build/tests:
+	cargo test --locked --no-run
+	cargo test --locked --no-run --test system
+# Two steps, so that each stays within its limit.
+build/release-libraries:
+	timeout --foreground 18m cargo build --locked --release --lib || [ $$? = 124 ]
+build/release: build/release-libraries
+	cargo build --locked --release
+
+# Each commit
+
+cheap-lints = lint/format $(addprefix lint/,python shell javascript starters)
+lint/% documentation site: private inputs = .
+$(cheap-lints): private minutes = 5
+lint/format:
+	.ci/lints format
+$(filter-out lint/format,$(cheap-lints)): lint/%: tools
+	.ci/lints $*
+lint/rust lint/features: lint/%:
+	$(idle) .ci/lints $*
+lint/dependencies: tools
+	.ci/lints dependencies
+documentation:
+	RUSTDOCFLAGS="-D warnings" $(idle) cargo doc --locked --no-deps --quiet
+site: tools
+	.ci/site
+# Linux shares the CPUs among sessions first, and only then among a session's processes.
+idle = sh -c 'echo 19 2>/dev/null >/proc/self/autogroup; exec nice -n 19 "$$@"' idle
+
+# The README's command.
+quick: private inputs = .
+quick: build/tests tools
+	$(cargo-test)
+
+rust-modules = bench:: server::chat server::gossip server::herd
+system-tests = system/others system/bench system/chat system/gossip system/herd
+system/bench: private filter = bench::
+system/chat: private filter = server::chat
+system/gossip: private filter = server::gossip
+system/herd: private filter = server::herd
+system/others: private filter = $(addprefix --skip=,$(rust-modules))
+$(system-tests): build/tests tools
+	$(with-ovid)
+	$(cargo-test) --test system -- --test-threads=3 $(filter)
+
+python-files = $(basename $(notdir $(wildcard tests/python/test_*.py)))
+quick-files = $(filter test_%,$(file <tests/python.rs))
+# These use the machine's own ports.
+port-files = test_containers test_grading_autograder test_grading_ovid_program test_grading_traces test_grading_ways \
+	test_starters
+# Only a release runs these, since other files test the same code with fewer seeds.
+sweep-files = test_episode_ends test_system_anomalies
+longest-files = test_docs test_class test_virtual_time test_search test_systems test_system_commands \
+	test_system_faults test_system_files test_system_regressions test_master
+other-files = $(filter-out $(quick-files) $(port-files) $(sweep-files) $(longest-files),$(python-files))
+python-tests = $(addprefix python/,$(longest-files) $(other-files))
+$(python-tests) $(addprefix python/,$(sweep-files)): python/%: $(build)
+	$(with-ovid)
+	python3 tests/python/run.py $*
+python/ports: $(build)
+	$(with-ovid)
+	python3 tests/python/run.py $(port-files)
+python/test_docs: private inputs = .
+python/client: $(build)
+	$(with-ovid)
+	cd clients/python && PYTHONPATH=src ../../$(python) -m unittest discover -v -s tests
+
+grade/%: private inputs = $(program)
+grade/chatroom: $(build)
+	$(grade) --jobs 1
+# From here on the chat room stands for the other labs, which get one generated test.
+$(addprefix grade/,$(labs)): grade/%: $(build)
+	$(grade) --lab $* $(firstword $(wildcard labs/$*/reference) labs/$*/solution) -k generated/seed-1 --search 1
+real-time/%: private inputs = $(program)
+real-time/chatroom: $(build)
+	$(grade) --jobs 2 --real-time
+$(addprefix real-time/,$(labs)): real-time/%: $(build)
+	$(grade) --lab $* --real-time -k generated/seed-1
+
+platforms = tests/python/platforms.py $(ovid) --jobs 1
+platform/%: private inputs = $(tester) tests/python
+$(addprefix platform/,$(restricted)): platform/%: $(build)
+	$(platforms) --shared --platforms $* --labs chatroom --parts correct wrong
+platform/replay: $(build)
+	$(platforms) --shared --labs raft glomers --parts replay
+
+cpython/%: private inputs = $(tester) tests/systems
+cpython/sample: $(build)
+	tests/systems/cpython.py $(ovid) --sample
+
+netns-tests = netns/overlay netns/machines netns/homes netns/consul
+netns/%: private inputs = $(services) tests/netns
+$(netns-tests): netns/%: $(build)
+	NODE_PATH=$(CURDIR)/target/ci-node/node_modules $(python) tests/netns/$*.py --server $(ovid)
+
+faults = kill,freeze,wipe,cut
+chaos-tests = chaos/herd chaos/shards chaos/chat chaos/jetstream chaos/keys chaos/kvs
+chaos/%: private inputs = $(services)
+chaos/kvs: private flags = --seconds 10 --faults $(faults),full
+chaos/shards: private flags = --shards 4 --seconds 15 --rate 20 --faults $(faults)
+chaos/jetstream: private flags = --engine jetstream --seed 2 --seconds 12 --faults $(faults)
+chaos/chat: private flags = --service chat --seconds 15 --faults $(faults),full
+chaos/keys: private flags = --service keys --seconds 12 --faults $(faults),full
+# Without `wipe`: it takes a minute until conversations are back on an emptied disk.
+chaos/herd: private flags = --service herd --seconds 20 --faults kill,freeze,cut
+$(chaos-tests): $(build)
+	$(ovid) chaos $(flags)
+
+ifeq ($(tier),commit)
+first: $(cheap-lints) build/tests lint/dependencies site quick
+busy: python/ports $(addprefix python/,$(longest-files)) $(system-tests) grade/chatroom \
+	$(addprefix platform/,$(restricted) replay) $(python-tests) $(addprefix grade/,$(labs)) python/client cpython/sample
+waiting: $(addprefix real-time/,chatroom $(labs)) $(netns-tests) $(chaos-tests)
+background: lint/rust lint/features documentation
+compute alone:
+endif
+
+# A release and the soak. A release has the seed 1.
+
+ifneq ($(tier),commit)
+is-soak = $(filter soak,$(tier))
+# $(call size,RELEASE,SOAK)
+size = $(if $(is-soak),$2,$1)
+# The first of a round's seeds. No two rounds share one.
+first-seed = $(call size,1,$(seed)000)
+$(if $(is-soak),$(eval minutes = 120))
+
+# The README's first command, which builds the reduced program.
+grade/readme: private inputs = $(tester)
+grade/readme: build/release
+	python3 grading/grading.py -k generated/seed-1 --search 1
+
+checked-labs = $(addprefix lab/,bayou raft paxos chain commit chatroom shards glomers)
+lab/%: private inputs = $(program)
+$(checked-labs): lab/%: $(build)
+	$(ovid) grade --lab $* --check --jobs 1 $(call size,,--seed $(seed))
+own-solutions = $(addprefix own/,$(labs))
+own/%: private inputs = $(program)
+$(own-solutions): own/%: $(build)
+	$(grade) --lab $* --real-time --jobs 2 $(call size,,--seed $(seed))
+threaded = $(patsubst tests/python/%,%,$(wildcard tests/python/solutions/*/*-threads))
+solutions/%: private inputs = $(tester) tests/python/solutions tests/oracle/hashicorp
+$(threaded): solutions/%: $(build)
+	$(ovid) grade --lab $(notdir $(*:-threads=)) tests/python/$@ --jobs 1 --seed $(seed)
+solutions/hashicorp: $(build)
+	.ci/tools hashicorp
+	$(ovid) grade --lab raft tests/oracle/hashicorp --jobs 1 --seed $(seed)
+
+# The labs' own wrong solutions are in `lab`. The soak asks for 9 of 10 seeds.
+bug-shards = $(addprefix bugs/,1 2 3 4 5 6 7 8)
+bugs/%: private inputs = $(tester) tests/bugs.py tests/bugs.json tests/bug_grader.py tests/python/solutions tests/systems
+tools/findings: private inputs = tests/systems/findings.py tests/systems/findings-requirements.txt
+tools/findings: tools
+	PYTHONPATH=tests/systems python3 -c 'import findings; findings.install()'
+$(bug-shards): bugs/%: $(build) tools/findings
+	tests/bugs.py $(ovid) --shard $*/$(words $(bug-shards)) \
+		$(call size,-k examples/ -k solutions/ -k findings/,--seed $(first-seed) --seeds 10)
+
+# A release tries each test, wrong solution and replay on one of the platforms.
+platform-labs = $(addprefix platform/,bayou raft paxos chain commit glomers $(call size,,chatroom))
+$(platform-labs): platform/%: $(build)
+	$(platforms) --labs $* $(call size,--shared --parts correct wrong,)
+
+system-files = $(addprefix examples/systems/,$(addsuffix /system.toml,etcd nats queue redis register) etcd/upgrade.toml) \
+	$(wildcard tests/systems/*.toml tests/systems/disk/*.toml)
+safe-systems = $(addprefix safe/,$(system-files))
+search = --seed $(first-seed) --seeds 100 --budget $(call size,45,300) --jobs 1
+safe/%: private inputs = $(program) tests/systems
+$(safe-systems): safe/%: $(build)
+	PATH=$(dir $(ovid)):$(CURDIR)/target/ci-python/bin:$$PATH ovid test $* $(search) --store target/systems/$*
+safe/bank: $(build)
+	tests/systems/disk/bank $(ovid) $(search)
+ext4: private inputs = $(tester)
+ext4: build/tests
+	target/debug/examples/ext4 $(call size,10,100)
+
+seeded-crates = $(addprefix seeds/,herd gossip service chat overlay log kvs labs store testbed sim server maelstrom \
+	systems trace agent checkers grid irc engine stepper)
+seeds/%: private inputs = $(code) -tests/python
+all-seeds = OVID_ALL_SEEDS=1 RUST_TEST_THREADS=1 PROPTEST_CASES= PROPTEST_RNG_SEED=$(seed) $(call size,,OVID_SERVICE_RUNS=200)
+# With the root's features, the crates need no second build.
+$(seeded-crates): seeds/%: build/tests
+	$(all-seeds) $(cargo-test) --package ovid --package ovid-$* --lib -- --include-ignored \
+		--skip scenarios::tests --skip simulated::tests
+seeds/root: build/tests tools
+	$(all-seeds) $(cargo-test) --package ovid --lib --examples --test all -- --include-ignored --skip python:: --skip course::
+seeds/linux: build/tests tools
+	$(all-seeds) $(cargo-test) --package ovid --package ovid-engine --package ovid-stepper --test linux --test stepper \
+		--test shortcuts --test preemption
+sampled-files = $(foreach it,$(python-files),$(if $(findstring @tiers.,$(file <tests/python/$(it).py)),$(it)))
+sampled-tests = $(addprefix seeds/,$(sampled-files))
+$(sampled-tests): private inputs = $(code)
+$(sampled-tests): seeds/%: $(build)
+	$(with-ovid)
+	python3 tests/python/run.py --release $*
+
+simulations: private inputs = $(services)
+simulations: $(build)
+	scenarios=$$($(ovid) sim list | grep -o '^[a-z][a-z-]*')
+	for flags in $$scenarios 'keys --servers 4 --failure-model send'; do
+		$(ovid) sim $$flags --seed $(first-seed) --runs $(call size,20,200) --jobs 1 || failed=1
+	done
+	[ -z "$${failed:-}" ]
+simulations/herd: private inputs = $(services)
+simulations/herd: $(build)
+	$(ovid) sim herd --seed $(first-seed) --runs 1000 --jobs 1
+
+long-chaos = $(addprefix chaos/long-,kvs chat gossip keys herd)
+$(long-chaos): chaos/long-%: $(build)
+	$(ovid) chaos --service $* --seed $(seed) --seconds $(call size,60,300) \
+		--faults $(faults)$(if $(filter kvs chat keys,$*),$(comma)full)
+comma = ,
+netns/homes-in-time: $(build)
+	python3 tests/netns/homes.py --server $(ovid) --within 2
+
+cpython/all: $(build)
+	tests/systems/cpython.py $(ovid) --seed $(seed)
+servers: private inputs = $(tester) tests/systems/servers
+servers: $(build)
+	SEED=$(seed) tests/systems/servers/run $(ovid)
+compose: private inputs = $(tester) tests/systems/compose tests/python
+compose: $(build)
+	tests/systems/compose/debian_images.py
+	tests/systems/compose/with-docker tests/systems/compose/compare.py $(ovid) --seeds $(call size,2,12)
+	# The tests of the stand-in for `docker` expect these answers.
+	tests/systems/compose/with-docker tests/python/programs/docker_session.sh debian-redis
+slurm: private inputs = $(tester) .ci/slurm tests/python
+slurm: $(build)
+	OVID_BIN=$(ovid) .ci/slurm python3 tests/python/run.py test_slurm
+
+# The latest comes first. A release is upgraded from that one, and the soak from all.
+releases = 86bc1ce9 $(call size,,fefb6314 57b29c28 5c4e4beb e5f38d5 d053322)
+$(addprefix build/,$(releases)): build/%:
+	.ci/old-release $*
+upgrade/%: private inputs = $(program) tests/upgrade
+$(addprefix upgrade/,$(releases)): upgrade/%: $(build) build/%
+	export PYTHONPATH=clients/python/src
+	$(python) tests/upgrade/rolling.py $* "$$(.ci/old-release $*)" $(ovid)
+	$(if $(filter 5c4e4beb,$*),$(python) tests/upgrade/herd_mail.py "$$(.ci/old-release $*)" $(ovid))
+upgrade/graders: $(build)
+	for release in 86bc1ce9 fefb6314; do python3 tests/upgrade/virtual_time.py $$release $(ovid); done
+
+arm64-parts = $(addprefix arm64/6.12/,stepper linux engine labs) $(call size,,$(addprefix arm64/6.1/,stepper linux engine labs))
+arm64/%: private inputs = $(tester) .ci/arm64 .ci/arm64-rust
+build/arm64: tools
+	.ci/arm64 build $(call size,6.12,6.12 6.1)
+$(arm64-parts): arm64/%: build/arm64
+	.ci/arm64 test $(subst /, ,$*)
+lint/arm64: tools
+	.ci/stepper arm64
+
+# The wheels with their own optimised builds are left to the soak.
+packages = $(addprefix package/,$(call size,tester msrv deb wheels,crates git wheel student))
+package/%: private inputs = $(program) .ci/packages .ci/service
+$(packages): package/%: $(build)
+	.ci/packages $*
+package/service: $(build)
+	.ci/service $(ovid)
+oracles = oracle/raft oracle/proto
+oracle/%: private inputs = $(services) tests/oracle tests/proto
+oracle/raft:
+	ORACLE_FIRST=$(first-seed) ORACLE_SEEDS=$(call size,50,1000) .ci/oracle tests/oracle
+oracle/proto: tools
+	OVID_PYTHON=$(CURDIR)/$(python) .ci/oracle tests/proto
+	$(python) clients/python/generate.py --check
+
+first: tools build/release build/tests tools/findings build/arm64 $(addprefix build/,$(releases))
+busy:
+compute: $(arm64-parts) $(checked-labs) $(bug-shards) $(platform-labs) $(seeded-crates) seeds/root seeds/linux \
+	simulations $(call size,,simulations/herd) $(threaded) solutions/hashicorp cpython/all servers compose \
+	$(safe-systems) safe/bank $(addprefix python/,$(sweep-files)) $(sampled-tests) ext4 upgrade/graders slurm
+waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
+background:
+alone: $(packages) oracle/raft $(call size,oracle/proto package/service lint/arm64 grade/readme netns/homes-in-time,)
+endif

@@ -71,7 +71,7 @@ lint/rust lint/features: lint/%:
 lint/dependencies: tools
 	.ci/lints dependencies
 documentation:
-	RUSTDOCFLAGS="-D warnings" $(idle) cargo doc --locked --no-deps --quiet
+	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --quiet
 site: tools
 	.ci/site
 # Linux shares the CPUs among sessions first, and only then among a session's processes.
@@ -130,7 +130,7 @@ $(addprefix real-time/,$(labs)): real-time/%: $(build)
 platforms = tests/python/platforms.py $(ovid) --jobs 1
 platform/%: private inputs = $(tester) tests/python
 $(addprefix platform/,$(restricted)): platform/%: $(build)
-	$(platforms) --shared --platforms $* --labs chatroom --parts correct wrong
+	$(platforms) --shared --platforms $* --labs chatroom --parts correct
 platform/replay: $(build)
 	$(platforms) --shared --labs raft glomers --parts replay
 
@@ -159,9 +159,9 @@ $(chaos-tests): $(build)
 ifeq ($(tier),commit)
 first: $(cheap-lints) build/tests lint/dependencies site quick
 busy: python/ports $(addprefix python/,$(longest-files)) $(system-tests) grade/chatroom \
-	$(addprefix platform/,$(restricted) replay) $(python-tests) $(addprefix grade/,$(labs)) python/client cpython/sample
+	$(addprefix platform/,$(restricted)) $(python-tests) $(addprefix grade/,$(labs)) python/client cpython/sample
 waiting: $(addprefix real-time/,chatroom $(labs)) $(netns-tests) $(chaos-tests)
-background: lint/rust lint/features documentation
+background: lint/rust lint/features
 compute alone:
 endif
 
@@ -207,7 +207,7 @@ $(bug-shards): bugs/%: $(build) tools/findings
 		$(call size,-k examples/ -k solutions/ -k findings/,--seed $(first-seed) --seeds 10)
 
 # A release tries each test, wrong solution and replay on one of the platforms.
-platform-labs = $(addprefix platform/,bayou raft paxos chain commit glomers $(call size,,chatroom))
+platform-labs = $(addprefix platform/,bayou raft paxos chain commit glomers chatroom)
 $(platform-labs): platform/%: $(build)
 	$(platforms) --labs $* $(call size,--shared --parts correct wrong,)
 
@@ -316,10 +316,10 @@ oracle/proto: tools
 
 first: tools build/release build/tests tools/findings build/arm64 $(addprefix build/,$(releases))
 busy:
-compute: $(arm64-parts) $(checked-labs) $(bug-shards) $(platform-labs) $(seeded-crates) seeds/root seeds/linux \
+compute: $(arm64-parts) $(checked-labs) $(bug-shards) $(platform-labs) platform/replay $(seeded-crates) seeds/root seeds/linux \
 	simulations $(call size,,simulations/herd) $(threaded) solutions/hashicorp cpython/all servers compose \
 	$(safe-systems) safe/bank $(addprefix python/,$(sweep-files)) $(sampled-tests) ext4 upgrade/graders slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
 background:
-alone: $(packages) oracle/raft $(call size,oracle/proto package/service lint/arm64 grade/readme netns/homes-in-time,)
+alone: $(packages) oracle/raft $(call size,oracle/proto package/service lint/arm64 documentation grade/readme netns/homes-in-time,)
 endif

@@ -37,4 +37,4 @@ jobs:
       - name: Allow mounts in user namespaces
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Run the checks
-        run: .ci/run 'lint/*' quick grade/chatroom documentation site
+        run: .ci/run 'lint/*' quick grade/chatroom site

@@ -13,6 +13,7 @@ from unittest import mock
 
 import packages  # noqa: F401
 import test_system_labs
+import tiers
 from debuggers import DEBUGPY, Editor, Terminal
 from echo_lab import write
 from grading_support import CHECKOUT, GRADER, InSandbox
@@ -264,6 +265,7 @@ class OtherLabs(Student):
         self.check(test_system_labs.SHORT, ["--lab", lab], "app.py", "connection.sendall", "connection", "n1")
 
 
+@tiers.release_only
 class InContainer(OtherLabs):
     before = (sys.executable, CHECKOUT / "tests" / "python" / "restricted.py", "docker")
 

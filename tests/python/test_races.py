@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import unittest
 
+import tiers
 from grading_support import CHECKOUT, DEFAULT_CLOCK, grade
 from systems import OVID, InFolder
 
@@ -60,6 +61,7 @@ class Races(InFolder):
             )
             self.assertRegex(text, r"perhaps in a deadlock:\n +goroutine .*\n +main\.go:\d+ in main\.")
 
+    @tiers.release_only
     def test_a_command_meets_a_timers_thread_just_after_its_unlock(self):
         folder = self.wrong("raft-threads", "race-lost-wakeup", "python")
         found = self.grade(

@@ -1,5 +1,6 @@
 """`ovid test`: what worked in 0.4.0 still works."""
 
+import contextlib
 import os
 import shutil
 import socket
@@ -91,8 +92,8 @@ class Upgrade(InFolder):
 
 class MachineSockets(InFolder):
     def bind(self, kind):
-        # Hosts have their own /tmp, but see the machine's /var/tmp.
-        folder = tempfile.TemporaryDirectory(dir="/var/tmp")
+        # Hosts have their own /tmp, but see the user's home.
+        folder = tempfile.TemporaryDirectory(dir=Path.home())
         self.addCleanup(folder.cleanup)
         self.path = Path(folder.name, "socket")
         bound = socket.socket(socket.AF_UNIX, kind)
@@ -108,18 +109,25 @@ class MachineSockets(InFolder):
         return self.ovid("--seed=1", status=status)
 
     def test_a_listed_stream_reaches_a_slow_process_of_the_machine(self):
-        def echo():
-            with listener.accept()[0] as stream:
+        def echo(stream):
+            with stream:
                 time.sleep(0.2)
                 while data := stream.recv(1 << 16):
                     stream.sendall(data)
 
+        def serve():
+            # A seed runs several times.
+            with contextlib.suppress(OSError):
+                while True:
+                    threading.Thread(target=echo, args=[listener.accept()[0]], daemon=True).start()
+
         listener = self.bind(socket.SOCK_STREAM)
         listener.listen()
         self.assertIn("`machine-sockets`", self.run_client(ECHO_CLIENT, is_listed=False, status=2))
-        server = threading.Thread(target=echo, daemon=True)
+        server = threading.Thread(target=serve, daemon=True)
         server.start()
         self.run_client(ECHO_CLIENT)
+        listener.shutdown(socket.SHUT_RDWR)
         server.join()
         listener.close()
         self.assertIn("ConnectionRefusedError", self.run_client(ECHO_CLIENT, status=1))

@@ -48,6 +48,7 @@ tools:
 	.ci/tools
 
 build/%: private inputs =
+build/tests quick: private minutes = 40
 build/tests:
 	cargo test --locked --no-run
 	cargo test --locked --no-run --test system
@@ -61,7 +62,6 @@ build/release: build/release-libraries
 
 cheap-lints = lint/format $(addprefix lint/,python shell javascript starters)
 lint/% documentation site: private inputs = .
-$(cheap-lints): private minutes = 5
 lint/format:
 	.ci/lints format
 $(filter-out lint/format,$(cheap-lints)): lint/%: tools

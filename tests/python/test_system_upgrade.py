@@ -117,17 +117,20 @@ class MachineSockets(InFolder):
 
         def serve():
             # A seed runs several times.
-            with contextlib.suppress(OSError):
-                while True:
+            while not is_done.is_set():
+                with contextlib.suppress(socket.timeout):
                     threading.Thread(target=echo, args=[listener.accept()[0]], daemon=True).start()
 
         listener = self.bind(socket.SOCK_STREAM)
         listener.listen()
+        listener.settimeout(0.1)
+        is_done = threading.Event()
+        self.addCleanup(is_done.set)
         self.assertIn("`machine-sockets`", self.run_client(ECHO_CLIENT, is_listed=False, status=2))
         server = threading.Thread(target=serve, daemon=True)
         server.start()
         self.run_client(ECHO_CLIENT)
-        listener.shutdown(socket.SHUT_RDWR)
+        is_done.set()
         server.join()
         listener.close()
         self.assertIn("ConnectionRefusedError", self.run_client(ECHO_CLIENT, status=1))

@@ -56,7 +56,8 @@ fn a_closed_port_and_a_deleted_folder_are_problems() {
     drop(taken);
     wait_for_health(&boxes);
     put(port, "a");
-    fs::remove_dir_all(boxes.data_of(0)).expect("removed");
+    // The server may create a file meanwhile.
+    wait_until("the folder is removed", || fs::remove_dir_all(boxes.data_of(0)).is_ok());
     wait_for_problem(&boxes, "was deleted, moved or replaced");
     assert_eq!(kv(port, "PUT", "b"), None);
 }

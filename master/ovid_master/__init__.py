@@ -3,6 +3,6 @@
 import os
 
 # As in Cargo.toml.
-VERSION = "0.4.0"
+VERSION = "0.5.0"
 # The folder with `master`, `grading` and `labs`.
 CHECKOUT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__))))

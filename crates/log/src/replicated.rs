@@ -79,7 +79,7 @@ pub struct Identity {
     /// The incarnation: a number that differs on every start of this member.
     pub life: u64,
     /// For connectionless transports: the interval between `Hello` messages, and the number of other members.
-    /// `Hello` is repeated until that many members are known.
+    /// `Hello` is repeated until that many members have sent theirs.
     pub greets: Option<(Duration, usize)>,
 }
 

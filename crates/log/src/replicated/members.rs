@@ -78,7 +78,8 @@ impl Members {
         if self.greet_at.is_none_or(|at| at > now) {
             return false;
         }
-        let all = self.peers.len() >= others;
+        // Any message reveals a member's address, but only its `Hello` has its name and its feature level.
+        let all = self.known.values().filter(|known| known.life.is_some()).count() >= others;
         self.greet_at = (!all).then(|| now + every);
         !all
     }
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn without_links_hello_is_repeated_until_all_members_are_known() {
+    fn without_links_hello_is_repeated_until_all_members_have_sent_theirs() {
         let every = Duration::from_millis(500);
         let mut members = members(Some((every, 1)));
         assert_eq!(members.greet_at(), None);
@@ -224,7 +225,9 @@ mod tests {
         assert!(!members.take_greeting_due(Time::ZERO), "the next Hello is not due yet");
         assert_eq!(members.greet_at(), Some(Time::ZERO + every));
         members.on_message(Time::ZERO, Peer(1), ANN, None);
-        assert!(!members.take_greeting_due(Time::ZERO + every));
+        assert!(members.take_greeting_due(Time::ZERO + every), "ann's Hello was lost");
+        members.on_message(Time::ZERO, Peer(1), ANN, Some(hello(5)));
+        assert!(!members.take_greeting_due(Time::ZERO + 2 * every));
         assert_eq!(members.greet_at(), None);
         members.on_message(Time::ZERO, Peer(1), MemberId(8), None);
         assert_eq!(members.greet_at(), Some(Time::ZERO + every), "ann may run elsewhere now");

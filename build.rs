@@ -31,9 +31,9 @@ const FOLDERS: [(&str, &[&str]); 13] = [
 /// The text of the lab for students.
 const FILE: &str = "docs/lab/chatroom.md";
 /// The crates that the features `service` and `s3` need.
-const CRATES: [&str; 13] = [
-    "agent", "checkers", "engine", "grid", "log", "overlay", "server", "service", "sim", "stepper", "store",
-    "testbed", "trace",
+const CRATES: [&str; 14] = [
+    "agent", "checkers", "engine", "grid", "log", "overlay", "server", "service", "sim", "sorted", "stepper",
+    "store", "testbed", "trace",
 ];
 
 fn main() {

@@ -41,8 +41,6 @@ mod registry;
 pub mod rng;
 mod secrets;
 mod setup;
-#[doc(hidden)]
-pub mod sorted;
 #[cfg(feature = "service")]
 mod sql;
 mod storage;
@@ -104,6 +102,8 @@ pub use self::work::{CommandExit, CommandResult, Done, HostCommand, PasswordCost
 pub use crate::grid::Port;
 use crate::health::Vitals;
 use crate::time::Time;
+#[doc(hidden)]
+pub use ovid_sorted as sorted;
 
 /// An ID by which an agent refers to another agent (in the chatroom lab, another server). IDs are local to a
 /// host, so other hosts use different IDs for the same agent. An ID stays the same for the lifetime of the

@@ -3,9 +3,10 @@
 #[path = "without_gdb.rs"]
 mod gdb;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+
+use ovid_sorted::SortedSet;
 
 pub use self::gdb::Gdb;
 use crate::net::Network;
@@ -209,7 +210,7 @@ impl Stepper {
     }
 
     /// Cannot be called.
-    pub fn notices(&self) -> &BTreeSet<Notice> {
+    pub fn notices(&self) -> &SortedSet<Notice> {
         match self.0 {}
     }
 }

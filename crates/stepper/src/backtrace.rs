@@ -30,9 +30,9 @@ pub enum StackScope {
 #[non_exhaustive]
 pub struct Dumps {
     /// By the id of the process.
-    pub texts: std::collections::BTreeMap<i32, Vec<u8>>,
+    pub texts: ovid_sorted::SortedMap<i32, Vec<u8>>,
     /// Why the text of a process may be missing or incomplete.
-    pub failures: std::collections::BTreeMap<i32, String>,
+    pub failures: ovid_sorted::SortedMap<i32, String>,
 }
 
 /// What executes a process's code, and therefore knows its stacks.

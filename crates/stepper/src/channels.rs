@@ -17,11 +17,11 @@ pub(crate) mod parcels;
 mod pipes;
 pub(crate) mod sockets;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 
 use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLRDNORM, POLLWRBAND, POLLWRNORM, c_int};
+use ovid_sorted::{SortedMap, SortedSet};
 
 use self::backlog::Backlog;
 use self::counters::Counter;
@@ -34,21 +34,21 @@ use crate::files::Ino;
 
 #[derive(Clone, Default)]
 pub(crate) struct Channels {
-    open: BTreeMap<Id, Description>,
-    counters: BTreeMap<Id, Counter>,
-    pipes: BTreeMap<Id, Pipe>,
-    sockets: BTreeMap<Id, Socket>,
-    parcels: BTreeMap<Id, Parcel>,
+    open: SortedMap<Id, Description>,
+    counters: SortedMap<Id, Counter>,
+    pipes: SortedMap<Id, Pipe>,
+    sockets: SortedMap<Id, Socket>,
+    parcels: SortedMap<Id, Parcel>,
     /// The named pipes that are open, and the sockets that are bound.
-    names: BTreeMap<Name, Id>,
+    names: SortedMap<Name, Id>,
     /// The names that the host has created outside its folders.
-    created: BTreeSet<Name>,
+    created: SortedSet<Name>,
     latest_id: u64,
     autobinds: u32,
     /// What each running program has yet to learn.
-    inboxes: BTreeMap<u64, Inbox>,
+    inboxes: SortedMap<u64, Inbox>,
     /// The programs that may have a thread to wake.
-    woken: BTreeSet<u64>,
+    woken: SortedSet<u64>,
     /// About how much memory was taken since the total was last checked.
     unchecked_bytes: usize,
 }
@@ -189,7 +189,7 @@ impl Channels {
     }
 
     /// The programs whose channels have had a wake since the last call.
-    pub(crate) fn take_woken(&mut self) -> BTreeSet<u64> {
+    pub(crate) fn take_woken(&mut self) -> SortedSet<u64> {
         std::mem::take(&mut self.woken)
     }
 

@@ -42,13 +42,14 @@ mod store;
 mod tests;
 mod watches;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use self::durability::Disk;
 pub use self::handle::Files;
@@ -62,23 +63,23 @@ use crate::{EPOCH_NS, MountSource, RootMount};
 
 #[derive(Clone)]
 pub(crate) struct FileSystem {
-    inodes: BTreeMap<Ino, Inode>,
+    inodes: SortedMap<Ino, Inode>,
     next_inode: Ino,
-    roots: BTreeMap<Ino, Root>,
+    roots: SortedMap<Ino, Root>,
     /// A container's mounts, by their tops.
-    mounts: BTreeMap<Ino, Rc<RootMount>>,
+    mounts: SortedMap<Ino, Rc<RootMount>>,
     /// The real folders of its earlier roots, from which its volumes may still have files.
-    former_images: BTreeSet<PathBuf>,
+    former_images: SortedSet<PathBuf>,
     store: Rc<Store>,
     /// The files of images that programs have been given, by their real paths.
-    lent: BTreeMap<PathBuf, Ino>,
+    lent: SortedMap<PathBuf, Ino>,
     /// The files that were copied for writing after a program had opened the shared original.
     superseded: Vec<Ino>,
     /// The space that the host's changes take, and its limit.
     used_pages: u64,
     pages_max: u64,
     /// The files that have a shared, writable mapping.
-    mapped: BTreeSet<Ino>,
+    mapped: SortedSet<Ino>,
     disk: Disk,
     orphans: Orphans,
     watches: Watches,
@@ -114,17 +115,17 @@ impl FileSystem {
     /// A file system without folders, which keeps its real files in a new folder inside `temporary`.
     pub(crate) fn new(temporary: &Path) -> io::Result<Self> {
         Ok(Self {
-            inodes: BTreeMap::new(),
+            inodes: SortedMap::new(),
             next_inode: FIRST_INODE,
-            roots: BTreeMap::new(),
-            mounts: BTreeMap::new(),
+            roots: SortedMap::new(),
+            mounts: SortedMap::new(),
             store: Rc::new(Store::new(temporary)?),
-            lent: BTreeMap::new(),
-            former_images: BTreeSet::new(),
+            lent: SortedMap::new(),
+            former_images: SortedSet::new(),
             superseded: Vec::new(),
             used_pages: 0,
             pages_max: u64::MAX,
-            mapped: BTreeSet::new(),
+            mapped: SortedSet::new(),
             disk: Disk::default(),
             orphans: Orphans::default(),
             watches: Watches::default(),

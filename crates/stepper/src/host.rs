@@ -36,10 +36,11 @@ pub(crate) mod sys;
 pub(crate) mod tracee;
 pub(crate) mod view;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 
 use libc::c_int;
+use ovid_sorted::SortedMap;
 
 use self::call::Call;
 use self::execution::Execution;
@@ -65,16 +66,16 @@ pub(crate) struct Interceptor {
     /// What precedes the names of the host's abstract Unix sockets, if they are private.
     socket_prefix: Option<[u8; 8]>,
     /// The abstract names that leave no room for the prefix, by the hashes that stand for them.
-    long_names: BTreeMap<Vec<u8>, Vec<u8>>,
+    long_names: SortedMap<Vec<u8>, Vec<u8>>,
     /// How many Unix sockets have been bound without a name.
     autobinds: u32,
     inbox: Inbox,
     /// Events of other threads that arrived while the interceptor was waiting for one thread.
     events: VecDeque<(Tracee, c_int)>,
     /// The address of the memory that holds rewritten arguments, by process. Each running call has a slot.
-    scratch: BTreeMap<Tracee, u64>,
+    scratch: SortedMap<Tracee, u64>,
     /// The rewritten calls that have not returned yet, by thread.
-    running: BTreeMap<Tracee, Rewrite>,
+    running: SortedMap<Tracee, Rewrite>,
     /// Whether the kernel reports the entry of a call after its seccomp stop, as gVisor does, and not before.
     pub(crate) has_late_entry: bool,
 }
@@ -131,12 +132,12 @@ impl Interceptor {
             name: host.name.clone(),
             network: host.network.as_ref().map(Network::open).transpose()?,
             socket_prefix,
-            long_names: BTreeMap::new(),
+            long_names: SortedMap::new(),
             autobinds: 0,
             inbox: Inbox::new()?,
             events: VecDeque::new(),
-            scratch: BTreeMap::new(),
-            running: BTreeMap::new(),
+            scratch: SortedMap::new(),
+            running: SortedMap::new(),
             has_late_entry: false,
         })
     }

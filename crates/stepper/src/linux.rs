@@ -97,8 +97,9 @@ mod tracing;
 mod vdso;
 mod watchdog;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use self::addresses::LatestSpace;
 use self::agents::Agents;
@@ -155,7 +156,7 @@ pub struct Stepper {
     // Scheduling.
     shared: Area,
     /// All threads by their slots, and the slot of the one that runs or ran last.
-    tasks: BTreeMap<usize, Task>,
+    tasks: SortedMap<usize, Task>,
     current: usize,
     agents: Agents,
     progress: Progress,
@@ -173,7 +174,7 @@ pub struct Stepper {
     memory_limit: MemoryLimit,
     shared_words: SharedWords,
     /// In a snapshot, the files of its shared memory, by inode.
-    memory_files: Rc<BTreeMap<u64, std::fs::File>>,
+    memory_files: Rc<SortedMap<u64, std::fs::File>>,
     latest_space: LatestSpace,
     aio: Aio,
     semaphores: Semaphores,
@@ -190,7 +191,7 @@ pub struct Stepper {
     // What the caller is told.
     /// `None` unless `Program::logs_calls` is set.
     call_log: Option<CallLog>,
-    notices: BTreeSet<Notice>,
+    notices: SortedSet<Notice>,
     failure: Option<Error>,
     debugging: Debugging,
 }
@@ -224,7 +225,7 @@ impl Stepper {
             streams,
             entropy: Random::new(shared.schedule.number()),
             shared: shared.clone(),
-            tasks: BTreeMap::new(),
+            tasks: SortedMap::new(),
             current: 0,
             processes: Processes::default(),
             ids: Ids::new(first_id),
@@ -249,7 +250,7 @@ impl Stepper {
             timers: Timers::default(),
             terminals: Terminals::default(),
             call_log: program.logs_calls.then(CallLog::default),
-            notices: BTreeSet::new(),
+            notices: SortedSet::new(),
             failure: None,
             debugging: Debugging::default(),
         };
@@ -391,7 +392,7 @@ impl Stepper {
     }
 
     /// The program's actions so far that the stepper could not make deterministic.
-    pub fn notices(&self) -> &BTreeSet<Notice> {
+    pub fn notices(&self) -> &SortedSet<Notice> {
         &self.notices
     }
 
@@ -468,7 +469,7 @@ impl Stepper {
     }
 
     fn kill_processes(&mut self) {
-        let mut alive: BTreeSet<Tracee> = self.processes.tracees().collect();
+        let mut alive: SortedSet<Tracee> = self.processes.tracees().collect();
         self.tasks.clear();
         self.processes = Processes::default();
         for tracee in &alive {

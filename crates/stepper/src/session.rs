@@ -4,13 +4,14 @@
 //! are ordered by address. Variables that describe the terminal session are therefore left out, so that a run
 //! can be reproduced in another terminal.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
+
+use ovid_sorted::SortedMap;
 
 /// Those of the variables that a program in virtual time gets.
 pub fn without_session(
     given: impl IntoIterator<Item = (OsString, OsString)>,
-) -> BTreeMap<OsString, OsString> {
+) -> SortedMap<OsString, OsString> {
     let is_of_session = |name: &OsString| {
         let name = name.to_string_lossy();
         SESSION.split(' ').any(|rule| rule.strip_suffix('*').map_or(name == rule, |it| name.starts_with(it)))

@@ -4,11 +4,11 @@
 //! and picks every behaviour about equally often, however often it occurs. Nothing is kept between runs, so
 //! the seed alone decides a run.
 
-use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
 use crate::faults::Fault;
@@ -26,15 +26,15 @@ pub(crate) struct Aim {
     began: Time,
     /// Each source picks its share of moments in this time.
     interval: Duration,
-    counts: BTreeMap<Source, BTreeMap<u64, u32>>,
+    counts: SortedMap<Source, SortedMap<u64, u32>>,
     /// The faults that wait for a moment, by number: the hosts that each hits, and whether it is a crash.
-    armed: BTreeMap<u64, (Vec<u32>, bool)>,
+    armed: SortedMap<u64, (Vec<u32>, bool)>,
     rng: Rng,
 }
 
 impl Aim {
     pub(crate) fn new(began: Time, interval: Duration, rng: Rng) -> Self {
-        Self { began, interval, counts: BTreeMap::new(), armed: BTreeMap::new(), rng }
+        Self { began, interval, counts: SortedMap::new(), armed: SortedMap::new(), rng }
     }
 
     pub(crate) fn arm(&mut self, fault: &Fault) {

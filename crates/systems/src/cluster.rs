@@ -9,7 +9,7 @@ mod limits;
 pub(crate) mod services;
 mod start;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::hash::Hash;
 use std::io;
@@ -18,6 +18,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_engine::{Attachment, Files, Journal, Record, links};
 use ovid_maelstrom::results::sanitizers::{Reports, Scanner};
@@ -48,11 +49,11 @@ pub(crate) struct Cluster<'a> {
     pub(crate) folder: PathBuf,
     cancel: Arc<AtomicBool>,
     pub(crate) visit: Option<Arc<Visit>>,
-    nodes: BTreeMap<u32, Node>,
+    nodes: SortedMap<u32, Node>,
     /// How often each command has been started, by host and text.
-    starts: BTreeMap<(u32, String), u32>,
+    starts: SortedMap<(u32, String), u32>,
     /// The commands inside servers for which a task waits, by their numbers.
-    executions: BTreeMap<u64, Execution>,
+    executions: SortedMap<u64, Execution>,
     pub(crate) news: Vec<News>,
     pub(crate) seen: Observations,
     /// Whether a task may be able to continue.
@@ -65,11 +66,11 @@ pub(crate) struct Cluster<'a> {
     /// The faults that are due and whose effects have not ended, with their numbers.
     pub(crate) active_faults: Vec<(u64, Kind)>,
     /// The links that each partition cuts.
-    pub(crate) cuts: BTreeMap<Cause, (Vec<(u32, u32)>, links::Cut)>,
+    pub(crate) cuts: SortedMap<Cause, (Vec<(u32, u32)>, links::Cut)>,
     /// The host and the number of each request of `ovid-control` that waits for its turn.
     pub(crate) control_requests: VecDeque<(u32, u64)>,
     /// For each fault that waits, by its number: a host, the steps left to it, and which steps count.
-    pub(crate) countdowns: BTreeMap<u64, (u32, u64, Trigger)>,
+    pub(crate) countdowns: SortedMap<u64, (u32, u64, Trigger)>,
     /// Set during the time for faults, if the run has any.
     pub(crate) aim: Option<Aim>,
     /// Set from the start of the load, if the run's crash points matter.
@@ -84,7 +85,7 @@ pub(crate) struct Cluster<'a> {
 #[derive(Clone)]
 pub(crate) struct Hosts {
     surroundings: Surroundings,
-    machines: BTreeMap<u32, Machine>,
+    machines: SortedMap<u32, Machine>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -160,7 +161,7 @@ pub(crate) struct Process {
     /// For a client, its incomplete last line.
     line: Option<Vec<u8>>,
     /// By process id.
-    reports: BTreeMap<i32, Reader>,
+    reports: SortedMap<i32, Reader>,
 }
 
 impl Hosts {
@@ -177,7 +178,7 @@ impl Hosts {
         fs::create_dir_all(home)?;
         let all = Self::numbers(system);
         let surroundings = Surroundings::new(system, home, &all)?;
-        let mut machines = BTreeMap::<_, Machine>::new();
+        let mut machines = SortedMap::<_, Machine>::new();
         for host in all {
             let (name, address) = (system.name(host), system.address(host));
             let mut machine = if host >= OPERATORS {
@@ -215,7 +216,7 @@ impl<'a> Cluster<'a> {
         folder: PathBuf,
         cancel: &Arc<AtomicBool>,
     ) -> Self {
-        let names: BTreeMap<_, _> =
+        let names: SortedMap<_, _> =
             machines.keys().map(|&host| (host, system.layout.name_in_trace(host))).collect();
         let node = |(host, machine)| {
             let (name, address) = (system.name(host), system.address(host));
@@ -251,8 +252,8 @@ impl<'a> Cluster<'a> {
             folder,
             cancel: Arc::clone(cancel),
             visit: None,
-            starts: BTreeMap::new(),
-            executions: BTreeMap::new(),
+            starts: SortedMap::new(),
+            executions: SortedMap::new(),
             news: Vec::new(),
             seen: Observations { sanitizers: Reports::new(system.sanitizers), ..Observations::default() },
             has_changed: false,
@@ -260,9 +261,9 @@ impl<'a> Cluster<'a> {
             is_abandoned: false,
             calm_until: Time::ZERO,
             active_faults: Vec::new(),
-            cuts: BTreeMap::new(),
+            cuts: SortedMap::new(),
             control_requests: VecDeque::new(),
-            countdowns: BTreeMap::new(),
+            countdowns: SortedMap::new(),
             aim: None,
             survey: None,
             trail: None,

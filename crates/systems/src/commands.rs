@@ -5,7 +5,6 @@
 //! dropped.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -13,6 +12,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use ovid_agent::rng::Rng;
+use ovid_agent::sorted::SortedSet;
 use ovid_maelstrom::run::{Run, Selection};
 use serde_json::json;
 
@@ -404,7 +404,7 @@ impl Cluster<'_> {
         fs::create_dir(&folder)?;
         ovid_maelstrom::results::store::write_history(&folder, run, &[])?;
         let names = fs::read_dir(&folder)?.map(|entry| Ok(entry?.file_name()));
-        for name in names.collect::<io::Result<BTreeSet<_>>>()? {
+        for name in names.collect::<io::Result<SortedSet<_>>>()? {
             self.share(name.clone(), fs::read(folder.join(name))?)?;
         }
         Ok(())

@@ -14,13 +14,13 @@ mod networks;
 mod relocation;
 mod service;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::{listed, print_note, printable};
 use ovid_engine::Attachment;
 use serde::Deserialize;
@@ -170,7 +170,7 @@ pub(crate) fn default_files(folder: &Path) -> Vec<String> {
 }
 
 fn check_dependencies(services: &[Service]) -> anyhow::Result<()> {
-    let mut waiting: BTreeMap<_, _> = services.iter().map(|it| (&it.name, it)).collect();
+    let mut waiting: SortedMap<_, _> = services.iter().map(|it| (&it.name, it)).collect();
     for (name, service) in &waiting {
         for Dependency { service: other, condition, is_required } in &service.dependencies {
             let is_unchecked = waiting.get(other).is_some_and(|it| it.container.health.is_none());
@@ -180,7 +180,7 @@ fn check_dependencies(services: &[Service]) -> anyhow::Result<()> {
         }
     }
     while !waiting.is_empty() {
-        let before: BTreeSet<_> = waiting.keys().copied().collect();
+        let before: SortedSet<_> = waiting.keys().copied().collect();
         waiting.retain(|_, service| service.dependencies.iter().any(|it| before.contains(&it.service)));
         ensure!(waiting.len() < before.len(), "`depends_on` forms a cycle among {}", listed(before));
     }

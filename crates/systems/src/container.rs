@@ -2,13 +2,13 @@
 
 pub(crate) mod binds;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ovid_agent::sorted::SortedMap;
 use ovid_engine::{Command as Exec, Root};
 
 use crate::image::{HealthDefaults, Image};
@@ -18,7 +18,7 @@ pub(crate) struct Container {
     pub(crate) image: Arc<Image>,
     /// The entrypoint, followed by the command.
     pub(crate) arguments: Vec<String>,
-    pub(crate) env: BTreeMap<String, String>,
+    pub(crate) env: SortedMap<String, String>,
     pub(crate) hostname: String,
     /// Further entries of /etc/hosts, each a name and an address.
     pub(crate) extra_hosts: Vec<(String, String)>,

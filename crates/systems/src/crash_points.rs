@@ -7,18 +7,18 @@
 //!
 //! **Invariant.** Up to its point, such a run makes the same calls of the journal as the seed's own run.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
 /// The crash points of one run. A point is named by its nanoseconds since the start of the load.
 #[derive(Default)]
 pub(crate) struct Survey {
     began: Time,
-    servers: BTreeMap<u32, Server>,
-    points: BTreeMap<Class, Vec<u64>>,
+    servers: SortedMap<u32, Server>,
+    points: SortedMap<Class, Vec<u64>>,
     steps: usize,
     /// The run crashes at the first point from this one on, since shrinking moves the points.
     target: Option<u64>,

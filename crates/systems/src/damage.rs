@@ -1,19 +1,19 @@
 //! Flips a bit in a server's file, or cuts off its end, and repairs that for a server that has noticed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ovid_agent::rng::Rng;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_engine::{Files, FixedHasher};
 
 use crate::faults::log_uniform;
 
 /// A hash of each file that a host has changed, and that is not empty.
 #[derive(Clone, Default)]
-pub(crate) struct Inventory(BTreeMap<PathBuf, u64>);
+pub(crate) struct Inventory(SortedMap<PathBuf, u64>);
 
 #[derive(Clone)]
 pub(crate) struct Damage {
@@ -23,13 +23,13 @@ pub(crate) struct Damage {
     /// The byte that has replaced the original, or `None` after a truncation.
     flipped: Option<u8>,
     /// The [`series`] of the file when it was damaged.
-    series: BTreeSet<PathBuf>,
+    series: SortedSet<PathBuf>,
 }
 
 impl Inventory {
     /// Very large files are left out.
     pub(crate) fn of(files: &Files, folders: &[PathBuf]) -> io::Result<Self> {
-        let mut hashes = BTreeMap::new();
+        let mut hashes = SortedMap::new();
         for folder in folders {
             for path in files.changed_files(folder)? {
                 let (mut file, mut bytes) = (files.open(&path)?, Vec::new());
@@ -97,7 +97,7 @@ impl Damage {
 }
 
 /// The files beside `path` whose names differ from its name only in a number, like the segments of a log.
-fn series(files: &Files, path: &Path) -> io::Result<BTreeSet<PathBuf>> {
+fn series(files: &Files, path: &Path) -> io::Result<SortedSet<PathBuf>> {
     let pattern = |path: &Path| path.to_string_lossy().replace(|it: char| it.is_ascii_hexdigit(), "");
     let beside = files.changed_files(path.parent().unwrap_or(path))?;
     Ok(beside.into_iter().filter(|other| pattern(other) == pattern(path)).collect())

@@ -3,10 +3,10 @@
 //! **Invariant.** A checker only says that it has seen no violation. The command reports success only if the
 //! evidence has no [`Gap`], and blames the system only for what ovid cannot have caused.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_maelstrom::history::{Finding, Validity};
@@ -33,7 +33,7 @@ pub(crate) struct Observations {
     /// The faults that have hit a running program.
     pub(crate) hits: Vec<(u64, Kind)>,
     /// See the fields of [`Evidence`] with these names.
-    pub(crate) controls: BTreeMap<String, usize>,
+    pub(crate) controls: SortedMap<String, usize>,
     pub(crate) obstruction: Option<String>,
     pub(crate) date_hint: Option<String>,
     /// The test's finished requests, as lines of JSON.
@@ -53,7 +53,7 @@ pub(crate) struct Observations {
     pub(crate) malformed: Option<(String, String)>,
     pub(crate) signs: Signs,
     pub(crate) restarts: usize,
-    pub(crate) crashes: BTreeMap<String, Crashes>,
+    pub(crate) crashes: SortedMap<String, Crashes>,
     /// Whether a program has sent Antithesis's `setup_complete`.
     pub(crate) is_set_up: bool,
     pub(crate) sanitizers: Reports,
@@ -64,10 +64,10 @@ pub(crate) struct Observations {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Evidence {
     /// The number of faults of each kind that hit a running server.
-    pub(crate) faults_hit: BTreeMap<String, usize>,
+    pub(crate) faults_hit: SortedMap<String, usize>,
     /// How often each action of `ovid-control` has had an effect.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) controls: BTreeMap<String, usize>,
+    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
+    pub(crate) controls: SortedMap<String, usize>,
     /// Says that the test has kept servers from answering a workload, if it has.
     #[serde(skip)]
     pub(crate) obstruction: Option<String>,
@@ -77,8 +77,8 @@ pub(crate) struct Evidence {
     /// How often a server or client has exited and been restarted.
     pub(crate) restarts: usize,
     /// By the names of the services.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) crashes: BTreeMap<String, Crashes>,
+    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
+    pub(crate) crashes: SortedMap<String, Crashes>,
     /// The number of requests of `[test]`.
     pub(crate) commands: usize,
     pub(crate) properties: Properties,

@@ -15,7 +15,6 @@ mod templates;
 mod test;
 mod workload;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
@@ -25,6 +24,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::ValueEnum as _;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_engine::{FixedHasher, Image};
 use ovid_maelstrom::options::Options;
 use ovid_maelstrom::results::sanitizers::Policy;
@@ -95,7 +95,7 @@ pub(crate) struct Server {
     pub(crate) id: u32,
     pub(crate) container: Option<Arc<Container>>,
     pub(crate) service: Option<Arc<Service>>,
-    pub(crate) files: BTreeMap<String, String>,
+    pub(crate) files: SortedMap<String, String>,
     pub(crate) setup: Option<Command>,
     pub(crate) run: Vec<Command>,
     pub(crate) ready: Option<Command>,
@@ -176,7 +176,7 @@ impl System {
     }
 
     /// The kinds of faults that the file lists.
-    pub(crate) fn faults(&self) -> BTreeSet<Kind> {
+    pub(crate) fn faults(&self) -> SortedSet<Kind> {
         self.servers.iter().flat_map(|server| &server.faults).chain(&self.test_faults).copied().collect()
     }
 

@@ -10,13 +10,13 @@ mod catalog;
 mod layers;
 mod stream;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use anyhow::{Context as _, bail, ensure};
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::{listed, print_note};
 use ovid_engine::FileAttributes;
 use serde::{Deserialize, Serialize};
@@ -62,9 +62,9 @@ pub(crate) struct Digests {
 struct State {
     /// Those of the paths that have been opened.
     archives: Vec<Archive>,
-    found: BTreeMap<String, Option<Arc<Image>>>,
+    found: SortedMap<String, Option<Arc<Image>>>,
     /// What Docker and Podman have said about each name that they lack.
-    refusals: BTreeMap<String, String>,
+    refusals: SortedMap<String, String>,
 }
 
 impl Images {
@@ -121,7 +121,7 @@ impl Images {
     }
 
     /// Those that have been asked for, by name.
-    pub(crate) fn digests(&self) -> BTreeMap<String, Digests> {
+    pub(crate) fn digests(&self) -> SortedMap<String, Digests> {
         self.state().found.values().flatten().map(|it| (it.name.clone(), it.digests.clone())).collect()
     }
 

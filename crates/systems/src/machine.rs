@@ -6,7 +6,6 @@
 
 mod root;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -16,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_engine::{Engine, Files, Host, Image, Mount, NAME_SERVER, Program};
 
 use crate::container::Container;
@@ -79,7 +79,7 @@ impl Surroundings {
         let is_top = |path: &&Path| {
             path.parent().is_some_and(|parent| TEMPORARY.iter().any(|it| parent == Path::new(it.0)))
         };
-        let mut needed: BTreeSet<PathBuf> =
+        let mut needed: SortedSet<PathBuf> =
             paths.iter().filter_map(|path| path.ancestors().find(is_top)).map(Into::into).collect();
         needed.extend(system.texts().flat_map(temporary_paths).filter(|path| is_program(path)));
         needed.retain(|path| ![FOLDER, HOME].map(Path::new).contains(&&**path));
@@ -277,7 +277,7 @@ impl Machine {
     }
 
     /// Writes files into the folder, in place of any links there.
-    pub(crate) fn write_files(&self, files: &Files, texts: &BTreeMap<String, String>) -> anyhow::Result<()> {
+    pub(crate) fn write_files(&self, files: &Files, texts: &SortedMap<String, String>) -> anyhow::Result<()> {
         for (name, text) in texts {
             let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
             match files.write(&self.folder().join(name), text.as_bytes(), mode) {
@@ -307,7 +307,7 @@ impl Machine {
 
     /// Covers a file or folder of the machine with an empty one, at every path that leads to it.
     fn hide(&mut self, real: &Path) -> io::Result<()> {
-        let mut paths = BTreeSet::new();
+        let mut paths = SortedSet::new();
         for mount in &self.host.mounts {
             let Ok(rest) = real.strip_prefix(&mount.real) else { continue };
             let shown: PathBuf = mount.shown.iter().chain(rest).collect();

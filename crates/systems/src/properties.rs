@@ -3,13 +3,12 @@
 //!
 //! One record can refute a property at once. That a property never held is only known after all seeds.
 
-use std::collections::BTreeMap;
-
+use ovid_agent::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Whether each property has held in one run, by kind and name. `None` if the run has not shown that.
-pub(crate) type Properties = BTreeMap<Kind, BTreeMap<String, Option<bool>>>;
+pub(crate) type Properties = SortedMap<Kind, SortedMap<String, Option<bool>>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -82,7 +81,7 @@ pub(crate) fn observe(properties: &mut Properties, name: &str, kind: Kind, held:
 }
 
 pub(crate) fn totals<'a>(runs: impl Iterator<Item = &'a Properties>) -> Vec<Total> {
-    let mut totals = BTreeMap::new();
+    let mut totals = SortedMap::new();
     for (&kind, properties) in runs.flatten() {
         for (name, &held) in properties {
             let new = || Total { name: name.clone(), kind, held: 0, failed: 0 };

@@ -1,8 +1,8 @@
 //! The command that repeats a run, and the check that it has done so.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use ovid_agent::sorted::SortedSet;
 use ovid_maelstrom::session::recording::{Case, earlier_transcript};
 use ovid_maelstrom::session::replay::{RunHash, digest_of_files, quoted};
 
@@ -44,7 +44,7 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
     let mut files = system.project.get().expect("the session has begun").1.first_files();
     files.extend(system.server_folder.get().into_iter().flat_map(|it| it.image.first_files()));
-    let words: BTreeSet<_> =
+    let words: SortedSet<_> =
         system.texts().flat_map(|text| text.split([' ', '\n', '\'', '"', ';'])).collect();
     let programs: Vec<_> = words.into_iter().filter_map(crate::shell::in_path).collect();
     let files = digest_of_files(files.iter().map(PathBuf::as_path)) ^ system.digest;

@@ -1,12 +1,12 @@
 //! The outcome of all seeds: on the terminal, as JSON and as `JUnit` XML. The JSON reports of shards can be
 //! merged.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::mem::discriminant;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::{listed, print_result, printable};
 use ovid_maelstrom::history::Validity;
 use ovid_maelstrom::results::report::{plural, table, verdict_word};
@@ -35,8 +35,8 @@ pub(crate) struct Outcome {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     saved: Vec<Check>,
     pub(crate) shown: Option<Shown>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) images: BTreeMap<String, Digests>,
+    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
+    pub(crate) images: SortedMap<String, Digests>,
 }
 
 /// What all shards of one test have in common.
@@ -66,8 +66,8 @@ pub(crate) struct Summary {
     requests: usize,
     faults: usize,
     /// What can keep the run from repeating.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    leaks: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "SortedSet::is_empty")]
+    leaks: SortedSet<String>,
     /// The number of reports of a race detector or a sanitizer, and the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sanitizers: Option<String>,
@@ -146,7 +146,7 @@ impl Outcome {
             summaries,
             saved,
             shown: None,
-            images: BTreeMap::new(),
+            images: SortedMap::new(),
         }
     }
 
@@ -163,7 +163,7 @@ impl Outcome {
             })
         };
         let mut all = read(&paths[0])?;
-        let mut missing: BTreeSet<_> = (0..all.shard.count.min(SHARDS_MAX)).collect();
+        let mut missing: SortedSet<_> = (0..all.shard.count.min(SHARDS_MAX)).collect();
         missing.remove(&all.shard.index);
         for path in &paths[1..] {
             let (shard, name) = (read(path)?, path.display());
@@ -254,7 +254,7 @@ impl Outcome {
 
     /// A note on each check that has passed only when it was repeated.
     fn failed_tries(&self) -> Vec<String> {
-        let mut checks = BTreeMap::<_, Vec<_>>::new();
+        let mut checks = SortedMap::<_, Vec<_>>::new();
         for summary in &self.summaries {
             for tries in &summary.evidence.failed_tries {
                 checks.entry(&tries.command).or_default().push((summary.seed, tries));
@@ -263,7 +263,7 @@ impl Outcome {
         let mut notes = Vec::new();
         for (command, all) in checks {
             let times = plural(all.iter().map(|(_, tries)| tries.count).sum(), "time");
-            let seeds = plural(all.iter().map(|(seed, _)| seed).collect::<BTreeSet<_>>().len(), "seed");
+            let seeds = plural(all.iter().map(|(seed, _)| seed).collect::<SortedSet<_>>().len(), "seed");
             let (seed, tries) = all[0];
             notes.push(format!(
                 "Note: `{command}` failed {times} in {seeds} before it passed (`check-once` allows no second \
@@ -276,7 +276,7 @@ impl Outcome {
 
     /// A note on each service whose crashes were hidden by restarts.
     fn crashes(&self) -> Vec<String> {
-        let mut services = BTreeMap::<_, Vec<_>>::new();
+        let mut services = SortedMap::<_, Vec<_>>::new();
         for summary in &self.summaries {
             for (name, crashes) in &summary.evidence.crashes {
                 services.entry(name).or_default().push((summary.seed, crashes));
@@ -351,7 +351,7 @@ impl Outcome {
         };
         lines.extend(self.gaps().iter().map(|gap| format!("- {gap}")));
         lines.extend(self.evidence_table());
-        let notes: BTreeSet<_> = self.summaries.iter().flat_map(|summary| &summary.evidence.notes).collect();
+        let notes: SortedSet<_> = self.summaries.iter().flat_map(|summary| &summary.evidence.notes).collect();
         // The report of a single run has its own notes.
         let notes = notes.iter().filter(|note| !lines[0].contains(note.as_str()));
         let notes: Vec<_> = notes.map(|note| format!("Note: {note}")).collect();
@@ -380,7 +380,7 @@ impl Outcome {
             ),
             ("the clients' traffic", format!("{sent} bytes to the servers, {received} from them")),
         ];
-        let actions: BTreeSet<_> = all().flat_map(|it| it.controls.keys()).collect();
+        let actions: SortedSet<_> = all().flat_map(|it| it.controls.keys()).collect();
         let uses = |action| all().filter_map(|it| it.controls.get(action)).sum::<usize>();
         for (title, is_docker) in [("actions of ovid-control", false), ("actions of docker", true)] {
             let own = actions.iter().filter(|it| it.starts_with("docker ") == is_docker);

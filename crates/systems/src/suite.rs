@@ -17,10 +17,10 @@ mod python;
 pub(crate) mod runner;
 pub(crate) mod totals;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
+use ovid_agent::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::compilation::BuildFailure;
@@ -161,7 +161,7 @@ impl Reading {
 
 /// One result per name, in the order of their first reports.
 fn distinct(tests: Vec<TestResult>) -> Vec<TestResult> {
-    let mut places = BTreeMap::new();
+    let mut places = SortedMap::new();
     let mut kept: Vec<TestResult> = Vec::new();
     for test in tests {
         let place = *places.entry(test.name.clone()).or_insert(kept.len());

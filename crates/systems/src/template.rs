@@ -3,9 +3,9 @@
 //! Commands and configuration files are full of other braces. Only a name in braces is a placeholder, and not
 //! after `$` or `%`, as in the shell's `${HOME}` and curl's `%{http_code}`. `{{name}}` stands for `{name}`.
 
-use std::collections::BTreeMap;
+use ovid_agent::sorted::SortedMap;
 
-pub(crate) type Variables = BTreeMap<String, String>;
+pub(crate) type Variables = SortedMap<String, String>;
 
 /// The error is the name of an unknown variable.
 pub(crate) fn expand<'a>(text: &'a str, variables: &Variables) -> Result<String, &'a str> {

@@ -1,8 +1,9 @@
 //! Runs each workload, with the defaults of `ovid test`, against a correct store and against wrong ones.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use serde_json::{Map, Value, json};
 
@@ -33,7 +34,7 @@ enum Bug {
 }
 
 /// Every workload's data is lists of numbers.
-type Lists = BTreeMap<String, Vec<i64>>;
+type Lists = SortedMap<String, Vec<i64>>;
 
 struct Store {
     bug: Bug,
@@ -128,7 +129,7 @@ fn logs(view: &Lists, offsets: Map<String, Value>) -> Value {
         (key, json!(messages))
     };
     let committed = view.iter().filter_map(|(key, list)| Some((key.strip_prefix("commit ")?, list.last()?)));
-    json!({"msgs": offsets.into_iter().map(polled).collect::<Map<_, _>>(), "offsets": committed.collect::<BTreeMap<_, _>>()})
+    json!({"msgs": offsets.into_iter().map(polled).collect::<Map<_, _>>(), "offsets": committed.collect::<SortedMap<_, _>>()})
 }
 
 fn at(second: u64) -> Time {

@@ -21,10 +21,11 @@ mod scanner;
 mod tests;
 mod traffic;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::Path;
+
+use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use self::records::{Capture, Kind};
 use crate::{Event, What};
@@ -89,7 +90,7 @@ fn events(capture: &Capture, output: &[printed::Chunk]) -> Vec<Event> {
 
 /// Starts, crashes and pauses.
 fn lives(capture: &Capture) -> Vec<Event> {
-    let mut running = BTreeSet::new();
+    let mut running = SortedSet::new();
     let mut changes = Vec::new();
     for record in capture.records.iter().filter(|record| record.at_ns <= capture.finish_ns) {
         let (server, what) = match record.event {
@@ -117,7 +118,7 @@ fn lives(capture: &Capture) -> Vec<Event> {
 /// Corrects times that were observed from outside a server. Its last output is read after its crash, and the
 /// kernel accepts messages for it while it is paused.
 fn keep_within_lives(events: &mut Vec<Event>, lives: &[Event]) {
-    let mut changes: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
+    let mut changes: SortedMap<&str, Vec<&Event>> = SortedMap::new();
     for change in lives {
         changes.entry(&change.server).or_default().push(change);
     }
@@ -189,10 +190,10 @@ fn partitions(capture: &Capture) -> Vec<Event> {
 }
 
 /// Covers the blocked links with few cuts: senders that cannot reach the same servers share one.
-fn cuts(mut blocked: BTreeSet<(String, String)>) -> Vec<Cut> {
+fn cuts(mut blocked: SortedSet<(String, String)>) -> Vec<Cut> {
     let mut cuts = Vec::new();
     loop {
-        let mut unreachable: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut unreachable: SortedMap<String, Vec<String>> = SortedMap::new();
         for (sender, receiver) in blocked.iter().cloned() {
             unreachable.entry(sender).or_default().push(receiver);
         }

@@ -1,17 +1,17 @@
 //! A queue that stays bounded while its program is paused and another one keeps using their channels.
 
-use std::collections::BTreeSet;
+use ovid_sorted::SortedSet;
 
 /// Once it is long, it takes only one more entry for each key.
 #[derive(Clone)]
 pub(super) struct Backlog<K, T> {
     entries: Vec<T>,
-    late_keys: BTreeSet<K>,
+    late_keys: SortedSet<K>,
 }
 
 impl<K, T> Default for Backlog<K, T> {
     fn default() -> Self {
-        Self { entries: Vec::new(), late_keys: BTreeSet::new() }
+        Self { entries: Vec::new(), late_keys: SortedSet::new() }
     }
 }
 

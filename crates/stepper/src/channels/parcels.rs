@@ -1,6 +1,6 @@
 //! The open files that travel over Unix sockets (`SCM_RIGHTS`), and the closing of unreachable channels.
 
-use std::collections::BTreeSet;
+use ovid_sorted::SortedSet;
 
 use super::{Channels, Id};
 use crate::errno::Errno;
@@ -63,8 +63,8 @@ impl Channels {
     pub(super) fn close_unreachable(&mut self, mut candidates: Vec<Id>) {
         candidates.extend(self.parcels.values().filter_map(Parcel::channel));
         candidates.retain(|id| self.open[id].handles == 0);
-        let mut unreachable: BTreeSet<Id> = candidates.into_iter().collect();
-        let doubtful: BTreeSet<Id> = unreachable.iter().flat_map(|&id| self.parcels_in(id)).collect();
+        let mut unreachable: SortedSet<Id> = candidates.into_iter().collect();
+        let doubtful: SortedSet<Id> = unreachable.iter().flat_map(|&id| self.parcels_in(id)).collect();
         let mut receivable: Vec<Id> =
             self.parcels.keys().copied().filter(|it| !doubtful.contains(it)).collect();
         while let Some(parcel) = receivable.pop() {

@@ -1,10 +1,11 @@
 //! The names, connections and options of Unix sockets (`unix(7)`). Their data is in
 //! [`messages`](super::messages).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use libc::{POLLERR, POLLHUP, POLLRDHUP, SOCK_DGRAM, c_int};
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::messages::Message;
 use super::{ANY_EVENT, Cause, Channels, Id, Kind, Name, READABLE, WRITABLE, events_if};
@@ -31,13 +32,13 @@ pub(crate) struct Socket {
     /// Whether its latest write has found no room. Only then does room raise SIGIO.
     pub(super) lacks_room: bool,
     /// The sockets that have found its queue full.
-    pub(super) refused: BTreeSet<Id>,
+    pub(super) refused: SortedSet<Id>,
     pub(super) is_input_shut: bool,
     pub(super) is_output_shut: bool,
     pub(super) error: Option<Errno>,
     pub(crate) peek_offset: Option<usize>,
     /// The values that the program has set for `SOL_SOCKET`.
-    pub(crate) options: BTreeMap<c_int, Vec<u8>>,
+    pub(crate) options: SortedMap<c_int, Vec<u8>>,
 }
 
 #[derive(Clone)]

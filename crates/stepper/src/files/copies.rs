@@ -102,7 +102,7 @@ impl FileSystem {
     /// Writes such a list of files into a real folder, without pipes and sockets.
     pub(super) fn export(&mut self, files: Vec<(PathBuf, Ino)>, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
-        let mut exported = std::collections::BTreeMap::new();
+        let mut exported = ovid_sorted::SortedMap::new();
         for (path, inode) in files {
             let path = to.join(path);
             let written =

@@ -9,11 +9,12 @@
 //! **Invariant.** A power loss leaves only states that Linux could leave. Wherever memory would run out, more
 //! is written back, which Linux may do at any time.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+
+use ovid_sorted::SortedMap;
 
 use super::inode::{Caller, Kind};
 use super::journal::{self, Journal, Transaction, Undo, What};
@@ -27,11 +28,11 @@ use crate::shared::random::Random;
 pub(super) struct Disk {
     model: PowerLoss,
     journal: Journal,
-    caches: BTreeMap<Ino, Cached>,
+    caches: SortedMap<Ino, Cached>,
     /// The sum of their [`PageCache::bytes`].
     pub(super) cached_bytes: u64,
     /// The mapped files that have a shadow, each with the program that has mapped it.
-    shadowed: BTreeMap<Ino, u64>,
+    shadowed: SortedMap<Ino, u64>,
     stamp: u64,
     /// Virtual time, which unlike the calendar never jumps.
     now_ns: u64,

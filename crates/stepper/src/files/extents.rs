@@ -1,13 +1,14 @@
 //! A set of a file's pages.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use ovid_sorted::SortedMap;
 
 /// **Invariant.** The ranges are not empty, and neither overlap nor touch.
 #[derive(Clone, Default)]
 pub(super) struct Extents {
     /// The end of each range, by its start.
-    ranges: BTreeMap<u64, u64>,
+    ranges: SortedMap<u64, u64>,
     count: u64,
 }
 

@@ -1,9 +1,10 @@
 //! The entries of one folder: those that have an inode, over those that are still only in the image.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
 use std::io;
 use std::sync::Arc;
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::image::Node;
 use super::{Ino, Name};
@@ -12,11 +13,11 @@ use crate::FixedHasher;
 #[derive(Clone, Default)]
 pub(super) struct Entries {
     /// By position and name, each with whether it is a folder.
-    own: BTreeMap<(u64, Name), (Ino, bool)>,
+    own: SortedMap<(u64, Name), (Ino, bool)>,
     own_folders: u64,
     image: Option<Arc<Node>>,
     /// The names of the image that have got an inode, which may have been renamed or deleted since.
-    hidden: BTreeSet<Name>,
+    hidden: SortedSet<Name>,
     hidden_folders: u64,
 }
 

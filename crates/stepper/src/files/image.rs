@@ -3,13 +3,15 @@
 //! It is read on demand, so a file that no program uses costs nothing. Whatever has been read once stays the
 //! same for all hosts and all runs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::{self, FileType, Metadata};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
+
+use ovid_sorted::SortedMap;
 
 use super::Name;
 use super::store::{self, Scratch, explain};
@@ -46,7 +48,7 @@ pub(super) struct Facts {
 }
 
 pub(super) struct Listing {
-    pub(super) nodes: BTreeMap<Name, Arc<Node>>,
+    pub(super) nodes: SortedMap<Name, Arc<Node>>,
     pub(super) folder_count: u64,
 }
 
@@ -256,7 +258,7 @@ impl Node {
 
     fn read_listing(&self) -> io::Result<Listing> {
         let is_portable = |kind: FileType| kind.is_file() || kind.is_dir() || kind.is_symlink();
-        let mut listing = Listing { nodes: BTreeMap::new(), folder_count: 0 };
+        let mut listing = Listing { nodes: SortedMap::new(), folder_count: 0 };
         let entries = match fs::read_dir(&self.path) {
             Err(_) if self.is_closed() => return Ok(listing),
             entries => entries?,

@@ -1,9 +1,10 @@
 //! What the table knows about one file, and who may use it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::extents::Extents;
 use super::folder::Entries;
@@ -17,7 +18,7 @@ pub(super) struct Inode {
     pub(super) kind: Kind,
     pub(super) attributes: Attributes,
     /// Each with its folder.
-    pub(super) names: BTreeSet<(Ino, Name)>,
+    pub(super) names: SortedSet<(Ino, Name)>,
     /// The name that /proc shows. A deleted file keeps its last one.
     pub(super) place: Option<(Ino, Name)>,
     /// How many further names it has in a container's image.
@@ -69,7 +70,7 @@ pub(crate) struct Attributes {
     pub(crate) modified_ns: i128,
     pub(crate) changed_ns: i128,
     pub(crate) born_ns: i128,
-    pub(super) extended: BTreeMap<Name, Vec<u8>>,
+    pub(super) extended: SortedMap<Name, Vec<u8>>,
 }
 
 /// Where the real file is that a descriptor of the inode refers to.
@@ -109,7 +110,7 @@ impl Inode {
         Self {
             kind,
             attributes,
-            names: BTreeSet::new(),
+            names: SortedSet::new(),
             place: None,
             other_links: 0,
             is_linkable: false,
@@ -218,7 +219,7 @@ impl Attributes {
             modified_ns: caller.now_ns,
             changed_ns: caller.now_ns,
             born_ns: caller.now_ns,
-            extended: BTreeMap::new(),
+            extended: SortedMap::new(),
         }
     }
 

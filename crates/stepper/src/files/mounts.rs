@@ -3,10 +3,11 @@
 //! The top of a mount is an entry of its folder like any other, and each inode knows the top of its mount.
 //! Building the tree is no change, so neither a power loss nor the results of a run see it.
 
-use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+
+use ovid_sorted::SortedSet;
 
 use super::inode::{Attributes, Caller, Inode, Kind};
 use super::names::Entry;
@@ -49,7 +50,7 @@ impl FileSystem {
         self.mounts.retain(|top, mount| {
             matches!(mount.source, MountSource::Volume(_) | MountSource::Copy(_)) && !roots.contains_key(top)
         });
-        let mut discarded = BTreeSet::new();
+        let mut discarded = SortedSet::new();
         for inode in self.inodes.keys().copied().collect::<Vec<_>>() {
             let top = self.inode(inode).mount.filter(|top| self.mounts.contains_key(top));
             if top.is_none_or(|top| top == inode) {

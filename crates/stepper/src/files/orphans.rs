@@ -4,23 +4,24 @@
 //! The kernel has the descriptors, so instead of counting references, the table looks through /proc whenever
 //! enough orphans have collected.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::inode::{Content, Kind};
 use super::{FileSystem, Ino};
 
 #[derive(Clone, Default)]
 pub(super) struct Orphans {
-    inodes: BTreeSet<Ino>,
+    inodes: SortedSet<Ino>,
     /// How many have stayed at the last sweep, and the space of those that have come since.
     survivors: usize,
     new_pages: u64,
     /// The real ids of the processes of each running program.
-    processes: BTreeMap<u64, Vec<i32>>,
+    processes: SortedMap<u64, Vec<i32>>,
     programs_started: u64,
 }
 
@@ -72,9 +73,10 @@ impl FileSystem {
 
     pub(super) fn free_orphans(&mut self) {
         let is_final = |inode: &Ino| self.inode(*inode).sync_position <= self.disk.committed();
-        let mut unused: BTreeSet<Ino> = self.orphans.inodes.iter().copied().filter(is_final).collect();
+        let mut unused: SortedSet<Ino> = self.orphans.inodes.iter().copied().filter(is_final).collect();
         if !unused.is_empty() {
-            unused = &unused - &self.used_inodes();
+            let used = self.used_inodes();
+            unused.retain(|inode| !used.contains(inode));
         }
         for inode in unused {
             self.free(inode);
@@ -96,8 +98,8 @@ impl FileSystem {
         self.orphans.processes.values().flatten().map(|id| PathBuf::from(format!("/proc/{id}")))
     }
 
-    fn used_inodes(&self) -> BTreeSet<Ino> {
-        let mut used: BTreeSet<Ino> = self.descriptors().map(|(inode, _)| inode).collect();
+    fn used_inodes(&self) -> SortedSet<Ino> {
+        let mut used: SortedSet<Ino> = self.descriptors().map(|(inode, _)| inode).collect();
         for folder in self.process_folders() {
             used.extend(fs::read_link(folder.join("cwd")).ok().and_then(|real| self.inode_of(&real)));
             for line in fs::read(folder.join("maps")).unwrap_or_default().split(|&byte| byte == b'\n') {

@@ -8,12 +8,13 @@
 //! sync succeeds, but the disk keeps the old data until a page is written again (Rebello et al., "Can
 //! Applications Recover from fsync Failures?", ATC 2020).
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
 
 use super::{PAGE, SECTOR_BYTES, sparse};
 use crate::shared::random::Random;
@@ -23,11 +24,11 @@ pub(super) struct PageCache {
     /// The length that the disk is certain to have.
     disk_length: u64,
     /// By page number, oldest first. No list is empty.
-    dirty: BTreeMap<u64, Vec<Version>>,
+    dirty: SortedMap<u64, Vec<Version>>,
     /// The writes that have made the file longer, or all writes if they survive in order.
     writes: Vec<Write>,
     /// What the disk has in the pages whose sync has failed.
-    unwritten: BTreeMap<u64, Page>,
+    unwritten: SortedMap<u64, Page>,
     /// The stamp of the latest sync that has begun.
     last_sync: u64,
     is_in_order: bool,
@@ -69,9 +70,9 @@ impl PageCache {
     pub(super) fn new(length: u64, is_in_order: bool) -> Self {
         Self {
             disk_length: length,
-            dirty: BTreeMap::new(),
+            dirty: SortedMap::new(),
             writes: Vec::new(),
-            unwritten: BTreeMap::new(),
+            unwritten: SortedMap::new(),
             last_sync: 0,
             is_in_order,
             bytes: 0,
@@ -183,16 +184,16 @@ impl PageCache {
 
     /// Undoes a change of the length, and all writes beyond the cut since then.
     pub(super) fn undo_cut(&mut self, file: &File, cut: Cut) -> io::Result<()> {
-        let Cut { first, length, contents, mut cache } = cut;
+        let Cut { first, length, contents, cache } = cut;
         file.set_len(first * PAGE)?;
         file.set_len(length)?;
         for (offset, bytes) in contents {
             file.write_all_at(&bytes, offset)?;
         }
-        self.dirty.split_off(&first);
-        self.dirty.append(&mut cache.dirty);
-        self.unwritten.split_off(&first);
-        self.unwritten.append(&mut cache.unwritten);
+        drop(self.dirty.split_off(&first));
+        self.dirty.extend(cache.dirty);
+        drop(self.unwritten.split_off(&first));
+        self.unwritten.extend(cache.unwritten);
         self.writes = cache.writes;
         self.disk_length = cache.disk_length;
         self.count_bytes();
@@ -239,7 +240,7 @@ impl PageCache {
         file: &File,
         position: u64,
         random: &Random,
-        pages: &mut BTreeMap<u64, Page>,
+        pages: &mut SortedMap<u64, Page>,
     ) -> io::Result<u64> {
         let possible = self.writes.partition_point(|write| write.position <= position);
         let mut length = self.disk_length;
@@ -272,7 +273,7 @@ impl PageCache {
         &self,
         file: &File,
         random: &Random,
-        pages: &mut BTreeMap<u64, Page>,
+        pages: &mut SortedMap<u64, Page>,
     ) -> io::Result<u64> {
         let (kept, lost) = self.writes.split_at(random.below(self.writes.len() as u64 + 1) as usize);
         let torn_stamp = lost.first().map_or(u64::MAX, |write| write.stamp);

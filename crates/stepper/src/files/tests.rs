@@ -1,10 +1,11 @@
 //! The table by itself. `crates/engine/tests/linux.rs` compares its calls with those of the kernel.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
+
+use ovid_sorted::SortedSet;
 
 use super::contents::Change;
 use super::durability::{Scope, WHOLE};
@@ -86,7 +87,7 @@ impl Host {
             files.lose_power(second * 1_000_000_000, seed).unwrap();
             names.iter().map(|name| self.text(&files, name)).collect::<Vec<_>>().join(",")
         };
-        let outcomes: BTreeSet<String> = (0..200).map(outcome).collect();
+        let outcomes: SortedSet<String> = (0..200).map(outcome).collect();
         assert_eq!(outcomes, expected.iter().map(|&it| it.to_owned()).collect());
     }
 }
@@ -150,7 +151,7 @@ fn an_append_within_a_block_can_leave_zeros() {
         std::io::read_to_string(files.open(&host.folder.join("given")).unwrap()).unwrap()
     };
     assert_eq!(
-        (0..400).map(outcome).collect::<BTreeSet<_>>(),
+        (0..400).map(outcome).collect::<SortedSet<_>>(),
         ["old", "old\0\0", "older"].map(String::from).into()
     );
 }

@@ -2,7 +2,7 @@
 //!
 //! The program's descriptor for an instance is a pipe without a name, which has a byte while events wait.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use libc::{IN_ALL_EVENTS, IN_IGNORED, IN_ISDIR, IN_MASK_ADD, IN_MASK_CREATE, IN_ONESHOT, IN_Q_OVERFLOW};
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::inode::{Attributes, Caller, Inode, Kind};
 use super::{FileSystem, Ino};
@@ -18,9 +19,9 @@ use crate::errno::Errno;
 #[derive(Clone, Default)]
 pub(super) struct Watches {
     /// By the inode of the pipe.
-    instances: BTreeMap<Ino, Instance>,
+    instances: SortedMap<Ino, Instance>,
     /// The files whose last `close` is yet to be reported, each with whether it is open for writing.
-    open: BTreeSet<(Ino, bool)>,
+    open: SortedSet<(Ino, bool)>,
     renames: u32,
     /// Whether an event has been sent since the last step ended.
     has_news: bool,
@@ -30,7 +31,7 @@ pub(super) struct Watches {
 struct Instance {
     pipe: Rc<File>,
     /// The number and the mask of the watch on each file.
-    watches: BTreeMap<Ino, (i32, u32)>,
+    watches: SortedMap<Ino, (i32, u32)>,
     watches_added: i32,
     /// Each is a `struct inotify_event`.
     events: VecDeque<Vec<u8>>,
@@ -89,7 +90,8 @@ impl FileSystem {
         let path = self.own_path(inode)?;
         let pipe = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&path);
         let pipe = Rc::new(self.or_trouble(pipe)?);
-        let instance = Instance { pipe, watches: BTreeMap::new(), watches_added: 0, events: VecDeque::new() };
+        let instance =
+            Instance { pipe, watches: SortedMap::new(), watches_added: 0, events: VecDeque::new() };
         self.watches.instances.insert(inode, instance);
         Ok(path)
     }
@@ -173,7 +175,8 @@ impl FileSystem {
         if self.watches.open.is_empty() {
             return;
         }
-        for (inode, writes) in &self.watches.open - &self.open_files() {
+        let closed: Vec<_> = self.watches.open.difference(&self.open_files()).copied().collect();
+        for (inode, writes) in closed {
             self.watches.open.remove(&(inode, writes));
             self.notify(inode, if writes { libc::IN_CLOSE_WRITE } else { libc::IN_CLOSE_NOWRITE });
         }
@@ -236,7 +239,7 @@ impl FileSystem {
     }
 
     /// The mode of a descriptor's link in /proc tells whether it is open for writing.
-    fn open_files(&self) -> BTreeSet<(Ino, bool)> {
+    fn open_files(&self) -> SortedSet<(Ino, bool)> {
         let writes = |link: PathBuf| link.symlink_metadata().is_ok_and(|it| it.mode() & libc::S_IWUSR != 0);
         self.descriptors().map(|(inode, link)| (inode, writes(link))).collect()
     }

@@ -13,7 +13,6 @@
 //! - `log` has a line `process PID` for each process, and a line `tcp|udp ADDRESS PORT PID DESCRIPTOR INODE`
 //!   for each port that was opened.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -22,6 +21,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use libc::c_int;
+use ovid_sorted::SortedMap;
 
 use super::call::Call;
 use super::socket::Address;
@@ -37,7 +37,7 @@ pub(crate) struct Network {
     /// A counter that selects the next ephemeral port.
     ports_used: u64,
     /// Some UDP sockets that are known to be bound, by inode, and whether each last addressed an IPv6 peer.
-    pub(super) bound: BTreeMap<u64, bool>,
+    pub(super) bound: SortedMap<u64, bool>,
 }
 
 /// An address of the host.
@@ -58,7 +58,7 @@ impl Network {
     pub(super) fn open(plan: &NetworkPlan) -> io::Result<Self> {
         let log = File::options().append(true).create(true).open(plan.folder.join("log"))?;
         let slots = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        Ok(Self { plan: plan.clone(), log, slots, ports_used: sys::random() >> 1, bound: BTreeMap::new() })
+        Ok(Self { plan: plan.clone(), log, slots, ports_used: sys::random() >> 1, bound: SortedMap::new() })
     }
 
     /// Binds a socket as the program asks.

@@ -5,7 +5,6 @@
 //! `status N` when the first process exits with status N, or by signal -N. It takes the requests `pause` and
 //! `resume`, answers each with `done`, and kills the program when the requests end.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -13,6 +12,7 @@ use std::process::ExitStatus;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use libc::{c_int, c_long};
+use ovid_sorted::SortedMap;
 
 use super::call::{self, Call};
 use super::filter::{self, Rule};
@@ -31,7 +31,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     /// The process of each thread.
-    threads: BTreeMap<Tracee, Tracee>,
+    threads: SortedMap<Tracee, Tracee>,
     is_paused: bool,
     is_ending: bool,
 }

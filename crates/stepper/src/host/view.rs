@@ -5,11 +5,12 @@
 //! machine's.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::ProcessIds;
 use super::procfs::{self, Procfs};
@@ -23,9 +24,9 @@ use crate::{Host, Mount};
 pub(crate) struct View {
     /// The root comes first. Each has whether it is in `files`.
     mounts: Vec<(Mount, bool)>,
-    by_shown: BTreeMap<Vec<u8>, usize>,
+    by_shown: SortedMap<Vec<u8>, usize>,
     /// Real paths in read-only mounts that are known to be no links.
-    plain: RefCell<BTreeSet<Vec<u8>>>,
+    plain: RefCell<SortedSet<Vec<u8>>>,
     pub(super) files: Option<Files>,
 }
 

@@ -1,8 +1,9 @@
 //! Finds the user with which a program starts in a container's /etc/passwd and /etc/group, as Docker does.
 
-use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::path::Path;
+
+use ovid_sorted::SortedSet;
 
 use super::credentials::Credentials;
 use crate::{Error, Files, Root};
@@ -13,7 +14,7 @@ pub(super) fn log_in(files: &Files, root: &Root, text: &str) -> Result<(Credenti
     let (users, groups) = (read(files, "/etc/passwd"), read(files, "/etc/group"));
     let (user, account) = find(&users, if user.is_empty() { "0" } else { user }, "user")?;
     let field = |index: usize| account.and_then(|fields| fields.get(index));
-    let mut others = BTreeSet::new();
+    let mut others = SortedSet::new();
     let group = if group.is_empty() {
         let has_user = |line: &&Vec<String>| {
             line.get(3).zip(field(0)).is_some_and(|(members, name)| members.split(',').any(|it| it == name))

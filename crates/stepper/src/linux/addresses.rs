@@ -1,12 +1,13 @@
 //! How the kernel chooses addresses. Its randomization is turned off, where that is allowed.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{LazyLock, Mutex, PoisonError};
+
+use ovid_sorted::SortedMap;
 
 use crate::host::sys;
 use crate::host::tracee::Tracee;
@@ -148,7 +149,7 @@ impl Space {
 /// Where in a huge page a mapping begins, if the kernel aligns it. That depends on the kernel's version and
 /// on the file system, so each kind of mapping is tried once.
 pub(super) fn huge_page_offset(file: Option<&File>, offset: u64, bytes: u64) -> Option<u64> {
-    static KNOWN: Mutex<BTreeMap<(Option<u64>, u64), bool>> = Mutex::new(BTreeMap::new());
+    static KNOWN: Mutex<SortedMap<(Option<u64>, u64), bool>> = Mutex::new(SortedMap::new());
     if bytes < HUGE_PAGE + offset.wrapping_neg() % HUGE_PAGE {
         return None;
     }

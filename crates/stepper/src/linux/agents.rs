@@ -11,8 +11,9 @@ mod arguments;
 mod python;
 mod steady;
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
 
 use self::python::Import;
 pub(super) use self::python::is_request;
@@ -30,7 +31,7 @@ pub(super) struct Agents {
     owner: Option<Owner>,
     loads: u64,
     /// By thread id.
-    imports: BTreeMap<i32, Import>,
+    imports: SortedMap<i32, Import>,
     steady: Option<Steady>,
     /// Whether the step is for the agent alone.
     pub(super) is_serving: bool,

@@ -10,7 +10,9 @@
 
 mod format;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use ovid_sorted::SortedMap;
 
 use self::format::Decoded;
 use crate::host::call::Call;
@@ -20,7 +22,7 @@ use crate::shared::clock::SECOND_NS;
 #[derive(Clone, Default)]
 pub(super) struct CallLog {
     /// The calls that have not ended, by the slots of their threads.
-    open: BTreeMap<usize, Entry>,
+    open: SortedMap<usize, Entry>,
     lines: Vec<String>,
     failures: VecDeque<String>,
 }

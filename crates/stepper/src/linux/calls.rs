@@ -53,6 +53,16 @@ use crate::shared::clock::TICK_NS;
 
 type Handler = fn(&mut Stepper, &Call) -> Result<Action, Errno>;
 
+impl Stepper {
+    /// The calls that have a handler without being listed as handled, or the reverse. It is public because a
+    /// unit test would compile all handlers a second time.
+    #[doc(hidden)]
+    pub fn misclassified_calls() -> Vec<String> {
+        let differs = |&number: &i64| handler(number).is_some() != (table::policy(number) == Policy::Handled);
+        (0..1024).filter(differs).map(table::name).collect()
+    }
+}
+
 fn handler(number: i64) -> Option<Handler> {
     #[cfg_attr(
         not(test),
@@ -342,20 +352,3 @@ const RELATIONS: [i64; 6] = [
     libc::SYS_getsid,
     libc::SYS_setsid,
 ];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn exactly_the_handled_calls_have_a_handler() {
-        for number in 0..1024 {
-            assert_eq!(
-                handler(number).is_some(),
-                table::policy(number) == Policy::Handled,
-                "{}",
-                table::name(number)
-            );
-        }
-    }
-}

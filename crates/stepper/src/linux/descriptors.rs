@@ -7,11 +7,12 @@
 //! **Invariant.** The stepper drops its duplicate of a descriptor when the program closes that. Otherwise the
 //! file would keep its locks, and stay in epoll sets.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::os::fd::RawFd;
 use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
 
 use super::open_files::{Channel, Copies, File, Socket};
 use crate::channels::Id;
@@ -20,23 +21,23 @@ use crate::host::tracee::Tracee;
 
 #[derive(Default)]
 pub(super) struct Descriptors {
-    emulated: BTreeMap<(Tracee, RawFd), File>,
+    emulated: SortedMap<(Tracee, RawFd), File>,
     /// Duplicates of the descriptors that each process has used and not closed.
-    fetched: BTreeMap<(Tracee, RawFd), Descriptor>,
+    fetched: SortedMap<(Tracee, RawFd), Descriptor>,
     /// Whether each descriptor that has been looked at in /proc is a regular file.
-    regular: BTreeMap<(Tracee, RawFd), bool>,
+    regular: SortedMap<(Tracee, RawFd), bool>,
     /// The id of the process that each pidfd refers to.
-    pidfds: BTreeMap<(Tracee, RawFd), i32>,
+    pidfds: SortedMap<(Tracee, RawFd), i32>,
     /// The named pipe for which each placeholder was opened. Its `open` may still be waiting.
-    reserved: BTreeMap<(Tracee, RawFd), Id>,
+    reserved: SortedMap<(Tracee, RawFd), Id>,
     /// The emulated files other than channels that are in the queues of Unix sockets, by parcel.
-    in_flight: BTreeMap<Id, File>,
+    in_flight: SortedMap<Id, File>,
     /// How often the program has closed descriptors.
     closes: u64,
     /// The descriptors of which the guest has yet to be told.
     changed: Vec<(Tracee, RawFd)>,
     /// In a snapshot, duplicates of all descriptors.
-    held: Option<BTreeMap<(Tracee, RawFd), Descriptor>>,
+    held: Option<SortedMap<(Tracee, RawFd), Descriptor>>,
 }
 
 impl Descriptors {
@@ -61,11 +62,11 @@ impl Descriptors {
         Ok(copy)
     }
 
-    pub(super) fn finish_copy(&mut self, held: Option<BTreeMap<(Tracee, RawFd), Descriptor>>) {
+    pub(super) fn finish_copy(&mut self, held: Option<SortedMap<(Tracee, RawFd), Descriptor>>) {
         self.held = held;
     }
 
-    pub(super) fn held(&self) -> Option<&BTreeMap<(Tracee, RawFd), Descriptor>> {
+    pub(super) fn held(&self) -> Option<&SortedMap<(Tracee, RawFd), Descriptor>> {
         self.held.as_ref()
     }
 
@@ -211,7 +212,7 @@ impl Descriptors {
 }
 
 fn remove_range<T>(
-    table: &mut BTreeMap<(Tracee, RawFd), T>,
+    table: &mut SortedMap<(Tracee, RawFd), T>,
     process: Tracee,
     numbers: &impl RangeBounds<u32>,
 ) {

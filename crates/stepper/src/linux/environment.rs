@@ -1,11 +1,12 @@
 //! The program's environment variables.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+
+use ovid_sorted::SortedMap;
 
 use crate::{Program, WORKING_DIRECTORY};
 
-pub(super) fn variables(program: &Program) -> BTreeMap<OsString, OsString> {
+pub(super) fn variables(program: &Program) -> SortedMap<OsString, OsString> {
     let given = program.environment.clone().unwrap_or_else(|| std::env::vars_os().collect());
     // A container inherits nothing from the session.
     let has_root = program.host.as_ref().is_some_and(|host| host.root.is_some());

@@ -2,7 +2,7 @@
 //!
 //! **Invariant.** An id is never used twice.
 
-use std::collections::BTreeMap;
+use ovid_sorted::SortedMap;
 
 use crate::host::ProcessIds;
 use crate::host::call::Call;
@@ -10,8 +10,8 @@ use crate::host::tracee::{Errno, Tracee};
 
 pub(super) struct Ids {
     /// The id of each process, and the process of each id.
-    shown: BTreeMap<Tracee, i32>,
-    real: BTreeMap<i32, Tracee>,
+    shown: SortedMap<Tracee, i32>,
+    real: SortedMap<i32, Tracee>,
     first: i32,
     next: i32,
     /// The thread whose call is being handled.
@@ -20,10 +20,10 @@ pub(super) struct Ids {
 
 impl Ids {
     pub(super) fn new(first: i32) -> Self {
-        Self { shown: BTreeMap::new(), real: BTreeMap::new(), first, next: first, caller: first }
+        Self { shown: SortedMap::new(), real: SortedMap::new(), first, next: first, caller: first }
     }
 
-    pub(super) fn duplicate(&self, copies: &BTreeMap<Tracee, Tracee>) -> Self {
+    pub(super) fn duplicate(&self, copies: &SortedMap<Tracee, Tracee>) -> Self {
         let shown = self.shown.iter().map(|(tracee, &id)| (copies[tracee], id)).collect();
         Self { shown, real: self.real.iter().map(|(&id, tracee)| (id, copies[tracee])).collect(), ..*self }
     }

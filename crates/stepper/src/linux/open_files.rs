@@ -2,13 +2,13 @@
 //! terminals.
 
 use std::cell::{Cell, OnceCell, RefCell, RefMut};
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
 
 use libc::{AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, POLLIN, c_int, pollfd};
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::area::Area;
 use super::stack::{Source, Stack};
@@ -50,7 +50,7 @@ pub(super) struct Socket {
     pub(super) protocol: Protocol,
     pub(super) is_blocking: Cell<bool>,
     /// The values that the program has set, by level and name.
-    pub(super) options: RefCell<BTreeMap<(c_int, c_int), Vec<u8>>>,
+    pub(super) options: RefCell<SortedMap<(c_int, c_int), Vec<u8>>>,
 }
 
 /// Keeps an eventfd, an end of a pipe or a Unix socket open.
@@ -70,7 +70,7 @@ pub(super) struct Epoll {
     /// The value of [`TOUCHES`] when that set was last found without events.
     pub(super) idle_at: Cell<u64>,
     /// The members that are epoll sets or signalfds, which are always level-triggered, or terminals.
-    pub(super) others: RefCell<BTreeMap<RawFd, (Other, EpollEvent)>>,
+    pub(super) others: RefCell<SortedMap<RawFd, (Other, EpollEvent)>>,
     /// Alternates, so that neither kind of member can starve the other.
     pub(super) starts_with_kernel: Cell<bool>,
 }
@@ -85,7 +85,7 @@ pub(super) enum Other {
 pub(super) struct SignalFile {
     pub(super) mask: Cell<u64>,
     /// The processes for which one of the signals is pending.
-    pub(super) readers: RefCell<BTreeSet<Tracee>>,
+    pub(super) readers: RefCell<SortedSet<Tracee>>,
 }
 
 thread_local! {

@@ -19,8 +19,9 @@ mod focus;
 mod gil;
 mod unlock;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use ovid_sorted::SortedMap;
 
 use self::gil::Handover;
 use self::unlock::Contended;
@@ -52,9 +53,9 @@ pub(super) struct Holds {
     /// Whether the caller waits for the next hold.
     is_awaited: bool,
     /// By thread id.
-    contended: BTreeMap<i32, Contended>,
+    contended: SortedMap<i32, Contended>,
     /// By slot.
-    held: BTreeMap<usize, Held>,
+    held: SortedMap<usize, Held>,
     ended: Vec<Hold>,
 }
 
@@ -96,9 +97,9 @@ struct Held {
     is_ambush: bool,
     gil: Option<Handover>,
     /// The CPU times of the process's other threads at the start, by their ids.
-    others_ns: BTreeMap<i32, u64>,
+    others_ns: SortedMap<i32, u64>,
     /// Where those threads were last seen meanwhile.
-    sightings: BTreeMap<i32, String>,
+    sightings: SortedMap<i32, String>,
 }
 
 impl Holds {
@@ -114,8 +115,8 @@ impl Holds {
             has_request: false,
             busy_until_ns: 0,
             is_awaited: false,
-            contended: BTreeMap::new(),
-            held: BTreeMap::new(),
+            contended: SortedMap::new(),
+            held: SortedMap::new(),
             ended: Vec::new(),
         }
     }
@@ -458,7 +459,7 @@ impl Stepper {
             gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(timeouts)),
             visit,
             others_ns: self.cpu_times_of_rivals(slot),
-            sightings: BTreeMap::new(),
+            sightings: SortedMap::new(),
         };
         self.holds.held.entry(slot).or_insert(held)
     }

@@ -7,7 +7,6 @@
 //! is alive, because init reaps its children at once. A container's first process can be init itself. It
 //! then has to reap orphans, and the parent of a process that starts from outside is 0.
 
-use std::collections::BTreeMap;
 use std::ops::{Index, Range};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
@@ -15,6 +14,7 @@ use std::process::ExitStatus;
 use std::rc::Rc;
 
 use libc::{EPERM, ESRCH, SIGCHLD, c_int};
+use ovid_sorted::SortedMap;
 
 use super::limits::Limits;
 use super::places::Places;
@@ -26,7 +26,7 @@ use crate::shared::{CODE, entry};
 #[derive(Clone, Default)]
 pub(super) struct Processes {
     /// By the ids that the program sees.
-    alive: BTreeMap<i32, Process>,
+    alive: SortedMap<i32, Process>,
     /// In the order of their deaths.
     zombies: Vec<Zombie>,
     first: Option<i32>,
@@ -75,7 +75,7 @@ pub(super) struct Process {
     /// The slot of a waiting thread at whose call it still is.
     pub(super) at_call_of: Option<usize>,
     /// How often each site has made a call that the guest could take.
-    pub(super) sites: BTreeMap<u64, u8>,
+    pub(super) sites: SortedMap<u64, u8>,
     /// The address of each patch, with the code before and after it.
     pub(super) patches: Vec<(u64, [Vec<u8>; 2])>,
     /// `None` until its threads are first preempted.
@@ -192,7 +192,7 @@ impl Processes {
         signals
     }
 
-    pub(super) fn duplicate(&self, copies: &BTreeMap<Tracee, Tracee>) -> Self {
+    pub(super) fn duplicate(&self, copies: &SortedMap<Tracee, Tracee>) -> Self {
         let mut copy = self.clone();
         for process in copy.alive.values_mut() {
             process.tracee = copies[&process.tracee];
@@ -375,7 +375,7 @@ impl Process {
             is_at_entry: false,
             trap: CODE + entry::TRAP,
             at_call_of: None,
-            sites: BTreeMap::new(),
+            sites: SortedMap::new(),
             places: None,
             mapping_ceiling: 0,
         }

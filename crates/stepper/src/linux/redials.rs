@@ -4,13 +4,14 @@
 //! makes only about a hundred attempts per virtual second. Its thread waits without using the CPU, so the
 //! others keep their deadlines.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
+
+use ovid_sorted::SortedSet;
 
 #[derive(Clone, Default)]
 pub(super) struct Redials {
     /// The addresses that have refused the program. A scan of ports is no loop.
-    closed: BTreeSet<SocketAddr>,
+    closed: SortedSet<SocketAddr>,
     /// How many further attempts they have refused, less those that pauses have made up for.
     count: u64,
     /// When the latest of those attempts has ended, or will end.

@@ -1,13 +1,14 @@
 //! Tells which word of which file an address in shared memory is, so that futexes work between processes.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+
+use ovid_sorted::SortedMap;
 
 use crate::host::tracee::{Mapping, Tracee};
 
 /// The shared mappings of each process, as last seen. Reading them from /proc takes as long as twenty stops.
 #[derive(Default)]
-pub(super) struct SharedWords(RefCell<BTreeMap<Tracee, Vec<Mapping>>>);
+pub(super) struct SharedWords(RefCell<SortedMap<Tracee, Vec<Mapping>>>);
 
 impl SharedWords {
     /// The inode of the file, and the offset in it.

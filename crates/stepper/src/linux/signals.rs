@@ -4,9 +4,8 @@
 //! **Invariants.** Every thread belongs to a known process. No signal is pending unless `may_be_pending` is
 //! set, which keeps the usual case cheap.
 
-use std::collections::BTreeMap;
-
 use libc::{SIGCHLD, SIGKILL, c_int};
+use ovid_sorted::SortedMap;
 
 use super::processes::INIT;
 use crate::errno::Errno;
@@ -14,8 +13,8 @@ use crate::errno::Errno;
 #[derive(Clone, Default)]
 pub(super) struct Signals {
     /// By id, and by slot.
-    processes: BTreeMap<i32, OfProcess>,
-    threads: BTreeMap<usize, OfThread>,
+    processes: SortedMap<i32, OfProcess>,
+    threads: SortedMap<usize, OfThread>,
     may_be_pending: bool,
     /// The blocked signals of a wait that a signal has just ended, if the call has replaced them.
     temporary_mask: Option<u64>,

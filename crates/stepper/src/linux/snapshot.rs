@@ -14,10 +14,11 @@ mod owners;
 mod pipes;
 mod vfork;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
 
 use self::files::Copier;
 use super::addresses::LatestSpace;
@@ -38,11 +39,11 @@ use crate::shared::{BASE, STATE};
 use crate::{Files, Purpose};
 
 /// Duplicates of the descriptors of all processes.
-type Table = BTreeMap<(Tracee, RawFd), Descriptor>;
+type Table = SortedMap<(Tracee, RawFd), Descriptor>;
 
 /// New processes, which die unless a stepper takes them over.
 #[derive(Default)]
-struct Forks(BTreeMap<Tracee, Tracee>);
+struct Forks(SortedMap<Tracee, Tracee>);
 
 impl Stepper {
     /// Copies the program between two steps. `files` and `network` must be copies of its own.
@@ -116,7 +117,7 @@ impl Stepper {
     /// Also returns the originals that share their parent's memory, and the descriptors of all originals.
     fn fork_processes(&mut self, purpose: Purpose<'_>) -> io::Result<(Forks, Vec<Tracee>, Table)> {
         let mut forks = Forks::default();
-        let mut descriptors = BTreeMap::new();
+        let mut descriptors = SortedMap::new();
         let mut clones = Vec::new();
         for id in self.processes.ids().collect::<Vec<_>>() {
             let tracee = self.processes[&id].tracee;

@@ -5,8 +5,9 @@
 //! a call of the program, which marks it as stale, or with a wake.
 
 use std::cell::{OnceCell, RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
 
 use super::area::Area;
 use crate::Files;
@@ -28,7 +29,7 @@ pub(super) struct Stack {
 
 #[derive(Clone, Default)]
 struct Table {
-    indexes: BTreeMap<Source, u32>,
+    indexes: SortedMap<Source, u32>,
     /// The owners of the mailboxes from 1 on.
     owners: Vec<Option<Owner>>,
     free: Vec<u32>,

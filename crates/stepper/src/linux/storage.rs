@@ -1,8 +1,9 @@
 //! One program's use of its host's [`Files`]: the users of its processes, and the faults of the disk.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeBounds};
 use std::os::fd::RawFd;
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use crate::DiskUse;
 use crate::capabilities::{ALL, DAC_OVERRIDE};
@@ -16,14 +17,14 @@ pub(super) struct Storage {
     /// The number by which the files know the program.
     pub(super) program: u64,
     /// By process id.
-    users: BTreeMap<i32, User>,
+    users: SortedMap<i32, User>,
     pub(super) is_full: bool,
     pub(super) are_syncs_failing: bool,
     pub(super) activity: Activity,
     /// The usual duration of a sync.
     sync_ns: u64,
     /// The open files that have yet to be told of a failed sync, each as its processes and descriptors.
-    untold: Vec<BTreeSet<(i32, RawFd)>>,
+    untold: Vec<SortedSet<(i32, RawFd)>>,
     /// How many of the superseded files have been dealt with.
     superseded: usize,
     /// Whether descriptors have closed since the watchers of files were last told.
@@ -63,7 +64,7 @@ impl Storage {
         Self {
             files,
             program,
-            users: BTreeMap::new(),
+            users: SortedMap::new(),
             is_full: false,
             are_syncs_failing: false,
             activity: Activity::default(),
@@ -139,8 +140,8 @@ impl Storage {
     }
 
     /// Linux reports a failed sync once to each open file of that moment, whichever descriptor asks.
-    pub(super) fn add_untold(&mut self, descriptors: BTreeSet<(i32, RawFd)>) {
-        self.untold.retain(|other| other.is_disjoint(&descriptors));
+    pub(super) fn add_untold(&mut self, descriptors: SortedSet<(i32, RawFd)>) {
+        self.untold.retain(|other| other.intersection(&descriptors).next().is_none());
         self.untold.push(descriptors);
     }
 

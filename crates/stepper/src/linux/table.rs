@@ -1,9 +1,9 @@
 //! Every system call of Linux, with what virtual time does about it.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use libc::c_long;
+use ovid_sorted::SortedMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Policy {
@@ -33,7 +33,7 @@ pub(super) fn passed() -> impl Iterator<Item = c_long> {
 }
 
 pub(super) fn name(number: c_long) -> String {
-    static NAMES: LazyLock<BTreeMap<c_long, &str>> = LazyLock::new(|| numbered().collect());
+    static NAMES: LazyLock<SortedMap<c_long, &str>> = LazyLock::new(|| numbered().collect());
     NAMES.get(&number).map_or_else(|| format!("number {number}"), |&name| name.to_owned())
 }
 

@@ -6,17 +6,17 @@
 pub(super) mod discipline;
 
 use std::cell::{RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLRDNORM, POLLWRNORM};
+use ovid_sorted::SortedMap;
 
 use self::discipline::Discipline;
 use crate::host::tracee::Errno;
 
 /// By their numbers in /dev/pts. A clone refers to the same terminals.
 #[derive(Clone, Default)]
-pub(super) struct Terminals(Rc<RefCell<BTreeMap<u32, Terminal>>>);
+pub(super) struct Terminals(Rc<RefCell<SortedMap<u32, Terminal>>>);
 
 #[derive(Clone, Default)]
 pub(super) struct Terminal {

@@ -2,11 +2,11 @@
 //!
 //! **Invariant.** The end of a planned fault never undoes what the test has ordered.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::printable;
 use ovid_engine::links::Cut;
 use serde_json::json;
@@ -334,7 +334,7 @@ impl Cluster<'_> {
             self.cuts.insert(cause, (links, cut));
         }
         let cut = |ends| self.cuts.values().find(|(links, _)| links.contains(ends)).map(|&(_, cut)| cut);
-        let cuts: BTreeMap<_, _> = changed.iter().map(|ends| (*ends, cut(ends))).collect();
+        let cuts: SortedMap<_, _> = changed.iter().map(|ends| (*ends, cut(ends))).collect();
         self.engine.call(cuts.clone(), move |engine| {
             engine.network().change_links(cuts.keys().copied(), |ends, it| it.cut = cuts[&ends]);
         });

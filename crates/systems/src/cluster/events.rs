@@ -1,6 +1,5 @@
 //! Handles what the programs do: their output, their assertions and their exits.
 
-use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt as _;
@@ -8,6 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 use ovid_engine::{Event, Notice, Resource, Stream};
 use serde_json::json;
@@ -143,7 +143,7 @@ impl Cluster<'_> {
         self.finish_reports(host, process.map(|it| it.reports).unwrap_or_default());
     }
 
-    fn finish_reports(&mut self, host: u32, readers: BTreeMap<i32, Reader>) {
+    fn finish_reports(&mut self, host: u32, readers: SortedMap<i32, Reader>) {
         let mut stray = Reader::default();
         let bytes = self.on_disk(host, (), Machine::take_stray_reports).unwrap_or_else(|error| {
             self.tell(News::Abandoned(Some(format!("The assertions cannot be read: {error}."))));
@@ -301,7 +301,7 @@ impl Cluster<'_> {
             self.log(self.engine.now(), host, "events", &format!("{text}\n"));
             self.note_sign(host, "the false assertion of");
             self.tell(News::Refuted { text, symptom: name.clone() });
-        } else if self.seen.properties.values().map(BTreeMap::len).sum::<usize>() > PROPERTIES_MAX {
+        } else if self.seen.properties.values().map(SortedMap::len).sum::<usize>() > PROPERTIES_MAX {
             let why = format!(
                 "The programs state more than {PROPERTIES_MAX} properties. Keep values out of their names."
             );

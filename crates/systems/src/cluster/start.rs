@@ -1,12 +1,12 @@
 //! Starts the process of a host.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use ovid_agent::sorted::SortedMap;
 use ovid_engine::{PowerLoss, Program};
 use serde_json::json;
 
@@ -116,7 +116,7 @@ impl Cluster<'_> {
             outputs: [(out?, Vec::new()), (errors?, Vec::new())],
             scanners: Default::default(),
             line: hosts::is_client(host).then(Vec::new),
-            reports: BTreeMap::new(),
+            reports: SortedMap::new(),
         });
         for command in commands {
             *self.starts.entry((host, command.text.clone())).or_default() += 1;

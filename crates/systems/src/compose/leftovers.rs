@@ -1,14 +1,13 @@
 //! Tells the user about the keys that nothing has read. One that is not listed here stops the test, so a key
 //! of a later Compose cannot go unnoticed.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use anyhow::ensure;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::listed;
 use serde_json::Value;
 
 /// For each key, the services and other entries that have it, with their values.
-type Uses = BTreeMap<String, BTreeSet<String>>;
+type Uses = SortedMap<String, SortedSet<String>>;
 
 pub(super) fn report(document: &Value, ignored: &[&str]) -> anyhow::Result<()> {
     let mut uses = Uses::new();
@@ -23,7 +22,7 @@ pub(super) fn report(document: &Value, ignored: &[&str]) -> anyhow::Result<()> {
         }
     }
     uses.retain(|key, _| !ignored.iter().any(|it| key == it || key.starts_with(&format!("{it}."))));
-    let describe = |(key, owners): (&String, &BTreeSet<String>)| format!("`{key}` of {}", listed(owners));
+    let describe = |(key, owners): (&String, &SortedSet<String>)| format!("`{key}` of {}", listed(owners));
     for (keys, why) in WITHOUT_EFFECT {
         let found: Vec<_> = uses.iter().filter(|(key, _)| has(keys, key)).map(describe).collect();
         if !found.is_empty() {

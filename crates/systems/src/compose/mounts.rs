@@ -1,9 +1,9 @@
 //! Volumes, binds, folders in memory, secrets and configs.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::listed;
 use ovid_engine::{MountSource, RootMount};
 
@@ -14,9 +14,9 @@ use crate::container::{Bind, Container};
 #[derive(Default)]
 pub(super) struct Storage {
     /// By their section and their name.
-    contents: BTreeMap<(&'static str, String), Content>,
+    contents: SortedMap<(&'static str, String), Content>,
     /// The services that mount each named volume, and whether they may write to it.
-    users: BTreeMap<String, Vec<(String, bool)>>,
+    users: SortedMap<String, Vec<(String, bool)>>,
 }
 
 /// That of a secret or a config.
@@ -95,7 +95,7 @@ impl Storage {
                         && (it.source.starts_with(&bind.source) || bind.source.starts_with(&it.source))
                 })
         };
-        let shared: BTreeSet<_> =
+        let shared: SortedSet<_> =
             binds().filter(is_shared).map(|(_, it)| it.source.to_string_lossy()).collect();
         if !shared.is_empty() {
             super::note(&format!(

@@ -1,11 +1,11 @@
 //! Gives each container its addresses, its names and its published ports.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::{Range, RangeInclusive};
 
 use anyhow::{Context as _, ensure};
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_engine::Attachment;
 
 use super::Service;
@@ -14,12 +14,12 @@ use super::fields::Fields;
 #[derive(Default)]
 pub(super) struct Networks {
     /// By their keys in the file.
-    networks: BTreeMap<String, Network>,
+    networks: SortedMap<String, Network>,
     /// By the names of the services.
-    members: BTreeMap<String, Member>,
+    members: SortedMap<String, Member>,
     /// The further names that `links` gives to services.
     links: Vec<(String, String)>,
-    used_addresses: BTreeSet<Ipv4Addr>,
+    used_addresses: SortedSet<Ipv4Addr>,
 }
 
 struct Network {
@@ -111,8 +111,8 @@ impl Networks {
     /// Call this when all fixed addresses and ports are known.
     pub(super) fn finish(mut self, services: &mut [Service]) -> anyhow::Result<()> {
         let ranges = self.members.values().flat_map(|it| &it.ports).map(|(range, _)| range);
-        let fixed: BTreeSet<_> = ranges.filter(|it| it.len() == 1).map(|it| *it.start()).collect();
-        let (mut used_ports, mut used_names) = (BTreeSet::new(), BTreeSet::new());
+        let fixed: SortedSet<_> = ranges.filter(|it| it.len() == 1).map(|it| *it.start()).collect();
+        let (mut used_ports, mut used_names) = (SortedSet::new(), SortedSet::new());
         for service in services {
             let (member, name) = (&self.members[&service.name], &service.container_name);
             ensure!(used_names.insert(name.clone()), "two containers are named {name}");
@@ -167,7 +167,7 @@ impl Networks {
             pool = parse_subnet(&config.word("ip_range")?.unwrap_or(subnet))?;
             self.used_addresses.insert(config.take("gateway")?.unwrap_or(pool.start.into()));
             self.used_addresses
-                .extend(config.or_default::<BTreeMap<String, Ipv4Addr>>("aux_addresses")?.values());
+                .extend(config.or_default::<SortedMap<String, Ipv4Addr>>("aux_addresses")?.values());
         }
         Ok(Network {
             name: fields.word("name")?.unwrap_or(name),

@@ -1,11 +1,11 @@
 //! The keys of a service that say what runs in its containers, and when.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use ovid_agent::sorted::SortedMap;
 use ovid_engine::{Command as Exec, Root};
 use serde_json::Value;
 
@@ -95,7 +95,7 @@ fn check_name(name: &str) -> anyhow::Result<()> {
 fn read_process(fields: &mut Fields<'_>, container: &mut Container) -> anyhow::Result<()> {
     container.set_command(fields.take("entrypoint")?, fields.take("command")?);
     ensure!(!container.arguments.is_empty(), "neither it nor its image has a command");
-    for (name, value) in fields.or_default::<BTreeMap<String, Option<String>>>("environment")? {
+    for (name, value) in fields.or_default::<SortedMap<String, Option<String>>>("environment")? {
         match value {
             Some(value) => container.env.insert(name, value),
             None => container.env.remove(&name),
@@ -106,7 +106,7 @@ fn read_process(fields: &mut Fields<'_>, container: &mut Container) -> anyhow::R
     }
     container.root.has_init = fields.or_default("init")?;
     let entries: Vec<String> = if fields.find("extra_hosts").is_some_and(|it| it.is_object()) {
-        let entries = fields.or_default::<BTreeMap<String, String>>("extra_hosts")?;
+        let entries = fields.or_default::<SortedMap<String, String>>("extra_hosts")?;
         entries.iter().map(|(name, address)| format!("{name}={address}")).collect()
     } else {
         fields.or_default("extra_hosts")?
@@ -177,7 +177,7 @@ fn hook(fields: &mut Fields<'_>) -> anyhow::Result<Exec> {
     ensure!(!exec.words.is_empty(), "a hook has no command");
     exec.user = fields.word("user")?;
     exec.directory = fields.word("working_dir")?.map(Into::into);
-    let variables = fields.or_default::<BTreeMap<String, Option<String>>>("environment")?;
+    let variables = fields.or_default::<SortedMap<String, Option<String>>>("environment")?;
     exec.environment
         .extend(variables.into_iter().filter_map(|(name, value)| Some((name.into(), value?.into()))));
     Ok(exec)

@@ -1,11 +1,11 @@
 //! The machine's files that containers mount. Each source is read once per session, and never written.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::{print_note, printable};
 use ovid_engine::Image;
 
@@ -25,7 +25,7 @@ pub(crate) struct Binds {
     scratch: PathBuf,
     outputs: Vec<PathBuf>,
     pub(crate) empty: Image,
-    sources: Mutex<BTreeMap<PathBuf, Option<Image>>>,
+    sources: Mutex<SortedMap<PathBuf, Option<Image>>>,
 }
 
 /// Gives the system its binds, and checks those of its servers. It must have its folders.

@@ -1,8 +1,7 @@
 //! The command line of `ovid-control`.
 
-use std::collections::BTreeSet;
-
 use clap::{Args, Parser};
+use ovid_agent::sorted::SortedSet;
 
 /// Controls the servers of `ovid test`
 #[derive(Parser)]
@@ -62,7 +61,7 @@ impl Request {
         &self,
         id_of: impl Fn(&str) -> Result<u32, String>,
     ) -> Result<Vec<Vec<u32>>, String> {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let mut find = |name: &str| {
             let id = id_of(name)?;
             if seen.insert(id) { Ok(id) } else { Err(format!("{name} is named twice")) }

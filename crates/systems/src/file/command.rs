@@ -1,8 +1,8 @@
 //! The commands in a system file.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::{print_note, printable};
 
 use crate::container::Container;
@@ -14,7 +14,7 @@ use crate::template::{self, Variables};
 pub(crate) struct Command {
     pub(crate) text: String,
     pub(crate) line: usize,
-    pub(crate) env: BTreeMap<String, String>,
+    pub(crate) env: SortedMap<String, String>,
     /// The server in whose container it runs.
     pub(crate) service: Option<u32>,
 }
@@ -23,7 +23,7 @@ pub(crate) struct Command {
 #[derive(Clone)]
 pub(super) struct Scope {
     pub(super) variables: Variables,
-    pub(super) env: BTreeMap<String, String>,
+    pub(super) env: SortedMap<String, String>,
     pub(super) service: Option<u32>,
 }
 

@@ -1,7 +1,8 @@
 //! The table `[containers]`, which lets a test create containers with `docker`.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
+
+use ovid_agent::sorted::SortedMap;
 
 use super::command::{Command, Scope};
 use super::{Layout, SERVERS_MAX, Server, System};
@@ -13,7 +14,7 @@ pub(crate) struct Containers {
     /// The servers that stay down until the test gives them a container.
     pub(crate) spares: Range<u32>,
     /// What runs in place of an image, by the image's name with its tag.
-    pub(crate) commands: BTreeMap<String, Command>,
+    pub(crate) commands: SortedMap<String, Command>,
     pub(crate) line: usize,
 }
 
@@ -58,7 +59,7 @@ impl Containers {
             layout.add_spare(id, format!("container-{}", id - first + 1), item)?;
             servers.push(server);
         }
-        let mut commands = BTreeMap::new();
+        let mut commands = SortedMap::new();
         for item in table.entries("commands")? {
             commands.insert(image::tagged(item.key), scope.line(item)?);
         }

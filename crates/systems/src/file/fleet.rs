@@ -1,7 +1,8 @@
 //! Numbers the servers of all roles and services, and gives each its placeholders.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+
+use ovid_agent::sorted::SortedMap;
 
 use super::command::{self, Scope, expand};
 use super::{Layout, Permissions, SERVERS_MAX, Server, is_general, layout, role_keys, services};
@@ -43,7 +44,7 @@ impl Fleet {
         let layout = Layout::new(top, &roles, &members)?;
         // Files of 0.3.0 may have other braces in these variables.
         let scope = |id| {
-            Scope { variables: variables(id, &roles, &layout)?, env: BTreeMap::new(), service: None }
+            Scope { variables: variables(id, &roles, &layout)?, env: SortedMap::new(), service: None }
                 .with_env(top.entries("env")?, false)
         };
         let mut servers = Vec::new();

@@ -1,11 +1,11 @@
 //! The keys that name and place the hosts, and say when they start. docs/build/hosts.md is their manual.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use ovid_agent::sorted::SortedMap;
 
 use super::command::expand;
 use super::services::Member;
@@ -19,12 +19,12 @@ pub(crate) struct Layout {
     /// The first address of the /16 that has the addresses which the file does not choose.
     network: Ipv4Addr,
     /// By the ids of all servers.
-    names: BTreeMap<u32, String>,
+    names: SortedMap<u32, String>,
     /// What the containers of a Compose project are called in place of `n1` and so on.
-    service_names: BTreeMap<u32, [String; 2]>,
-    addresses: BTreeMap<u32, Ipv4Addr>,
+    service_names: SortedMap<u32, [String; 2]>,
+    addresses: SortedMap<u32, Ipv4Addr>,
     /// The server and its port, by the port on the tests' `localhost`.
-    pub(crate) published: BTreeMap<u16, (u32, u16)>,
+    pub(crate) published: SortedMap<u16, (u32, u16)>,
     /// The servers that start by themselves, each with the earlier ones that must be ready first.
     pub(crate) start_order: Vec<(u32, Vec<u32>)>,
     /// The calendar time at which a run begins.
@@ -46,10 +46,10 @@ impl Layout {
             } else {
                 Ipv4Addr::new(172, 17, 0, 0)
             },
-            service_names: BTreeMap::new(),
+            service_names: SortedMap::new(),
             names: roles.iter().flat_map(|role| &role.ids).map(|&id| (id, hosts::name(id))).collect(),
-            addresses: BTreeMap::new(),
-            published: BTreeMap::new(),
+            addresses: SortedMap::new(),
+            published: SortedMap::new(),
             start_order: Vec::new(),
             epoch_ns: top.get("date").map_or(Ok(ovid_engine::EPOCH_NS), date)?,
         };

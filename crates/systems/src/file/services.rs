@@ -1,9 +1,9 @@
 //! The keys that name images and a Compose project, and the servers that its services become.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::listed;
 use ovid_maelstrom::session::replay::quoted;
 
@@ -45,7 +45,7 @@ pub(super) fn are_used(top: &Table<'_>, roles: &[Group<'_>]) -> bool {
 pub(super) fn build(top: &Table<'_>, base: &Path) -> Result<(), Mistake> {
     let Some(item) = test_key(top, "build")? else { return Ok(()) };
     let own = test_key(top, "env")?.map_or(Ok(Vec::new()), Item::entries)?;
-    let scope = Scope { variables: BTreeMap::new(), env: BTreeMap::new(), service: None };
+    let scope = Scope { variables: SortedMap::new(), env: SortedMap::new(), service: None };
     let command = scope.with_env([top.entries("env")?, own].concat(), false)?.script(item)?;
     crate::suite::build(Some(&command), &Path::new(".").join(base)).map_err(|error| item.failure(&error))
 }
@@ -162,7 +162,7 @@ pub(super) fn epoch_ns(servers: &[Server]) -> u64 {
 /// What messages show as the command of a container.
 pub(crate) fn main_command(container: &Container, line: usize) -> Command {
     let words: Vec<_> = container.arguments.iter().map(|word| quoted(word)).collect();
-    Command { text: words.join(" "), line, env: BTreeMap::new(), service: None }
+    Command { text: words.join(" "), line, env: SortedMap::new(), service: None }
 }
 
 impl Member<'_> {

@@ -1,9 +1,9 @@
 //! Test commands in Antithesis's layout, from a folder beside the file or from the servers' images.
 
-use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_maelstrom::session::replay::quoted;
 
@@ -35,7 +35,7 @@ impl Finder<'_> {
     pub(super) fn names(&self) -> Vec<String> {
         let entries = self.servers.iter().flat_map(|server| self.list(server, Path::new(TEMPLATES)));
         let folders = entries.filter(|(name, mode)| !is_file(*mode) && !name.starts_with("helper_"));
-        folders.map(|(name, _)| name).collect::<BTreeSet<_>>().into_iter().collect()
+        folders.map(|(name, _)| name).collect::<SortedSet<_>>().into_iter().collect()
     }
 
     /// The commands of the template with this name, or else of the only one.

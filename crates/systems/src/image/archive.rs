@@ -1,13 +1,13 @@
 //! The files of saved images: a folder, a tar file that may be compressed, or the output of `docker save`.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Take};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
+use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::print_note;
 use tar::EntryType;
 
@@ -36,7 +36,7 @@ pub(super) enum Origin {
 pub(super) enum Contents {
     Folder(PathBuf),
     /// With the offset and the length of each member.
-    Tar(File, BTreeMap<PathBuf, (u64, u64)>),
+    Tar(File, SortedMap<PathBuf, (u64, u64)>),
 }
 
 impl Archive {
@@ -118,7 +118,7 @@ impl Contents {
     fn of_tar(mut file: File) -> anyhow::Result<Self> {
         file.rewind()?;
         let (room, end) = (Cell::new(HEADER_BYTES_MAX), file.metadata()?.len());
-        let (mut members, mut links) = (BTreeMap::new(), Vec::new());
+        let (mut members, mut links) = (SortedMap::new(), Vec::new());
         let mut tar = tar::Archive::new(Rationed { inner: &file, room: &room });
         for (count, entry) in tar.entries_with_seek()?.enumerate() {
             ensure!(

@@ -1,10 +1,10 @@
 //! Lists the images in an archive, from Docker's `manifest.json` and from the `index.json` of an OCI layout.
 
-use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use anyhow::{Context as _, ensure};
 use oci_spec::image::{ANNOTATION_REF_NAME, Arch, Config, Descriptor, ImageIndex, ImageManifest, RootFs};
+use ovid_agent::sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -168,7 +168,7 @@ impl Reference {
 }
 
 fn names(descriptor: &Descriptor, stem: &str) -> Vec<String> {
-    let notes: BTreeMap<_, _> =
+    let notes: SortedMap<_, _> =
         descriptor.annotations().iter().flatten().map(|(key, it)| (&**key, it)).collect();
     let Some(name) = notes.get("io.containerd.image.name").or(notes.get(ANNOTATION_REF_NAME)) else {
         return vec![Reference::parse(stem).tagged];

@@ -4,7 +4,6 @@
 //! in numbered files, and gets its real folders only when it is complete.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -14,6 +13,7 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use data_encoding::BASE64;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
@@ -21,7 +21,7 @@ use super::stream::{self, HEADER_BYTES_MAX, Hashing, Rationed};
 
 /// The files of an image by their relative paths. Each has its parent folder in the tree.
 #[derive(Debug)]
-pub(super) struct Tree(BTreeMap<OsString, Node>);
+pub(super) struct Tree(SortedMap<OsString, Node>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Node {
@@ -49,7 +49,7 @@ pub(super) struct Merger {
     contents: PathBuf,
     layer: usize,
     /// The paths at which whiteouts have left only files of this layer.
-    cleared: BTreeSet<PathBuf>,
+    cleared: SortedSet<PathBuf>,
     /// What all layers have had so far.
     entries: u64,
     bytes: u64,
@@ -153,7 +153,7 @@ impl Merger {
     pub(super) fn new(contents: PathBuf, bytes_max: u64) -> io::Result<Self> {
         fs::create_dir(&contents)?;
         let tree = Tree([(OsString::new(), IMPLIED_FOLDER)].into());
-        Ok(Self { tree, contents, layer: 0, cleared: BTreeSet::new(), entries: 0, bytes: 0, bytes_max })
+        Ok(Self { tree, contents, layer: 0, cleared: SortedSet::new(), entries: 0, bytes: 0, bytes_max })
     }
 
     /// Applies the next layer, which may be compressed.

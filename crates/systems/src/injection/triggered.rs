@@ -3,10 +3,10 @@
 //! As in a plan, faults of one kind never overlap, and none lasts longer than the file allows.
 
 use std::cell::RefMut;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
+use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 
@@ -224,7 +224,7 @@ fn exchanged(host: u32, [one, other]: [u32; 2]) -> u32 {
 
 /// Whether a fault treats two servers alike.
 fn is_symmetric(fault: &Fault, pair: [u32; 2]) -> bool {
-    let cuts: BTreeSet<_> = fault.cuts.iter().copied().collect();
+    let cuts: SortedSet<_> = fault.cuts.iter().copied().collect();
     fault.victims.iter().all(|&host| fault.victims.contains(&exchanged(host, pair)))
         && cuts.iter().all(|&(from, to)| cuts.contains(&(exchanged(from, pair), exchanged(to, pair))))
 }

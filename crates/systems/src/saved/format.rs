@@ -2,12 +2,12 @@
 //!
 //! The table `run` comes last, so that a file which has lost its end is refused.
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use ovid_agent::sorted::SortedSet;
 use ovid_engine::links::Cut;
 use ovid_maelstrom::run::Selection;
 use ovid_maelstrom::session::recording::Case;
@@ -202,7 +202,7 @@ fn read_victims(system: &System, kind: Kind, targets: &[u32], item: Item<'_>) ->
         _ if kind.destroys_data() || matches!(kind, Kind::Custom(_)) => 1,
         _ => system.victims_max,
     };
-    if !(1..=most).contains(&victims.len()) || BTreeSet::from_iter(&victims).len() < victims.len() {
+    if !(1..=most).contains(&victims.len()) || SortedSet::from_iter(&victims).len() < victims.len() {
         return Err(item.mistake(format!("the system allows this fault 1 to {most} different victims")));
     }
     Ok(victims)

@@ -1,10 +1,10 @@
 //! Runs the attempts around a failure: to check a program, and to improve the failure before it is saved.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_maelstrom::history::Validity;
 use ovid_maelstrom::session::recording::Symptom;
 use ovid_maelstrom::session::{progress_bar, real_now};
@@ -31,7 +31,7 @@ impl Found {
 pub(super) enum Verdict {
     /// With the numbers of the faults that have followed their triggers.
     Passed {
-        fired: BTreeSet<u64>,
+        fired: SortedSet<u64>,
         has_held: bool,
     },
     Recurred,
@@ -141,7 +141,7 @@ fn run(
 ) -> anyhow::Result<Found> {
     let task = if deadline.is_some() { "saving the failure" } else { "running a saved failure" };
     let bar = progress_bar(task, numbers.len(), session.options.time_limit_s());
-    let verdicts = Mutex::new(BTreeMap::new());
+    let verdicts = Mutex::new(SortedMap::new());
     let ends_search = |place: usize, run: &Recording| {
         let verdict = judge(session, failure, run);
         let has_recurred = verdict == Verdict::Recurred;

@@ -1,7 +1,8 @@
 //! What the hosts of a run have done lately, in terms that most edits of a program leave unchanged.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
 use ovid_engine::DiskUse;
 
@@ -20,17 +21,17 @@ pub(crate) struct Step {
 
 #[derive(Default)]
 pub(crate) struct Trail {
-    recent: BTreeMap<u32, VecDeque<Sighting>>,
-    counts: BTreeMap<Step, u64>,
+    recent: SortedMap<u32, VecDeque<Sighting>>,
+    counts: SortedMap<Step, u64>,
     /// The number of different steps in each [family](Step::family).
-    kinds: BTreeMap<String, u64>,
+    kinds: SortedMap<String, u64>,
     total: u64,
     /// The latest faults that have begun.
     pub(super) faults: VecDeque<Onset>,
     /// The triggers of an attempt, by the numbers of their saved faults.
-    watches: BTreeMap<u64, Watch>,
+    watches: SortedMap<u64, Watch>,
     /// The numbers of the saved faults that have followed their triggers.
-    pub(crate) fired: BTreeSet<u64>,
+    pub(crate) fired: SortedSet<u64>,
 }
 
 #[derive(Clone)]
@@ -91,7 +92,7 @@ impl Step {
 }
 
 impl Trail {
-    pub(super) fn watching(watches: BTreeMap<u64, Watch>) -> Self {
+    pub(super) fn watching(watches: SortedMap<u64, Watch>) -> Self {
         Self { watches, ..Self::default() }
     }
 
@@ -103,7 +104,7 @@ impl Trail {
         messages: &[(u32, Vec<u8>)],
         disk_use: Option<&DiskUse>,
     ) -> bool {
-        let mut sent = BTreeSet::new();
+        let mut sent = SortedSet::new();
         for (receiver, data) in messages {
             sent.insert(Step::new("send", data, data.len() as u64));
             self.note(at, *receiver, Step::new("receive", data, data.len() as u64));
@@ -121,7 +122,7 @@ impl Trail {
     }
 
     pub(crate) fn note_fault(&mut self, at: Time, fault: &Fault) {
-        let concerned: BTreeSet<_> = if fault.kind.cuts_links() {
+        let concerned: SortedSet<_> = if fault.kind.cuts_links() {
             fault.cuts.iter().flat_map(|&(from, to)| [from, to]).filter(|&it| hosts::is_server(it)).collect()
         } else {
             fault.victims.iter().copied().collect()

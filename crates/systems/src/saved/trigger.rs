@@ -4,8 +4,9 @@
 //! moment a score from 0 to 1, in which rare and late steps weigh most. An edit lowers the best possible
 //! score by an unknown amount. So a trigger fires at a high score, or when the best score so far recurs.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use ovid_agent::sorted::SortedMap;
 
 use super::trail::Step;
 
@@ -43,7 +44,7 @@ pub(super) struct Watch {
     steps: Vec<Wanted>,
     tolerance: Tolerance,
     /// For each host that can take the role.
-    alignments: BTreeMap<u32, Alignment>,
+    alignments: SortedMap<u32, Alignment>,
     has_seen_known_step: bool,
     best: f64,
     slack: f64,

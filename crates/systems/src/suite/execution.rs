@@ -1,10 +1,10 @@
 //! Runs the parts of a suite one after the other, and judges what they report.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_engine::Files;
@@ -260,7 +260,7 @@ impl Progress {
             return (Vec::new(), None);
         }
         let passed = self.tests.iter().filter(|test| test.outcome == Outcome::Passed);
-        let passed: BTreeSet<_> = passed.map(|test| &test.name).collect();
+        let passed: SortedSet<_> = passed.map(|test| &test.name).collect();
         let missing = |names: &[String]| {
             let missing: Vec<_> =
                 names.iter().filter(|name| !passed.contains(name)).take(NAMES_MAX).collect();

@@ -1,6 +1,6 @@
 //! Reads the verbose output of `go test` and of its binaries. A subtest counts as a part of its parent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use super::{Outcome, Reading};
 
@@ -10,12 +10,12 @@ struct Package<'a> {
     name: Option<&'a str>,
     reading: Reading,
     /// What each test that has begun has printed.
-    outputs: BTreeMap<&'a str, String>,
+    outputs: SortedMap<&'a str, String>,
     current: &'a str,
     /// The tests that wait for their turn to run in parallel.
-    paused: BTreeSet<&'a str>,
+    paused: SortedSet<&'a str>,
     /// For each test with subtests, whether all were skipped.
-    are_subtests_skipped: BTreeMap<&'a str, bool>,
+    are_subtests_skipped: SortedMap<&'a str, bool>,
 }
 
 /// Only the command `go` `names_packages`, and its binaries do not.
@@ -42,7 +42,7 @@ pub(super) fn read(output: &str, names_packages: bool) -> Reading {
     if packages.is_empty() || !package.outputs.is_empty() {
         packages.push(package);
     }
-    let has_several = packages.iter().filter_map(|it| it.name).collect::<BTreeSet<_>>().len() > 1;
+    let has_several = packages.iter().filter_map(|it| it.name).collect::<SortedSet<_>>().len() > 1;
     let mut all = Reading::default();
     for package in packages {
         let prefix = package.name.filter(|_| has_several).map(|name| format!("{name}."));

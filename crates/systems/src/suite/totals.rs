@@ -1,7 +1,6 @@
 //! Each test over all seeds: its verdict, its failure rate and a seed to replay.
 
-use std::collections::BTreeMap;
-
+use ovid_agent::sorted::SortedMap;
 use ovid_maelstrom::history::Validity;
 use serde::Serialize;
 
@@ -42,7 +41,7 @@ pub(crate) enum Verdict {
 }
 
 pub(crate) fn totals<'a>(samples: impl Iterator<Item = Sample<'a>>, chosen: &'a [String]) -> Vec<Total<'a>> {
-    let mut totals = BTreeMap::new();
+    let mut totals = SortedMap::new();
     let new = |name| Total { name, ..Total::default() };
     for sample in samples {
         for test in sample.tests {

@@ -2,8 +2,9 @@
 //!
 //! Length prefixes are tried first, then JSON values, then lines. If nothing fits, each write is a message.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
+
+use ovid_agent::sorted::SortedSet;
 
 use super::json;
 use super::message_text::as_text;
@@ -107,7 +108,7 @@ fn guess_prefix(Stream { data, write_ends }: &Stream, limit: usize) -> Option<Gu
     let mut binary_guess = None;
     for prefix in prefixes().filter(|prefix| !(is_text && matches!(prefix, Prefix::Fixed { .. }))) {
         let Some(frames) = prefixed(data, prefix, limit) else { continue };
-        let boundaries: BTreeSet<usize> = frames.iter().flat_map(|frame| [frame.start, frame.end]).collect();
+        let boundaries: SortedSet<usize> = frames.iter().flat_map(|frame| [frame.start, frame.end]).collect();
         let is_aligned =
             2 * write_ends.iter().filter(|end| boundaries.contains(end)).count() > write_ends.len();
         let is_complete = boundaries.contains(&data.len());

@@ -1,6 +1,6 @@
 //! The text and the kind under which a trace shows a message of an unknown protocol.
 
-use std::collections::BTreeMap;
+use ovid_agent::sorted::SortedMap;
 
 use super::json::{self, Controls};
 
@@ -128,7 +128,8 @@ fn kind_of_json(value: &str, depth: usize) -> Option<String> {
         return members.iter().take(3).find_map(|(_, item)| kind_of_json(item, depth + 1));
     }
     let simplified = |key: &str| key.to_lowercase().trim_matches(['_', '@', '$']).replace('_', "");
-    let fields: BTreeMap<String, &str> = members.iter().map(|(key, item)| (simplified(key), *item)).collect();
+    let fields: SortedMap<String, &str> =
+        members.iter().map(|(key, item)| (simplified(key), *item)).collect();
     for (key, item) in TYPE_KEYS.iter().filter_map(|&key| Some((key, *fields.get(key)?))) {
         let label = match (json::string(item), item) {
             (Some(text), _) if first_word(&text).is_some() => return word(&text),

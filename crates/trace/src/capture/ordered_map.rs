@@ -1,11 +1,11 @@
 //! A map that iterates in insertion order, as Python's `dict` does. This order breaks ties in a trace.
 
-use std::collections::BTreeMap;
+use ovid_agent::sorted::SortedMap;
 
 #[derive(Default)]
 pub(super) struct OrderedMap<K, V> {
     pub(super) entries: Vec<(K, V)>,
-    indexes: BTreeMap<K, usize>,
+    indexes: SortedMap<K, usize>,
 }
 
 impl<K: Ord + Copy, V: Default> OrderedMap<K, V> {

@@ -1,8 +1,10 @@
 //! Turns what servers print into lines, and the lines into notes: published states, and other output.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
+
+use ovid_agent::sorted::SortedMap;
 
 use super::json::{self, Controls};
 use super::message_text::{first_chars, is_space};
@@ -23,8 +25,8 @@ pub(super) struct Chunk {
 /// The output of all servers in time order.
 pub(super) fn chunks(capture: &Capture) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
-    let mut lives = BTreeMap::new();
-    let mut latest: BTreeMap<(i64, usize, &str), usize> = BTreeMap::new();
+    let mut lives = SortedMap::new();
+    let mut latest: SortedMap<(i64, usize, &str), usize> = SortedMap::new();
     for record in &capture.records {
         let life = lives.entry(record.server).or_insert(0);
         *life += usize::from(record.event == Kind::Start);
@@ -55,8 +57,8 @@ pub(super) fn chunks(capture: &Capture) -> Vec<Chunk> {
 pub(super) fn notes(capture: &Capture, chunks: &[Chunk]) -> Vec<Event> {
     let mut outputs: OrderedMap<i64, Output> = OrderedMap::default();
     let mut changes: OrderedMap<i64, Notes<Vec<Rc<Field>>>> = OrderedMap::default();
-    let mut states: BTreeMap<(i64, usize), Vec<Rc<Field>>> = BTreeMap::new();
-    let mut previous = BTreeMap::new();
+    let mut states: SortedMap<(i64, usize), Vec<Rc<Field>>> = SortedMap::new();
+    let mut previous = SortedMap::new();
     for chunk in chunks {
         for line in chunk.text.split_terminator('\n').map(|line| line.trim_end_matches('\r')) {
             if let Some(fields) = published(line) {

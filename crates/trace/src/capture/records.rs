@@ -1,7 +1,6 @@
 //! The lines of a capture, as `master/ovid_master/trace/capture.py` writes them.
 
-use std::collections::BTreeMap;
-
+use ovid_agent::sorted::SortedMap;
 use serde::Deserialize;
 
 pub(super) struct Capture {
@@ -9,7 +8,7 @@ pub(super) struct Capture {
     pub(super) records: Vec<Record>,
     /// When the run ended. Later records come from stopping the servers.
     pub(super) finish_ns: u64,
-    names: BTreeMap<i64, String>,
+    names: SortedMap<i64, String>,
 }
 
 /// One line. The fields that its event does not have keep their defaults.
@@ -38,7 +37,7 @@ pub(super) struct Record {
     pub(super) stream: String,
     /// All blocked links, as sender and receiver.
     pub(super) pairs: Vec<(i64, i64)>,
-    names: BTreeMap<i64, String>,
+    names: SortedMap<i64, String>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Deserialize)]

@@ -1,10 +1,10 @@
 //! Turns the relay's part of a capture into the links and messages of a trace.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use serde_json::{Value, json};
 
 use super::framing::{self, Frame, Stream};
@@ -83,11 +83,11 @@ struct Direction {
 #[derive(Default)]
 struct Traffic<'a> {
     opened: Vec<&'a Record>,
-    ports: BTreeMap<u64, u16>,
-    closed: BTreeMap<u64, &'a Record>,
+    ports: SortedMap<u64, u16>,
+    closed: SortedMap<u64, &'a Record>,
     directions: OrderedMap<(u64, i64, i64), Direction>,
     datagrams: Vec<(&'a Record, Vec<u8>)>,
-    arrivals_ns: BTreeMap<u64, Vec<u64>>,
+    arrivals_ns: SortedMap<u64, Vec<u64>>,
     truncated_ns: Option<u64>,
 }
 
@@ -138,7 +138,7 @@ impl<'a> Traffic<'a> {
     fn decode(&self) -> Vec<Vec<Frame>> {
         let (streams, silence) = (self.streams(), Stream::default());
         let limit = framing::limit(&streams);
-        let mut links: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+        let mut links: SortedMap<u64, Vec<usize>> = SortedMap::new();
         for (index, &((link, ..), _)) in self.directions.entries.iter().enumerate() {
             links.entry(link).or_default().push(index);
         }
@@ -250,7 +250,7 @@ fn label(messages: &mut [Message<'_>]) {
     }
     let mut counts = count_kinds(messages.iter());
     counts.sort_by_key(|&(_, count)| Reverse(count));
-    let frequent: BTreeSet<String> =
+    let frequent: SortedSet<String> =
         counts.iter().take(KINDS_MAX).map(|&(kind, _)| kind.to_owned()).collect();
     for message in messages.iter_mut().filter(|message| !frequent.contains(&message.kind)) {
         "other".clone_into(&mut message.kind);
@@ -268,7 +268,7 @@ fn count_kinds<'a>(messages: impl Iterator<Item = &'a Message<'a>>) -> Vec<(&'a 
 
 /// Limits the number of messages. Repeats are left out before any message with new contents is.
 fn sample<'a>(messages: &'a [Message<'a>], remarks: &mut Vec<String>) -> Vec<&'a Message<'a>> {
-    let mut latest = BTreeMap::new();
+    let mut latest = SortedMap::new();
     let (repeats, new): (Vec<usize>, Vec<usize>) = (0..messages.len()).partition(|&index| {
         let message = &messages[index];
         let outcome = (message.payload, message.received_ns.is_none());
@@ -278,7 +278,7 @@ fn sample<'a>(messages: &'a [Message<'a>], remarks: &mut Vec<String>) -> Vec<&'a
     chosen.extend(thin_out(messages, &repeats, MESSAGES_MAX.saturating_sub(new.len())));
     chosen.sort_unstable();
     let kept: Vec<_> = chosen.into_iter().map(|index| &messages[index]).collect();
-    let shown: BTreeMap<_, _> = count_kinds(kept.iter().copied()).into_iter().collect();
+    let shown: SortedMap<_, _> = count_kinds(kept.iter().copied()).into_iter().collect();
     let rest = if new.len() <= MESSAGES_MAX { " The others are repeats." } else { "" };
     for (kind, count) in count_kinds(messages.iter()) {
         let shown = shown.get(kind).copied().unwrap_or(0);
@@ -293,14 +293,14 @@ fn sample<'a>(messages: &'a [Message<'a>], remarks: &mut Vec<String>) -> Vec<&'a
 fn thin_out(messages: &[Message<'_>], indexes: &[usize], mut room: usize) -> Vec<usize> {
     let mut counts = count_kinds(indexes.iter().map(|&index| &messages[index]));
     counts.sort_by_key(|&(_, count)| Reverse(count));
-    let mut shares = BTreeMap::new();
+    let mut shares = SortedMap::new();
     for (rank, &(kind, count)) in counts.iter().enumerate().rev() {
         let quota = count.min(room / (rank + 1));
         room -= quota;
         shares.insert(kind, (quota, count));
     }
     // Counted per pair of servers, or a periodic pattern could hide one pair entirely.
-    let mut phases = BTreeMap::new();
+    let mut phases = SortedMap::new();
     let is_kept = |&index: &usize| {
         let Message { ends, kind, .. } = &messages[index];
         let (quota, count) = shares[kind.as_str()];

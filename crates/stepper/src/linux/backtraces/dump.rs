@@ -4,8 +4,9 @@
 //! Java then answer a signal. Python and Node get a signal handler that calls their own functions. In
 //! Python, every thread enters that handler, and the one that has or gets the GIL runs `dump.py`.
 
-use std::collections::BTreeMap;
 use std::os::fd::AsRawFd as _;
+
+use ovid_sorted::SortedMap;
 
 use super::modules::{Cache, Modules};
 use crate::host::call::Call;
@@ -40,7 +41,7 @@ impl Stepper {
         dumps
     }
 
-    fn collect_dumps(&mut self, dumps: &mut BTreeMap<i32, Vec<u8>>) -> Result<(), Error> {
+    fn collect_dumps(&mut self, dumps: &mut SortedMap<i32, Vec<u8>>) -> Result<(), Error> {
         let mut due_ns = Some(self.shared.clock.now());
         let mut end_ns = self.shared.clock.now() + SILENCE_NS_MAX;
         let mut writes = 0;

@@ -1,13 +1,13 @@
 //! The executable and the libraries of a process, with their symbols, lines and tables for unwinding.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use object::{LittleEndian, Object as _, ObjectSymbol as _, ReadCache};
+use ovid_sorted::SortedMap;
 
 use super::unwinding::Table;
 use crate::host::tracee::Tracee;
@@ -16,7 +16,7 @@ use crate::{Frame, Runtime};
 
 /// The files that have been opened, by their real paths. A host's processes share most of them.
 #[derive(Default)]
-pub(super) struct Cache(BTreeMap<PathBuf, Option<Rc<Contents>>>);
+pub(super) struct Cache(SortedMap<PathBuf, Option<Rc<Contents>>>);
 
 /// The executable comes first.
 pub(super) struct Modules(Vec<Module>);

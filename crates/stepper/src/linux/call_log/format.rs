@@ -1,10 +1,11 @@
 //! Turns the arguments and the result of a call into text.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::Hasher as _;
 use std::mem::offset_of;
 use std::sync::LazyLock;
+
+use ovid_sorted::SortedMap;
 
 use crate::host::socket::Address;
 use crate::host::tracee::{Errno, Tracee};
@@ -75,7 +76,7 @@ impl fmt::Display for Decoded {
 
 /// An argument that a command does not use holds whatever was in its register, so it must not appear.
 fn signature(number: i64, [_, second, third, ..]: [u64; 6]) -> &'static str {
-    static BY_NAME: LazyLock<BTreeMap<&str, &str>> =
+    static BY_NAME: LazyLock<SortedMap<&str, &str>> =
         LazyLock::new(|| SIGNATURES.split_whitespace().filter_map(|it| it.split_once(':')).collect());
     let command = second as i32;
     match table::name(number).as_str() {

@@ -4,9 +4,11 @@
 //! effect only then. Events are reported by `io_getevents` and through an eventfd. The context's page lacks
 //! the magic number that tells libraries to read them from memory.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::os::unix::fs::FileExt as _;
 use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
 
 use super::disk::{Regular, implied_sync};
 use super::transfers::{gather_from, total, vector};
@@ -24,7 +26,7 @@ use crate::shared::clock::{Layout, TICK_NS};
 #[derive(Default)]
 pub(in crate::linux) struct Aio {
     /// The finished operations, by process and context.
-    contexts: BTreeMap<(Tracee, u64), VecDeque<Event>>,
+    contexts: SortedMap<(Tracee, u64), VecDeque<Event>>,
     running: Vec<Operation>,
 }
 

@@ -6,10 +6,10 @@
 mod ignored;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
+use ovid_sorted::SortedSet;
 
 use super::control::{TIMESTAMPS, UDP_CORK};
 use super::{Action, Call};
@@ -73,7 +73,7 @@ impl Socket {
     /// Asks the kernel once for each value. Go, for example, sets the same five options on every connection.
     fn check_option(&self, key @ (level, name): (c_int, c_int), value: &[u8]) -> Result<(), Errno> {
         thread_local! {
-            static ACCEPTED: RefCell<BTreeSet<([c_int; 3], Vec<u8>)>> = RefCell::default();
+            static ACCEPTED: RefCell<SortedSet<([c_int; 3], Vec<u8>)>> = RefCell::default();
         }
         let request = ([self.kind(), level, name], value.to_vec());
         ACCEPTED.with_borrow_mut(|accepted| {

@@ -1,8 +1,7 @@
 //! System V semaphores (`semop(2)`). The kernel's would be shared with other hosts and outlive the run.
 
-use std::collections::BTreeMap;
-
 use libc::{IPC_CREAT, IPC_EXCL, IPC_PRIVATE};
+use ovid_sorted::SortedMap;
 
 use super::ipc::Permissions;
 use super::{Action, Call};
@@ -16,7 +15,7 @@ use crate::shared::clock::{Layout, TICK_NS};
 
 #[derive(Clone, Default)]
 pub(in crate::linux) struct Semaphores {
-    sets: BTreeMap<i32, Set>,
+    sets: SortedMap<i32, Set>,
     /// Ids are not reused.
     next_id: i32,
 }
@@ -29,7 +28,7 @@ struct Set {
     /// For each semaphore, the id of the process that last changed it.
     changers: Vec<i32>,
     /// What to add when a process exits, by process and semaphore.
-    undo: BTreeMap<(i32, usize), i32>,
+    undo: SortedMap<(i32, usize), i32>,
 }
 
 impl Semaphores {
@@ -64,7 +63,7 @@ impl Semaphores {
                 let values = vec![0; count];
                 self.sets.insert(
                     self.next_id,
-                    Set { key, permissions, changers: values.clone(), values, undo: BTreeMap::new() },
+                    Set { key, permissions, changers: values.clone(), values, undo: SortedMap::new() },
                 );
                 self.next_id += 1;
                 Ok(self.next_id - 1)
@@ -106,7 +105,7 @@ impl Stepper {
         let numbers: Vec<i32> = bytes.as_chunks().0.iter().map(|&it| i16::from_ne_bytes(it).into()).collect();
         let operations = numbers.as_chunks::<3>().0;
         set.permissions.check(&caller, if operations.iter().any(|it| it[1] != 0) { WRITE } else { READ })?;
-        let mut changed = BTreeMap::new();
+        let mut changed = SortedMap::new();
         for &[index, amount, flags] in operations {
             let before = *set.values.get(index as usize).ok_or(Errno(libc::EFBIG))?;
             let value = changed.entry(index as usize).or_insert(before);

@@ -5,11 +5,12 @@
 
 use std::any::Any;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::{Hash, Hasher as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
+
+use ovid_sorted::SortedMap;
 
 use crate::FixedHasher;
 use crate::net::{Dispatch, Errno, Loan, Network, Protocol, Received, Setting, SocketId, State, Status};
@@ -17,7 +18,7 @@ use crate::net::{Dispatch, Errno, Loan, Network, Protocol, Received, Setting, So
 /// Those of one input, by a hash of the request and of the number of earlier changes.
 #[derive(Default)]
 pub(super) struct Answers {
-    by_request: RefCell<BTreeMap<u64, Box<dyn Any>>>,
+    by_request: RefCell<SortedMap<u64, Box<dyn Any>>>,
     pub(super) bytes: Cell<u64>,
 }
 

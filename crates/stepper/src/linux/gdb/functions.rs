@@ -1,10 +1,10 @@
 //! Runs a function that GDB calls, in a copy of the program. Only its own thread runs, and the copy has no
 //! host any more: it can allocate memory and print, and its other system calls fail.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use libc::c_int;
+use ovid_sorted::SortedSet;
 
 use super::link::Link;
 use super::scene::{Registers, Thread};
@@ -25,7 +25,7 @@ impl Stepper {
     pub(super) fn run_function(
         &mut self,
         thread: &mut Thread,
-        breakpoints: &BTreeSet<u64>,
+        breakpoints: &SortedSet<u64>,
         steps: bool,
         link: &mut Link,
     ) -> Result<c_int, TraceError> {

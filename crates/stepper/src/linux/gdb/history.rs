@@ -4,10 +4,12 @@
 //! their limit, the oldest part of the past is forgotten. An [`Effect`] makes it forget all of the past.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
+
+use ovid_sorted::SortedMap;
 
 use super::answers::{Answers, Tape, hash};
 use super::file_uses::Effect;
@@ -25,7 +27,7 @@ pub(super) struct History {
     input_bytes: u64,
     has_overflowed: bool,
     /// By the number of the input that follows them.
-    snapshots: BTreeMap<usize, Snapshot>,
+    snapshots: SortedMap<usize, Snapshot>,
     /// How long a program runs between two snapshots.
     interval: Duration,
     /// Why the latest attempt at a snapshot has failed.
@@ -80,7 +82,7 @@ impl History {
             first: 0,
             input_bytes: 0,
             has_overflowed: false,
-            snapshots: BTreeMap::new(),
+            snapshots: SortedMap::new(),
             interval: Duration::ZERO,
             refusal: None,
             effect: None,

@@ -4,9 +4,8 @@
 //! replay. Within a stretch, a position is a path such as "the third arrival at A, and then the first at B".
 //! Different paths can lead to one moment, so only a replay can compare two positions.
 
-use std::collections::BTreeSet;
-
 use libc::c_int;
+use ovid_sorted::SortedSet;
 
 /// Something at which a program can halt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +40,7 @@ pub(super) struct Cursor {
     stretch: u64,
     /// The rest of the path, last first.
     rest: Vec<(Event, u64)>,
-    watches: BTreeSet<Watch>,
+    watches: SortedSet<Watch>,
 }
 
 impl Watch {

@@ -1,8 +1,10 @@
 //! Reverse execution. To find the last event before a position, a copy runs from the snapshot before it and
 //! notes each event on its way. If there is none, the snapshot before that one is next.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
+
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::debuggee::Debuggee;
 use super::history::{History, Progress, Replay, divergence};
@@ -34,7 +36,7 @@ pub(super) struct Trail {
     start: Position,
     sightings: VecDeque<Sighting>,
     /// If it has all instructions of a thread: the position that follows them, the thread, and the watches.
-    leads_to: Option<(Position, i32, BTreeSet<Watch>)>,
+    leads_to: Option<(Position, i32, SortedSet<Watch>)>,
 }
 
 #[derive(Clone, Copy)]
@@ -54,7 +56,7 @@ impl Trail {
         Some((position, last))
     }
 
-    fn pop_instruction(&mut self, thread: i32, watches: &BTreeSet<Watch>) -> Option<Found> {
+    fn pop_instruction(&mut self, thread: i32, watches: &SortedSet<Watch>) -> Option<Found> {
         let mut access = None;
         loop {
             let (position, last) = self.pop().filter(|(_, it)| it.thread == thread)?;
@@ -87,7 +89,7 @@ impl Search<'_> {
         &mut self,
         from: &Position,
         thread: i32,
-        watches: &BTreeSet<Watch>,
+        watches: &SortedSet<Watch>,
     ) -> io::Result<Found> {
         if self.trail.leads_to.take() == Some((from.clone(), thread, watches.clone()))
             && let Some(found) = self.trail.pop_instruction(thread, watches)
@@ -154,7 +156,7 @@ impl Search<'_> {
         &mut self,
         start: Position,
         limit: &Position,
-        watches: &BTreeSet<Watch>,
+        watches: &SortedSet<Watch>,
     ) -> io::Result<Trail> {
         let arrivals = Arrivals::FromStretch(start.stretch);
         self.rest_of_stretch(start, limit, Wants { arrivals, watches: watches.clone(), ..Wants::default() })
@@ -184,7 +186,7 @@ impl Search<'_> {
 
     /// Notes the wanted events until the copy reaches its cursor's goal, or has passed the stretch `last`.
     fn follow(&mut self, replay: &mut Replay, trail: &mut Trail, last: u64) -> io::Result<()> {
-        let mut counts = BTreeMap::new();
+        let mut counts = SortedMap::new();
         while !replay.stepper.tap().cursors[0].is_reached() && replay.stepper.stretch_number() <= last {
             let event = self.next_halt(replay)?;
             let tap = replay.stepper.tap();

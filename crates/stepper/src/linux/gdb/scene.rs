@@ -1,6 +1,5 @@
 //! What GDB sees of a halted program: its threads, its memory and its files. Writes change only the scene.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -8,6 +7,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use libc::user_regs_struct;
+use ovid_sorted::SortedMap;
 
 use super::machine;
 use crate::files::PAGE;
@@ -21,11 +21,11 @@ pub(super) struct Scene {
     /// The one that has halted comes first, and the others follow by age.
     pub(super) threads: Vec<Thread>,
     /// The bytes that GDB has written, by process and address.
-    writes: BTreeMap<(i32, u64), u8>,
+    writes: SortedMap<(i32, u64), u8>,
     /// Whether it has written to more than the free part of a stack.
     has_assignment: bool,
     /// The code under the breakpoints for holds.
-    originals: BTreeMap<(i32, u64), u8>,
+    originals: SortedMap<(i32, u64), u8>,
     pub(super) executable: Rc<Path>,
     pub(super) now_ns: u64,
     auxiliary_vector: Range<u64>,
@@ -82,14 +82,14 @@ impl Scene {
         }
         threads.sort_by_key(|it| (it.id != focus, it.id));
         let process = &stepper.processes[&threads.first()?.process];
-        let mut originals = BTreeMap::new();
+        let mut originals = SortedMap::new();
         for id in stepper.processes.ids() {
             let replaced = stepper.processes[&id].places.iter().flat_map(|it| it.replaced_code());
             originals.extend(replaced.map(|(address, byte)| ((id, address), byte)));
         }
         Some(Self {
             threads,
-            writes: BTreeMap::new(),
+            writes: SortedMap::new(),
             has_assignment: false,
             originals,
             executable: Rc::clone(&process.executable),

@@ -1,6 +1,5 @@
 //! Answers GDB's questions about a scene, and notes its breakpoints and its next request.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -14,6 +13,7 @@ use gdbstub::target::ext::host_io::{
 };
 use gdbstub::target::ext::{auxv, exec_file, monitor_cmd, thread_extra_info};
 use gdbstub::target::{Target, TargetError, TargetResult};
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::machine;
 use super::position::Watch;
@@ -27,10 +27,10 @@ pub(super) struct Stub {
     /// `None` while the program runs.
     pub(super) scene: Option<Scene>,
     pub(super) request: Request,
-    pub(super) breakpoints: BTreeSet<u64>,
+    pub(super) breakpoints: SortedSet<u64>,
     /// Watchpoints that overlap can share a piece, which is then here twice.
     watches: Vec<Watch>,
-    files: BTreeMap<u32, File>,
+    files: SortedMap<u32, File>,
 }
 
 /// How GDB wants the program to go on.

@@ -6,11 +6,11 @@
 //! a single step finds them. For that reason, a thread arrives at an instruction only once the stepper has
 //! removed its own breakpoint from it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use libc::{c_int, user_regs_struct};
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::answers::Tape;
 use super::debuggee::Debuggee;
@@ -45,14 +45,14 @@ pub(super) struct Tap {
     stretch: Stretch,
     suspended: Option<Suspended>,
     /// By process.
-    traps: BTreeMap<i32, Traps>,
+    traps: SortedMap<i32, Traps>,
 }
 
 /// Where to halt, apart from signals and from what the cursors need.
 #[derive(Clone, Default)]
 pub(super) struct Wants {
-    pub(super) breakpoints: BTreeSet<u64>,
-    pub(super) watches: BTreeSet<Watch>,
+    pub(super) breakpoints: SortedSet<u64>,
+    pub(super) watches: SortedSet<Watch>,
     pub(super) arrivals: Arrivals,
     pub(super) turn_ends: bool,
 }
@@ -80,7 +80,7 @@ struct Stretch {
     is_between_instructions: bool,
     /// The address at which the thread has halted, until it has executed that instruction.
     arrived_at: Option<u64>,
-    accesses: BTreeSet<Watch>,
+    accesses: SortedSet<Watch>,
     fault: Fault,
     halts: u64,
     halts_at_probe: u64,
@@ -160,7 +160,7 @@ impl Tap {
         let number = self.stretch.number;
         let wanted_pc = pc.filter(|&it| self.is_wanted(Event::Arrival(it)));
         let traps = self.traps.entry(process).or_default();
-        let of_cursors: BTreeSet<_> =
+        let of_cursors: SortedSet<_> =
             self.cursors.iter().flat_map(|it| it.watches(number)).copied().collect();
         let watches = self.wants.watches.iter().chain(of_cursors.difference(&self.wants.watches));
         traps.watch(tracee, watches.copied().take(WATCHES_MAX).collect());

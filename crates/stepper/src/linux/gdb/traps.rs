@@ -3,7 +3,7 @@
 //! **Invariant.** GDB's breakpoints are in memory only while the process runs. So no fork or snapshot
 //! inherits one, and the stepper's own breakpoints come and go as they do without GDB.
 
-use std::collections::BTreeSet;
+use ovid_sorted::SortedSet;
 
 use super::machine;
 use super::position::Watch;
@@ -18,7 +18,7 @@ pub(super) struct Inserted(Vec<(u64, Vec<u8>)>);
 #[derive(Default)]
 pub(super) struct Traps {
     /// The addresses of breakpoints that were found to be in code.
-    in_code: BTreeSet<u64>,
+    in_code: SortedSet<u64>,
     watches: Vec<Watch>,
 }
 
@@ -49,7 +49,7 @@ impl Inserted {
 
 impl Traps {
     /// After a restart and in a replay, a library's addresses can hold data until it is loaded.
-    pub(super) fn select_code(&mut self, tracee: Tracee, addresses: &BTreeSet<u64>) -> Vec<u64> {
+    pub(super) fn select_code(&mut self, tracee: Tracee, addresses: &SortedSet<u64>) -> Vec<u64> {
         self.in_code.retain(|it| addresses.contains(it));
         if self.in_code.len() < addresses.len() {
             for mapping in tracee.mappings().into_iter().filter(|it| it.access & libc::PROT_EXEC != 0) {
@@ -67,7 +67,7 @@ impl Traps {
     }
 
     /// The watches that have caused the current trap.
-    pub(super) fn take_hits(&self, tracee: Tracee) -> BTreeSet<Watch> {
+    pub(super) fn take_hits(&self, tracee: Tracee) -> SortedSet<Watch> {
         let hits = if self.watches.is_empty() { 0 } else { machine::take_hits(tracee) };
         self.watches
             .iter()

@@ -4,11 +4,11 @@
 //! its zone rests. One that is not reached moves on, ever more rarely. So nothing has to be learned in
 //! advance, a trap costs one stop, and a path that runs for the first time finds breakpoints waiting.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 
 use libc::user_regs_struct;
+use ovid_sorted::SortedSet;
 
 use super::executable::Executable;
 use super::instructions::Place;
@@ -25,11 +25,11 @@ pub(super) struct Breakpoints {
     zone_bytes: u64,
     zones: Vec<Zone>,
     /// The tick at which each zone gets a new breakpoint, and its index.
-    agenda: BTreeSet<(u64, usize)>,
+    agenda: SortedSet<(u64, usize)>,
     /// The places of a [`Focus`] by their addresses, and those of them that need a breakpoint. They have one
     /// beside that of their zone.
     focused: Rc<[Place]>,
-    spent: BTreeSet<usize>,
+    spent: SortedSet<usize>,
 }
 
 #[derive(Clone, Default)]
@@ -48,7 +48,7 @@ impl Breakpoints {
         let zone_bytes = ZONE_BYTES_MIN.max(code.bytes().div_ceil(ZONES_MAX));
         let count = code.bytes().div_ceil(zone_bytes) as usize;
         let agenda = (0..count).map(|index| (0, index)).collect();
-        let (zones, focused, spent) = (vec![Zone::default(); count], Rc::default(), BTreeSet::new());
+        let (zones, focused, spent) = (vec![Zone::default(); count], Rc::default(), SortedSet::new());
         (count > 0).then_some(Self { code, bias, zone_bytes, zones, agenda, focused, spent })
     }
 

@@ -4,10 +4,11 @@
 //! which count down one of many counters and trap when it runs out. That counter is then *inert* until the
 //! stepper sets it again, so a loop without system calls soon stops counting, and can be recognised as idle.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use libc::user_regs_struct;
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::hotspot::{self, HotSpot};
 use super::python::{self, Python};
@@ -38,19 +39,19 @@ pub(super) struct Counters {
     /// Determines the first value of each counter.
     seed: u64,
     /// For the counters that have trapped, how many visits they will have counted at their next trap.
-    visits: BTreeMap<u64, u64>,
+    visits: SortedMap<u64, u64>,
     /// The inert counters, with their next values.
     resting: VecDeque<(u64, u16)>,
     /// The latest counters that have run out in the program's own code, without those that were provoked.
     recent: VecDeque<u64>,
-    provoked: BTreeSet<u64>,
+    provoked: SortedSet<u64>,
     /// The JVM's methods that have run.
-    methods: BTreeSet<u64>,
+    methods: SortedSet<u64>,
     methods_with_places: u64,
     focus: Option<Focus>,
     /// The counters that have trapped in the focus, and those of them that are inert, with their next values.
-    focused: BTreeSet<u64>,
-    spent: BTreeMap<u64, u16>,
+    focused: SortedSet<u64>,
+    spent: SortedMap<u64, u16>,
 }
 
 impl Interpreter {
@@ -130,15 +131,15 @@ impl Counters {
             interpreter,
             stubs: stubs.into(),
             seed: stepper.holds.random.number(),
-            visits: BTreeMap::new(),
+            visits: SortedMap::new(),
             resting: VecDeque::new(),
             recent: VecDeque::new(),
-            provoked: BTreeSet::new(),
-            methods: BTreeSet::new(),
+            provoked: SortedSet::new(),
+            methods: SortedSet::new(),
             methods_with_places: 0,
             focus: stepper.holds.focus(),
-            focused: BTreeSet::new(),
-            spent: BTreeMap::new(),
+            focused: SortedSet::new(),
+            spent: SortedMap::new(),
         };
         tracee.write(STUBS, &code).ok()?;
         if is_python {

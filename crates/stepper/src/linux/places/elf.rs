@@ -1,7 +1,7 @@
 //! An ELF file in a process. The latest files stay parsed, because runs start the same ones again and again.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,6 +9,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use object::{LittleEndian, Object as _, ObjectSection as _, ObjectSymbol as _, ReadCache};
+use ovid_sorted::SortedMap;
 
 use super::executable::Executable;
 use crate::host::tracee::Mapping;
@@ -25,8 +26,8 @@ struct Elf {
     /// The device, the inode, the size and the time of the last change.
     identity: [u64; 5],
     first_address: u64,
-    exports: BTreeMap<String, Range<u64>>,
-    sections: BTreeMap<String, Range<u64>>,
+    exports: SortedMap<String, Range<u64>>,
+    sections: SortedMap<String, Range<u64>>,
     executable: OnceCell<Option<Rc<Executable>>>,
 }
 

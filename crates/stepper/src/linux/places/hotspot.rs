@@ -3,10 +3,10 @@
 //! The JVM describes its own structures for debuggers, in `gHotSpotVMStructs`. Code that it has compiled has
 //! no places, but a method is compiled only after thousands of calls.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use libc::user_regs_struct;
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::dispatch::Table;
 use super::elf::Loaded;
@@ -15,7 +15,7 @@ use crate::host::tracee::Tracee;
 
 pub(super) struct HotSpot {
     /// The offsets of fields and the addresses of static ones, as `Type::field`, and the sizes of types.
-    layout: BTreeMap<String, u64>,
+    layout: SortedMap<String, u64>,
 }
 
 pub(super) struct Method {
@@ -47,8 +47,8 @@ impl Method {
 impl HotSpot {
     pub(super) fn of(tracee: Tracee, library: &Loaded) -> Option<Self> {
         let value = |name: &str| read_word(tracee, library.export(&format!("gHotSpotVM{name}"))?.start, 0);
-        let mut layout = BTreeMap::new();
-        let mut type_names = BTreeMap::new();
+        let mut layout = SortedMap::new();
+        let mut type_names = SortedMap::new();
         for list in ["Struct", "Type"] {
             let offset = |field: &str| value(&format!("{list}Entry{field}Offset"));
             let (first, stride) = (value(&format!("{list}s"))?, value(&format!("{list}EntryArrayStride"))?);
@@ -82,7 +82,7 @@ impl HotSpot {
             [0x49, 0xba, table @ .., 0x41, 0xff, 0x24, 0xda] => table.try_into().ok().map(u64::from_le_bytes),
             _ => None,
         });
-        let tables = addresses.collect::<BTreeSet<_>>().into_iter().take(TABLES_MAX).map(|address| {
+        let tables = addresses.collect::<SortedSet<_>>().into_iter().take(TABLES_MAX).map(|address| {
             let entries: [u64; 256] = tracee.read_words(address).ok()?;
             entries.iter().all(|it| it.wrapping_sub(start) < length.into()).then_some((address, entries))
         });

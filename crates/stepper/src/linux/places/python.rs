@@ -2,10 +2,10 @@
 //!
 //! The layout of code objects changes with every version, so it is read from the members of their type.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use libc::user_regs_struct;
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::dispatch::Table;
 use super::elf::Loaded;
@@ -20,7 +20,7 @@ pub(super) struct Python {
     code_type: u64,
     frame_type: u64,
     /// The offsets of the members of code objects and frames.
-    members: BTreeMap<String, u64>,
+    members: SortedMap<String, u64>,
     /// Since 3.11, the bytecode follows a code object at this offset.
     bytecode_offset: Option<u64>,
     /// The size of the header of an ASCII string.
@@ -146,7 +146,7 @@ fn find_table(tracee: Tracee, program: &Loaded) -> Option<Table> {
             let entries: &[[u8; 8]; 256] = words[at..].first_chunk()?;
             entries.iter().all(|&it| text.contains(&u64::from_le_bytes(it))).then_some(())?;
             let entries = entries.map(u64::from_le_bytes);
-            let inside: BTreeSet<_> = entries.iter().filter(|it| main.contains(it)).collect();
+            let inside: SortedSet<_> = entries.iter().filter(|it| main.contains(it)).collect();
             (inside.len() >= HANDLERS_MIN).then_some((inside.len(), (start + 8 * at as u64, entries)))
         });
         candidates.max_by_key(|(count, _)| *count).map(|(_, table)| table)

@@ -1,7 +1,8 @@
 //! Says which thread was held where, and what ran meanwhile.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
+
+use ovid_sorted::SortedMap;
 
 use super::Held;
 use crate::Hold;
@@ -40,7 +41,7 @@ impl Stepper {
         Hold { number: held.number, during_ns, place: held.visit.place.clone(), text }
     }
 
-    pub(super) fn cpu_times_of_rivals(&self, slot: usize) -> BTreeMap<i32, u64> {
+    pub(super) fn cpu_times_of_rivals(&self, slot: usize) -> SortedMap<i32, u64> {
         self.shared.settle_cpu_time();
         let rivals = self.slots_of(self.tasks[&slot].process).filter(|&other| other != slot);
         rivals.map(|other| (self.tasks[&other].id, self.shared.slot(other).cpu_ns.get())).collect()

@@ -2,7 +2,6 @@
 //! among the copies.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File as Real};
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -11,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use libc::c_int;
+use ovid_sorted::{SortedMap, SortedSet};
 
 use super::{Table, pipes, refusal, spend_memory};
 use crate::files::sparse;
@@ -29,22 +29,22 @@ pub(super) struct Copier<'a> {
     pub(super) new_files: Files,
     /// The copies of files in memory, and the seals that they get once they are mapped.
     seals: Vec<(Real, c_int)>,
-    pub(super) tracees: BTreeMap<Tracee, Tracee>,
+    pub(super) tracees: SortedMap<Tracee, Tracee>,
     pub(super) terminals: Terminals,
     /// The originals and their copies, by inode.
-    descriptors: BTreeMap<u64, Vec<(Descriptor, Descriptor)>>,
+    descriptors: SortedMap<u64, Vec<(Descriptor, Descriptor)>>,
     /// The copy of each file without a name, by the inode of the original and its name in /proc.
-    objects: BTreeMap<(u64, PathBuf), Real>,
-    pipes: BTreeMap<(u64, PathBuf), pipes::Pipe>,
+    objects: SortedMap<(u64, PathBuf), Real>,
+    pipes: SortedMap<(u64, PathBuf), pipes::Pipe>,
     /// The parts of shared memory that have been copied, as inode, offset and length.
-    filled: BTreeSet<[u64; 3]>,
+    filled: SortedSet<[u64; 3]>,
     /// The files of the original's shared memory, if it is a snapshot.
-    pub(super) sources: Rc<BTreeMap<u64, Real>>,
+    pub(super) sources: Rc<SortedMap<u64, Real>>,
     pub(super) stack: Rc<Stack>,
     pub(super) shared: Area,
     /// By the address of the original.
-    emulated: BTreeMap<usize, File>,
-    channels: BTreeMap<*const Channel, Rc<Channel>>,
+    emulated: SortedMap<usize, File>,
+    channels: SortedMap<*const Channel, Rc<Channel>>,
 }
 
 impl<'a> Copier<'a> {
@@ -59,17 +59,17 @@ impl<'a> Copier<'a> {
             old_files,
             new_files,
             seals: Vec::new(),
-            tracees: BTreeMap::new(),
+            tracees: SortedMap::new(),
             terminals: Terminals::default(),
-            descriptors: BTreeMap::new(),
-            objects: BTreeMap::new(),
-            pipes: BTreeMap::new(),
-            filled: BTreeSet::new(),
+            descriptors: SortedMap::new(),
+            objects: SortedMap::new(),
+            pipes: SortedMap::new(),
+            filled: SortedSet::new(),
             sources: Rc::default(),
             stack,
             shared,
-            emulated: BTreeMap::new(),
-            channels: BTreeMap::new(),
+            emulated: SortedMap::new(),
+            channels: SortedMap::new(),
         }
     }
 
@@ -205,7 +205,7 @@ impl<'a> Copier<'a> {
     }
 
     /// The new files of shared memory, by inode.
-    pub(super) fn memory_files(&self) -> io::Result<BTreeMap<u64, Real>> {
+    pub(super) fn memory_files(&self) -> io::Result<SortedMap<u64, Real>> {
         let is_memory = |inode| self.filled.iter().any(|part| part[0] == inode);
         let files = self.objects.iter().filter(|(key, _)| key.1.is_absolute() && is_memory(key.0));
         files.map(|(_, file)| Ok((file.metadata()?.ino(), file.try_clone()?))).collect()
@@ -316,7 +316,7 @@ impl<'a> Copier<'a> {
     }
 
     fn copy_epoll(&mut self, original: &Rc<Epoll>) -> io::Result<Rc<Epoll>> {
-        let mut others = BTreeMap::new();
+        let mut others = SortedMap::new();
         for (&number, (other, event)) in original.others.borrow().iter() {
             match other.file().map(|file| self.file(&file)).transpose()? {
                 Some(File::Epoll(it)) => others.insert(number, (Other::Epoll(Rc::downgrade(&it)), *event)),

@@ -1,10 +1,10 @@
 //! Restores the receivers of SIGIO on the kernel's files.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsRawFd as _;
 
 use libc::{O_ASYNC, c_int};
+use ovid_sorted::SortedMap;
 
 use super::Table;
 use crate::host::sys::{self, Descriptor};
@@ -19,7 +19,7 @@ impl Stepper {
     pub(super) fn replace_owners(
         &mut self,
         [originals, copies]: [&Table; 2],
-        tracees: &BTreeMap<Tracee, Tracee>,
+        tracees: &SortedMap<Tracee, Tracee>,
     ) -> Result<(), TraceError> {
         for (&(process, number), original) in originals {
             let (tracee, flags) = (tracees[&process], original.flags());
@@ -38,7 +38,7 @@ impl Stepper {
 fn copy_receiver(
     original: &Descriptor,
     copy: &Descriptor,
-    tracees: &BTreeMap<Tracee, Tracee>,
+    tracees: &SortedMap<Tracee, Tracee>,
 ) -> io::Result<()> {
     let [original, copy] = [original, copy].map(|it| it.file.as_raw_fd());
     let mut owner: [c_int; 2] = [0; 2];

@@ -3,7 +3,7 @@
 mod grpc;
 mod hpack;
 
-use std::collections::BTreeMap;
+use ovid_agent::sorted::SortedMap;
 
 use self::hpack::{Decoder, Fields};
 use super::http::{header_line, kind_of};
@@ -16,11 +16,11 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub(super) fn decode<'a>(client: &mut Side<'a>, server: &mut Side<'a>) {
     client.push(PREFACE.len(), routine("preface"));
-    let mut calls = BTreeMap::new();
+    let mut calls = SortedMap::new();
     for (side, is_client) in [(client, true), (server, false)] {
         // Each end begins with its settings. A server that does not has refused the protocol.
         if side.rest().get(3) == Some(&SETTINGS) {
-            let (decoder, bodies) = (Decoder::new(side.rest().len()), BTreeMap::new());
+            let (decoder, bodies) = (Decoder::new(side.rest().len()), SortedMap::new());
             Reader { is_client, calls: &mut calls, decoder, bodies }.read(side);
         }
     }
@@ -30,10 +30,10 @@ pub(super) fn decode<'a>(client: &mut Side<'a>, server: &mut Side<'a>) {
 struct Reader<'a> {
     is_client: bool,
     /// The path of each stream that is a call of gRPC.
-    calls: &'a mut BTreeMap<usize, String>,
+    calls: &'a mut SortedMap<usize, String>,
     decoder: Decoder,
     /// The incomplete message of each call.
-    bodies: BTreeMap<usize, Vec<u8>>,
+    bodies: SortedMap<usize, Vec<u8>>,
 }
 
 struct Frame {

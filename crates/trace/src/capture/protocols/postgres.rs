@@ -7,9 +7,9 @@ mod replies;
 mod requests;
 mod values;
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ovid_agent::sorted::SortedMap;
 use postgres_protocol::Oid;
 use postgres_protocol::message::backend::Header;
 
@@ -62,8 +62,8 @@ struct Session {
     /// The first is empty. It serves simple queries, and names that the protocol has not introduced.
     statements: Vec<Statement>,
     /// Indexes into those.
-    prepared: BTreeMap<Vec<u8>, usize>,
-    portals: BTreeMap<Vec<u8>, Portal>,
+    prepared: SortedMap<Vec<u8>, usize>,
+    portals: SortedMap<Vec<u8>, Portal>,
     /// What the next replies are about.
     current: Portal,
     /// The statement whose text is the last that the client's current batch has shown.

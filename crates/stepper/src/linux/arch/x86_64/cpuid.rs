@@ -6,11 +6,11 @@
 //! handler of SIGSEGV lifts the setting until the next step. Threads that inherit it do the same.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::ffi::{c_int, c_void};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use libc::{SIGSEGV, sigaction, siginfo_t};
+use ovid_sorted::SortedMap;
 
 use super::hardware_random::{ARCH_SET_CPUID, IS_VISIBLE};
 
@@ -48,7 +48,7 @@ pub(in crate::linux) fn match_programs() {
 /// instructions removed.
 pub(super) fn answer(leaf: u32, subleaf: u32) -> [u32; 4] {
     // In a virtual machine the instruction is slow, and the C library executes it hundreds of times.
-    static ANSWERS: Mutex<BTreeMap<(u32, u32), [u32; 4]>> = Mutex::new(BTreeMap::new());
+    static ANSWERS: Mutex<SortedMap<(u32, u32), [u32; 4]>> = Mutex::new(SortedMap::new());
     let mut answers = ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
     *answers.entry((leaf, subleaf)).or_insert_with(|| {
         #[allow(unused_unsafe, reason = "the function is safe in newer versions of Rust")]

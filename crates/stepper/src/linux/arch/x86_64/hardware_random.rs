@@ -5,7 +5,6 @@
 //! by one that traps. Without a disassembler, it recognises them by the test of the carry flag that must
 //! follow.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -13,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use libc::user_regs_struct;
+use ovid_sorted::SortedMap;
 
 use crate::host::call::Call;
 use crate::host::tracee::{Mapping, Tracee};
@@ -106,7 +106,7 @@ fn set_traps(tracee: Tracee, address: u64, sites: &[u64]) {
 
 /// The offsets of the instructions within a range of a file.
 fn sites(file: &File, range: Range<u64>) -> Vec<u64> {
-    static KNOWN: Mutex<BTreeMap<[u64; 6], Vec<u64>>> = Mutex::new(BTreeMap::new());
+    static KNOWN: Mutex<SortedMap<[u64; 6], Vec<u64>>> = Mutex::new(SortedMap::new());
     let Ok(it) = file.metadata() else { return Vec::new() };
     let key = [it.dev(), it.ino(), it.mtime() as u64, it.mtime_nsec() as u64, range.start, range.end];
     let search = || {

@@ -5,10 +5,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use proptest::prelude::*;
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::map::LEAF_MAX;
 use super::{SortedMap, SortedSet};
-use crate::rng::Rng;
 
 /// Enough keys for several leaves.
 const KEYS: usize = 8 * LEAF_MAX;
@@ -29,13 +30,13 @@ fn from_both_ends<T>(mut items: impl DoubleEndedIterator<Item = T>, pattern: u64
 #[test]
 fn a_map_behaves_like_a_btree_map() {
     for seed in 0..8 {
-        let mut rng = Rng::new(seed);
+        let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         let (mut ours, mut theirs) = (SortedMap::new(), BTreeMap::new());
         for step in 0..6_000 {
-            let key = rng.index(KEYS);
+            let key = rng.random_range(0..KEYS);
             // The map grows and shrinks in turns.
             let growth = if step / 1_500 % 2 == 0 { 160 } else { 10 };
-            match rng.index(200) {
+            match rng.random_range(0..200) {
                 0 if seed % 2 == 0 => {
                     let (rest, expected) = (ours.split_off(&key), theirs.split_off(&key));
                     assert!(rest.len() == expected.len() && rest.iter().eq(&expected));
@@ -69,12 +70,13 @@ fn a_map_behaves_like_a_btree_map() {
 fn every_kind_of_range_is_right_at_the_edges_of_leaves() {
     for len in [0, 1, LEAF_MAX, LEAF_MAX + 1, 3 * LEAF_MAX] {
         let theirs: BTreeMap<_, _> = (1..=len).map(|key| (2 * key, key)).collect();
-        let ours: SortedMap<_, _> = theirs.clone().into_iter().collect();
+        let mut ours: SortedMap<_, _> = theirs.clone().into_iter().collect();
         let keys =
             || (0..4).flat_map(|leaf| (0..4).map(move |at| (2 * leaf * LEAF_MAX + at).saturating_sub(1)));
         let bounds = || keys().flat_map(|key| [Included(key), Excluded(key)]).chain([Unbounded]);
         for range in bounds().flat_map(|start| bounds().map(move |end| (start, end))) {
             let expected = || theirs.iter().filter(|(key, _)| std::ops::RangeBounds::contains(&range, *key));
+            assert!(ours.range_mut(range).map(|(key, value)| (key, &*value)).eq(expected()), "{range:?}");
             for pattern in [0, u64::MAX, 0x00ff_5533_0f0f_1234] {
                 let found = from_both_ends(ours.range(range), pattern);
                 assert_eq!(found, from_both_ends(expected(), pattern), "{range:?} of {len} entries");

@@ -200,6 +200,28 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        let (start, end) = self.positions(&range);
+        self.between(start, end)
+    }
+
+    pub fn range_mut(&mut self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &mut V)>
+    where
+        K: Ord,
+    {
+        let (start, end) = self.positions(&range);
+        let leaves = self.leaves.get_mut(start.0..=end.0).unwrap_or_default();
+        let parts = (start.0..).zip(leaves).flat_map(move |(number, leaf)| {
+            let from = if number == start.0 { start.1 } else { 0 };
+            let to = if number == end.0 { end.1 } else { leaf.len() };
+            leaf.get_mut(from..to).unwrap_or_default()
+        });
+        parts.map(|(key, value)| (&*key, value))
+    }
+
+    fn positions<Q: Ord + ?Sized>(&self, range: &impl RangeBounds<Q>) -> (Position, Position)
+    where
+        K: Borrow<Q>,
+    {
         let before = |key| self.search(key).unwrap_or_else(|position| position);
         let after = |key| self.search(key).map_or_else(|position| position, |(leaf, at)| (leaf, at + 1));
         let start = match range.start_bound() {
@@ -212,7 +234,7 @@ impl<K, V> SortedMap<K, V> {
             Bound::Excluded(key) => before(key),
             Bound::Unbounded => self.end(),
         };
-        self.between(start, end)
+        (start, end)
     }
 
     fn between(&self, start: Position, end: Position) -> Iter<'_, K, V> {

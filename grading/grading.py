@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import dataclasses
+import gc
 import math
 import os
 import signal
@@ -585,4 +586,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    gc.freeze()  # No collection, not even the one at the exit, need visit the modules' objects.
     sys.exit(quiet_on_closed_pipe(main))

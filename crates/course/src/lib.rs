@@ -103,7 +103,7 @@ fn find_python() -> anyhow::Result<PathBuf> {
         ["python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.10", "python3.9"];
     let is_new_enough = |name: &PathBuf| {
         Command::new(name)
-            .args(["-c", "import sys; sys.exit(sys.version_info < (3, 9))"])
+            .args(["-Sc", "import sys; sys.exit(sys.version_info < (3, 9))"])
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .status()

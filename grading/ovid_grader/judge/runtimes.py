@@ -8,7 +8,6 @@ runs in a sandbox, because a sandbox cannot reach every folder that the caller c
 from __future__ import annotations
 
 import contextlib
-import glob
 import itertools
 import os
 import re
@@ -39,9 +38,10 @@ def fix_path(submission: Submission) -> None:
     if "PATH" in submission.kept_environment:
         return
     folders = list(filter(os.path.isabs, submission.variables()["PATH"].split(os.pathsep)))
-    installed = {
-        os.path.basename(path) for folder in folders for path in glob.glob(f"{glob.escape(folder)}/*")
-    }
+    installed: set[str] = set()
+    for folder in set(folders):
+        with contextlib.suppress(OSError):
+            installed.update(os.listdir(folder))
     words = installed & {"sh", "env", *_words(submission)}
     # The shim of a version manager may call the manager.
     programs = [_which(word, folders) for word in words if _which(word, folders) != _which(word, SYSTEM_PATH)]

@@ -45,6 +45,7 @@ MARKERS = {
 }
 PACKAGES = (".whl", ".deb", ".crate", ".tar.gz", ".zip")
 ENTRIES_MAX, FINDS_MAX = 20_000, 200
+LINKS_MAX = 40  # in a chain of symbolic links, as in Linux
 
 
 @dataclass
@@ -105,10 +106,10 @@ def _toolchains(environment: dict[str, str], too_wide: list[str]) -> list[str]:
     paths = [
         part for value in environment.values() for part in value.split(os.pathsep) if part.startswith("/")
     ]
-    for folder in environment["PATH"].split(os.pathsep):
+    for folder in {os.path.realpath(it) for it in environment["PATH"].split(os.pathsep) if it}:
         with contextlib.suppress(OSError), os.scandir(folder) as entries:
             links = [entry.path for entry in entries if entry.is_symlink() and entry.name != "ovid"]
-            paths += {os.path.dirname(os.path.realpath(link)) for link in links}
+            paths += map(os.path.realpath, {_folder_of_target(link) for link in links})
     roots = set()
     for path in filter(os.path.exists, {*map(os.path.normpath, paths), *map(os.path.realpath, paths)}):
         parent = os.path.dirname(path)
@@ -116,6 +117,14 @@ def _toolchains(environment: dict[str, str], too_wide: list[str]) -> list[str]:
         narrow = [each for each in choices if not any(_is_in(wide, [each]) for wide in too_wide)]
         roots.update(narrow[:1])
     return sorted(roots)
+
+
+def _folder_of_target(link: str) -> str:
+    """The folder is not resolved, because hundreds of links lead to the same few."""
+    with contextlib.suppress(OSError):
+        for _ in range(LINKS_MAX):
+            link = os.path.join(os.path.dirname(link), os.readlink(link))
+    return os.path.dirname(os.path.realpath(link) if link.endswith(("/", ".")) else link)
 
 
 def _search_course_folders(result: Concealment, submission: str, covered: list[str]) -> None:

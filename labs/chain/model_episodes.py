@@ -160,7 +160,8 @@ class ChainEpisodes(Episodes):
             # The repair is then quicker than the updates that have passed the victim.
             below = self._living[place + 1 :]
             self.add(*[f"delay {ids(below)} {ids(below)} {self.DELAY_MS}"] * (len(below) > 1))
-            if len(below) > 2:
+            # Earlier updates hide an acknowledgement that comes too soon, so the longest chain has none.
+            if len(below) > 2 and len(self._living) < LONGEST:
                 # Acknowledgements keep arriving during the repair, however long the victim takes to exit.
                 super().stream(2 * self.DELAY_MS * (len(below) - 1))
             else:

@@ -21,13 +21,13 @@ MAKEFLAGS += --always-make
 minutes = 20
 inputs = $(code)
 
-code = . -docs -README.md -ARCHITECTURE.md -CHANGELOG.md -.github -.ci .ci/environment .ci/tools
+code = . -docs -README.md -ARCHITECTURE.md -CHANGELOG.md -.github -.ci .ci/clippy .ci/environment .ci/tools
 program = $(code) -tests tests/chatroom
 tester = $(program) $(addprefix -crates/,chat gossip grid herd irc kvs labs service sim store testbed) -clients
 services = $(program) $(addprefix -crates/,course engine maelstrom stepper systems) -grading -labs -master
 
 python = target/ci-python/bin/python
-cargo-test = cargo test --locked --no-fail-fast
+cargo-test = cargo test --config 'build.rustc-workspace-wrapper=".ci/clippy"' --locked --no-fail-fast
 # The system tests' program has assertions, and the others are what users run.
 ifeq ($(tier),commit)
 ovid = $(CURDIR)/target/debug/ovid
@@ -50,8 +50,8 @@ tools:
 build/%: private inputs =
 build/tests quick: private minutes = 40
 build/tests:
-	cargo test --locked --no-run
-	cargo test --locked --no-run --test system
+	$(cargo-test) --no-run
+	$(cargo-test) --no-run --test system
 # Two steps, so that each stays within its limit.
 build/release-libraries:
 	timeout --foreground 18m cargo build --locked --release --lib || [ $$? = 124 ]
@@ -66,8 +66,10 @@ lint/format:
 	.ci/lints format
 $(filter-out lint/format,$(cheap-lints)): lint/%: tools
 	.ci/lints $*
-lint/rust lint/features: lint/%:
-	$(idle) .ci/lints $*
+lint/rust: build/tests
+	.ci/lints rust
+lint/features:
+	$(idle) .ci/lints features
 lint/dependencies: tools
 	.ci/lints dependencies
 documentation:
@@ -82,8 +84,10 @@ quick: private inputs = .
 quick: build/tests tools
 	$(cargo-test)
 
-rust-modules = bench:: server::chat server::gossip server::herd
-system-tests = system/others system/bench system/chat system/gossip system/herd
+rust-modules = bench:: server::chat server::gossip server::herd trace:: server::disks
+system-tests = system/others system/chat system/gossip system/herd system/trace system/disks system/bench
+system/trace: private filter = trace::
+system/disks: private filter = server::disks
 system/bench: private filter = bench::
 system/chat: private filter = server::chat
 system/gossip: private filter = server::gossip
@@ -117,8 +121,8 @@ python/client: $(build)
 
 grade/%: private inputs = $(program)
 grade/chatroom: $(build)
-	$(grade) --jobs 1
-# From here on the chat room stands for the other labs, which get one generated test.
+	$(grade) --jobs 1 --search 1
+# The chat room stands for the other labs, which get one generated test. A release has the whole search.
 $(addprefix grade/,$(labs)): grade/%: $(build)
 	$(grade) --lab $* $(firstword $(wildcard labs/$*/reference) labs/$*/solution) -k generated/seed-1 --search 1
 real-time/%: private inputs = $(program)
@@ -157,11 +161,11 @@ $(chaos-tests): $(build)
 	$(ovid) chaos $(flags)
 
 ifeq ($(tier),commit)
-first: $(cheap-lints) build/tests lint/dependencies site quick
+first: $(cheap-lints) build/tests lint/dependencies site lint/rust quick
 busy: python/ports $(addprefix python/,$(longest-files)) $(system-tests) grade/chatroom \
 	$(addprefix platform/,$(restricted)) $(python-tests) $(addprefix grade/,$(labs)) python/client cpython/sample
 waiting: $(addprefix real-time/,chatroom $(labs)) $(netns-tests) $(chaos-tests)
-background: lint/rust lint/features
+background: lint/features
 compute alone:
 endif
 
@@ -178,7 +182,7 @@ $(if $(is-soak),$(eval minutes = 120))
 # The README's first command, which builds the reduced program.
 grade/readme: private inputs = $(tester)
 grade/readme: build/release
-	python3 grading/grading.py -k generated/seed-1 --search 1
+	python3 grading/grading.py
 
 checked-labs = $(addprefix lab/,bayou raft paxos chain commit chatroom shards glomers)
 lab/%: private inputs = $(program)
@@ -225,7 +229,7 @@ ext4: build/tests
 	target/debug/examples/ext4 $(call size,10,100)
 
 seeded-crates = $(addprefix seeds/,herd gossip service chat overlay log kvs labs store testbed sim server maelstrom \
-	systems trace agent checkers grid irc engine stepper)
+	systems trace agent sorted checkers grid irc engine stepper)
 seeds/%: private inputs = $(code) -tests/python
 all-seeds = OVID_ALL_SEEDS=1 RUST_TEST_THREADS=1 PROPTEST_CASES= PROPTEST_RNG_SEED=$(seed) $(call size,,OVID_SERVICE_RUNS=200)
 # With the root's features, the crates need no second build.
@@ -240,6 +244,7 @@ seeds/linux: build/tests tools
 sampled-files = $(foreach it,$(python-files),$(if $(findstring @tiers.,$(file <tests/python/$(it).py)),$(it)))
 sampled-tests = $(addprefix seeds/,$(sampled-files))
 $(sampled-tests): private inputs = $(code)
+seeds/test_docs: private inputs = .
 $(sampled-tests): seeds/%: $(build)
 	$(with-ovid)
 	python3 tests/python/run.py --release $*

@@ -6,6 +6,7 @@ import functools
 import hashlib
 import json
 import os
+import signal
 import subprocess
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -13,6 +14,8 @@ from pathlib import Path
 PASSED, FAILED, NOT_RUN = "passed", "FAILED", "not run"
 # The variable through which `tier` gives a `Run` to `job`.
 VARIABLE = "OVID_CI_RUN"
+# These interrupt a run.
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @dataclass(frozen=True)

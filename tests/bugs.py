@@ -8,6 +8,8 @@ docs/results/grading.md lists where the bugs come from.
 from __future__ import annotations
 
 import argparse
+import contextlib
+import fcntl
 import functools
 import json
 import math
@@ -16,6 +18,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import zlib
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
@@ -216,13 +219,27 @@ def patched(name: str, lab: str, folder: Path, starter: str | None = None) -> li
     ]
 
 
+@contextlib.contextmanager
+def folder_of(bug: Bug) -> Iterator[Path]:
+    """An empty folder with the same path in every run, because a JVM's run depends on its path."""
+    folder = Path(tempfile.gettempdir(), f"ovid-bug-{zlib.crc32(bug.name.encode()):08x}")
+    with folder.with_suffix(".lock").open("a") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        try:
+            yield folder
+        finally:
+            shutil.rmtree(folder)
+
+
 def measure(bug: Bug, seeds: range, hints: list[str], progress: Progress) -> tuple[bool, str, list[str]]:
     """Returns whether the bug is found often enough, the rest of its row, and what has exposed it."""
     caught: Counter[str] = Counter()
     missed = []
-    with tempfile.TemporaryDirectory(prefix="ovid-bug-") as folder:
+    with folder_of(bug) as folder:
         progress.show(f"{bug.name}: preparing")
-        bug.prepare(Path(folder))
+        bug.prepare(folder)
         began = cpu_seconds()
         progress.show(f"{bug.name}: searching")
         for seed, test in enumerate(bug.search(seeds, hints), seeds.start):

@@ -89,9 +89,10 @@ fn the_program_for_students_grades_but_has_no_solutions() {
     let run = |arguments: &[&str]| scratch.in_folder("", Command::new(program)).args(arguments).run();
     run(&["lab", "init", "mine"]).ok();
     assert!(run(&["grade", "mine", "-k", "alive-single"]).ok().contains("1 of 1 correct"));
+    let teacher = Scratch::new();
     for lab in ["chatroom", "commit", "paxos", "raft", "chain", "bayou", "glomers", "shards"] {
         let list = ["grade", "--lab", lab, "--list"];
-        assert_eq!(run(&list).ok(), Scratch::new().run("", &list));
+        assert_eq!(run(&list).ok(), teacher.run("", &list));
     }
     assert!(run(&["test", "--init", "system/system.toml"]).ok().contains("server.py"));
     fs::write(scratch.path().join("system/cases.toml"), "test.cases.trivial = 'true'").expect("written");
@@ -118,7 +119,13 @@ fn the_program_for_students_grades_but_has_no_solutions() {
     secrets.extend(["crates/server/src/chatroom", "crates/labs/src/paxos", "crates/labs/src/bayou"]);
     fs::write(scratch.path().join("secrets"), secrets.join("\n")).expect("written");
     let search = |paths: &[&str]| {
-        scratch.in_folder("", Command::new("grep")).args(["-rlFf", "secrets"]).args(paths).run().stdout
+        scratch
+            .in_folder("", Command::new("grep"))
+            .env("LC_ALL", "C")
+            .args(["-rlFf", "secrets"])
+            .args(paths)
+            .run()
+            .stdout
     };
     assert_ne!(search(&[env!("CARGO_BIN_EXE_ovid")]), "");
     assert!(scratch.path().join("home/.cache/ovid").is_dir());

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -57,8 +58,15 @@ def grade(*words: object, before: Sequence[str] = (), **options: object) -> subp
     )
 
 
+def with_small_program() -> dict[str, str]:
+    """The environment for an autograder's zip that need not run. A debug build takes seconds to compress."""
+    return {**os.environ, "OVID_BIN": shutil.which("true")}
+
+
 def namespaces_work() -> bool:
     """Whether this machine lets us make the sandboxes that most of these tests are about."""
+    if os.environ.get("CI"):
+        return True  # There a test fails without them anyway.
     with tempfile.TemporaryDirectory() as folder:
         write_tests(Path(folder), ["alive"])
         done = grade("--submission", EXAMPLES / "correct", "--tests", folder, "--isolation", "namespaces")

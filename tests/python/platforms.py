@@ -2,7 +2,7 @@
 """Checks that submissions get the same grades on the platforms that courses use.
 
 It grades with a copy of the grader and the labs that an ordinary user can read, under the restrictions that
-restricted.py emulates, and prints the CPU time of each part. Only root can try both users.
+restricted.py emulates, and prints the duration of each part. Only root can try both users.
 """
 
 import argparse
@@ -188,10 +188,9 @@ def main():
                 for failure in getattr(course, part)(platform):
                     print(f"FAILED on {platform}: {failure}", flush=True)
                     failures += 1
-                print(
-                    f"{part} on {platform}: {time.monotonic() - wall:.0f} s, {cpu_seconds() - cpu:.0f} CPU s",
-                    flush=True,
-                )
+                # In virtual time, the sum would miss the sandboxes of a search.
+                cost = f", {cpu_seconds() - cpu:.0f} CPU s" if options.real_time else ""
+                print(f"{part} on {platform}: {time.monotonic() - wall:.0f} s{cost}", flush=True)
     return bool(failures)
 
 

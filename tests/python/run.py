@@ -29,9 +29,13 @@ def on_limit(_number, _frame):
     raise TimeLimit(f"the test has taken more than {LIMIT_SECONDS:g} s")
 
 
+def cpu_seconds():
+    return sum(os.times()[:4])
+
+
 class Result(unittest.TestResult):
     def restart_clock(self):
-        self.began = time.monotonic()
+        self.began, self.began_cpu = time.monotonic(), cpu_seconds()
         # It repeats, since a test goes on after a subtest has failed.
         signal.setitimer(signal.ITIMER_REAL, LIMIT_SECONDS, LIMIT_SECONDS / 10)
 
@@ -54,7 +58,8 @@ class Result(unittest.TestResult):
             len(self.skipped) > self.known_skips,
         )
         word = "FAILED" if has_failed else "skipped" if is_skipped else "ok"
-        print(f"test {test.id()} ... {word} ({time.monotonic() - self.began:.1f} s)", flush=True)
+        cost = f"{time.monotonic() - self.began:.1f} s, {cpu_seconds() - self.began_cpu:.1f} CPU s"
+        print(f"test {test.id()} ... {word} ({cost})", flush=True)
         self.restart_clock()
 
     def problems(self):

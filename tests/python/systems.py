@@ -50,6 +50,10 @@ class InFolder(unittest.TestCase):
         # Crash points triple the cost of a search. One that finds nothing needs them only if they are its subject.
         if status != 1 and "--seeds" in words and not any("--crash-point" in str(it) for it in words):
             words = (*self.crash_points, *words)
+        # Other tests use the other cores, and a second job would repeat the start and run seeds beyond a failure.
+        flags = {str(it).partition("=")[0] for it in words}
+        if "--seeds" in flags and "--jobs" not in flags:
+            words = ("--jobs=1", *words)
         done = subprocess.run(
             [*prefix, self.program, "test", *map(str, words)],
             cwd=self.folder,

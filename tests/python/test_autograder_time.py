@@ -10,7 +10,7 @@ import zipfile
 
 import packages  # noqa: F401
 from echo_lab import write, write_echo_lab, write_echo_submission
-from grading_support import PATIENCE_SECONDS, InSandbox, WithFolder, grade
+from grading_support import PATIENCE_SECONDS, InSandbox, WithFolder, grade, with_small_program
 from runner_support import make_runner
 
 from ovid_grader.judge import duration
@@ -60,7 +60,9 @@ class Advice(WithFolder):
         """The advice and the script for `count` tests that each sleep 100 s, at both paces."""
         for number in range(count):
             write(self.tests, {f"{number}.input": "sleep 100000\n", f"{number}.output": ""})
-        done = grade("--tests", self.tests, "--autograder-zip", self.folder / "a.zip", *words)
+        done = grade(
+            "--tests", self.tests, "--autograder-zip", self.folder / "a.zip", *words, env=with_small_program()
+        )
         with zipfile.ZipFile(self.folder / "a.zip") as archive:
             return done.stderr, archive.read("run_autograder").decode()
 

@@ -13,6 +13,7 @@ import sys
 import unittest
 
 import class_support
+import tiers
 from grading_support import EXAMPLES, GRADER, SERVE, InSandbox, grade, wait_for, write_submission, write_tests
 
 # Renders the traces.
@@ -160,8 +161,10 @@ class Verdicts(WithClass):
 
 
 class MessyExport(WithClass):
-    def test_thirty_submissions_give_thirty_correct_rows(self):
-        built = class_support.blackboard(EXAMPLES / "correct", self.folder, 30)
+    @tiers.sampled
+    def test_each_submission_gives_a_correct_row(self):
+        count = tiers.size(len(class_support.SHAPES), 30)
+        built = class_support.blackboard(EXAMPLES / "correct", self.folder, count)
         self.export = built.path
         self.run_class(
             "--roster", built.roster, "--column=new", "--jobs=8", "--deadline=2026-10-05", "--late-penalty=25"
@@ -170,7 +173,7 @@ class MessyExport(WithClass):
             scores = {row["Username"]: row["chatroom"] for row in csv.DictReader(file, delimiter="\t")}
         expected = {person.login: "0.75" if person.is_late else "1" for person in built.people}
         self.assertEqual(scores, {**expected, class_support.ABSENT.login: ""})
-        self.assertEqual(len(list((self.out / "feedback").iterdir())), 31)
+        self.assertEqual(len(list((self.out / "feedback").iterdir())), count + 1)
 
 
 class Reruns(WithClass):

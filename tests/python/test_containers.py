@@ -15,6 +15,7 @@ import restricted
 import test_grading_separation
 import test_relay
 import test_virtual_time
+import tiers
 from grading_support import CHECKOUT, EXAMPLES, GRADER, WAITS, grade, running, write_submission
 from probe_support import START, WithProbes
 from test_relay import CONNECT
@@ -59,6 +60,10 @@ class Faults(InDocker, test_relay.Faults):
 
 
 class Replay(InDocker, test_virtual_time.Replay):
+    @tiers.release_only
+    def test_the_seed_can_reverse_events_that_are_a_millisecond_apart(self):
+        super().test_the_seed_can_reverse_events_that_are_a_millisecond_apart()
+
     def test_addresses_repeat_although_the_kernel_randomizes_them(self):
         write_submission(self.submission, f'exec {sys.executable} -S probe_server.py "$@"')
         script = f"{START}0 show id(None), id([]), id(bytes(9 << 20)), os.popen('awk NR==1 /proc/self/maps').read()"

@@ -10,6 +10,7 @@ import struct
 from collections.abc import Callable
 from pathlib import Path
 
+import tiers
 from consul_support import LIMIT_SECONDS, OVID, Agent, AgentCase, run
 from grading_support import wait_for
 from systems import InFolder
@@ -181,6 +182,7 @@ class DamageTest(AgentCase):
 
 
 class FailedSyncTest(InFolder):
+    @tiers.sampled
     def test_clients_learn_the_cause_and_the_voter_recovers(self) -> None:
         put = "curl --silent --fail-with-body --max-time 30 -X PUT {address}:8500/v1/kv/key"
         self.put(
@@ -196,8 +198,10 @@ class FailedSyncTest(InFolder):
             run = ["{put}; true", "curl --silent {{address}}:8500/v1/operator/autopilot/health; true"]
             """,
         )
-        replies = ""
+        replies, cause = "", "unavailable: n1 reports trouble: [^;]*sync"
         for seed in (1, 2, 3):
             self.ovid("--seed", seed, status=0)
             replies += (self.folder / "store/latest/commands.jsonl").read_text()
-        self.assertRegex(replies, "unavailable: n1 reports trouble: [^;]*sync")
+            if re.search(cause, replies) and not tiers.has_all_seeds():
+                break
+        self.assertRegex(replies, cause)

@@ -22,6 +22,7 @@ import unittest
 from pathlib import Path
 
 import packages  # noqa: F401
+import tiers
 from grading_support import PATIENCE_SECONDS, wait_for
 
 from ovid_master.system import linux
@@ -35,8 +36,6 @@ PAGES = [
     "docs/lab/master.md",
     "docs/lab/debugging.md",
     "docs/lab/glomers.md",
-    "docs/build/systems.md",
-    "docs/build/regressions.md",
     "docs/run/grids.md",
     "docs/run/gossip.md",
     "docs/run/consul.md",
@@ -44,6 +43,8 @@ PAGES = [
     "docs/run/chat.md",
     "docs/run/herd.md",
 ]
+# These search for failures, as test_systems.py and test_system_regressions.py do with shorter runs.
+SEARCHING_PAGES = ["docs/build/systems.md", "docs/build/regressions.md"]
 PDB = "(Pdb) "
 PART = re.compile(r"^(<!-- not run: [^\n]+ -->\n)?```(\w*)\n(.*?)^```$|^#+ [^\n]*", re.MULTILINE | re.DOTALL)
 
@@ -149,8 +150,9 @@ def follow_here(retry_seconds):
 
 
 class Commands(unittest.TestCase):
+    @tiers.sampled
     def test_the_commands_of_each_page_work(self):
-        for page in PAGES:
+        for page in tiers.size(PAGES, PAGES + SEARCHING_PAGES):
             with self.subTest(page):
                 done = follow((CHECKOUT / page).read_text())
                 self.assertEqual(done.returncode, 0, done.stdout[-2000:] + done.stderr)

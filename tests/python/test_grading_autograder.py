@@ -12,6 +12,8 @@ import unittest
 import zipfile
 from pathlib import Path
 
+from grading_support import with_small_program
+
 CHECKOUT = Path(__file__).resolve().parents[2]
 GRADER = CHECKOUT / "grading" / "grading.py"
 EXAMPLES = CHECKOUT / "examples" / "submissions"
@@ -62,8 +64,7 @@ class Autograder(unittest.TestCase):
         )
 
     def zip(self, name: str, languages: str = "python", is_runnable: bool = False) -> Path:
-        """A debug build takes seconds to compress, so only a zip that has to grade gets the real program."""
-        environment = None if is_runnable else {**os.environ, "OVID_BIN": shutil.which("true")}
+        environment = None if is_runnable else with_small_program()
         path = self.folder / name
         words = ["--autograder-zip", path, "--tests", self.folder / "tests", "--one-pace", "--limit", "50"]
         words += ["--languages", languages] if languages else []

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 
+import tiers
 from grading_support import CHECKOUT, PATIENCE_SECONDS, SERVE, TWO_SERVERS, WithFolder, write_submission
 
 # Runs the grader, and reports each sandbox that it starts for a script.
@@ -78,6 +79,7 @@ class Sessions(WithFolder):
         files = {str(path.relative_to(latest)): path.read_bytes() for path in latest.glob("?/*")}
         return verdicts, re.findall("^S[A-Z]+$", done.stderr, re.MULTILINE), files
 
+    @tiers.sampled
     def test_a_shared_run_has_the_hash_and_the_files_of_a_run_by_itself(self):
         for isolation in ([], ["--isolation", "processes"]):
             verdicts, sandboxes, files = self.grade(*isolation)
@@ -86,7 +88,7 @@ class Sessions(WithFolder):
                 [verdict.split()[0] for verdict in verdicts.values()], ["correct"] * len(SCRIPTS)
             )
             self.assertIn(b"/tmp/left-10001", files["f/log.txt"])
-            for name in "cfg":
+            for name in tiers.size("f", "cfg"):
                 for other in set(SCRIPTS) - {name}:
                     (self.tests / f"{other}.input").unlink()
                     (self.tests / f"{other}.output").unlink()

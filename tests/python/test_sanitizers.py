@@ -8,7 +8,7 @@ import zipfile
 
 import test_class
 import test_glomers_graded
-from grading_support import SERVE, grade, write_submission, write_tests
+from grading_support import SERVE, grade, with_small_program, write_submission, write_tests
 from systems import OVID, InFolder
 
 HARMLESS = """panic: runtime error: index out of range
@@ -140,7 +140,14 @@ class Labs(test_class.WithClass):
         self.assertEqual(self.scores(), {"ada": "0"})
 
     def test_an_autograder_keeps_the_option(self):
-        done = grade("--tests", self.tests, "--sanitizers=fail", "--autograder-zip", self.folder / "a.zip")
+        done = grade(
+            "--tests",
+            self.tests,
+            "--sanitizers=fail",
+            "--autograder-zip",
+            self.folder / "a.zip",
+            env=with_small_program(),
+        )
         self.assertEqual(done.returncode, 0, done.stderr)
         with zipfile.ZipFile(self.folder / "a.zip") as archive:
             self.assertIn(b"--sanitizers fail", archive.read("run_autograder"))

@@ -361,6 +361,7 @@ class Search(InVirtualTime):
         said = grade("--lab", "commit", solution, "--tests", tests, "--virtual-time", "--search", 0).stdout
         self.assertIn("2 of 2 correct", said)
 
+    @tiers.release_only
     def test_a_chat_room_that_strips_messages(self):
         command = 'verb, _, text = line.partition(b" ")'
         strips = self.mutant("chatroom/reference", "server.py", command, command + "; text = text.lstrip()")

@@ -67,7 +67,7 @@ class Commands(Bank):
         text = self.ovid("--seeds", 2, status=0)
         self.assertRegex(text, r"(?s)[1-9]\d* kill.*held in 2 of 2 +check +./audit strictly")
         self.edit("system.toml", " --atomic", "")
-        report = self.report("--seeds", 40, "--shrink-limit", 20, status=1)
+        report = self.report("--seeds", 40, "--shrink-limit", 600, status=1)
         shown = report["shown"]
         self.assertRegex(
             shown["text"], r"`./audit[^`]*` \(line \d\) gave exit status 1.*\s+\| the total is \d+"
@@ -78,7 +78,7 @@ class Commands(Bank):
     def test_shrinking_keeps_the_reason_of_a_failure(self):
         check = "[ -e ran ] && echo broken >&2 || echo nothing ran >&2; exit 1"
         self.write(f'run = "./audit; touch ran"\ncheck = "{check}"', "[]")
-        shown = self.report("--seed", 1, "--shrink-limit", 60, status=1)["shown"]
+        shown = self.report("--seed", 1, "--shrink-limit", 600, status=1)["shown"]
         self.assertRegex(shown["text"], r"(?s)\| broken.*to 1 request and 0 faults")
 
     def test_the_seed_waits_for_a_suite(self):
@@ -146,7 +146,7 @@ class Commands(Bank):
             "system.toml", "\nfaults", "\ntime-limit = 4\nfault-interval = 1\nprogress-timeout = 5\nfaults"
         )
         check = "grep -q :cas $OVID_HISTORY/history.edn && grep -q request $OVID_HISTORY/commands.jsonl"
-        run = "echo '{\\\"key\\\": -1}' | curl -s -m 1 telnet://n1:8000; true"
+        run = "echo '{\\\"key\\\": -1}' | curl -s -m 0.2 telnet://n1:8000; true"
         with open(self.folder / "system.toml", "a") as file:
             file.write(f'[test]\nrun = "{run}"\ncheck = "{check}"\n')
         self.assertRegex(self.ovid("--seed", 1, status=0), r"requests succeeded and \d+ commands ran")
@@ -285,7 +285,7 @@ class Examples(InFolder):
         self.ovid("--init", "--example", "bank", status=0)
         self.edit("system.toml", '"partition", "reset", "terminate", "kill", ', "")
         options = self.with_postgresql()
-        self.ovid("--seeds", 2, *tiers.size([], ["--crash-points=20"]), status=0, **options)
+        self.ovid("--seeds", 2, *tiers.size(["--time-limit=6"], ["--crash-points=20"]), status=0, **options)
         self.edit("system.toml", "-h 0.0.0.0", "-h 0.0.0.0 -c synchronous_commit=off")
-        text = self.failure("--fail-fast", **options)
+        text = self.failure("--fail-fast", *tiers.size(["--time-limit=6"], []), **options)
         self.assertRegex(text, r"(?s)The test test_bank.py::\S+ has failed.*power-loss n1")

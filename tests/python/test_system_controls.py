@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+import tiers
 from host_support import WithServers
 
 REPLICAS = """[servers]
@@ -170,6 +171,7 @@ class Controls(WithServers):
         text = self.ovid("--seed", 1, "--time-limit", 2, "--only-faults", "none", status=2)
         self.assertIn("The test has left a server stopped", text)
 
+    @tiers.sampled
     def test_planned_faults_do_not_undo_the_orders_of_the_test(self):
         script = """
             for begin, end in [("kill", "start"), ("pause", "resume"), ("disconnect", "connect"), ("stop", "start")]:
@@ -185,7 +187,7 @@ class Controls(WithServers):
         faults = "faults = ['kill', 'pause', 'partition', 'wipe', 'terminate', 'power-loss', 'upgrade']"
         top = f"{faults}\nfault-interval = 1\nlongest-fault = 3\ncustom-faults.upgrade.offline = 'sleep 0.3'"
         self.system(script, "setup = 'sleep 0.3'", top)
-        self.ovid("--seeds", 8, "--jobs", 1, "--crash-points", 2, status=0)
+        self.ovid("--seeds", tiers.size(3, 8), "--jobs", 1, "--crash-points", 2, status=0)
 
     def test_requests_may_come_at_once_and_before_a_snapshot(self):
         script = """

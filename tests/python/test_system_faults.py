@@ -68,7 +68,7 @@ class Effects(InFolder):
         head = (
             'workload = "echo"\nclient = "./client {address}"\nrate = 2\ntime-limit = 8\nfault-interval = 0.5'
         )
-        self.put("system.toml", f'{head}\n{top}\n[servers]\nrun = "python3 server.py; true"\n{rest}\n')
+        self.put("system.toml", f'{head}\n{top}\n[servers]\nrun = "python3 -S server.py; true"\n{rest}\n')
         text = self.ovid("--seed", seed, status=status)
         return text + (self.folder / "store/latest/log.txt").read_text()
 
@@ -183,5 +183,7 @@ end = "echo end {name}"
 
     def test_a_rolling_upgrade_of_etcd(self):
         self.require("etcd-next")
-        seeds = self.report(EXAMPLES / "etcd/upgrade.toml", "--seeds", 2, status=0)["seeds"]
+        seeds = self.report(EXAMPLES / "etcd/upgrade.toml", "--seeds", 2, "--time-limit", 10, status=0)[
+            "seeds"
+        ]
         self.assertTrue(any("upgrade" in seed["faults_hit"] for seed in seeds))

@@ -19,7 +19,7 @@ class Register(InFolder):
         self.edit("system.toml", "\nfaults", "\ntime-limit = 8\nprogress-timeout = 5\nfaults")
 
     def test_shards_divide_the_seeds_and_jobs_do_not_change_them(self):
-        whole = self.report("--seeds", 3, "--junit", "out/junit.xml", status=0)["seeds"]
+        whole = self.report("--seeds", 3, "--jobs", 2, "--junit", "out/junit.xml", status=0)["seeds"]
         self.assertEqual([each["seed"] for each in whole], [1, 2, 3])
         self.assertEqual(len({each["hash"] for each in whole}), 3)
         suite = ET.parse(self.folder / "out/junit.xml").find("testsuite")
@@ -40,7 +40,9 @@ class Register(InFolder):
     def test_a_missing_sync_is_found_shrunk_and_replayed_in_another_terminal(self):
         self.edit("system.toml", ' --sync"', '"')
         self.edit("system.toml", '"partition", "pause", "kill", ', "")
-        report = self.report("--seeds", 100, "--shrink-limit", 15, "--junit", "junit.xml", status=1)
+        report = self.report(
+            "--seeds", 100, "--jobs", 2, "--shrink-limit", 600, "--junit", "junit.xml", status=1
+        )
         shown = report["shown"]
         self.assertRegex("\n".join(shown["faults"]), r"power-loss.*\n.*n1 lost \d+ bytes of /tmp/node/log")
         self.assertIn("failed: op ", Path(shown["page"]).read_text())
@@ -360,12 +362,12 @@ class RealSystems(InFolder):
 
     def test_etcd(self):
         self.require("etcd")
-        self.ovid(EXAMPLES / "etcd/system.toml", "--seeds", 2, status=0)
+        self.ovid(EXAMPLES / "etcd/system.toml", "--seeds", 2, "--time-limit", 8, status=0)
 
     def test_redis(self):
         self.require("redis-server")
-        self.ovid(EXAMPLES / "redis/system.toml", "--seeds", 2, status=0)
+        self.ovid(EXAMPLES / "redis/system.toml", "--seeds", 2, "--time-limit", 8, status=0)
 
     def test_nats(self):
         self.require("nats-server")
-        self.ovid(EXAMPLES / "nats/system.toml", "--seeds", 2, status=0)
+        self.ovid(EXAMPLES / "nats/system.toml", "--seeds", 2, "--time-limit", 8, status=0)

@@ -14,6 +14,7 @@ from unittest import mock
 
 import test_grading_generated
 import test_relay
+import tiers
 from grading_support import CHECKOUT, DEFAULT_CLOCK, grade, write_submission
 from probe_support import START, WithProbes
 from test_relay import CONNECT
@@ -420,11 +421,11 @@ class Labs(InVirtualTime):
         self.assert_repeats(["correct"], "paxos", CHECKOUT / "labs/paxos/reference", "old-leader-returns")
 
     @unittest.skipUnless(shutil.which("go"), "go is not installed")
+    @tiers.sampled
     def test_go_with_a_mistake(self):
-        for lab, tests in (
-            ("raft", ["1-election/leader-crashes", "outdated-candidate-loses"]),
-            ("paxos", ["catch-up-after-a-partition", "chosen-but-not-told"]),
-        ):
+        raft = "raft", ["1-election/leader-crashes", "outdated-candidate-loses"]
+        paxos = "paxos", ["catch-up-after-a-partition", "chosen-but-not-told"]
+        for lab, tests in tiers.size([raft], [raft, paxos]):
             folder = self.folder / lab
             init = [OVID, "lab", "init", folder, "--lab", lab, "--language", "go"]
             subprocess.run(init, capture_output=True, check=True)

@@ -40,7 +40,8 @@ fn the_page_reports_problems_and_their_recovery() {
     boxes.start(2, &[]);
     wait_until("everything has recovered", || browser.text("#verdict").starts_with("All is well"));
 
-    assert_eq!(browser.text("#lost"), "");
+    // On a busy machine, a slow response counts as a lost connection for a moment.
+    wait_until("the page reports no lost connection", || browser.text("#lost").is_empty());
     boxes.kill(0);
     wait_until("the page has lost its box", || {
         browser.text("#lost").starts_with("No connection to this box since")

@@ -77,7 +77,10 @@ fn every_scenario_holds_for_some_seeds_on_every_carrier_and_with_both_failure_mo
                 tiers::sample([(101, FailureModel::Rst), (102, FailureModel::Send), (103, FailureModel::Rst)])
             {
                 let usual = scenario.default_plan();
-                let plan = Plan { seed, carrier, failure_model, faults: scenario.faults(carrier), ..usual };
+                // Each crate's own tests have runs of the full length.
+                let steps = tiers::size(usual.steps.min(12), usual.steps);
+                let plan =
+                    Plan { seed, steps, carrier, failure_model, faults: scenario.faults(carrier), ..usual };
                 let violation = scenario.run(&plan, None).violation;
                 assert_eq!(violation, None, "{}", replay_command("ovid", scenario, &plan));
             }

@@ -4,6 +4,8 @@
 
 #[path = "../../../tests/support/skip.rs"]
 mod skip;
+#[path = "../../../tests/support/size.rs"]
+mod tiers;
 
 #[path = "linux/containers.rs"]
 mod containers;
@@ -114,14 +116,14 @@ fn assert_same_lines(real: &str, emulated: &str) {
 
 #[test]
 fn random_calls_on_sockets_give_the_results_of_linux() {
-    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "2000" } else { "100" };
+    let count = tiers::size("100", "2000");
     // The other seeds make rare calls: `listen` after `shutdown`, and `bind` after a connection has ended.
     assert_agrees(&["calls.py", "0", count, "453", "577", "1209", "1336", "5845"], 1);
 }
 
 #[test]
 fn random_calls_on_channels_give_the_results_of_linux() {
-    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "1400" } else { "105" };
+    let count = tiers::size("105", "1400");
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     assert_agrees(&["channel_calls.py", "0", count, &release], 1);
 }
@@ -154,13 +156,13 @@ fn socket_options_are_checked_as_on_linux() {
 
 #[test]
 fn datagrams_have_the_control_messages_of_linux() {
-    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "1000" } else { "60" };
+    let count = tiers::size("60", "1000");
     assert_agrees(&["datagrams.py", count], 1);
 }
 
 #[test]
 fn random_calls_on_files_give_the_results_of_linux() {
-    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "500" } else { "40" };
+    let count = tiers::size("40", "500");
     assert_agrees(&["files.py", "0", count, "65534"], 1);
     assert_agrees(&["files.py", "0", count], 1);
 }
@@ -212,7 +214,7 @@ fn a_host_has_an_init_and_an_interface() {
 
 #[test]
 fn terminals_behave_as_on_linux() {
-    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "1000" } else { "30" };
+    let count = tiers::size("30", "1000");
     assert_agrees(&["terminals.py", count], 1);
 }
 

@@ -3,6 +3,9 @@
 #![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 #![allow(clippy::unwrap_used, reason = "this is a test")]
 
+#[path = "../../../tests/support/size.rs"]
+mod tiers;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -83,7 +86,7 @@ impl Subject {
     }
 
     fn check(&self) {
-        for seed in 1..=if std::env::var_os("OVID_ALL_SEEDS").is_some() { 3 } else { 1 } {
+        for seed in 1..=tiers::size(1, 3) {
             let (count, holds) = self.run("correct", seed, u64::MAX);
             assert_eq!(count, CORRECT);
             assert!(holds.len() > 3, "{holds:?}");

@@ -128,7 +128,7 @@ fn assert_agrees(words: &[&str]) {
 
 #[test]
 fn random_calls_on_files_give_the_results_of_linux() {
-    let count = if std::env::var_os("OVID_ALL_SEEDS").is_some() { "500" } else { "20" };
+    let count = super::tiers::size("20", "500");
     assert_agrees(&["files.py", "0", count, "65534"]);
 }
 
@@ -137,7 +137,7 @@ fn random_changes_of_users_give_the_permissions_of_linux() {
     if output(std::process::Command::new("id").arg("-u")) != "0\n" {
         return skip::report_skip("only root can change its user on Linux");
     }
-    assert_agrees(&["users.py", if std::env::var_os("OVID_ALL_SEEDS").is_some() { "700" } else { "30" }]);
+    assert_agrees(&["users.py", super::tiers::size("30", "700")]);
 }
 
 #[test]

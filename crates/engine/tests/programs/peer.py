@@ -19,6 +19,11 @@ outgoing[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2000)
 twins = {each.fileno(): os.dup(each.fileno()) for each in incoming}
 
 
+def say(*words):
+    """With one system call. Unbuffered, `print` makes two for each word."""
+    sys.stdout.write(" ".join(map(str, words)) + "\n")
+
+
 def attempt(name, action):
     try:
         result = action()
@@ -26,7 +31,7 @@ def attempt(name, action):
         result = "again"
     except (FileExistsError, FileNotFoundError) as error:
         result = error.strerror
-    print(name, result if not isinstance(result, bytes) else (len(result), sum(result)), time.monotonic_ns())
+    say(name, result if not isinstance(result, bytes) else (len(result), sum(result)), time.monotonic_ns())
 
 
 def write():
@@ -43,7 +48,7 @@ def poll(links, flags):
         link.setblocking(False)
         epoll.register(link, flags)
     while events := epoll.poll(0) or epoll.poll(0.5):
-        print("ready", events)
+        say("ready", events)
         for number, _ in events:
             for each in (number, twins[number], number)[: rng.randint(1, 3)]:
                 attempt("read", lambda each=each: os.read(each, rng.choice((4, 200, 9000))))

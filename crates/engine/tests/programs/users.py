@@ -17,8 +17,11 @@ IDS = [0, 0, 7, 8, 9]
 MODES = [0o777, 0o755, 0o700, 0o070, 0o666, 0o604, 0o1777, 0o2777, 0o2666, 0o4755, 0o6777, 0]
 KEEP_CAPS, READ_BOUND, DROP_BOUND, SET_SECURE_BITS, NO_NEW_PRIVS, AMBIENT = 8, 23, 24, 28, 38, 47
 QUERIES = [3, 7, 27, 39]
+KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 # Older kernels clear other set-id bits, and have other rules for an `execve` with mixed ids.
-IS_RECENT = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 17)
+IS_RECENT = KERNEL >= (6, 17)
+# The folder may be on tmpfs, which has had users' attributes since Linux 6.6.
+ATTRIBUTES = ["user.a", "trusted.a"] if KERNEL >= (6, 6) else ["trusted.a"]
 
 
 def call(name, *arguments):
@@ -124,7 +127,7 @@ def choose(pick, neighbour, semaphores):
             (pick([os.unlink, os.rmdir, stat]), path),
             (os.rename, path, other),
             (os.access, path, pick(range(8))),
-            (os.setxattr, path, pick(["user.a", "trusted.a"]), b""),
+            (os.setxattr, path, pick(ATTRIBUTES), b""),
             (execute, pick(["../plain", "../as-root", "../as-7", "../in-8"])) if IS_RECENT else (peer,),
             (pick([kill, inspect, peer]),),
             (semctl, pick([12, 16])),

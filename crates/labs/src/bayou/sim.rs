@@ -235,27 +235,27 @@ mod tests {
     use super::*;
 
     /// The checkers that report a violation with any of the first `runs` seeds.
-    fn found(flaw: Option<Flaw>, runs: u64) -> SortedSet<&'static str> {
+    fn found(flaw: Option<Flaw>, runs: u64) -> impl Iterator<Item = &'static str> {
         let plans = (0..runs).flat_map(|seed| {
             BayouScenario.carriers().iter().map(move |&carrier| {
                 let (faults, wire) = (carrier.faults(), seed % 2 == 0);
                 Plan { seed, faults, carrier, wire, ..BayouScenario.default_plan() }
             })
         });
-        let violations =
-            plans.filter_map(|plan| run_service(&mut Lab { flaw, ..Lab::default() }, &plan, None).violation);
-        violations.map(|violation| violation.checker).collect()
+        let violations = plans
+            .filter_map(move |plan| run_service(&mut Lab { flaw, ..Lab::default() }, &plan, None).violation);
+        violations.map(|violation| violation.checker)
     }
 
     #[test]
     fn correct_servers_pass_and_each_injected_bug_is_detected() {
-        assert_eq!(found(None, tiers::size(2, 10)), [].into());
-        assert!(found(Some(Flaw::CommitsAlone), 2).contains("committed-order"));
+        assert_eq!(found(None, tiers::size(2, 10)).next(), None);
+        assert!(found(Some(Flaw::CommitsAlone), 2).any(|it| it == "committed-order"));
         for flaw in [Flaw::IgnoresSessions, Flaw::NoRedo] {
-            assert!(found(Some(flaw), 5).contains("sessions"), "{flaw:?}");
+            assert!(found(Some(flaw), 5).any(|it| it == "sessions"), "{flaw:?}");
         }
         for flaw in [Flaw::PassesOnOwn, Flaw::LeavesEarly] {
-            assert!(found(Some(flaw), 5).contains("agreement"), "{flaw:?}");
+            assert!(found(Some(flaw), 5).any(|it| it == "agreement"), "{flaw:?}");
         }
     }
 

@@ -23,6 +23,8 @@ enum Order {
     Add(String),
     Remove(String),
     AddLater(String),
+    /// Does not reply with the total, which takes linear time.
+    AddQuietly(String),
     Price(f64),
     Clear,
 }
@@ -37,6 +39,10 @@ impl StateMachine for Shop {
             Order::Add(item) => *self.stock.get_or_default(item) += 1,
             Order::Remove(item) => drop(self.stock.remove(&item)),
             Order::AddLater(item) => cx.schedule(Duration::from_secs(1), Order::Add(item)),
+            Order::AddQuietly(item) => {
+                *self.stock.get_or_default(item) += 1;
+                return 0;
+            }
             Order::Price(price) => self.price = price,
             Order::Clear => self.stock = Table::default(),
         }
@@ -288,7 +294,7 @@ fn many_timers_and_the_rows_of_a_large_table_take_several_turns() {
     let (mut state, mut disk) = (State::<Shop>::new(1, true), Disk::default());
     state.allow_slices();
     for number in 0..20_000 {
-        state.timers.add(&"k".into(), 1, json!({"Add": number.to_string()}).to_string());
+        state.timers.add(&"k".into(), 1, json!({"AddQuietly": number.to_string()}).to_string());
     }
     let mut before = 0;
     while state.apply_batch(&batch(1, &add())).unwrap().is_none() {

@@ -12,7 +12,7 @@
 
 // The guest's code, and the state of the scheduler with the first contexts.
 static unsigned long *const CODE = (void *)0x70010000, *const STATE = (void *)0x70020000;
-enum { WORDS = 540000, MARK = 0x1234567 };
+enum { WORDS = 700000, MARK = 0x1234567 };
 
 static void *yield(void *unused) {
     for (int round = 0; round < 200; round++) syscall(SYS_sched_yield, MARK, MARK, MARK);

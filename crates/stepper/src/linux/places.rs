@@ -46,7 +46,7 @@ enum Kind {
     Compiled(Breakpoints),
     /// The interpreter may not have its tables yet.
     Starting(Interpreter),
-    Interpreted(Counters),
+    Interpreted(Box<Counters>),
     /// The user has yet to be told that this runtime is not understood.
     Unknown(&'static str),
 }
@@ -77,7 +77,7 @@ impl Places {
                 let unknown = Kind::Unknown(interpreter.name());
                 if !tables.is_empty() {
                     let counters = Counters::install(stepper, tracee, interpreter.clone(), &tables);
-                    self.kind = counters.map_or(unknown, Kind::Interpreted);
+                    self.kind = counters.map(Box::new).map_or(unknown, Kind::Interpreted);
                 } else if self.ticks > START_TICKS_MAX {
                     self.kind = unknown;
                 }

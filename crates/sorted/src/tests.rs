@@ -5,8 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use proptest::prelude::*;
+use rand::SeedableRng as _;
 use rand::rngs::Xoshiro256PlusPlus;
-use rand::{RngExt as _, SeedableRng as _};
 
 use super::map::LEAF_MAX;
 use super::{SortedMap, SortedSet};
@@ -76,7 +76,8 @@ fn every_kind_of_range_is_right_at_the_edges_of_leaves() {
         let bounds = || keys().flat_map(|key| [Included(key), Excluded(key)]).chain([Unbounded]);
         for range in bounds().flat_map(|start| bounds().map(move |end| (start, end))) {
             let expected = || theirs.iter().filter(|(key, _)| std::ops::RangeBounds::contains(&range, *key));
-            assert!(ours.range_mut(range).map(|(key, value)| (key, &*value)).eq(expected()), "{range:?}");
+            let mutable = ours.range_mut(range).map(|(key, value)| (*key, *value));
+            assert!(mutable.eq(expected().map(|(key, value)| (*key, *value))), "{range:?}");
             for pattern in [0, u64::MAX, 0x00ff_5533_0f0f_1234] {
                 let found = from_both_ends(ours.range(range), pattern);
                 assert_eq!(found, from_both_ends(expected(), pattern), "{range:?} of {len} entries");

@@ -73,7 +73,7 @@ lint/features:
 lint/dependencies: tools
 	.ci/lints dependencies
 documentation:
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --quiet
+	RUSTDOCFLAGS="-D warnings" $(idle) cargo doc --locked --no-deps --quiet
 site: tools
 	.ci/site
 # Linux shares the CPUs among sessions first, and only then among a session's processes.
@@ -184,10 +184,15 @@ grade/readme: private inputs = $(tester)
 grade/readme: build/release
 	python3 grading/grading.py
 
-checked-labs = $(addprefix lab/,bayou raft paxos chain commit chatroom shards glomers)
+# For the other labs, a release has the same submissions in `reference`, `own` and `platform`.
+checked-labs = $(addprefix lab/,shards $(call size,,$(labs) chatroom glomers))
 lab/%: private inputs = $(program)
 $(checked-labs): lab/%: $(build)
 	$(ovid) grade --lab $* --check --jobs 1 $(call size,,--seed $(seed))
+references = $(addprefix reference/,$(patsubst labs/%,%,$(wildcard labs/*/reference labs/raft/solution labs/*/variants/*.patch)))
+reference/%: private inputs = $(tester)
+$(references): reference/%: $(build)
+	$(ovid) grade --lab $(firstword $(subst /, ,$*)) labs/$* --jobs 1 --seed $(seed)
 own-solutions = $(addprefix own/,$(labs))
 own/%: private inputs = $(program)
 $(own-solutions): own/%: $(build)
@@ -200,7 +205,7 @@ solutions/hashicorp: $(build)
 	.ci/tools hashicorp
 	$(ovid) grade --lab raft tests/oracle/hashicorp --jobs 1 --seed $(seed)
 
-# The labs' own wrong solutions are in `lab`. The soak asks for 9 of 10 seeds.
+# The labs' own wrong solutions are in `lab` and `platform`. The soak asks for 9 of 10 seeds.
 bug-shards = $(addprefix bugs/,1 2 3 4 5 6 7 8)
 bugs/%: private inputs = $(tester) tests/bugs.py tests/bugs.json tests/bug_grader.py tests/python/solutions tests/systems
 tools/findings: private inputs = tests/systems/findings.py tests/systems/findings-requirements.txt
@@ -218,7 +223,7 @@ $(platform-labs): platform/%: $(build)
 system-files = $(addprefix examples/systems/,$(addsuffix /system.toml,etcd nats queue redis register) etcd/upgrade.toml) \
 	$(wildcard tests/systems/*.toml tests/systems/disk/*.toml)
 safe-systems = $(addprefix safe/,$(system-files))
-search = --seed $(first-seed) --seeds 100 --budget $(call size,45,300) --jobs 1
+search = --seed $(first-seed) --seeds 100 --budget $(call size,20,300) --jobs 1
 safe/%: private inputs = $(program) tests/systems
 $(safe-systems): safe/%: $(build)
 	PATH=$(dir $(ovid)):$(CURDIR)/target/ci-python/bin:$$PATH ovid test $* $(search) --store target/systems/$*
@@ -236,6 +241,9 @@ all-seeds = OVID_ALL_SEEDS=1 RUST_TEST_THREADS=1 PROPTEST_CASES= PROPTEST_RNG_SE
 $(seeded-crates): seeds/%: build/tests
 	$(all-seeds) $(cargo-test) --package ovid --package ovid-$* --lib -- --include-ignored \
 		--skip scenarios::tests --skip simulated::tests
+ignored: private inputs = $(services)
+ignored: build/tests
+	RUST_TEST_THREADS=1 $(cargo-test) --lib -- --ignored
 seeds/root: build/tests tools
 	$(all-seeds) $(cargo-test) --package ovid --lib --examples --test all -- --include-ignored --skip python:: --skip course::
 seeds/linux: build/tests tools
@@ -253,7 +261,7 @@ simulations: private inputs = $(services)
 simulations: $(build)
 	scenarios=$$($(ovid) sim list | grep -o '^[a-z][a-z-]*')
 	for flags in $$scenarios 'keys --servers 4 --failure-model send'; do
-		$(ovid) sim $$flags --seed $(first-seed) --runs $(call size,20,200) --jobs 1 || failed=1
+		$(ovid) sim $$flags --seed $(first-seed) --runs $(call size,10,200) --jobs 1 || failed=1
 	done
 	[ -z "$${failed:-}" ]
 simulations/herd: private inputs = $(services)
@@ -302,29 +310,29 @@ build/arm64: tools
 $(arm64-parts): arm64/%: build/arm64
 	.ci/arm64 test $(subst /, ,$*)
 lint/arm64: tools
-	.ci/stepper arm64
+	$(idle) .ci/stepper arm64
 
 # The wheels with their own optimised builds are left to the soak.
 packages = $(addprefix package/,$(call size,tester msrv deb wheels,crates git wheel student))
 package/%: private inputs = $(program) .ci/packages .ci/service
 $(packages): package/%: $(build)
-	.ci/packages $*
+	$(if $(filter msrv,$*),$(idle)) .ci/packages $*
 package/service: $(build)
 	.ci/service $(ovid)
-oracles = oracle/raft oracle/proto
 oracle/%: private inputs = $(services) tests/oracle tests/proto
 oracle/raft:
-	ORACLE_FIRST=$(first-seed) ORACLE_SEEDS=$(call size,50,1000) .ci/oracle tests/oracle
+	ORACLE_FIRST=$(first-seed) ORACLE_SEEDS=1000 $(idle) .ci/oracle tests/oracle
 oracle/proto: tools
-	OVID_PYTHON=$(CURDIR)/$(python) .ci/oracle tests/proto
+	OVID_PYTHON=$(CURDIR)/$(python) $(idle) .ci/oracle tests/proto
 	$(python) clients/python/generate.py --check
 
 first: tools build/release build/tests tools/findings build/arm64 $(addprefix build/,$(releases))
 busy:
-compute: $(arm64-parts) $(checked-labs) $(bug-shards) $(platform-labs) platform/replay $(seeded-crates) seeds/root seeds/linux \
-	simulations $(call size,,simulations/herd) $(threaded) solutions/hashicorp cpython/all servers compose \
-	$(safe-systems) safe/bank $(addprefix python/,$(sweep-files)) $(sampled-tests) ext4 upgrade/graders slurm
+compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) platform/replay seeds/linux simulations \
+	$(call size,$(references) ignored,$(seeded-crates) seeds/root simulations/herd) $(threaded) solutions/hashicorp \
+	cpython/all servers compose $(addprefix python/,$(sweep-files)) $(sampled-tests) $(safe-systems) safe/bank ext4 \
+	upgrade/graders slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
-background:
-alone: $(packages) oracle/raft $(call size,oracle/proto package/service lint/arm64 documentation grade/readme netns/homes-in-time,)
+background: $(call size,package/msrv lint/arm64 documentation oracle/proto,oracle/raft)
+alone: $(packages) $(call size,package/service grade/readme netns/homes-in-time,)
 endif

@@ -202,7 +202,7 @@ solutions/%: private inputs = $(tester) tests/python/solutions tests/oracle/hash
 $(threaded): solutions/%: $(build)
 	$(ovid) grade --lab $(notdir $(*:-threads=)) tests/python/$@ --jobs 1 --seed $(seed)
 solutions/hashicorp: $(build)
-	.ci/tools hashicorp
+	.ci/apt golang-github-hashicorp-raft-{,boltdb-}dev
 	$(ovid) grade --lab raft tests/oracle/hashicorp --jobs 1 --seed $(seed)
 
 # The labs' own wrong solutions are in `lab` and `platform`. The soak asks for 9 of 10 seeds.

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import hashlib
 import platform
+import shutil
 import stat
 import subprocess
 import tempfile
@@ -21,7 +22,6 @@ PACKAGES = {
     "redis": "redis-server",
 }
 BOOTSTRAP = """
-command -v mmdebstrap >/dev/null || apt-get install -qqy --no-install-recommends mmdebstrap >/dev/null
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -1)
 mmdebstrap --quiet --variant=apt --include=curl,gosu,netbase,passwd,tzdata --skip=cleanup/apt/lists \\
     --aptopt='APT::Install-Recommends false' --dpkgopt=force-unsafe-io \\
@@ -43,6 +43,8 @@ DEBIAN_FRONTEND=noninteractive LC_ALL=C chroot root apt-get install -qqy $2 >/de
 
 def layers(packages: str) -> list[bytes]:
     """The layers of an image with these packages, as tar files."""
+    if not shutil.which("mmdebstrap"):
+        subprocess.run([CHECKOUT / ".ci/apt", "mmdebstrap"], check=True)
     base = _build(BOOTSTRAP, RELEASE)
     command = ["tar", "--create", "--numeric-owner", "--sort=name", "--exclude=./var/lib/apt/lists/*", "."]
     return [

@@ -58,6 +58,13 @@ def grade(*words: object, before: Sequence[str] = (), **options: object) -> subp
     )
 
 
+def copy_checkout(copy: Path, *more: str) -> Path:
+    """Copies the grader, the master and further folders, for a user who may be unable to read the checkout."""
+    for name in ("grading", "master", *more):
+        shutil.copytree(CHECKOUT / name, copy / name)
+    return copy
+
+
 def with_small_program() -> dict[str, str]:
     """The environment for an autograder's zip that need not run. A debug build takes seconds to compress."""
     return {**os.environ, "OVID_BIN": shutil.which("true")}
@@ -130,6 +137,10 @@ class WithFolder(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.folder, ignore_errors=True)
         self.tests = self.folder / "tests"
         self.tests.mkdir()
+
+    def example(self, name: str) -> Path:
+        """A copy with a unique name, and without links into the checkout, which other users may be unable to read."""
+        return shutil.copytree(EXAMPLES / name, self.folder / f"{name}-{os.getpid()}")
 
 
 class InSandbox(WithFolder):

@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import restricted
-from grading_support import CHECKOUT
+from grading_support import CHECKOUT, copy_checkout
 
 PLATFORMS = {"namespaces": "", "docker-root": "docker", "docker-user": "docker,user", "ubuntu": "ubuntu,user"}
 RESTRICTED = list(PLATFORMS)[1:]
@@ -35,9 +35,7 @@ class Course:
     def __init__(self, folder, options):
         self.folder, self.options = folder, options
         folder.chmod(0o755)
-        self.checkout = folder / "checkout"
-        for name in ("grading", "master", "labs", "tests/chatroom"):
-            shutil.copytree(CHECKOUT / name, self.checkout / name)
+        self.checkout = copy_checkout(folder / "checkout", "labs", "tests/chatroom")
         subprocess.run(["/usr/bin/python3", "-m", "compileall", "-q", self.checkout], check=True)
         self.ovid = shutil.copy(options.ovid, folder / "ovid")
         self.reduced = shutil.copy(options.reduced, folder / "reduced") if options.reduced else self.ovid

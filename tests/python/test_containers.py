@@ -16,7 +16,7 @@ import test_grading_separation
 import test_relay
 import test_virtual_time
 import tiers
-from grading_support import CHECKOUT, EXAMPLES, GRADER, WAITS, grade, running, write_submission
+from grading_support import GRADER, WAITS, copy_checkout, grade, running, write_submission
 from probe_support import START, WithProbes
 from test_relay import CONNECT
 from test_virtual_time import OVID
@@ -202,9 +202,10 @@ class Files(InDocker):
         self.assertEqual(running("987.654"), [])
 
     def test_limits_hold_without_cgroups(self):
-        done = self.grade_one(EXAMPLES / "forks-without-end", WAITS, "--process-limit", 64)
+        submission = self.example("forks-without-end")
+        done = self.grade_one(submission, WAITS, "--process-limit", 64)
         self.assertIn("processes (--process-limit)", done.stdout)
-        self.assertEqual(running(str(EXAMPLES / "forks-without-end" / "server.py")), [])
+        self.assertEqual(running(f"{submission.name}/server.py"), [])
         done = self.grade_steps("0 do data = b'x' * (300 << 20); time.sleep(60)", "--memory-limit-mib", 200)
         self.assertIn("--memory-limit-mib", done.stdout)
 
@@ -216,8 +217,7 @@ class Grades(InDocker):
         """Grades with a copy of the grader and of ovid that an ordinary user can run."""
         copy = self.folder / "checkout"
         if not copy.exists():
-            for name in ("grading", "master", "labs/raft"):
-                shutil.copytree(CHECKOUT / name, copy / name)
+            copy_checkout(copy, "labs/raft")
             subprocess.run(["cp", "--reflink=auto", OVID, copy], check=True)
         command = [*restricted.command(restrictions), "/usr/bin/python3", copy / "grading" / GRADER.name]
         command += [

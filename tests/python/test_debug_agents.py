@@ -6,15 +6,17 @@ import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 import unittest
 from pathlib import Path
 
+import restricted
 from debuggers import DEBUGPY, Editor, Terminal
+from grading_support import copy_checkout
 from systems import CHECKOUT, OVID, InFolder
 
 SOLUTIONS = CHECKOUT / "tests" / "python" / "solutions"
-RESTRICTED = (sys.executable, CHECKOUT / "tests" / "python" / "restricted.py", "docker,user")
 # Longer than any election timeout of these servers.
 PAUSE_SECONDS = 1.2
 SCRIPT = """0 start 3 10000
@@ -76,6 +78,7 @@ class Raft(InFolder):
     """Server 0 has the shortest timeout, so it leads. The others print ELECTION if they miss it."""
 
     seed, prefix = 1, ()
+    checkout, debugpy = CHECKOUT, DEBUGPY
 
     def setUp(self):
         super().setUp()
@@ -83,13 +86,24 @@ class Raft(InFolder):
         self.put("script", SCRIPT)
         self.put("stopall", "#!/bin/sh\n")
 
+    def enter_container(self):
+        """Further commands run as an ordinary user, under Docker's restrictions."""
+        self.prefix = restricted.command("docker,user")
+        copy = Path(tempfile.mkdtemp())
+        self.addCleanup(shutil.rmtree, copy)
+        copy.chmod(0o755)
+        self.checkout, self.program = copy_checkout(copy, "labs/raft"), shutil.copy(OVID, copy)
+        if DEBUGPY.is_dir():
+            self.debugpy = shutil.copytree(DEBUGPY, copy / "packages")
+
     def options(self):
-        return {"cwd": self.folder, "env": {**os.environ, "OVID_BIN": OVID, "PYTHONPATH": str(DEBUGPY)}}
+        variables = {"OVID_BIN": self.program, "PYTHONPATH": str(self.debugpy)}
+        return {"cwd": self.folder, "env": os.environ | variables}
 
     def command(self, *words):
         master = [
             sys.executable,
-            CHECKOUT / "master" / "master.py",
+            self.checkout / "master" / "master.py",
             "--lab=raft",
             "--virtual-time",
             "--debug",
@@ -184,7 +198,7 @@ class Pdb(PythonRaft):
         run.type("p self.lock.acquire(timeout=0.01)", "so time passes.*False")
 
     def test_it_attaches_at_the_first_line_in_a_container_and_ctrl_c_ends_the_run(self):
-        self.prefix = RESTRICTED
+        self.enter_container()
         run = self.start("--attach", 1, "--debugger", "pdb")
         run.expect(r"Server 1 has stopped at .*main\.py\(\d\)<module>.*\(Pdb\) ")
         run.type("\x03")
@@ -218,7 +232,7 @@ class Debugpy(PythonRaft):
         self.check_undisturbed(run.finish(), self.unattended(*ATTACH))
 
     def test_it_attaches_later_in_a_container_and_outlasts_strangers_and_a_lost_editor(self):
-        self.prefix = RESTRICTED
+        self.enter_container()
         run = self.start(*ATTACH, "--stop-at", 3.5)
         address = ("127.0.0.1", run.port())
         for junk in (b"POST / HTTP/1.1\r\n", b"Content-Length: 1\r\n\r\n7", b"JDWP-Handshake"):
@@ -276,7 +290,7 @@ class Jdb(Raft):
         self.check_undisturbed(run.finish(), self.unattended(*ATTACH))
 
     def test_it_attaches_later_in_a_container_in_place_of_the_servers_own_agent_and_leaves(self):
-        self.prefix = RESTRICTED
+        self.enter_container()
         self.edit(
             "process", "Main", "-agentlib:jdwp=transport=dt_socket,server=y,suspend=n,address=500$1 Main"
         )

@@ -10,7 +10,7 @@ import unittest
 
 import restricted
 from debuggers import DEBUGPY, Terminal
-from grading_support import GRADER, InSandbox
+from grading_support import InSandbox, copy_checkout
 from systems import OVID
 
 OWNER, STRANGER = restricted.NOBODY, restricted.NOBODY - 1
@@ -63,8 +63,11 @@ class PortTest(InSandbox):
     def start_grader(self, way):
         (self.work / "stopall").write_text("#!/bin/sh\n")
         (self.work / "stopall").chmod(0o755)
+        grader = (
+            copy_checkout(self.folder / "checkout", "labs/chatroom", "tests/chatroom") / "grading/grading.py"
+        )
         return self.start(
-            way, sys.executable, GRADER, ".", "--lab=chatroom", "-kbroadcast-single", "--attach=0"
+            way, sys.executable, grader, ".", "--lab=chatroom", "-kbroadcast-single", "--attach=0"
         )
 
     def check(self, run, owner):

@@ -10,7 +10,7 @@ import unittest
 import zipfile
 from pathlib import Path
 
-from grading_support import CHECKOUT, GRADER, write_submission
+from grading_support import CHECKOUT, GRADER, copy_checkout, write_submission
 from probe_support import WithProbes
 
 WRITABLE = """
@@ -55,9 +55,7 @@ class Separation(WithProbes):
     def test_as_an_ordinary_user(self):
         if os.geteuid() != 0:
             return self.passes(WRITABLE)
-        copy = self.folder / "checkout"
-        for name in ("grading", "master"):
-            shutil.copytree(CHECKOUT / name, copy / name)
+        copy = copy_checkout(self.folder / "checkout")
         self.grade_steps(f"{WRITABLE}partition 0 1", "--list")
         command = ["/usr/bin/python3", copy / "grading" / GRADER.name, "--lab", self.lab]
         done = subprocess.run(

@@ -19,6 +19,7 @@ from grading_support import (
     SERVE_WITH_THREADS,
     WAITS,
     WithFolder,
+    copy_checkout,
     grade,
     running,
     write_submission,
@@ -41,9 +42,7 @@ class OtherWays(WithFolder):
             self.skipTest("there is no Python that other users may run")
         write_tests(self.tests, ["alive", "get"])
         # The checkout may be in a folder that others cannot read.
-        copy = self.folder / "checkout"
-        for name in ("grading", "master", "labs/chatroom"):
-            shutil.copytree(GRADER.parents[1] / name, copy / name)
+        copy = copy_checkout(self.folder / "checkout", "labs/chatroom")
         submission = shutil.copytree(EXAMPLES / "correct", self.folder / "submission")
         command = [python, copy / "grading" / "grading.py", "--submission", submission, "--tests", self.tests]
         done = subprocess.run(
@@ -119,7 +118,7 @@ class OtherWays(WithFolder):
             [sys.executable, "-c", "import sys; sys.stdin.read()"], stdin=subprocess.PIPE
         )
         self.addCleanup(bystander.communicate)
-        done = self.without_namespaces("processes", EXAMPLES / "kills-by-name", "alive", "get")
+        done = self.without_namespaces("processes", self.example("kills-by-name"), "alive", "get")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertIsNone(bystander.poll())
 
@@ -129,10 +128,11 @@ class OtherWays(WithFolder):
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
     def test_with_process_groups_a_fork_bomb_is_ended(self) -> None:
-        done = self.without_namespaces("processes", EXAMPLES / "forks-without-end", WAITS)
+        submission = self.example("forks-without-end")
+        done = self.without_namespaces("processes", submission, WAITS)
         self.assertEqual(done.returncode, 1)
         self.assertIn("processes (--process-limit)", done.stdout)
-        self.assertEqual(running(str(EXAMPLES / "forks-without-end" / "server.py")), [])
+        self.assertEqual(running(f"{submission.name}/server.py"), [])
 
 
 class Usage(WithFolder):

@@ -159,6 +159,8 @@ class ComposeFiles(WithBuilder):
         super().setUp()
         if not shutil.which("docker-compose"):
             self.skipTest("docker-compose is not installed; .ci/tools installs it")
+        # The sandbox's user may be unable to read the checkout.
+        shutil.copy(shutil.which("docker-compose"), self.tools)
         system = "compose = 'compose.yaml'\nimages = ['box.tar']\n"
         system += "test.cases.answer = 'docker logs lab-app-1 | grep -f tests/answer'"
         other = json.dumps({"services": {"app": {"image": "box", "environment": {"WORD": ANSWER}}}})

@@ -27,7 +27,8 @@ tester = $(program) $(addprefix -crates/,chat gossip grid herd irc kvs labs serv
 services = $(program) $(addprefix -crates/,course engine maelstrom stepper systems) -grading -labs -master
 
 python = target/ci-python/bin/python
-cargo-test = cargo test --config 'build.rustc-workspace-wrapper=".ci/clippy"' --locked --no-fail-fast
+# A variable also reaches the Cargo that a test starts, which would otherwise compile every crate again.
+cargo-test = RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/.ci/clippy cargo test --locked --no-fail-fast
 # The system tests' program has assertions, and the others are what users run.
 ifeq ($(tier),commit)
 ovid = $(CURDIR)/target/debug/ovid

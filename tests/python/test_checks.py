@@ -70,7 +70,7 @@ class Tiers(WithFolder):
         self.tier("commit", status=0)
         self.assertEqual(self.ran(), ["a", "b", "d"])
         self.assertIn("4 jobs had passed before", self.tier("commit", status=0))
-        self.tier("commit", "b", status=0)
+        self.tier("commit", "b", "c*", status=0)
         self.assertEqual(self.ran(), ["b"])
         self.assertIn("no job of this tier matches", self.tier("commit", "e", status=1))
 

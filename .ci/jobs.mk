@@ -320,6 +320,8 @@ $(packages): package/%: $(build)
 	$(if $(filter msrv,$*),$(idle)) .ci/packages $*
 package/service: $(build)
 	.ci/service $(ovid)
+test-tester: tools
+	cargo test-tester --locked --no-fail-fast
 oracle/%: private inputs = $(services) tests/oracle tests/proto
 oracle/raft:
 	ORACLE_FIRST=$(first-seed) ORACLE_SEEDS=1000 $(idle) .ci/oracle tests/oracle
@@ -335,5 +337,5 @@ compute: $(arm64-parts) $(checked-labs) $(platform-labs) $(bug-shards) platform/
 	upgrade/graders slurm
 waiting: $(own-solutions) $(addprefix upgrade/,$(releases)) $(long-chaos)
 background: $(call size,package/msrv lint/arm64 documentation oracle/proto,oracle/raft)
-alone: $(packages) $(call size,package/service grade/readme netns/homes-in-time,)
+alone: $(packages) $(call size,package/service test-tester grade/readme netns/homes-in-time,)
 endif

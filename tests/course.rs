@@ -209,8 +209,10 @@ fn the_printed_next_steps_are_valid_shell_commands() {
     let scratch = Scratch::new();
     let next = scratch.run("", &["lab", "init", "mein läb", "--language", "go"]);
     assert!(next.contains("\n  cd 'mein läb'\n"), "{next}");
-    let next = scratch.run("", &["grid", "init", "ein grid.json"]);
-    assert!(next.contains("  ovid grid up 'ein grid.json' "), "{next}");
+    if cfg!(feature = "full") {
+        let next = scratch.run("", &["grid", "init", "ein grid.json"]);
+        assert!(next.contains("  ovid grid up 'ein grid.json' "), "{next}");
+    }
 }
 
 #[test]

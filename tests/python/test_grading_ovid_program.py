@@ -16,6 +16,7 @@ from grading_support import (
     OVID_STANDIN,
     InSandbox,
     WithFolder,
+    copy_checkout,
     grade,
     write_submission,
     write_tests,
@@ -103,9 +104,7 @@ class Places(InSandbox):
         self.check('exec ovid server "$@"', {"PATH": path, "OVID_BIN": ""})
 
     def test_built_in_the_checkout(self) -> None:
-        checkout = self.folder / "checkout"
-        for name in ("grading", "master"):
-            shutil.copytree(CHECKOUT / name, checkout / name)
+        checkout = copy_checkout(self.folder / "checkout")
         self.program.chmod(0o755)
         build = f"#!/bin/sh\nmkdir -p ../target/lab && cp {self.program} ../target/lab\n"
         (checkout / "master" / "build").write_text(build)

@@ -6,7 +6,11 @@
 //! it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it, or
 //! holds the thread until the call can finish without blocking. A process therefore never sleeps in the
 //! kernel; if one does, the [`watchdog`] ends the run. A thread that makes no calls is preempted by
-//! [`spinning`], and [`preemption`] holds threads between their calls, at [`places`] in their code.
+//! [`spinning`].
+//!
+//! These report events to the [`observers`], and know none of them: [`preemption`] holds threads between their
+//! calls, at [`places`] in their code, [`agents`] and [`gdb`] serve debuggers, and [`call_log`] lists the calls.
+//! [`backtraces`] reads stacks between two steps.
 //!
 //! A stop costs two context switches, so on x86-64 the most frequent calls are patched, and go to a guest
 //! inside the process instead. It works on the same [`area`] of memory as the scheduler.
@@ -62,12 +66,13 @@ mod image;
 mod inspection;
 mod interfaces;
 mod keyboard;
+mod language;
 mod lifecycle;
 mod limits;
 mod loading;
-mod logging;
 mod mailboxes;
 mod memory;
+mod observers;
 mod open_files;
 #[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "linux/places/absent.rs")]
 mod places;
@@ -95,6 +100,7 @@ mod timers;
 mod trace_error;
 mod tracing;
 mod vdso;
+mod visits;
 mod watchdog;
 
 use std::rc::Rc;
@@ -102,21 +108,18 @@ use std::rc::Rc;
 use ovid_sorted::{SortedMap, SortedSet};
 
 use self::addresses::LatestSpace;
-use self::agents::Agents;
 use self::area::Area;
 use self::bridges::Bridges;
-use self::call_log::CallLog;
 use self::calls::aio::Aio;
 use self::calls::segments::Segment;
 use self::calls::semaphores::Semaphores;
 use self::descriptors::Descriptors;
-use self::gdb::Debugging;
 pub use self::gdb::Gdb;
 use self::ids::Ids;
 use self::interfaces::Interface;
 pub use self::keyboard::Keyboard;
 use self::memory::MemoryLimit;
-use self::preemption::Holds;
+use self::observers::Observers;
 use self::processes::Processes;
 use self::redials::Redials;
 use self::scheduler::Progress;
@@ -158,9 +161,7 @@ pub struct Stepper {
     /// All threads by their slots, and the slot of the one that runs or ran last.
     tasks: SortedMap<usize, Task>,
     current: usize,
-    agents: Agents,
     progress: Progress,
-    holds: Holds,
 
     // The emulated kernel.
     processes: Processes,
@@ -189,11 +190,9 @@ pub struct Stepper {
     bridges: Bridges,
 
     // What the caller is told.
-    /// `None` unless `Program::logs_calls` is set.
-    call_log: Option<CallLog>,
     notices: SortedSet<Notice>,
     failure: Option<Error>,
-    debugging: Debugging,
+    observers: Observers,
 }
 
 impl Stepper {
@@ -235,9 +234,7 @@ impl Stepper {
             stack: Rc::new(Stack::new(network, files, storage.program, shared)),
             storage,
             interfaces: interfaces::of_host(program.host.as_ref().and_then(|host| host.address)),
-            agents: Agents::default(),
             progress: Progress::default(),
-            holds: Holds::new(!program.seed),
             redials: Redials::default(),
             bridges: Bridges::default(),
             signals: Signals::default(),
@@ -249,17 +246,16 @@ impl Stepper {
             segments: Vec::new(),
             timers: Timers::default(),
             terminals: Terminals::default(),
-            call_log: program.logs_calls.then(CallLog::default),
             notices: SortedSet::new(),
             failure: None,
-            debugging: Debugging::default(),
+            observers: Observers::new(program),
         };
         stepper.begin(standard_files).map(|()| stepper)
     }
 
     /// Appends to the program's standard input. The program sees the bytes in the next step.
     pub fn push_input(&mut self, bytes: &[u8]) {
-        if self.is_tapped() {
+        if self.observers.need_inputs() {
             let bytes = bytes.to_vec();
             self.input(move |stepper| stepper.streams.push_input(&bytes));
         } else {
@@ -270,7 +266,7 @@ impl Stepper {
     /// Advances the program's clock to `now_ns`, unless it is already later, and runs the program until all
     /// its threads wait, it has been busy for a virtual millisecond, or it has written a report.
     pub fn step(&mut self, now_ns: u64) -> Result<Step, Error> {
-        if let Some(result) = self.step_with_gdb(now_ns) {
+        if let Some(result) = self.on_step_requested(now_ns) {
             return result;
         }
         self.begin_step(now_ns);
@@ -292,7 +288,7 @@ impl Stepper {
         self.copy_bridges();
         self.stack.deliver_wakes();
         self.stack.note_news();
-        self.tend_all_places();
+        self.on_step_begins();
     }
 
     /// Lets one thread run. Returns the result of the step if that is over instead.
@@ -331,7 +327,7 @@ impl Stepper {
         let wakes_others = self.stack.channels().take_woken().iter().any(|&it| it != self.stack.program);
         let has_file_events = self.storage.files.table().take_news() || wakes_others;
         let activity = std::mem::take(&mut self.storage.activity);
-        Ok(Step {
+        let step = Step {
             now_ns: self.shared.clock.now(),
             deadline_ns: if is_idle {
                 Some(self.next_deadline()).filter(|&it| it != NEVER)
@@ -345,15 +341,9 @@ impl Stepper {
             has_failed_sync: activity.has_failed_sync,
             is_replacing_file: activity.is_replacing_file,
             has_file_events,
-            holds: self.holds.take_ended(),
-            hold_count: self.holds.count,
-            calls: self
-                .call_log
-                .as_mut()
-                .map(|log| log.take_lines(self.shared.clock.now()))
-                .unwrap_or_default(),
             ..self.streams.end_step()
-        })
+        };
+        Ok(self.observers.report(step))
     }
 
     /// Kills the program, and leaves its files ready for a power loss or for the next program.
@@ -366,7 +356,7 @@ impl Stepper {
     pub fn reseed(&mut self, seed: u64) {
         self.input(move |stepper| {
             stepper.shared.schedule.0.set(seed);
-            stepper.holds.random = Random::new(!seed);
+            stepper.observers.reseed(seed);
             stepper.storage.reseed(&stepper.shared.schedule);
             stepper.entropy = Random::new(stepper.shared.schedule.number());
         });
@@ -394,12 +384,6 @@ impl Stepper {
     /// The program's actions so far that the stepper could not make deterministic.
     pub fn notices(&self) -> &SortedSet<Notice> {
         &self.notices
-    }
-
-    /// The last few calls that have failed, oldest first and as in [`Step::calls`]. Routine errors such as
-    /// `EAGAIN` are left out. This needs [`Program::logs_calls`].
-    pub fn failed_calls(&self) -> Vec<String> {
-        self.call_log.as_ref().map(CallLog::failures).unwrap_or_default()
     }
 
     fn begin(&mut self, streams: Vec<std::os::fd::OwnedFd>) -> Result<(), Error> {
@@ -434,7 +418,7 @@ impl Stepper {
     fn next_deadline(&self) -> u64 {
         // The lower bound keeps a timer with a tiny interval from stalling virtual time.
         let timer = self.next_timer(false).map(|due_ns| due_ns.max(self.shared.clock.now() + TIMER_SLACK_NS));
-        let due_ns = if self.agents.is_steady() { self.next_steady_due() } else { self.shared.next_due() };
+        let due_ns = self.observers.next_due(self.threads());
         let bridge = self.bridges.next_deadline(self.shared.clock.now());
         timer.into_iter().chain(self.aio.next_deadline()).chain(bridge).fold(due_ns, u64::min)
     }

@@ -93,7 +93,7 @@ impl View {
     }
 
     /// The path under which the program sees a real one.
-    pub(super) fn shown(&self, real: &Path) -> PathBuf {
+    pub(crate) fn shown(&self, real: &Path) -> PathBuf {
         let nominal = self.own_file(real).map(|(files, inode)| files.table().nominal_path(inode));
         let real = nominal.as_deref().unwrap_or(real);
         if self.has_root() && nominal.is_some() {

@@ -16,11 +16,11 @@ use std::rc::Rc;
 use ovid_sorted::SortedMap;
 
 use self::python::Import;
-pub(super) use self::python::is_request;
+pub(super) use self::python::{Answer, is_request};
+pub(super) use self::steady::Choice;
 use self::steady::Steady;
-use super::Stepper;
+use super::threads::ThreadTable;
 use crate::agents::{Agent, Client, Loaded, Terminal};
-use crate::{Error, Step};
 
 #[derive(Clone, Default)]
 pub(super) struct Agents {
@@ -32,9 +32,11 @@ pub(super) struct Agents {
     loads: u64,
     /// By thread id.
     imports: SortedMap<i32, Import>,
+    /// By slot. A thread without an entry works for the program.
+    roles: SortedMap<usize, Role>,
     steady: Option<Steady>,
     /// Whether the step is for the agent alone.
-    pub(super) is_serving: bool,
+    is_serving: bool,
 }
 
 /// The one process that has an agent.
@@ -55,7 +57,7 @@ enum Stage {
 
 /// For whom a thread works.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Role {
+enum Role {
     #[default]
     Program,
     /// A thread of the program that runs the debugger's code, with its counts of calls from before.
@@ -78,64 +80,67 @@ impl Agents {
     pub(super) fn is_loaded(&self) -> bool {
         self.owner.as_ref().is_some_and(|owner| owner.stage >= Stage::Starting)
     }
-}
 
-impl Stepper {
-    /// Lets pdb prompt. That alone does not change the run.
-    pub fn set_terminal(&mut self, terminal: Rc<dyn Terminal>) {
-        self.agents.terminal = Some(terminal);
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_serving
     }
 
-    /// Connects the program's agents, which need a network. A copy of the program needs its own client.
-    pub fn set_client(&mut self, client: Rc<dyn Client>) {
-        self.agents.client = Some(client);
+    /// Whether a thread belongs to an agent or its runtime, so that its output depends on what a person does.
+    pub(super) fn is_helper(&self, slot: usize) -> bool {
+        self.is_steady() && self.role(slot) == Role::Helper
     }
 
-    /// Call this before the first step. One process at a time gets that of the agents which suits it.
-    pub fn load_agent(&mut self, agents: &[Agent]) {
-        self.agents.wanted = agents.to_vec();
-        self.offer_agent();
+    pub(super) fn set_terminal(&mut self, terminal: Rc<dyn Terminal>) {
+        self.terminal = Some(terminal);
     }
 
-    /// A step in which no time passes, and which ends as soon as the client lets the program run.
-    pub fn serve_client(&mut self) -> Result<Step, Error> {
-        assert!(self.has_agent(), "only an agent can serve a client");
-        self.agents.is_serving = true;
-        let step = self.step(0);
-        self.agents.is_serving = false;
-        step
+    pub(super) fn set_client(&mut self, client: Rc<dyn Client>) {
+        self.client = Some(client);
     }
 
-    /// Whether a process has debugpy or the JVM's agent.
-    pub fn has_agent(&self) -> bool {
-        self.agents.is_loaded()
+    pub(super) fn set_wanted(&mut self, agents: &[Agent]) {
+        self.wanted = agents.to_vec();
     }
 
-    /// The role of a thread that the running one creates.
-    pub(super) fn role_of_new_thread(&self) -> Role {
-        if self.agents.is_loaded() && self.task().role != Role::Program {
-            Role::Helper
-        } else {
-            Role::Program
+    pub(super) fn set_serving(&mut self, is_serving: bool) {
+        assert!(!is_serving || self.is_loaded(), "only an agent can serve a client");
+        self.is_serving = is_serving;
+    }
+
+    /// The threads that the debugger's code creates are its helpers.
+    pub(super) fn add_thread(&mut self, creator: usize, slot: usize) {
+        assert!(!self.roles.contains_key(&slot), "a role ends with its thread");
+        if self.is_loaded() && self.role(creator) != Role::Program {
+            self.roles.insert(slot, Role::Helper);
         }
     }
 
-    /// Call this when the running thread has named itself.
-    pub(super) fn recognize_helper(&mut self) {
-        let task = self.task();
+    pub(super) fn remove_thread(&mut self, slot: usize) {
+        self.roles.remove(&slot);
+    }
+
+    /// Call this when the running thread has named itself. Returns whether that makes it a helper.
+    pub(super) fn recognize_helper(&mut self, threads: ThreadTable<'_>) -> bool {
+        let task = threads.running();
         let is_in_jvm = |it: &Owner| it.process == task.process && it.loaded.agent == Agent::Jdwp;
-        if self.agents.owner.as_ref().is_some_and(is_in_jvm)
-            && JVM_THREADS.iter().any(|prefix| task.name().starts_with(prefix))
-        {
-            self.task_mut().role = Role::Helper;
-            self.adopt_role();
+        let is_helper = self.owner.as_ref().is_some_and(is_in_jvm)
+            && JVM_THREADS.iter().any(|prefix| task.name().starts_with(prefix));
+        if is_helper {
+            self.roles.insert(threads.current, Role::Helper);
+        }
+        is_helper
+    }
+
+    /// Call this when a process has died or executed a program, and then [`Self::review`].
+    pub(super) fn forget_program(&mut self, threads: ThreadTable<'_>, process: i32) {
+        self.owner.take_if(|owner| owner.process == process);
+        for slot in threads.slots_of(process) {
+            self.remove_thread(slot);
         }
     }
 
-    /// Call this when a process has died or executed a program.
-    pub(super) fn forget_agent(&mut self, process: i32) {
-        self.agents.owner.take_if(|owner| owner.process == process);
-        self.review_steadiness();
+    fn role(&self, slot: usize) -> Role {
+        self.roles.get(&slot).copied().unwrap_or_default()
     }
 }
 

@@ -13,6 +13,13 @@ use self::modules::{Cache, Modules};
 use super::Stepper;
 use crate::{Backtrace, Frame, ProcessStacks, Runtime, StackScope};
 
+/// Reads the stacks of one program's processes.
+struct Reader<'a> {
+    program: &'a Stepper,
+    cache: Cache,
+    budget: Budget,
+}
+
 /// What may still be unwound in all processes of a program.
 struct Budget {
     scope: StackScope,
@@ -25,26 +32,33 @@ impl Stepper {
     /// The processes that do more than wait for a child. The threads of Go, Java and Python have no frames
     /// here: see [`Self::dump_stacks`]. The run is not affected.
     pub fn stacks(&self, scope: StackScope) -> Vec<ProcessStacks> {
-        let (mut cache, mut budget) = (Cache::default(), Budget::new(scope));
-        self.working_processes().into_iter().map(|id| self.stacks_of(id, &mut cache, &mut budget)).collect()
+        let mut reader = Reader { program: self, cache: Cache::default(), budget: Budget::new(scope) };
+        self.working_processes().into_iter().map(|id| reader.read(id)).collect()
     }
+}
 
-    fn stacks_of(&self, id: i32, cache: &mut Cache, budget: &mut Budget) -> ProcessStacks {
-        let tracee = self.processes[&id].tracee;
-        let modules = Modules::of(self, tracee, cache);
+impl Reader<'_> {
+    fn read(&mut self, id: i32) -> ProcessStacks {
+        let Self { program, cache, budget } = self;
+        let tracee = program.processes[&id].tracee;
+        let modules = Modules::of(program, tracee, cache);
         let runtime = modules.runtime();
         let mut is_cut = false;
-        let threads = self.by_age(|task| task.process == id).into_iter().map(|(slot, task)| {
+        let threads = program.by_age(|task| task.process == id).into_iter().map(|(slot, task)| {
             let name = task.name.as_ref().map(|name| format!(" `{name}`")).unwrap_or_default();
-            let mut stack = Backtrace::new(format!("thread {}{name}", task.id), self.describe_state(slot));
+            let mut stack = Backtrace::new(format!("thread {}{name}", task.id), program.describe_state(slot));
             stack.id = Some(task.id);
-            stack.is_blocked = self.waits_endlessly(slot);
+            stack.is_blocked = program.waits_endlessly(slot);
             if matches!(runtime, Runtime::Native | Runtime::Node) {
-                stack.is_blocked &= self.shared.slot(slot).futex.get().value == CONTENDED_MUTEX;
+                stack.is_blocked &= program.shared.slot(slot).futex.get().value == CONTENDED_MUTEX;
                 if stack.is_blocked || budget.scope == StackScope::All {
                     is_cut |= budget.is_spent();
                     if !is_cut {
-                        let addresses = unwinding::addresses(&modules, tracee, self.saved_registers(slot));
+                        let addresses = unwinding::addresses(
+                            |it| modules.table_at(it),
+                            tracee,
+                            program.saved_registers(slot),
+                        );
                         stack.frames = addresses.into_iter().flat_map(|it| modules.frames_at(it)).collect();
                         budget.spend(&stack.frames);
                     }

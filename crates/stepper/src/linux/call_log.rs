@@ -7,15 +7,23 @@
 //! **Invariant.** Equal runs have equal lines. Some addresses are random in a container, so each one appears
 //! as `*`. The exception is a busy loop that makes only calls which the filter passes: the real clock decides
 //! how often it goes round before it is parked.
+//!
+//! **Invariant.** A stop that only the log needs takes no virtual time, draws no random number, and is not
+//! seen by the scheduler or the watchdog.
 
 mod format;
 
 use std::collections::VecDeque;
 
+use libc::c_int;
 use ovid_sorted::SortedMap;
 
 use self::format::Decoded;
-use crate::host::call::Call;
+use super::filter;
+use super::threads::ThreadTable;
+use crate::host::Interceptor;
+use crate::host::call::{self, Call};
+use crate::host::injection::BOUNDARY;
 use crate::host::tracee::Tracee;
 use crate::shared::clock::SECOND_NS;
 
@@ -37,8 +45,9 @@ struct Entry {
 }
 
 impl CallLog {
-    pub(super) fn begin(&mut self, slot: usize, thread: i32, call: &Call, now_ns: u64) {
-        self.abandon(slot, now_ns);
+    pub(super) fn begin(&mut self, threads: ThreadTable<'_>, call: &Call) {
+        let (slot, thread) = (threads.current, threads.running().id);
+        self.abandon(slot, threads.now_ns());
         let call = Decoded::new(call.tracee, call.number(), call.arguments());
         self.open.insert(slot, Entry { thread, call, is_announced: false, stops_left: 0 });
     }
@@ -54,21 +63,64 @@ impl CallLog {
         self.open.get(&slot).is_some_and(|entry| entry.stops_left > 0)
     }
 
+    /// Looks at a stop of the running thread. Returns whether only the log needs it.
+    pub(super) fn note_stop(
+        &mut self,
+        threads: ThreadTable<'_>,
+        host: &Interceptor,
+        tracee: Tracee,
+        status: c_int,
+    ) -> bool {
+        match status >> 16 {
+            libc::PTRACE_EVENT_SECCOMP if tracee.event_message() == Some(filter::ONLY_LOGGED.into()) => {
+                if let Some(registers) = tracee.registers() {
+                    let call = Call { tracee, process: tracee, registers };
+                    self.begin(threads, &call);
+                    if let Some(&(_, errno)) = filter::PROBED.iter().find(|it| it.0 == call.number()) {
+                        call.skip(-i64::from(errno));
+                        self.end(threads, tracee, -i64::from(errno));
+                    } else {
+                        self.await_kernel(threads.current, host.has_late_entry);
+                    }
+                }
+                return true;
+            }
+            libc::PTRACE_EVENT_EXEC => self.end(threads, tracee, 0),
+            0 if status >> 8 == BOUNDARY => {
+                if self.count_boundary(threads.current) {
+                    self.end_in_kernel(threads, tracee);
+                }
+                return !host.is_in_call(tracee);
+            }
+            // A single step over a call ends with a trap instead of a stop at the call's exit.
+            0 if status >> 8 == libc::SIGTRAP => self.end_in_kernel(threads, tracee),
+            _ => {}
+        }
+        false
+    }
+
+    /// Ends the running thread's call with the result that the kernel has given it.
+    pub(super) fn end_in_kernel(&mut self, threads: ThreadTable<'_>, tracee: Tracee) {
+        if let Some(result) = call::result(tracee) {
+            self.end(threads, tracee, result);
+        }
+    }
+
     /// Counts a stop at a boundary of a thread's call. Returns whether it is the exit.
-    pub(super) fn count_boundary(&mut self, slot: usize) -> bool {
+    fn count_boundary(&mut self, slot: usize) -> bool {
         let Some(entry) = self.open.get_mut(&slot) else { return false };
         entry.stops_left = entry.stops_left.saturating_sub(1);
         entry.stops_left == 0
     }
 
-    pub(super) fn end(&mut self, slot: usize, tracee: Tracee, result: i64, now_ns: u64) {
-        let Some(mut entry) = self.open.remove(&slot) else { return };
+    pub(super) fn end(&mut self, threads: ThreadTable<'_>, tracee: Tracee, result: i64) {
+        let Some(mut entry) = self.open.remove(&threads.current) else { return };
         // The watchdog's signal has interrupted the call, and the kernel starts it again.
         if (-516..=-512).contains(&result) {
             return;
         }
         let text = entry.call.finish(tracee, result);
-        let line = entry.line(now_ns, &text);
+        let line = entry.line(threads.now_ns(), &text);
         if entry.call.is_notable_failure(result) {
             if self.failures.len() == FAILURES_MAX {
                 self.failures.pop_front();

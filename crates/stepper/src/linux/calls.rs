@@ -38,12 +38,12 @@ mod timers;
 mod transfers;
 pub(super) mod users;
 
+use super::Stepper;
 use super::arch::libc;
 use super::open_files::File;
 use super::signals::RESTART;
 use super::table::{self, Policy};
 use super::threads::{Action, Interest, Until, Wait, Wake};
-use super::{Stepper, agents};
 use crate::Notice;
 use crate::host;
 use crate::host::call::Call;
@@ -204,8 +204,6 @@ impl Stepper {
     pub(super) fn is_unobservable(&mut self, call: &Call) -> bool {
         let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
         match call.number() {
-            _ if agents::is_request(call) => true,
-            libc::SYS_close if self.is_importing_pdb() => true,
             libc::SYS_open => second & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_openat => third & libc::O_ACCMODE == libc::O_RDONLY,
             libc::SYS_read | libc::SYS_pread64 | libc::SYS_close => {
@@ -224,9 +222,7 @@ impl Stepper {
     }
 
     pub(super) fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
-        if agents::is_request(call) {
-            return self.answer_python(call);
-        } else if self.touches_kernel(call) {
+        if self.touches_kernel(call) {
             self.catch_up_with_kernel();
             self.touch_files();
             self.prepare_files();

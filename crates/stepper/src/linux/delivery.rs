@@ -80,7 +80,7 @@ impl Stepper {
             }
             result = -i64::from(libc::EINTR);
         }
-        self.log_result(call.tracee, result);
+        self.on_call_returns(call.tracee, result);
         self.continue_at(call.tracee, call.returning(result))
     }
 
@@ -90,7 +90,7 @@ impl Stepper {
         tracee: Tracee,
         mut registers: user_regs_struct,
     ) -> Result<Turn, TraceError> {
-        self.log_no_result(self.current);
+        self.on_user_code();
         while let Some(info) = self.signals.take(self.current, !self.blocked()) {
             let signal = info.signal();
             let id = self.task().process;
@@ -99,7 +99,7 @@ impl Stepper {
                 continue;
             }
             if !handler.is_set() {
-                if !self.halts_before_death(signal, &registers) {
+                if !self.on_fatal_signal(signal, &registers) {
                     self.kill_process(id, signal);
                 }
                 return Err(TraceError::Died);

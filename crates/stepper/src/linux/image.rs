@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
+use super::language::Language;
 use super::switching::TRAP;
 use super::trace_error::TraceError;
 use super::{Stepper, arch, area};
@@ -22,16 +23,12 @@ impl Stepper {
             Ok(()) => {}
         }
         let executable = self.shown_executable(tracee);
+        let language = Language::of(&executable);
         if let Ok(process) = self.process_of(tracee) {
             process.executable = executable.into();
+            process.language = language;
         }
-        let name = self.executable_name(tracee);
-        self.shared.slot(self.current).is_interpreted.set(INTERPRETERS.iter().any(|it| name.starts_with(it)));
-    }
-
-    /// The last part of the path at which a process sees its executable.
-    pub(super) fn executable_name(&mut self, tracee: Tracee) -> String {
-        self.shown_executable(tracee).file_name().unwrap_or_default().to_string_lossy().into_owned()
+        self.shared.slot(self.current).is_interpreted.set(language.is_interpreted());
     }
 
     fn shown_executable(&mut self, tracee: Tracee) -> PathBuf {
@@ -190,4 +187,3 @@ static VDSO_BYTES: LazyLock<u64> = LazyLock::new(|| {
 });
 
 const TRAP_BYTES: usize = 16;
-const INTERPRETERS: [&str; 5] = ["python", "pypy", "ruby", "node", "java"];

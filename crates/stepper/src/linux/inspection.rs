@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::language::Language;
 use super::open_files::File;
 use super::signals::Info;
 use super::threads::{Interest, State, Task, Until, Wait};
@@ -52,7 +53,7 @@ impl Stepper {
         match self.slots_of(task.process).filter(|slot| self.tasks[slot].id < task.id).count() {
             _ if task.id == task.process => format!("the main thread of `{program}`"),
             // Java's launcher runs `main` in the first thread that it starts.
-            1 if program == "java" => "the main thread of `java`".to_owned(),
+            1 if Language::of(Path::new(program)) == Language::Java => "the main thread of `java`".to_owned(),
             older if name == program => format!("thread {} of `{program}` (counted by age)", older + 1),
             _ => format!("the thread `{name}` of `{program}`"),
         }

@@ -5,7 +5,7 @@ use libc::c_int;
 use log::debug;
 
 use super::processes::Process;
-use super::threads::{State, Task};
+use super::threads::{State, Task, ThreadTable};
 use super::trace_error::TraceError;
 use super::{Stepper, robust};
 use crate::host::ProcessIds as _;
@@ -14,6 +14,10 @@ use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase, THREADS_MAX};
 
 impl Stepper {
+    pub(super) fn threads(&self) -> ThreadTable<'_> {
+        ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current }
+    }
+
     /// The running thread.
     pub(super) fn task(&self) -> &Task {
         &self.tasks[&self.current]
@@ -37,7 +41,7 @@ impl Stepper {
     }
 
     pub(super) fn slots_of(&self, process: i32) -> impl Iterator<Item = usize> {
-        self.tasks.iter().filter(move |(_, task)| task.process == process).map(|(&slot, _)| slot)
+        self.threads().slots_of(process)
     }
 
     pub(super) fn has_free_slot(&self) -> bool {
@@ -67,9 +71,8 @@ impl Stepper {
     }
 
     pub(super) fn remove_task(&mut self, slot: usize) {
-        self.end_hold(slot);
+        self.on_thread_exits(slot);
         let Some(task) = self.tasks.remove(&slot) else { return };
-        self.log_no_result(slot);
         self.shared.slot(slot).phase.set(Phase::READY);
         self.shared.slot(slot).due_ns.set(NEVER);
         self.signals.remove_thread(slot);
@@ -112,11 +115,11 @@ impl Stepper {
             return;
         }
         debug!("stepper: process died id={id} status={status:#x}");
-        self.end_holds_of(id);
+        self.on_program_ends(id);
         for slot in self.slots_of(id).collect::<Vec<_>>() {
             self.remove_task(slot);
         }
-        self.forget_agent(id);
+        self.on_program_ended(id);
         let signals = self.processes.remove(id, status, |parent| self.signals.discards_zombies(parent));
         self.signals.remove_process(id);
         self.forget_files(tracee, ..);
@@ -147,7 +150,7 @@ impl Stepper {
     pub(super) fn executed(&mut self, tracee: Tracee) {
         let id = self.task().process;
         let caller = self.current;
-        self.end_holds_of(id);
+        self.on_program_ends(id);
         let others: Vec<_> = self.slots_of(id).filter(|&slot| slot != caller).collect();
         for slot in others {
             self.remove_task(slot);
@@ -173,9 +176,9 @@ impl Stepper {
         self.aio.forget(tracee);
         self.release_vfork_parent(id);
         self.shared.add_backlog(Price::Process);
-        self.forget_agent(id);
+        self.on_program_ended(id);
         self.prepare_image(tracee);
-        self.offer_agent();
+        self.on_program_loaded();
     }
 
     fn release_vfork_parent(&mut self, child: i32) {

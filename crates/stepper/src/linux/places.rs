@@ -16,20 +16,23 @@ mod hotspot;
 mod instructions;
 mod python;
 
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use libc::user_regs_struct;
 
 use self::breakpoints::Breakpoints;
-use self::dispatch::{Counters, Interpreter};
+use self::dispatch::{Counters, Interpreter, Stubs};
 use self::elf::Loaded;
 use self::hotspot::HotSpot;
 use self::python::Python;
-use super::Stepper;
-use super::preemption::Trap;
-use crate::Notice;
+use super::language;
+use super::threads::ThreadTable;
+use super::visits::{Errand, Trap};
 use crate::host::tracee::Tracee;
+use crate::host::view::View;
 use crate::shared::random::Random;
+use crate::{Focus, Notice};
 
 #[derive(Clone)]
 pub(super) struct Places {
@@ -40,56 +43,91 @@ pub(super) struct Places {
     credit: u64,
 }
 
+/// The address of an interpreter's table, and its handler for each opcode.
+type Table = (u64, [u64; 256]);
+
 #[derive(Clone)]
 enum Kind {
     None,
     Compiled(Breakpoints),
     /// The interpreter may not have its tables yet.
     Starting(Interpreter),
+    /// The stepper is mapping the memory for them.
+    Unmapped(Box<Stubs>),
     Interpreted(Box<Counters>),
     /// The user has yet to be told that this runtime is not understood.
     Unknown(&'static str),
 }
 
 impl Places {
-    pub(super) fn of(stepper: &Stepper, tracee: Tracee) -> Self {
-        let mut kind = Kind::of(stepper, tracee).unwrap_or(Kind::None);
-        if let (Kind::Compiled(code), Some(focus)) = (&mut kind, stepper.holds.focus()) {
+    /// `executable` is a path that opens the program, and the one that its mappings have.
+    pub(super) fn of(
+        tracee: Tracee,
+        view: &View,
+        executable: &(PathBuf, PathBuf),
+        focus: Option<Focus>,
+    ) -> Self {
+        let mut kind = Kind::of(tracee, view, executable).unwrap_or(Kind::None);
+        if let (Kind::Compiled(code), Some(focus)) = (&mut kind, focus) {
             code.set_focus(focus);
         }
         Self { kind, ticks: 0, credit: CREDIT_MAX }
     }
 
     /// Arms the places that are due. No thread of the process may be running.
-    pub(super) fn tend(&mut self, stepper: &mut Stepper, tracee: Tracee) {
+    pub(super) fn tend(
+        &mut self,
+        threads: ThreadTable<'_>,
+        tracee: Tracee,
+        random: &Random,
+    ) -> Option<Errand> {
         self.ticks += 1;
         // The cost grows with the square root of a run's length.
         self.credit = CREDIT_MAX.min(self.credit + 40_000 / self.ticks.isqrt().max(20));
         let count_max = self.credit / 1000;
-        let random = &stepper.holds.random;
         match &mut self.kind {
             Kind::None => {}
             Kind::Compiled(code) => self.credit -= 1000 * code.arm(tracee, self.ticks, count_max, random),
             Kind::Interpreted(counters) => self.credit -= 1000 * counters.arm(tracee, count_max),
-            Kind::Starting(Interpreter::HotSpot(_)) if !has_java_threads(stepper, tracee, self.ticks) => {}
+            Kind::Starting(Interpreter::HotSpot(_)) if !has_java_threads(threads, tracee, self.ticks) => {}
             Kind::Starting(interpreter) => {
                 let tables = interpreter.tables(tracee);
                 let unknown = Kind::Unknown(interpreter.name());
-                if !tables.is_empty() {
-                    let counters = Counters::install(stepper, tracee, interpreter.clone(), &tables);
-                    self.kind = counters.map(Box::new).map_or(unknown, Kind::Interpreted);
-                } else if self.ticks > START_TICKS_MAX {
+                if tables.is_empty() {
+                    if self.ticks > START_TICKS_MAX {
+                        self.kind = unknown;
+                    }
+                } else if let Some(stubs) = Stubs::new(interpreter.clone(), tables) {
+                    let memory = stubs.memory();
+                    self.kind = Kind::Unmapped(Box::new(stubs));
+                    return Some(Errand::Map(memory));
+                } else {
                     self.kind = unknown;
                 }
             }
+            Kind::Unmapped(_) => unreachable!("an errand is completed at once"),
             Kind::Unknown(name) => {
-                stepper.notice(Notice::Unpreempted(format!("runs on an unknown build of {name}")));
+                let notice = Notice::Unpreempted(format!("runs on an unknown build of {name}"));
                 self.kind = Kind::None;
+                return Some(Errand::Tell(notice));
             }
         }
+        None
+    }
+
+    /// Completes an [`Errand::Map`].
+    pub(super) fn install(&mut self, tracee: Tracee, is_mapped: bool, random: &Random, focus: Option<Focus>) {
+        let Kind::Unmapped(stubs) = std::mem::replace(&mut self.kind, Kind::None) else {
+            unreachable!("only stubs need memory")
+        };
+        let unknown = Kind::Unknown(stubs.name());
+        let counters = is_mapped.then(|| stubs.install(tracee, random.number(), focus)).flatten();
+        self.kind = counters.map(Box::new).map_or(unknown, Kind::Interpreted);
+    }
+
+    pub(super) fn arm_focus(&mut self, tracee: Tracee, random: &Random) {
         match &mut self.kind {
-            _ if !stepper.is_focus_due() => {}
-            Kind::Compiled(code) => code.arm_focus(tracee, &stepper.holds.random),
+            Kind::Compiled(code) => code.arm_focus(tracee, random),
             Kind::Interpreted(counters) => counters.arm_focus(tracee),
             _ => {}
         }
@@ -130,28 +168,26 @@ impl Places {
 }
 
 impl Kind {
-    fn of(stepper: &Stepper, tracee: Tracee) -> Option<Self> {
+    fn of(tracee: Tracee, view: &View, (link, path): &(PathBuf, PathBuf)) -> Option<Self> {
         let mappings = tracee.mappings();
         let library = |prefix: &str| {
-            let name = |path: &std::path::Path| Some(path.file_name()?.to_str()?.starts_with(prefix));
-            let mapping = mappings.iter().find(|it| {
-                it.inode != 0 && it.offset == 0 && name(&stepper.host.shown(&it.path)) == Some(true)
-            })?;
+            let name = |path: &Path| Some(path.file_name()?.to_str()?.starts_with(prefix));
+            let mapping = mappings
+                .iter()
+                .find(|it| it.inode != 0 && it.offset == 0 && name(&view.shown(&it.path)) == Some(true))?;
             Loaded::open(&mapping.path, mapping)
         };
-        if let Some(jvm) = library("libjvm.so") {
+        if let Some(jvm) = library(language::JVM_LIBRARY) {
             let interpreter = HotSpot::of(tracee, &jvm).map(Rc::new).map(Interpreter::HotSpot);
             return Some(interpreter.map_or(Self::Unknown(hotspot::NAME), Self::Starting));
         }
-        let (link, path) = stepper.executable_of(tracee);
-        let program = library("libpython3")
-            .or_else(|| Loaded::open(&link, mappings.iter().find(|it| it.path == path)?))?;
+        let program = library(language::PYTHON_LIBRARY)
+            .or_else(|| Loaded::open(link, mappings.iter().find(|it| it.path == *path)?))?;
         if program.export(python::INTERPRETER).is_some() {
             let interpreter = Python::of(tracee, &program).map(Rc::new).map(Interpreter::Python);
             return Some(interpreter.map_or(Self::Unknown(python::NAME), Self::Starting));
         }
-        // V8 and .NET copy parts of their own code, and would copy a breakpoint too.
-        if ["_ZN2v82V87DisposeEv", "DotNetRuntimeInfo"].iter().any(|name| program.export(name).is_some()) {
+        if language::copies_own_code(|name| program.export(name).is_some()) {
             return None;
         }
         Breakpoints::new(program.executable()?, program.bias).map(Self::Compiled)
@@ -160,8 +196,8 @@ impl Kind {
 
 /// Whether a JVM has a thread that is younger than those of its own start, during which each method would
 /// trap in vain. Java 8 has no thread that marks the end of the start.
-fn has_java_threads(stepper: &Stepper, tracee: Tracee, ticks: u64) -> bool {
-    let threads = || stepper.tasks.values().filter(|task| task.tracee == tracee);
+fn has_java_threads(threads: ThreadTable<'_>, tracee: Tracee, ticks: u64) -> bool {
+    let threads = || threads.tasks.values().filter(|task| task.tracee == tracee);
     match threads().find(|task| task.name.as_deref() == Some("Common-Cleaner")) {
         Some(last) => threads().any(|task| task.id > last.id),
         None => ticks > START_TICKS_MAX / 2,

@@ -15,21 +15,27 @@
 //! - Holds take at most one part in [`TIME_SHARE`] of a host's time, plus twice the longest hold.
 
 mod description;
+mod duration;
 mod focus;
 mod gil;
+mod tending;
 mod unlock;
 
 use std::ops::Range;
 
+use libc::user_regs_struct;
 use ovid_sorted::SortedMap;
 
-use self::gil::Handover;
+use self::duration::Situation;
+use self::gil::{Handover, gil_waiter};
+pub(super) use self::tending::must_keep_places;
 use self::unlock::Contended;
+use super::arch;
+use super::descriptors::Descriptors;
 use super::places::Places;
-use super::threads::{State, Turn};
-use super::trace_error::TraceError;
-use super::{Stepper, arch};
-use crate::host::call::{self, Call};
+use super::threads::ThreadTable;
+use super::visits::{Trap, Visit};
+use crate::host::call::Call;
 use crate::host::tracee::Tracee;
 use crate::shared::Phase;
 use crate::shared::random::Random;
@@ -39,10 +45,12 @@ use crate::{Hold, Preemption};
 pub(super) struct Holds {
     settings: Option<Preemption>,
     /// Whether a debugger inside the program rules new holds out.
-    pub(super) are_suspended: bool,
+    are_suspended: bool,
     /// The number of the latest hold.
-    pub(super) count: u64,
-    pub(super) random: Random,
+    count: u64,
+    random: Random,
+    /// By process, from when its threads are first preempted.
+    places: SortedMap<i32, Places>,
     /// When the host will have earned back the time of its holds.
     repaid_ns: u64,
     /// How often a connection has opened or closed.
@@ -59,34 +67,12 @@ pub(super) struct Holds {
     ended: Vec<Hold>,
 }
 
-/// What a stop for SIGTRAP means.
-#[cfg_attr(
-    not(all(target_arch = "x86_64", feature = "preemption")),
-    expect(dead_code, reason = "there are no places")
-)]
-pub(super) enum Trap {
-    /// It has nothing to do with the places.
-    Other,
-    /// The thread simply continues.
-    Passed,
-    Place(Visit),
-}
-
-/// A thread at a place where it can be held.
-#[derive(Clone, Default)]
-pub(super) struct Visit {
-    /// The source line, if it is known.
-    pub(super) place: String,
-    /// Whether it counts as the program's own code. A library's gets fewer holds.
-    pub(super) is_own: bool,
-    /// 0 for a rare place. It grows with the square root of the earlier visits.
-    pub(super) familiarity: u64,
-    /// The address and the value of the memory that the next instruction updates without a lock.
-    pub(super) update: Option<(u64, Vec<u8>)>,
-    /// The memory that contains the GIL, if the thread has one.
-    pub(super) gil: Range<u64>,
-    /// How often the thread has woken another one since it was at the place.
-    pub(super) wakes: u8,
+/// What becomes of the running thread at a trap.
+pub(super) enum Verdict {
+    Continues,
+    Held,
+    /// It depends on when the rivals can run. Update the waits, and call [`Holds::weigh_rivals`].
+    Open(Visit),
 }
 
 #[derive(Clone)]
@@ -104,12 +90,12 @@ struct Held {
 
 impl Holds {
     pub(super) fn new(seed: u64) -> Self {
-        let random = Random::new(seed);
         Self {
             settings: None,
             are_suspended: false,
             count: 0,
-            random,
+            random: Random::new(seed),
+            places: SortedMap::new(),
             repaid_ns: 0,
             connection_events: 0,
             has_request: false,
@@ -130,8 +116,167 @@ impl Holds {
         self.held.values().any(|held| held.gil.is_some())
     }
 
-    pub(super) fn take_ended(&mut self) -> Vec<Hold> {
-        std::mem::take(&mut self.ended)
+    /// The holds that have ended since the last call, and the number of the latest hold.
+    pub(super) fn end_step(&mut self) -> (Vec<Hold>, u64) {
+        (std::mem::take(&mut self.ended), self.count)
+    }
+
+    pub(super) fn unreported(&self, threads: ThreadTable<'_>) -> Vec<Hold> {
+        let unfinished = self.held.iter().map(|(&slot, held)| held.describe(threads, slot));
+        self.ended.iter().cloned().chain(unfinished).collect()
+    }
+
+    pub(super) fn configure(&mut self, settings: Option<Preemption>) {
+        self.settings = settings;
+        if let Some(settings) = settings {
+            self.random = Random::new(self.random.number() ^ settings.seed);
+        }
+    }
+
+    pub(super) fn reseed(&mut self, seed: u64) {
+        self.random = Random::new(seed);
+    }
+
+    pub(super) fn set_count(&mut self, count: u64) {
+        self.count = count;
+    }
+
+    pub(super) fn set_suspended(&mut self, are_suspended: bool) {
+        self.are_suspended = are_suspended;
+    }
+
+    pub(super) fn expect_requests(&mut self) {
+        self.has_request = true;
+    }
+
+    /// Returns whether a hold is now awaited.
+    pub(super) fn set_awaited(&mut self, threads: ThreadTable<'_>, is_awaited: bool) -> bool {
+        self.is_awaited = is_awaited
+            && self.longest_ns().is_some()
+            && threads.tasks.values().any(|task| self.has_places(task.process));
+        self.is_awaited
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_awaited
+    }
+
+    /// The processes whose places must be tended, and whether they must then be provoked.
+    pub(super) fn begin_step(&mut self, threads: ThreadTable<'_>) -> (Vec<i32>, bool) {
+        let mut threaded = Vec::new();
+        if self.longest_ns().is_none() {
+            return (threaded, false);
+        }
+        for task in threads.tasks.values().filter(|task| task.id != task.process) {
+            if !threaded.contains(&task.process) {
+                threaded.push(task.process);
+            }
+        }
+        let has_request = std::mem::take(&mut self.has_request);
+        if has_request {
+            self.busy_until_ns = threads.now_ns() + WAIT_NS_MAX;
+        }
+        (threaded, has_request || self.is_awaited)
+    }
+
+    /// Call this before the turn of a thread that is new or has been held, and continues at `next`. Returns
+    /// whether the places of its process must be tended.
+    pub(super) fn release(
+        &mut self,
+        threads: ThreadTable<'_>,
+        slot: usize,
+        next: u64,
+        is_signalled: bool,
+    ) -> bool {
+        let update = self.held.get(&slot).and_then(|held| held.visit.update.clone());
+        if self.held.get(&slot).is_some_and(|held| held.gil == Some(Handover::Requested)) {
+            return false;
+        }
+        self.end_hold(threads, slot);
+        let Some((address, loaded)) = update.filter(|_| !is_signalled) else {
+            return self.longest_ns().is_some() && threads.rivals_of(slot).next().is_some();
+        };
+        // The instruction runs next, unless it has a new breakpoint. It stores what it would have, had it
+        // loaded before the hold.
+        let tracee = threads[slot].tracee;
+        if tracee.read(next, arch::BREAKPOINT.0.len()).is_ok_and(|code| code != arch::BREAKPOINT.0) {
+            let _ = tracee.write(address, &loaded);
+        }
+        false
+    }
+
+    /// Looks at a stop for SIGTRAP. If it is at a place, returns the registers with which the thread continues.
+    pub(super) fn reach_place(
+        &mut self,
+        threads: ThreadTable<'_>,
+        tracee: Tracee,
+    ) -> Option<(user_regs_struct, Verdict)> {
+        let places = self.places.get_mut(&threads.running().process)?;
+        let mut registers = tracee.registers()?;
+        let verdict = match places.visit(tracee, &mut registers, &self.random) {
+            Trap::Other => return None,
+            Trap::Passed => Verdict::Continues,
+            Trap::Place(visit) => self.consider_hold(threads, visit),
+        };
+        Some((registers, verdict))
+    }
+
+    /// Decides a [`Verdict::Open`]. Returns whether the running thread is held.
+    pub(super) fn weigh_rivals(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
+        let (slot, now_ns) = (threads.current, threads.now_ns());
+        let Some(timer_ns) = threads.rivals_of(slot).map(|it| threads.shared.slot(it).due_ns.get()).min()
+        else {
+            return false;
+        };
+        let is_busy = now_ns < self.busy_until_ns;
+        if let Some(duration_ns) = self.ambush_ns(now_ns)
+            && visit.is_own
+            // A request rarely meets the work of a timer.
+            && (visit.familiarity == 0 || is_busy && timer_ns < now_ns + duration_ns)
+            && self.repaid_ns < now_ns + WAIT_NS_MAX
+            && self.random.one_in(3)
+        {
+            self.begin_ambush(threads, visit, duration_ns);
+            return true;
+        }
+        let timer_ns = if gil_waiter(threads, slot, &visit).is_some() { 0 } else { timer_ns };
+        let situation = Situation {
+            visit: &visit,
+            left_ns: self.left_ns(now_ns, visit.is_rare()),
+            until_rival_ns: timer_ns.saturating_sub(now_ns),
+            is_busy,
+            is_any_held: !self.held.is_empty(),
+        };
+        let Some(duration_ns) = situation.choose_duration(&self.random) else { return false };
+        self.begin_hold(threads, visit, duration_ns);
+        true
+    }
+
+    /// Decides whether the running thread is held before its call returns. The guest answers none of the
+    /// calls that qualify.
+    pub(super) fn holds_after(
+        &mut self,
+        threads: ThreadTable<'_>,
+        descriptors: &Descriptors,
+        call: &Call,
+        result: i64,
+    ) -> bool {
+        let is_held = self.longest_ns().is_some()
+            && (self.holds_at_unlock(threads, call, result)
+                || self.ambushes_after(threads, descriptors, call, result));
+        if is_held {
+            threads.shared.end_turn(Phase::RETURNING, result, threads.shared.thread().due_ns.get());
+        }
+        is_held
+    }
+
+    /// Reports a thread's hold, if it has one.
+    pub(super) fn end_hold(&mut self, threads: ThreadTable<'_>, slot: usize) {
+        let Some(held) = self.held.remove(&slot) else { return };
+        let report = held.describe(threads, slot);
+        log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
+        self.ended.push(report);
+        self.await_unlock(threads, slot, held);
     }
 
     /// `None` while no new hold may begin.
@@ -155,162 +300,13 @@ impl Holds {
         (duration_ns >= LONG_NS.start && self.held.is_empty()).then_some(duration_ns)
     }
 
-    /// How long to hold a thread, if at all. `timer_ns` is when the next of its rivals can run.
-    fn choose_duration(&self, now_ns: u64, timer_ns: u64, visit: &Visit) -> Option<u64> {
-        let is_rare = visit.is_own && visit.familiarity == 0;
-        let left_ns = self.left_ns(now_ns, is_rare);
-        let is_busy = now_ns < self.busy_until_ns;
-        // Without a rival to lose, a hold can only help: a reply or the next request may arrive meanwhile.
-        if is_busy
-            && visit.is_own
-            && timer_ns > now_ns + BRIEF_NS.end
-            && self.held.is_empty()
-            && left_ns > ROUND_TRIP_NS.end
-        {
-            return Some(self.random.spread(ROUND_TRIP_NS));
-        }
-        // The first place on a path must not always be the one, and a rival should mostly finish its work.
-        if !self.random.one_in(if is_rare || self.held.is_empty() && visit.is_own { 2 } else { 6 }) {
-            return None;
-        }
-        let until_timer_ns = timer_ns.saturating_sub(now_ns);
-        let odds = if is_busy { 2 } else { 4 + 2 * visit.familiarity };
-        let is_long = is_rare || left_ns > LONG_NS.end && self.random.one_in(odds);
-        let duration_ns = if !is_long {
-            (until_timer_ns == 0).then(|| self.random.spread(BRIEF_NS))?
-        } else if (LONG_NS.start..left_ns.min(WAIT_NS_MAX)).contains(&until_timer_ns) {
-            until_timer_ns + BRIEF_NS.end
-        } else if left_ns > LONG_NS.end && self.random.one_in(if is_rare { 4 } else { 16 }) {
-            self.random.spread(LONG_NS.end..left_ns)
-        } else {
-            self.random.spread(LONG_NS)
-        };
-        Some(duration_ns.min(left_ns)).filter(|&it| it >= BRIEF_NS.start)
-    }
-}
-
-impl Stepper {
-    /// Begins or stops holding threads between their system calls.
-    pub fn set_preemption(&mut self, preemption: Option<Preemption>) {
-        self.input(move |stepper| {
-            stepper.holds.settings = preemption;
-            if let Some(preemption) = preemption {
-                stepper.holds.random = Random::new(stepper.holds.random.number() ^ preemption.seed);
-            }
-        });
-    }
-
-    /// Makes holds more frequent for a moment. Otherwise most of them would go to a server's heartbeats.
-    pub fn expect_requests(&mut self) {
-        self.input(|stepper| stepper.holds.has_request = true);
-    }
-
-    /// Asks for a hold that is long enough for a request to meet it, or withdraws that. Returns false if none
-    /// can be expected.
-    pub fn await_hold(&mut self, is_awaited: bool) -> bool {
-        self.input(move |stepper| {
-            let has_places =
-                |id| stepper.processes.get(id).and_then(|it| it.places.as_ref()).is_some_and(|it| it.exist());
-            stepper.holds.is_awaited = is_awaited
-                && stepper.holds.longest_ns().is_some()
-                && stepper.tasks.values().any(|task| has_places(task.process));
-            stepper.holds.is_awaited
-        })
-    }
-
-    /// Whether that hold has yet to begin.
-    pub fn is_hold_awaited(&self) -> bool {
-        self.holds.is_awaited
-    }
-
-    /// Sets the number of the latest hold, so that several programs can share one sequence.
-    pub fn set_hold_count(&mut self, count: u64) {
-        self.input(move |stepper| stepper.holds.count = count);
-    }
-
-    /// The holds that no step has reported yet.
-    pub fn unreported_holds(&self) -> Vec<Hold> {
-        let unfinished = self.holds.held.iter().map(|(&slot, held)| self.describe_hold(slot, held));
-        self.holds.ended.iter().cloned().chain(unfinished).collect()
-    }
-
-    /// Moves the places of all processes on, at the start of a step.
-    pub(super) fn tend_all_places(&mut self) {
-        if self.holds.longest_ns().is_none() {
-            return;
-        }
-        let mut threaded = Vec::new();
-        for task in self.tasks.values().filter(|task| task.id != task.process) {
-            if !threaded.contains(&task.process) {
-                threaded.push(task.process);
-            }
-        }
-        let has_request = std::mem::take(&mut self.holds.has_request);
-        if has_request {
-            self.holds.busy_until_ns = self.shared.clock.now() + WAIT_NS_MAX;
-        }
-        for process in threaded {
-            self.tend_places(process);
-            if has_request || self.holds.is_awaited {
-                self.provoke(process);
-            }
-        }
-    }
-
-    /// Call this before the turn of a thread that is new or has been held.
-    pub(super) fn release(&mut self, slot: usize, is_signalled: bool) {
-        let process = self.tasks[&slot].process;
-        let update = self.holds.held.get(&slot).and_then(|held| held.visit.update.clone());
-        if self.holds.held.get(&slot).is_some_and(|held| held.gil == Some(Handover::Requested)) {
-            return;
-        }
-        self.end_hold(slot);
-        if let Some((address, loaded)) = update.filter(|_| !is_signalled) {
-            // The instruction runs next, unless it has a new breakpoint. It stores what it would have, had it
-            // loaded before the hold.
-            let tracee = self.tasks[&slot].tracee;
-            let next = *call::pc(&mut self.saved_registers(slot));
-            if tracee.read(next, arch::BREAKPOINT.0.len()).is_ok_and(|code| code != arch::BREAKPOINT.0) {
-                let _ = tracee.write(address, &loaded);
-            }
-        } else if self.holds.longest_ns().is_some() && self.slots_of(process).count() > 1 {
-            self.tend_places(process);
-        }
-    }
-
-    /// Handles a stop for SIGTRAP, if it is at one of the places.
-    pub(super) fn reach_place(&mut self, tracee: Tracee) -> Result<Option<Turn>, TraceError> {
-        let id = self.task().process;
-        let Some(places) = self.processes.get_mut(id).and_then(|process| process.places.as_mut()) else {
-            return Ok(None);
-        };
-        let Some(mut registers) = tracee.registers() else { return Ok(None) };
-        let is_held = match places.visit(tracee, &mut registers, &self.holds.random) {
-            Trap::Other => return Ok(None),
-            Trap::Passed => false,
-            Trap::Place(visit) => self.consider_hold(visit),
-        };
-        if is_held {
-            self.save_registers(self.current, &registers);
-            return Ok(Some(Turn::Ends));
-        }
-        self.insist(tracee.set_registers(&registers))?;
-        Ok(Some(Turn::Continues))
-    }
-
-    /// Decides whether the running thread is held before its call returns. The guest answers none of the
-    /// calls that qualify.
-    pub(super) fn holds_after(&mut self, call: &Call, result: i64) -> bool {
-        let is_held = self.holds.longest_ns().is_some()
-            && (self.holds_at_unlock(call, result) || self.ambushes_after(call, result));
-        if is_held {
-            self.shared.end_turn(Phase::RETURNING, result, self.shared.thread().due_ns.get());
-            self.save_registers(self.current, &call.registers);
-        }
-        is_held
-    }
-
-    fn ambushes_after(&mut self, call: &Call, result: i64) -> bool {
+    fn ambushes_after(
+        &mut self,
+        threads: ThreadTable<'_>,
+        descriptors: &Descriptors,
+        call: &Call,
+        result: i64,
+    ) -> bool {
         let is_end = result == 0 || result == -i64::from(libc::ECONNRESET);
         let place = match call.number() {
             libc::SYS_accept | libc::SYS_accept4 if result >= 0 => "a new connection",
@@ -318,195 +314,124 @@ impl Stepper {
             libc::SYS_read | libc::SYS_recvfrom | libc::SYS_recvmsg if is_end => "the end of a connection",
             _ => return false,
         };
-        if !self.process().places.as_ref().is_some_and(|places| places.exist())
-            || self.holds.focus().is_some_and(|it| it.is_exclusive && !it.covers(place))
-            || self.descriptors.socket(call.process, call.arguments()[0] as i32).is_none()
+        if !self.has_places(threads.running().process)
+            || self.focus().is_some_and(|it| it.is_exclusive && !it.covers(place))
+            || descriptors.socket(call.process, call.arguments()[0] as i32).is_none()
         {
             return false;
         }
-        self.holds.connection_events += 1;
-        let familiarity = self.holds.connection_events / 32;
-        let duration_ns = self.holds.ambush_ns(self.shared.clock.now());
-        let Some(duration_ns) = duration_ns.filter(|_| self.holds.random.below(4 + 4 * familiarity) < 3)
-        else {
+        self.connection_events += 1;
+        let familiarity = self.connection_events / 32;
+        let duration_ns = self.ambush_ns(threads.now_ns());
+        let Some(duration_ns) = duration_ns.filter(|_| self.random.below(4 + 4 * familiarity) < 3) else {
             return false;
         };
-        self.begin_ambush(
-            Visit { place: place.to_owned(), is_own: true, familiarity, ..Visit::default() },
-            duration_ns,
-        );
+        let visit = Visit { place: place.to_owned(), is_own: true, familiarity, ..Visit::default() };
+        self.begin_ambush(threads, visit, duration_ns);
         true
     }
 
-    /// Reports the holds in a process that is about to lose its threads.
-    pub(super) fn end_holds_of(&mut self, process: i32) {
-        for slot in self.slots_of(process).collect::<Vec<_>>() {
-            self.end_hold(slot);
-        }
-    }
-
-    /// Reports a thread's hold, if it has one.
-    pub(super) fn end_hold(&mut self, slot: usize) {
-        let Some(held) = self.holds.held.remove(&slot) else { return };
-        let report = self.describe_hold(slot, &held);
-        log::debug!("stepper: {} at_ns={}", report.text, report.during_ns.start);
-        self.holds.ended.push(report);
-        self.await_unlock(slot, held);
-    }
-
-    fn tend_places(&mut self, id: i32) {
-        if self.must_keep_places(id) {
-            return;
-        }
-        let Some(process) = self.processes.get_mut(id) else { return };
-        let tracee = process.tracee;
-        let mut places = process.places.take().unwrap_or_else(|| Box::new(Places::of(self, tracee)));
-        places.tend(self, tracee);
-        if let Some(process) = self.processes.get_mut(id) {
-            process.places = Some(places);
-        }
-    }
-
     /// Decides whether the running thread is held at a place.
-    fn consider_hold(&mut self, visit: Visit) -> bool {
-        let (slot, id, process) = (self.current, self.task().id, self.task().process);
-        let now_ns = self.shared.clock.now();
+    fn consider_hold(&mut self, threads: ThreadTable<'_>, visit: Visit) -> Verdict {
+        let (slot, id, process) = (threads.current, threads.running().id, threads.running().process);
+        let now_ns = threads.now_ns();
         let mut ambush = None;
-        for (&other, held) in &mut self.holds.held {
-            if other != slot && self.tasks[&other].process == process {
+        for (&other, held) in &mut self.held {
+            if other != slot && threads[other].process == process {
                 held.sightings.extend(visit.is_own.then(|| (id, visit.place.clone())));
                 ambush = ambush.or((held.is_ambush && now_ns < held.during_ns.end).then_some(other));
             }
         }
-        if self.holds.left_ns(now_ns, true) < BRIEF_NS.start || self.holds.is_held(slot) {
-            return false;
+        if self.left_ns(now_ns, true) < BRIEF_NS.start || self.is_held(slot) {
+            return Verdict::Continues;
         }
-        if let Some(ambush) = ambush {
-            let is_handing_over =
-                self.holds.held.iter().any(|(&other, it)| other != ambush && it.gil.is_some());
-            let strikes = visit.is_own && !is_handing_over && self.holds.random.one_in(3);
-            if strikes {
-                // More rivals may be caught meanwhile, unless this one has the GIL.
-                self.shorten_ambush(ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
-                self.begin_hold(
-                    visit,
-                    self.holds.random.spread(LONG_NS).min(self.holds.left_ns(now_ns, true)),
-                );
+        let is_held = match (ambush, self.focus()) {
+            (Some(ambush), _) => self.consider_strike(threads, ambush, visit),
+            _ if self.is_handing_over() => false,
+            (_, Some(focus)) if focus.covers(&visit.place) => {
+                self.consider_focused_hold(threads, visit, focus)
             }
-            return strikes;
-        }
-        if self.holds.is_handing_over() {
-            return false;
-        }
-        match self.holds.focus() {
-            Some(focus) if focus.covers(&visit.place) => return self.consider_focused_hold(visit, focus),
-            Some(focus) if focus.is_exclusive => return false,
-            _ => {}
-        }
-        if self.holds.is_awaited {
-            return self.consider_awaited_hold(visit);
-        }
-        // Whether a rival is known to be ready must not depend on how many stops the guest has saved.
-        self.progress.is_kernel_due = false;
-        self.update_waits();
-        let rivals = self.slots_of(process).filter(|&other| other != slot);
-        let Some(timer_ns) = rivals.map(|other| self.shared.slot(other).due_ns.get()).min() else {
-            return false;
+            (_, Some(focus)) if focus.is_exclusive => false,
+            _ if self.is_awaited => self.consider_awaited_hold(threads, visit),
+            _ => return Verdict::Open(visit),
         };
-        if let Some(duration_ns) = self.holds.ambush_ns(now_ns)
-            && visit.is_own
-            // A request rarely meets the work of a timer.
-            && (visit.familiarity == 0 || now_ns < self.holds.busy_until_ns && timer_ns < now_ns + duration_ns)
-            && self.holds.repaid_ns < now_ns + WAIT_NS_MAX
-            && self.holds.random.one_in(3)
-        {
-            self.begin_ambush(visit, duration_ns);
-            return true;
+        if is_held { Verdict::Held } else { Verdict::Continues }
+    }
+
+    /// Decides whether the thread in the slot `ambush` takes the running thread's place.
+    fn consider_strike(&mut self, threads: ThreadTable<'_>, ambush: usize, visit: Visit) -> bool {
+        let now_ns = threads.now_ns();
+        let is_handing_over = self.held.iter().any(|(&other, it)| other != ambush && it.gil.is_some());
+        let strikes = visit.is_own && !is_handing_over && self.random.one_in(3);
+        if strikes {
+            // More rivals may be caught meanwhile, unless this one has the GIL.
+            self.shorten_ambush(threads, ambush, if visit.gil.is_empty() { BRIEF_NS.end } else { 0 });
+            self.begin_hold(threads, visit, self.random.spread(LONG_NS).min(self.left_ns(now_ns, true)));
         }
-        let timer_ns = if self.gil_waiter(slot, &visit).is_some() { 0 } else { timer_ns };
-        let Some(duration_ns) = self.holds.choose_duration(now_ns, timer_ns, &visit) else { return false };
-        self.begin_hold(visit, duration_ns);
-        true
+        strikes
     }
 
     /// No other hold begins meanwhile, so the budget recovers.
-    fn consider_awaited_hold(&mut self, visit: Visit) -> bool {
-        let duration_ns = self.holds.random.spread(AWAITED_NS).min(self.holds.longest_ns().unwrap_or(0) / 2);
+    fn consider_awaited_hold(&mut self, threads: ThreadTable<'_>, visit: Visit) -> bool {
+        let duration_ns = self.random.spread(AWAITED_NS).min(self.longest_ns().unwrap_or(0) / 2);
         let is_chosen = visit.is_own
-            && self.holds.left_ns(self.shared.clock.now(), true) >= duration_ns
-            && self.holds.random.one_in(3 + visit.familiarity.min(20) / 2);
+            && self.left_ns(threads.now_ns(), true) >= duration_ns
+            && self.random.one_in(3 + visit.familiarity.min(20) / 2);
         if is_chosen {
-            self.holds.is_awaited = false;
-            self.begin_hold(visit, duration_ns);
+            self.is_awaited = false;
+            self.begin_hold(threads, visit, duration_ns);
         }
         is_chosen
     }
 
     /// Ends the running thread's turn.
-    fn begin_hold(&mut self, visit: Visit, duration_ns: u64) -> &mut Held {
-        let (slot, now_ns) = (self.current, self.shared.clock.now());
-        assert!(!self.holds.is_held(slot), "a thread has one hold at a time");
-        self.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
-        self.holds.contended.remove(&self.tasks[&slot].id);
-        self.holds.count += 1;
-        self.holds.repaid_ns = self.holds.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
+    fn begin_hold(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) -> &mut Held {
+        let (slot, now_ns) = (threads.current, threads.now_ns());
+        assert!(!self.is_held(slot), "a thread has one hold at a time");
+        threads.shared.end_turn(Phase::READY, 0, now_ns + duration_ns);
+        self.contended.remove(&threads[slot].id);
+        self.count += 1;
+        self.repaid_ns = self.repaid_ns.max(now_ns) + duration_ns * TIME_SHARE;
         // A wait that began before the latest switch leads to no request.
-        let timeouts = 1 + u8::from(self.gil_waiter(slot, &visit).is_some());
+        let timeouts = 1 + u8::from(gil_waiter(threads, slot, &visit).is_some());
         let held = Held {
-            number: self.holds.count,
+            number: self.count,
             during_ns: now_ns..now_ns + duration_ns,
             is_ambush: false,
             gil: (!visit.gil.is_empty()).then_some(Handover::Awaited(timeouts)),
             visit,
-            others_ns: self.cpu_times_of_rivals(slot),
+            others_ns: description::cpu_times_of_rivals(threads, slot),
             sightings: SortedMap::new(),
         };
-        self.holds.held.entry(slot).or_insert(held)
+        self.held.entry(slot).or_insert(held)
     }
 
-    fn begin_ambush(&mut self, visit: Visit, duration_ns: u64) {
-        self.begin_hold(visit, duration_ns).is_ambush = true;
-        self.provoke(self.task().process);
-    }
-
-    fn provoke(&mut self, id: i32) {
-        if !self.must_keep_places(id)
-            && let Some(process) = self.processes.get_mut(id)
-            && let Some(places) = &mut process.places
-        {
-            places.provoke(process.tracee, &self.holds.random);
-        }
+    fn begin_ambush(&mut self, threads: ThreadTable<'_>, visit: Visit, duration_ns: u64) {
+        self.begin_hold(threads, visit, duration_ns).is_ambush = true;
+        self.provoke(threads, threads.running().process);
     }
 
     /// Lets the thread continue after a delay, and gives back the time that it has not used.
-    fn shorten_ambush(&mut self, slot: usize, delay_ns: u64) {
-        let during_ns = &mut self.holds.held.get_mut(&slot).expect("an ambush is held").during_ns;
+    fn shorten_ambush(&mut self, threads: ThreadTable<'_>, slot: usize, delay_ns: u64) {
+        let during_ns = &mut self.held.get_mut(&slot).expect("an ambush is held").during_ns;
         let old_end_ns = during_ns.end;
-        during_ns.end = old_end_ns.min(self.shared.clock.now() + delay_ns);
-        self.holds.repaid_ns = self.holds.repaid_ns.saturating_sub((old_end_ns - during_ns.end) * TIME_SHARE);
-        let thread = self.shared.slot(slot);
+        during_ns.end = old_end_ns.min(threads.now_ns() + delay_ns);
+        self.repaid_ns = self.repaid_ns.saturating_sub((old_end_ns - during_ns.end) * TIME_SHARE);
+        let thread = threads.shared.slot(slot);
         // A thread that has given up the GIL may wait for something else by now.
         if thread.due_ns.get() == old_end_ns && matches!(thread.phase.get(), Phase::READY | Phase::RETURNING)
         {
             thread.due_ns.set(during_ns.end);
         }
         if delay_ns == 0 {
-            self.end_hold(slot);
+            self.end_hold(threads, slot);
         }
-    }
-
-    /// A trap would make an idle loop look as if it made progress, and the child of a `vfork` may not know
-    /// the places.
-    fn must_keep_places(&self, process: i32) -> bool {
-        let mut own = self.tasks.values().filter(|task| task.process == process);
-        own.any(|task| matches!(task.state, State::Parked(_) | State::Vforked(_)))
     }
 }
 
 /// Enough for the threads that can already run to finish their work.
 const BRIEF_NS: Range<u64> = 100_000..400_000;
 const LONG_NS: Range<u64> = 500_000..4_000_000;
-const ROUND_TRIP_NS: Range<u64> = 1_500_000..6_000_000;
 /// Enough for a request by way of another server, and often for a reply by way of several.
 const AWAITED_NS: Range<u64> = 4_000_000..16_000_000;
 /// How long a hold may wait for a rival.

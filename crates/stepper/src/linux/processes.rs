@@ -16,8 +16,8 @@ use std::rc::Rc;
 use libc::{EPERM, ESRCH, SIGCHLD, c_int};
 use ovid_sorted::SortedMap;
 
+use super::language::Language;
 use super::limits::Limits;
-use super::places::Places;
 use super::signals::Info;
 use crate::files::Ino;
 use crate::host::tracee::{Errno, Tracee};
@@ -54,6 +54,7 @@ pub(super) struct Process {
     /// The path at which it sees its program, and the place of its auxiliary vector on its first stack.
     pub(super) executable: Rc<Path>,
     pub(super) auxiliary_vector: Range<u64>,
+    pub(super) language: Language,
     /// In a container, the file of its program.
     pub(super) program_file: Option<Ino>,
     /// The signal of which it has died, if the stepper has killed it for one.
@@ -78,8 +79,6 @@ pub(super) struct Process {
     pub(super) sites: SortedMap<u64, u8>,
     /// The address of each patch, with the code before and after it.
     pub(super) patches: Vec<(u64, [Vec<u8>; 2])>,
-    /// `None` until its threads are first preempted.
-    pub(super) places: Option<Box<Places>>,
     /// The address below which `layout` puts its mappings.
     pub(super) mapping_ceiling: u64,
 }
@@ -125,9 +124,9 @@ impl Processes {
             program_file: self.alive[&creator].program_file,
             executable: Rc::clone(&self.alive[&creator].executable),
             auxiliary_vector: self.alive[&creator].auxiliary_vector.clone(),
+            language: self.alive[&creator].language,
             patches: self.alive[&creator].patches.clone(),
             mapping_ceiling,
-            places: self.alive[&creator].places.clone(),
             stops_at_ioctl: self.alive[&creator].stops_at_ioctl,
             is_dumpable,
             limits,
@@ -364,6 +363,7 @@ impl Process {
             program_file: None,
             executable: Path::new("").into(),
             auxiliary_vector: 0..0,
+            language: Language::Compiled,
             patches: Vec::new(),
             fatal_signal: None,
             is_dumpable: true,
@@ -376,7 +376,6 @@ impl Process {
             trap: CODE + entry::TRAP,
             at_call_of: None,
             sites: SortedMap::new(),
-            places: None,
             mapping_ceiling: 0,
         }
     }
@@ -389,7 +388,6 @@ impl Process {
     pub(super) fn executed(&mut self) {
         self.sites.clear();
         self.patches.clear();
-        self.places = None;
         self.program_address = None;
         self.is_dumpable = true;
     }

@@ -37,15 +37,15 @@ impl Stepper {
         }
         self.progress.is_kernel_due = false;
         self.update_waits();
-        self.hand_over_gil();
+        self.on_choice_begins();
         if !self.signals.may_be_pending() {
-            return self.pick_ready().map(|slot| (slot, false));
+            return self.on_free_choice().map(|slot| (slot, false));
         }
         let now_ns = self.shared.clock.now();
         let signalled = self.tasks.iter().filter(|&(&slot, task)| {
             let thread = self.shared.slot(slot);
             let is_stalled = (matches!(thread.phase.get(), Phase::ENTERING | Phase::RETURNING)
-                || self.holds.is_held(slot)
+                || self.observers.delays(slot)
                     && thread.phase.get() == Phase::READY
                     && matches!(task.state, State::Free))
                 && thread.due_ns.get() > now_ns;
@@ -53,11 +53,7 @@ impl Stepper {
         });
         // Runtimes expect a signal for the process on its first thread.
         let first = signalled.min_by_key(|(_, task)| task.id).map(|(&slot, _)| (slot, true));
-        first.or_else(|| self.pick_ready().map(|slot| (slot, false)))
-    }
-
-    fn pick_ready(&mut self) -> Option<usize> {
-        if self.agents.is_steady() { self.pick_steadily() } else { self.shared.pick() }
+        first.or_else(|| self.on_free_choice().map(|slot| (slot, false)))
     }
 
     /// Prepares the shared state for the guest, before the running thread is resumed.
@@ -66,7 +62,7 @@ impl Stepper {
         let needs_stepper = self.progress.are_files_stale
             || self.signals.uses_sigio()
             || self.progress.is_kernel_due && self.timers.has_unread_file()
-            || self.holds.is_handing_over()
+            || self.observers.need_every_turn()
             || self.streams.has_queued_input()
             || self.storage.has_closes_to_report()
             || self.signals.may_be_pending()
@@ -80,12 +76,9 @@ impl Stepper {
         // The stepper must see every turn and every call of a thread that spins.
         let is_exceptional = self.streams.is_full() || self.is_signalled(self.current, None);
         if is_exceptional
-            || self.call_log.is_some()
-            || self.is_tapped()
-            || self.may_hold_at_unlock()
+            || self.observers.need_every_call(self.threads())
             || self.task().spin.is_some()
             || self.progress.is_any_parked
-            || self.agents.is_steady()
         {
             self.shared.context_address.set(0);
         } else {
@@ -168,7 +161,8 @@ impl Stepper {
         self.progress.is_any_parked = is_any_parked;
         self.shared.mailboxes.is_set_awaited.set(is_set_awaited);
         self.shared.has_signals.set(self.signals.may_be_pending());
-        let may_skip = self.is_server && self.storage.activity.disk_use.is_none() && !self.agents.is_serving;
+        let may_skip =
+            self.is_server && self.storage.activity.disk_use.is_none() && !self.observers.stop_time();
         self.shared.may_skip.set(may_skip);
         self.shared.step_end_ns.set(if self.is_step_over() { 0 } else { self.progress.step_end_ns });
     }

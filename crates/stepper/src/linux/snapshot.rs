@@ -191,7 +191,7 @@ impl Stepper {
             shared_words: SharedWords::default(),
             memory_files: Rc::default(),
             latest_space: LatestSpace::default(),
-            holds: self.holds.clone(),
+            observers: self.observers.duplicate(),
             redials: self.redials.clone(),
             bridges: super::Bridges::default(),
             tasks,
@@ -200,16 +200,13 @@ impl Stepper {
             watchdog: Rc::clone(&self.watchdog),
             program: Rc::clone(&self.program),
             entropy: self.entropy.clone(),
-            agents: self.agents.duplicate(),
             interfaces: self.interfaces.clone(),
             signals: self.signals.clone(),
             terminals: copier.terminals.clone(),
             semaphores: self.semaphores.clone(),
             segments: self.segments.clone(),
             notices: self.notices.clone(),
-            call_log: self.call_log.clone(),
             failure: None,
-            debugging: super::Debugging::default(),
             ..*self
         })
     }

@@ -1,10 +1,11 @@
 //! A thread of the program, and what it can wait for.
 
+use std::ops::Index;
 use std::rc::Rc;
 
 use libc::pollfd;
+use ovid_sorted::SortedMap;
 
-use super::agents::Role;
 use super::credentials::Credentials;
 use super::open_files::{Channel, File};
 use super::priorities::Priorities;
@@ -14,6 +15,7 @@ use crate::files::durability::Barrier;
 use crate::host::call::Call;
 use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Tracee;
+use crate::shared::Shared;
 
 /// What happens to a thread's call.
 pub(super) enum Action {
@@ -53,10 +55,18 @@ pub(super) struct Task {
     /// `None` if it has the name of its process.
     pub(super) name: Option<String>,
     pub(super) spin: Option<Spin>,
-    pub(super) role: Role,
     pub(super) priorities: Priorities,
     /// Outside a container, the kernel has them.
     pub(super) credentials: Option<Rc<Credentials>>,
+}
+
+/// A view of a host's threads, by their slots. Only their shared state can be changed through it.
+#[derive(Clone, Copy)]
+pub(super) struct ThreadTable<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) tasks: &'a SortedMap<usize, Task>,
+    /// The slot of the thread that runs or ran last.
+    pub(super) current: usize,
 }
 
 #[derive(Default)]
@@ -168,6 +178,33 @@ pub(super) struct Blocked {
     pub(super) done: usize,
 }
 
+impl<'a> ThreadTable<'a> {
+    pub(super) fn running(self) -> &'a Task {
+        &self.tasks[&self.current]
+    }
+
+    pub(super) fn slots_of(self, process: i32) -> impl Iterator<Item = usize> {
+        self.tasks.iter().filter(move |(_, task)| task.process == process).map(|(&slot, _)| slot)
+    }
+
+    /// The other threads of a thread's process.
+    pub(super) fn rivals_of(self, slot: usize) -> impl Iterator<Item = usize> {
+        self.slots_of(self[slot].process).filter(move |&other| other != slot)
+    }
+
+    pub(super) fn now_ns(self) -> u64 {
+        self.shared.clock.now()
+    }
+}
+
+impl Index<usize> for ThreadTable<'_> {
+    type Output = Task;
+
+    fn index(&self, slot: usize) -> &Task {
+        &self.tasks[&slot]
+    }
+}
+
 impl Wait {
     pub(super) fn new(call: &Call, until: Until, deadline_ns: Option<u64>) -> Self {
         Self {
@@ -235,7 +272,6 @@ impl Task {
             robust_list: 0,
             name: None,
             spin: None,
-            role: Role::Program,
             priorities: Priorities::DEFAULT,
             credentials: None,
         }

@@ -39,8 +39,8 @@ impl Stepper {
 
     fn take_turn(&mut self, slot: usize, is_signalled: bool) -> Result<(), TraceError> {
         let is_free = self.tasks.get(&slot).is_some_and(|task| matches!(task.state, State::Free));
-        if is_free && (self.shared.slot(slot).phase.get() == Phase::READY || self.holds.is_held(slot)) {
-            self.release(slot, is_signalled);
+        if is_free && (self.shared.slot(slot).phase.get() == Phase::READY || self.observers.delays(slot)) {
+            self.on_release(slot, is_signalled);
         }
         let (due_ns, result) = (self.shared.slot(slot).due_ns.get(), self.shared.slot(slot).result.get());
         let Some(task) = self.tasks.get_mut(&slot) else { return Err(self.tampered()) };
@@ -51,7 +51,7 @@ impl Stepper {
         trace!("stepper: turn begins thread={} now_ns={now_ns} signalled={is_signalled}", task.id);
         self.current = slot;
         self.ids.set_caller(task.id);
-        self.adopt_role();
+        self.on_switch();
         self.signals.set_temporary_mask(None);
         let is_loaded = self.process().at_call_of == Some(slot);
         self.switch_to(tracee)?;
@@ -92,7 +92,7 @@ impl Stepper {
         Ok(())
     }
 
-    /// Follows the running thread until its turn ends, or until it halts for GDB.
+    /// Follows the running thread until its turn ends, or until it halts for a debugger.
     pub(super) fn follow(
         &mut self,
         tracee: Tracee,
@@ -109,7 +109,7 @@ impl Stepper {
                 self.shared.context_address.set(0);
             }
             let how = self.prepare_resumption(tracee, &mut pursuit);
-            let Some(status) = self.run_or_halt(tracee, how, &mut pursuit)? else { return Ok(()) };
+            let Some(status) = self.on_resumption(tracee, how, &mut pursuit)? else { return Ok(()) };
             if status >> 16 != libc::PTRACE_EVENT_EXEC {
                 pursuit.restore(tracee);
             }
@@ -119,7 +119,7 @@ impl Stepper {
                 self.failure = Some(Error::Cancelled);
                 break;
             }
-            if self.place_at_stop(tracee, status)? || self.log_stop(tracee, status) {
+            if self.place_at_stop(tracee, status)? || self.on_stop(tracee, status) {
                 is_same_stretch = true;
                 continue;
             }
@@ -163,7 +163,11 @@ impl Stepper {
             return Resumption::Step;
         }
         pursuit.set_breakpoint(tracee);
-        if is_in_call || self.log_awaits_kernel() { Resumption::ToBoundary } else { Resumption::Free }
+        if is_in_call || self.observers.need_boundary(self.current) {
+            Resumption::ToBoundary
+        } else {
+            Resumption::Free
+        }
     }
 
     /// Resumes the running thread, and returns the status of its next stop.
@@ -179,7 +183,7 @@ impl Stepper {
 
     /// Handles a stop for SIGTRAP, unless it is the program's own.
     fn handle_trap(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Result<Option<Turn>, TraceError> {
-        let Some(turn) = self.reach_place(tracee)? else { return Ok(self.trapped(tracee, pursuit)) };
+        let Some(turn) = self.on_trap(tracee)? else { return Ok(self.trapped(tracee, pursuit)) };
         pursuit.abandon_probe();
         Ok(Some(turn))
     }
@@ -196,7 +200,7 @@ impl Stepper {
         }
         self.current = slot;
         self.ids.set_caller(task.id);
-        self.adopt_role();
+        self.on_switch();
         self.process_mut().loaded = Some(slot);
         Ok(())
     }
@@ -217,9 +221,9 @@ impl Stepper {
         }
         let call = Call { tracee, process: tracee, registers };
         trace!("stepper: stop call={}", table::name(call.number()));
-        self.log_entry(&call);
+        self.on_call_entered(&call);
         if self.program.patches_calls
-            && !self.is_tapped()
+            && !self.observers.need_original_code()
             && quick::is_worth_patching(call.number(), call.arguments())
         {
             self.count_site(&call)?;
@@ -227,12 +231,11 @@ impl Stepper {
         if self.shared.is_admitted.get() {
             return self.handle(&call);
         }
-        let is_admitted = if self.agents.is_steady() {
-            self.admit_steadily(&call)
-        } else {
-            let is_unobservable = self.is_unobservable(&call) && !self.streams.is_full();
-            self.shared.admit(call.number(), is_unobservable)
-        };
+        let is_admitted = self.on_admission(&call).unwrap_or_else(|| {
+            let is_unobservable =
+                self.observers.own_call(self.threads(), &call) || self.is_unobservable(&call);
+            self.shared.admit(call.number(), is_unobservable && !self.streams.is_full())
+        });
         if is_admitted {
             return self.handle(&call);
         }
@@ -240,7 +243,7 @@ impl Stepper {
     }
 
     fn handle(&mut self, call: &Call) -> Result<Turn, TraceError> {
-        let action = self.dispatch(call);
+        let action = self.on_call_admitted(call).unwrap_or_else(|| self.dispatch(call));
         self.shared.clock.refill_budget();
         self.apply(call, action)
     }
@@ -255,13 +258,13 @@ impl Stepper {
         match action {
             Ok(Action::Pass) => self.pass(call),
             Ok(Action::Resume) => {}
-            Ok(Action::Return(value)) if self.holds_after(call, value) => return Ok(Turn::Ends),
-            Err(Errno(errno)) if self.holds_after(call, -i64::from(errno)) => return Ok(Turn::Ends),
+            Ok(Action::Return(value)) if self.on_call_answered(call, value) => return Ok(Turn::Ends),
+            Err(Errno(errno)) if self.on_call_answered(call, -i64::from(errno)) => return Ok(Turn::Ends),
             Ok(Action::Return(value)) => return self.return_from(call, value),
             Err(Errno(errno)) => return self.return_from(call, -i64::from(errno)),
             Ok(Action::Jump(registers)) => return self.continue_at(call.tracee, *registers),
             Ok(Action::Yield) => {
-                self.note_wait();
+                self.on_yield();
                 self.save_registers(self.current, &call.registers);
                 return Ok(Turn::Ends);
             }
@@ -283,7 +286,7 @@ impl Stepper {
                 return self.apply(call, Ok(Action::Yield));
             }
         }
-        self.log_passing(call.tracee);
+        self.on_call_passed(call.tracee);
         let never_returns = [libc::SYS_execve, libc::SYS_execveat, libc::SYS_exit, libc::SYS_exit_group]
             .contains(&call.number());
         if never_returns || !self.is_signalled(self.current, None) {
@@ -318,7 +321,7 @@ impl Stepper {
         }
         if self.emulate_instruction(tracee, &mut registers) {
             self.continue_at(tracee, registers)?;
-        } else if self.halts_at_fault(fault.signal()) {
+        } else if self.on_fault(fault.signal()) {
             *is_same_stretch = true;
             return Ok(Turn::Continues);
         } else {

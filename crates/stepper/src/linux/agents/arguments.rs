@@ -1,62 +1,67 @@
 //! Loads an agent by adding arguments to a process before its first instruction. Unlike a variable of the
 //! environment, they reach a program behind any script, and change no other program.
 
-use super::{Owner, Stage};
+use std::path::PathBuf;
+
+use super::{Agents, Owner, Stage};
 use crate::agents::{AGENT_PORT, Agent, Loaded};
-use crate::host::call;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
 use crate::linux::image::auxiliary_vector;
-use crate::linux::trace_error::TraceError;
+use crate::linux::language::Language;
+
+/// An agent whose arguments are on the stack of a process.
+#[derive(Clone, Copy)]
+pub(in crate::linux) struct Offer {
+    agent: Agent,
+    own_port: Option<u16>,
+    stage: Stage,
+}
 
 /// An argument or a variable, with its address.
 type Word = (u64, Vec<u8>);
 
-impl Stepper {
-    /// Call this when the running thread has a new image.
-    pub(in crate::linux) fn offer_agent(&mut self) {
-        if !self.agents.wanted.is_empty()
-            && self.agents.owner.is_none()
-            && self.tasks.contains_key(&self.current)
-            && let Err(error) = self.add_agent()
-        {
-            self.fail(error);
-        }
+impl Agents {
+    /// Whether a new program may get an agent.
+    pub(in crate::linux) fn is_wanted(&self) -> bool {
+        !self.wanted.is_empty() && self.owner.is_none()
     }
 
-    fn add_agent(&mut self) -> Result<(), TraceError> {
-        let tracee = self.task().tracee;
-        let mut registers = self.saved_registers(self.current);
-        let stack = *call::sp(&mut registers);
-        let arguments = words(tracee, stack + 8)?;
-        let name = self.executable_name(tracee);
-        let Some(&agent) = self.agents.wanted.iter().find(|&&it| suits(it, &name, &arguments)) else {
-            return Ok(());
+    /// Adds the arguments of the agent that suits a new program, if one does, and moves its stack pointer.
+    pub(in crate::linux) fn offer(
+        &self,
+        tracee: Tracee,
+        language: Language,
+        stack: &mut u64,
+    ) -> Result<Option<Offer>, Errno> {
+        let arguments = words(tracee, *stack + 8)?;
+        let Some(&agent) = self.wanted.iter().find(|&&it| suits(it, language, &arguments)) else {
+            return Ok(None);
         };
         let (own_port, stage) = if agent == Agent::Jdwp {
-            let variables = words(tracee, stack + 8 * (arguments.len() as u64 + 2))?;
+            let variables = words(tracee, *stack + 8 * (arguments.len() as u64 + 2))?;
             (disable_own_agent(tracee, &[arguments, variables].concat())?, Stage::Serving)
         } else {
             let mut options = arguments.iter().map(|it| &it.1[..]).skip_while(|it| !it.ends_with(b"debugpy"));
             (options.find(|it| it == b"--listen").and_then(|_| port_of(options.next()?)), Stage::Requested)
         };
-        *call::sp(&mut registers) = insert_arguments(tracee, stack, &options(agent))?;
-        self.save_registers(self.current, &registers);
-        self.insist(call::leave_kernel(tracee, registers))?;
-        let folder = if self.is_server { self.first_directory() } else { std::env::current_dir()? };
-        let loaded = Loaded { agent, number: self.agents.loads, own_port, folder };
-        self.agents.loads += 1;
-        self.agents.owner = Some(Owner { process: self.task().process, loaded, stage });
-        self.review_steadiness();
-        Ok(())
+        *stack = insert_arguments(tracee, *stack, &options(agent))?;
+        Ok(Some(Offer { agent, own_port, stage }))
+    }
+
+    /// Call this when the process has the new stack pointer, and then [`Self::review`].
+    pub(in crate::linux) fn confirm(&mut self, offer: Offer, process: i32, folder: PathBuf) {
+        assert!(self.owner.is_none(), "one process at a time has an agent");
+        let Offer { agent, own_port, stage } = offer;
+        let loaded = Loaded { agent, number: self.loads, own_port, folder };
+        self.loads += 1;
+        self.owner = Some(Owner { process, loaded, stage });
     }
 }
 
 /// Scripts run one-liners and ask for versions before they start their server.
-fn suits(agent: Agent, executable: &str, arguments: &[Word]) -> bool {
+fn suits(agent: Agent, language: Language, arguments: &[Word]) -> bool {
     let mut options = arguments.iter().skip(1).map(|it| &it.1[..]).take_while(|it| it.starts_with(b"-"));
-    let is_runtime =
-        if agent == Agent::Jdwp { executable == "java" } else { executable.starts_with("python") };
+    let is_runtime = language == if agent == Agent::Jdwp { Language::Java } else { Language::Python };
     is_runtime && !arguments.is_empty() && !options.any(|it| matches!(it, b"-c" | b"-version" | b"--version"))
 }
 

@@ -5,13 +5,14 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Role, Stage};
+use super::{Agents, Role, Stage};
 use crate::Notice;
 use crate::agents::Agent;
 use crate::host::call::Call;
 use crate::host::tracee::Errno;
-use crate::linux::Stepper;
-use crate::linux::threads::Action;
+use crate::linux::language::Language;
+use crate::linux::setup::Private;
+use crate::linux::threads::{Action, ThreadTable};
 use crate::shared::Phase;
 
 /// How far a thread has come in importing `pdb`. A program that merely reads the source gets the real one.
@@ -25,22 +26,34 @@ pub(super) enum Import {
     Module,
 }
 
+pub(in crate::linux) enum Answer {
+    Final(Action),
+    /// The call returns 0, after [`Agents::review`].
+    Granted(Option<Notice>),
+}
+
 pub(in crate::linux) fn is_request(call: &Call) -> bool {
     call.arguments()[0] as i32 == MAGIC
         && matches!(call.number(), libc::SYS_setpriority | libc::SYS_read | libc::SYS_write)
 }
 
-impl Stepper {
+impl Agents {
     /// The real file to open instead of `name`, if any.
-    pub(in crate::linux) fn redirect_import(&mut self, name: &[u8]) -> Result<Option<PathBuf>, Errno> {
+    pub(in crate::linux) fn redirect_import(
+        &mut self,
+        threads: ThreadTable<'_>,
+        language: Language,
+        private: &Private,
+        name: &[u8],
+    ) -> Result<Option<PathBuf>, Errno> {
         let mut parts = name.rsplit(|&byte| byte == b'/');
         let Some(ending) = parts.next().and_then(|file| file.strip_prefix(b"pdb.")) else { return Ok(None) };
         if !parts.find(|it| it != b"__pycache__").is_some_and(|folder| folder.starts_with(b"python3."))
-            || !self.executable_name(self.task().tracee).starts_with("python")
+            || language != Language::Python
         {
             return Ok(None);
         }
-        let (id, imports) = (self.task().id, &mut self.agents.imports);
+        let (id, imports) = (threads.running().id, &mut self.imports);
         let is_bytecode = ending.starts_with(b"cpython-");
         match imports.remove(&id) {
             // The adapter's bytecode must never replace the real module's.
@@ -54,7 +67,7 @@ impl Stepper {
             }
             Some(Import::Source) if ending == b"py" => {
                 imports.insert(id, Import::Adapter);
-                Ok(Some(self.private.generate(Path::new("/proc/pdb.py"), include_str!("pdb_adapter.py"))?))
+                Ok(Some(private.generate(Path::new("/proc/pdb.py"), include_str!("pdb_adapter.py"))?))
             }
             Some(Import::Adapter | Import::Module) => {
                 imports.insert(id, Import::Module);
@@ -65,70 +78,77 @@ impl Stepper {
     }
 
     /// Closing the folders that it searches must then not change the schedule.
-    pub(in crate::linux) fn is_importing_pdb(&self) -> bool {
-        !self.agents.imports.is_empty() && self.agents.imports.contains_key(&self.task().id)
+    pub(in crate::linux) fn is_importing_pdb(&self, threads: ThreadTable<'_>) -> bool {
+        !self.imports.is_empty() && self.imports.contains_key(&threads.running().id)
     }
 
-    pub(in crate::linux) fn answer_python(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        self.watchdog.idle();
+    /// Handles a call for which [`is_request`] holds.
+    pub(in crate::linux) fn answer(
+        &mut self,
+        threads: ThreadTable<'_>,
+        call: &Call,
+    ) -> Result<Answer, Errno> {
         let [_, address, length, ..] = call.arguments();
         let length = (length as usize).min(TEXT_BYTES_MAX);
-        let terminal = self.agents.terminal.clone().filter(|it| it.is_open()).ok_or(Errno::PERM);
+        let terminal = self.terminal.clone().filter(|it| it.is_open()).ok_or(Errno::PERM);
         let request = match call.number() {
             libc::SYS_read => {
                 let mut line = terminal?.read_line();
                 line.truncate(length);
-                return call.tracee.write(address, &line).map(|()| Action::Return(line.len() as i64));
+                return call
+                    .tracee
+                    .write(address, &line)
+                    .map(|()| Answer::Final(Action::Return(line.len() as i64)));
             }
             libc::SYS_write => call.tracee.read(address, length)?,
             _ => vec![address as u8],
         };
-        let (thread, process) = (self.task().id, self.task().process);
-        let owner = self.agents.owner.as_mut();
+        let (thread, process) = (threads.running().id, threads.running().process);
+        let owner = self.owner.as_mut();
         let debugpy = owner.filter(|it| it.process == process && it.loaded.agent == Agent::Debugpy);
         match (request.split_first().ok_or(Errno::INVAL)?, debugpy) {
             ((&HAS_TERMINAL, _), _) => drop(terminal?),
-            ((&ANNOUNCE, _), _) => terminal?.announce(self.shared.clock.now()),
+            ((&ANNOUNCE, _), _) => terminal?.announce(threads.now_ns()),
             ((&PRINT, text), _) => terminal?.write(text),
             ((&QUIT, _), _) => terminal?.close(),
-            ((&SKIPPED, place), _) if self.agents.terminal.is_none() => {
-                self.notice(Notice::of_breakpoint(&plain(place)));
+            ((&SKIPPED, place), _) if self.terminal.is_none() => {
+                return Ok(Answer::Granted(Some(Notice::of_breakpoint(&plain(place)))));
             }
-            ((&STOP, _), debugpy) if terminal.is_ok() || debugpy.is_some() => self.stop_thread()?,
-            ((&IMPORTED, _), _) => drop(self.agents.imports.remove(&thread)),
-            ((&RESUME, _), _) => self.resume_thread(),
+            ((&STOP, _), debugpy) if terminal.is_ok() || debugpy.is_some() => self.stop_thread(threads)?,
+            ((&IMPORTED, _), _) => drop(self.imports.remove(&thread)),
+            ((&RESUME, _), _) => self.resume_thread(threads),
             ((&STARTING, _), Some(owner)) => owner.stage = Stage::Starting,
             ((&SERVING, _), Some(owner)) if owner.stage == Stage::Starting => {
                 owner.stage = Stage::Serving;
-                self.shared.end_turn(Phase::RETURNING, 0, 0);
-                return Ok(Action::Yield);
+                threads.shared.end_turn(Phase::RETURNING, 0, 0);
+                return Ok(Answer::Final(Action::Yield));
             }
             ((&FAILED, why), Some(owner)) => {
                 owner.stage = Stage::Requested;
-                self.agents.client.iter().for_each(|client| client.fail(&plain(why)));
+                if let Some(client) = &self.client {
+                    client.fail(&plain(why));
+                }
             }
             _ => return Err(Errno::PERM),
         }
-        self.review_steadiness();
-        Ok(Action::Return(0))
+        Ok(Answer::Granted(None))
     }
 
-    fn stop_thread(&mut self) -> Result<(), Errno> {
-        if self.task().role != Role::Program {
+    fn stop_thread(&mut self, threads: ThreadTable<'_>) -> Result<(), Errno> {
+        if self.role(threads.current) != Role::Program {
             return Err(Errno::ALREADY);
         }
-        let thread = self.shared.thread();
-        self.task_mut().role =
-            Role::Stopped { polls: thread.polls.get(), file_calls: thread.file_calls.get() };
+        let thread = threads.shared.thread();
+        let role = Role::Stopped { polls: thread.polls.get(), file_calls: thread.file_calls.get() };
+        self.roles.insert(threads.current, role);
         Ok(())
     }
 
-    fn resume_thread(&mut self) {
-        if let Role::Stopped { polls, file_calls } = self.task().role {
-            self.task_mut().role = Role::Program;
-            self.shared.thread().polls.set(polls);
-            self.shared.thread().file_calls.set(file_calls);
+    fn resume_thread(&mut self, threads: ThreadTable<'_>) {
+        if let Role::Stopped { polls, file_calls } = self.role(threads.current) {
+            self.roles.remove(&threads.current);
+            threads.shared.thread().polls.set(polls);
+            threads.shared.thread().file_calls.set(file_calls);
         }
     }
 }

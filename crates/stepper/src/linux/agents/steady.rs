@@ -5,16 +5,16 @@
 //! continues as if it had not. The agent's timers cause no steps. Only a thread that polls lets time pass.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
-use super::{Role, Stage};
-use crate::Error;
+use ovid_sorted::SortedMap;
+
+use super::{Agents, Role, Stage};
 use crate::agents::{Next, Threads};
 use crate::host::call::Call;
-use crate::linux::Stepper;
-use crate::linux::threads::{State, Until};
+use crate::linux::threads::{State, Task, ThreadTable, Until};
+use crate::linux::watchdog::Watchdog;
 use crate::shared::random::Random;
-use crate::shared::{NEVER, Phase};
+use crate::shared::{NEVER, Phase, Shared};
 
 #[derive(Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -40,14 +40,21 @@ pub(super) struct Steady {
     has_warned: bool,
 }
 
-impl Stepper {
+pub(in crate::linux) enum Choice {
+    /// Give this thread a turn, if there is one.
+    Run(Option<usize>),
+    /// Call [`Agents::advance`] and update the waits. Then give this thread a turn, or else choose again.
+    Advance { duration_ns: u64, then: Option<usize> },
+}
+
+impl Agents {
     /// Begins or ends the steady schedule. Afterwards, the usual one continues where it was.
-    pub(super) fn review_steadiness(&mut self) {
-        let is_needed = self.agents.is_loaded() || self.is_any_stopped();
-        if is_needed && !self.agents.is_steady() {
-            self.agents.steady = Some(Steady {
-                schedule: self.shared.schedule.0.get(),
-                spare_entropy: Random::new(!self.entropy.0.get()),
+    pub(in crate::linux) fn review(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
+        let is_needed = self.is_loaded() || self.is_any_stopped();
+        if is_needed && !self.is_steady() {
+            self.steady = Some(Steady {
+                schedule: threads.shared.schedule.0.get(),
+                spare_entropy: Random::new(!entropy.0.get()),
                 is_agent_running: false,
                 lead_ns: 0,
                 order: VecDeque::new(),
@@ -58,41 +65,41 @@ impl Stepper {
                 skips: 0,
                 has_warned: false,
             });
-        } else if let Some(steady) = self.agents.steady.take_if(|_| !is_needed) {
-            self.shared.schedule.0.set(steady.schedule);
+        } else if let Some(steady) = self.steady.take_if(|_| !is_needed) {
+            threads.shared.schedule.0.set(steady.schedule);
             if steady.is_agent_running {
-                self.entropy = steady.spare_entropy;
+                *entropy = steady.spare_entropy;
             }
         }
-        self.holds.are_suspended = is_needed;
-        self.adopt_role();
+        self.adopt_role(threads, entropy);
     }
 
     /// Gives the running thread its clocks and its random numbers, whatever the program has overwritten.
-    pub(in crate::linux) fn adopt_role(&mut self) {
-        let clock = &self.shared.clock;
-        clock.is_steady.set(self.agents.is_steady());
+    pub(in crate::linux) fn adopt_role(&mut self, threads: ThreadTable<'_>, entropy: &mut Random) {
+        let clock = &threads.shared.clock;
+        clock.is_steady.set(self.is_steady());
         clock.lead_ns.set(0);
-        let Some(steady) = &mut self.agents.steady else { return };
-        let role = self.tasks.get(&self.current).map_or(Role::Program, |task| task.role);
+        let Some(steady) = &mut self.steady else { return };
+        let role = self.roles.get(&threads.current).copied().unwrap_or_default();
         if role == Role::Helper {
             clock.lead_ns.set(steady.lead_ns);
         }
         if steady.is_agent_running == (role == Role::Program) {
             steady.is_agent_running = !steady.is_agent_running;
-            std::mem::swap(&mut self.entropy, &mut steady.spare_entropy);
+            std::mem::swap(entropy, &mut steady.spare_entropy);
         }
-        self.shared.schedule.0.set(steady.schedule ^ clock.now());
+        threads.shared.schedule.0.set(steady.schedule ^ clock.now());
     }
 
-    /// Decides whether the running thread keeps its turn at the entry of a call.
-    pub(in crate::linux) fn admit_steadily(&mut self, call: &Call) -> bool {
-        self.shared.count_call();
-        let (slot, now_ns, polls) = (self.current, self.shared.clock.now(), self.shared.thread().polls.get());
+    /// Decides whether the running thread keeps its turn at the entry of a call. It must yield if the output
+    /// `is_full`.
+    pub(in crate::linux) fn admit(&mut self, threads: ThreadTable<'_>, call: &Call, is_full: bool) -> bool {
+        threads.shared.count_call();
+        let (slot, now_ns, polls) = (threads.current, threads.now_ns(), threads.shared.thread().polls.get());
         let yields = call.number() == libc::SYS_sched_yield;
         let may_be_waiting = yields || polls % POLLS_PER_TURN == POLLS_PER_TURN - 1;
-        let mut due_ns = self.streams.is_full().then_some(0);
-        match self.task().role {
+        let mut due_ns = is_full.then_some(0);
+        match self.role(slot) {
             Role::Helper if may_be_waiting => due_ns = Some(now_ns + POLL_NS),
             Role::Helper | Role::Stopped { .. } => {}
             Role::Program => {
@@ -110,74 +117,71 @@ impl Stepper {
                 }
             }
         }
-        due_ns.inspect(|&due_ns| self.shared.end_turn(Phase::ENTERING, 0, due_ns)).is_none()
+        due_ns.inspect(|&due_ns| threads.shared.end_turn(Phase::ENTERING, 0, due_ns)).is_none()
     }
 
-    /// Chooses a thread. This is where the host waits while a person has suspended the program.
-    pub(in crate::linux) fn pick_steadily(&mut self) -> Option<usize> {
-        while !self.program.cancel.load(Ordering::Relaxed) {
-            if let Some(slot) = self.ready_threads().find(|slot| self.tasks[slot].role != Role::Program) {
-                return Some(slot);
-            } else if let Some(due_ns) = self.end_of_short_sleep().filter(|_| self.steady().skips < SKIPS_MAX)
-            {
-                self.steady().skips += 1;
-                self.advance_agent(due_ns - self.shared.clock.now());
-                continue;
-            }
-            self.steady().skips = 0;
-            let mut ready: Vec<_> = self.ready_threads().collect();
-            let order = &self.steady().order;
-            ready.sort_by_key(|slot| order.iter().position(|other| other == slot).unwrap_or(usize::MAX));
-            if ready.is_empty()
-                && !self.agents.is_loaded()
-                && !std::mem::replace(&mut self.steady().has_warned, true)
-            {
-                self.agents.terminal.iter().for_each(|terminal| terminal.write(BLOCKED.as_bytes()));
-            }
-            let next = self.exchange(!ready.is_empty());
-            self.steady().is_suspended = !matches!(next, Next::Run);
-            match next {
-                Next::Run if self.agents.is_serving => return None,
-                Next::Run => return self.promote(ready.first().copied()),
-                Next::Serve(time) | Next::Turn(time) => self.advance_agent(time.as_nanos() as u64),
-            }
-            if let (Next::Turn(_), Some(&slot)) = (next, ready.first()) {
-                return Some(slot);
-            }
+    /// Chooses what happens next. This is where the host waits while a person has suspended the program.
+    pub(in crate::linux) fn choose(&mut self, threads: ThreadTable<'_>, watchdog: &Watchdog) -> Choice {
+        if let Some(slot) = self.ready_threads(threads).find(|&slot| self.role(slot) != Role::Program) {
+            return Choice::Run(Some(slot));
+        } else if let Some(due_ns) =
+            self.end_of_short_sleep(threads).filter(|_| self.steady().skips < SKIPS_MAX)
+        {
+            self.steady().skips += 1;
+            return Choice::Advance { duration_ns: due_ns - threads.now_ns(), then: None };
         }
-        self.failure = Some(Error::Cancelled);
-        None
+        self.steady().skips = 0;
+        let mut ready: Vec<_> = self.ready_threads(threads).collect();
+        let order = &self.steady().order;
+        ready.sort_by_key(|slot| order.iter().position(|other| other == slot).unwrap_or(usize::MAX));
+        if ready.is_empty()
+            && !self.is_loaded()
+            && !std::mem::replace(&mut self.steady().has_warned, true)
+            && let Some(terminal) = &self.terminal
+        {
+            terminal.write(BLOCKED.as_bytes());
+        }
+        let next = self.exchange(watchdog, !ready.is_empty());
+        self.steady().is_suspended = !matches!(next, Next::Run);
+        let first = ready.first().copied();
+        match next {
+            Next::Run if self.is_serving => Choice::Run(None),
+            Next::Run => Choice::Run(self.promote(threads, first)),
+            Next::Serve(time) => Choice::Advance { duration_ns: time.as_nanos() as u64, then: None },
+            Next::Turn(time) => Choice::Advance { duration_ns: time.as_nanos() as u64, then: first },
+        }
     }
 
     /// When the next thread is due. The helpers' timers wait for a regular step.
-    pub(in crate::linux) fn next_steady_due(&self) -> u64 {
-        let regular_ns = (self.shared.clock.now() + 1).next_multiple_of(HELPER_PERIOD_NS);
-        let own = self.tasks.iter().filter(|(_, task)| task.role != Role::Helper);
-        let due = own.map(|(&slot, _)| self.shared.slot(slot).due_ns.get());
-        due.chain(self.end_of_short_sleep()).fold(regular_ns, u64::min)
+    pub(in crate::linux) fn next_due(&self, threads: ThreadTable<'_>) -> u64 {
+        let regular_ns = (threads.now_ns() + 1).next_multiple_of(HELPER_PERIOD_NS);
+        let own = threads.tasks.iter().filter(|&(&slot, _)| self.role(slot) != Role::Helper);
+        let due = own.map(|(&slot, _)| threads.shared.slot(slot).due_ns.get());
+        due.chain(self.end_of_short_sleep(threads)).fold(regular_ns, u64::min)
     }
 
     fn steady(&mut self) -> &mut Steady {
-        self.agents.steady.as_mut().expect("the schedule is steady")
+        self.steady.as_mut().expect("the schedule is steady")
     }
 
     fn is_any_stopped(&self) -> bool {
-        self.tasks.values().any(|task| matches!(task.role, Role::Stopped { .. }))
+        self.roles.values().any(|role| matches!(role, Role::Stopped { .. }))
     }
 
     /// By age, in a circle that ends with the program's thread that ran last. Slots depend on the agent.
-    fn ready_threads(&self) -> impl Iterator<Item = usize> + use<> {
-        let is_ready = |&slot: &usize| self.shared.slot(slot).due_ns.get() <= self.shared.clock.now();
-        let mut slots: Vec<_> = self.tasks.keys().copied().filter(is_ready).collect();
-        let last = self.agents.steady.as_ref().map_or(0, |steady| steady.last_thread);
-        slots.sort_by_key(|slot| (self.tasks[slot].id <= last, self.tasks[slot].id));
+    fn ready_threads(&self, threads: ThreadTable<'_>) -> impl Iterator<Item = usize> + use<> {
+        let is_ready = |&slot: &usize| threads.shared.slot(slot).due_ns.get() <= threads.now_ns();
+        let mut slots: Vec<_> = threads.tasks.keys().copied().filter(is_ready).collect();
+        let last = self.steady.as_ref().map_or(0, |steady| steady.last_thread);
+        slots.sort_by_key(|&slot| (threads[slot].id <= last, threads[slot].id));
         slots.into_iter()
     }
 
     /// Notes that a thread of the program runs next, or that none can.
-    fn promote(&mut self, chosen: Option<usize>) -> Option<usize> {
-        let is_idle = self.tasks.keys().all(|&slot| self.shared.slot(slot).phase.get() != Phase::ENTERING);
-        let id = chosen.map(|slot| self.tasks[&slot].id);
+    fn promote(&mut self, threads: ThreadTable<'_>, chosen: Option<usize>) -> Option<usize> {
+        let is_idle =
+            threads.tasks.keys().all(|&slot| threads.shared.slot(slot).phase.get() != Phase::ENTERING);
+        let id = chosen.map(|slot| threads[slot].id);
         let steady = self.steady();
         steady.last_thread = id.unwrap_or(0);
         if let Some(slot) = chosen {
@@ -193,35 +197,40 @@ impl Stepper {
         chosen
     }
 
-    fn exchange(&mut self, is_any_ready: bool) -> Next {
+    fn exchange(&mut self, watchdog: &Watchdog, is_any_ready: bool) -> Next {
         let is_any_preempted = self.steady().is_preempted;
         let threads = Threads { is_any_stopped: self.is_any_stopped(), is_any_ready, is_any_preempted };
-        let owner = self.agents.owner.as_ref().filter(|owner| owner.stage == Stage::Serving);
-        let (Some(client), Some(owner)) = (&self.agents.client, owner) else { return Next::Run };
-        self.watchdog.idle();
+        let owner = self.owner.as_ref().filter(|owner| owner.stage == Stage::Serving);
+        let (Some(client), Some(owner)) = (&self.client, owner) else { return Next::Run };
+        watchdog.idle();
         client.exchange(&owner.loaded, threads)
     }
 
     /// Runtimes sleep briefly while they wait for another thread. At pdb's prompt, every sleep is short.
-    fn end_of_short_sleep(&self) -> Option<u64> {
-        let limit_ns = if self.agents.is_loaded() { self.shared.clock.now() + SHORT_SLEEP_NS } else { NEVER };
-        let sleeping = self.tasks.iter().filter(|&(&slot, task)| {
-            task.role != Role::Program
+    fn end_of_short_sleep(&self, threads: ThreadTable<'_>) -> Option<u64> {
+        let limit_ns = if self.is_loaded() { threads.now_ns() + SHORT_SLEEP_NS } else { NEVER };
+        let sleeping = threads.tasks.iter().filter(|&(&slot, task)| {
+            self.role(slot) != Role::Program
                 && match &task.state {
                     // Python sleeps in `select` before 3.11.
                     State::Waiting(wait) => matches!(&wait.until, Until::Files(files) if files.is_empty()),
-                    _ => self.shared.slot(slot).phase.get() != Phase::ON_FUTEX,
+                    _ => threads.shared.slot(slot).phase.get() != Phase::ON_FUTEX,
                 }
         });
-        sleeping.map(|(&slot, _)| self.shared.slot(slot).due_ns.get()).filter(|&it| it < limit_ns).min()
+        sleeping.map(|(&slot, _)| threads.shared.slot(slot).due_ns.get()).filter(|&it| it < limit_ns).min()
     }
 
-    /// Lets time pass for the agent's threads alone, and shows them what the client has sent.
-    fn advance_agent(&mut self, duration_ns: u64) {
+    /// Lets time pass for the agent's threads alone.
+    pub(in crate::linux) fn advance(
+        &mut self,
+        shared: &Shared,
+        tasks: &mut SortedMap<usize, Task>,
+        duration_ns: u64,
+    ) {
         self.steady().lead_ns = self.steady().lead_ns.saturating_add(duration_ns);
         let earlier = |due_ns: u64| if due_ns == NEVER { NEVER } else { due_ns.saturating_sub(duration_ns) };
-        for (&slot, task) in self.tasks.iter_mut().filter(|(_, task)| task.role != Role::Program) {
-            self.shared.slot(slot).due_ns.update(earlier);
+        for (&slot, task) in tasks.iter_mut().filter(|&(&slot, _)| self.role(slot) != Role::Program) {
+            shared.slot(slot).due_ns.update(earlier);
             match &mut task.state {
                 State::Waiting(wait) => wait.deadline_ns = wait.deadline_ns.map(earlier),
                 State::Parked(parked) => {
@@ -231,9 +240,6 @@ impl Stepper {
                 _ => {}
             }
         }
-        self.stack.deliver_wakes();
-        self.stack.note_news();
-        self.update_waits();
     }
 }
 

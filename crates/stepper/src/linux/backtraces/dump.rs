@@ -19,21 +19,34 @@ use crate::linux::trace_error::TraceError;
 use crate::shared::{NEVER, Phase};
 use crate::{Dumps, Error, Runtime, StackScope};
 
+/// Ruins a copy of a program to get its stacks.
+struct Dumper<'a> {
+    copy: &'a mut Stepper,
+    scope: StackScope,
+    cache: Cache,
+}
+
 impl Stepper {
     /// The program cannot continue afterwards, so call this on a copy.
     pub fn dump_stacks(&mut self, scope: StackScope) -> Dumps {
-        let processes = self.working_processes();
-        self.set_preemption(None);
+        Dumper { copy: self, scope, cache: Cache::default() }.run()
+    }
+}
+
+impl Dumper<'_> {
+    fn run(mut self) -> Dumps {
+        let processes = self.copy.working_processes();
+        self.copy.set_preemption(None);
         self.freeze();
-        self.watchdog.begin(&self.program.cancel, self.program.stall_limit, self.shared.mapping());
-        let mut cache = Cache::default();
+        let Stepper { watchdog, program, shared, .. } = &*self.copy;
+        watchdog.begin(&program.cancel, program.stall_limit, shared.mapping());
         let mut dumps = Dumps::default();
         for &id in &processes {
-            if let Err(error) = self.request_dump(id, scope, &mut cache) {
+            if let Err(error) = self.request(id) {
                 dumps.failures.insert(id, error.to_string());
             }
         }
-        if let Err(error) = self.collect_dumps(&mut dumps.texts) {
+        if let Err(error) = self.collect(&mut dumps.texts) {
             for id in processes {
                 dumps.failures.entry(id).or_insert_with(|| error.to_string());
             }
@@ -41,17 +54,17 @@ impl Stepper {
         dumps
     }
 
-    fn collect_dumps(&mut self, dumps: &mut SortedMap<i32, Vec<u8>>) -> Result<(), Error> {
-        let mut due_ns = Some(self.shared.clock.now());
-        let mut end_ns = self.shared.clock.now() + SILENCE_NS_MAX;
+    fn collect(&mut self, dumps: &mut SortedMap<i32, Vec<u8>>) -> Result<(), Error> {
+        let mut due_ns = Some(self.copy.shared.clock.now());
+        let mut end_ns = self.copy.shared.clock.now() + SILENCE_NS_MAX;
         let mut writes = 0;
         for _ in 0..STEPS_MAX {
             let Some(now_ns) = due_ns.filter(|&it| it <= end_ns && writes < WRITES_MAX) else { break };
             // Go makes a call for each word, which would otherwise count as polling.
-            for &slot in self.tasks.keys() {
-                self.shared.slot(slot).file_calls.set(0);
+            for &slot in self.copy.tasks.keys() {
+                self.copy.shared.slot(slot).file_calls.set(0);
             }
-            let step = self.step(now_ns)?;
+            let step = self.copy.step(now_ns)?;
             writes += step.output.len();
             for output in step.output {
                 let Some(id) = output.command.and_then(|it| it.checked_sub(FIRST_COMMAND)) else { continue };
@@ -69,10 +82,10 @@ impl Stepper {
     /// Afterwards only a signal or a futex ends a wait. A thread that may hold one of its runtime's locks
     /// continues.
     fn freeze(&mut self) {
-        for slot in self.tasks.keys().copied().collect::<Vec<_>>() {
-            let registers = self.saved_registers(slot);
-            let task = self.tasks.get_mut(&slot).expect("it has been listed");
-            let thread = self.shared.slot(slot);
+        for slot in self.copy.tasks.keys().copied().collect::<Vec<_>>() {
+            let registers = self.copy.saved_registers(slot);
+            let task = self.copy.tasks.get_mut(&slot).expect("it has been listed");
+            let thread = self.copy.shared.slot(slot);
             let number = Call { tracee: task.tracee, process: task.tracee, registers }.number();
             let phase = match (&task.state, thread.phase.get()) {
                 (State::Waiting(_) | State::Syncing(_), _) => Phase::SLEEPING,
@@ -92,45 +105,45 @@ impl Stepper {
         }
     }
 
-    fn request_dump(&mut self, id: i32, scope: StackScope, cache: &mut Cache) -> Result<(), TraceError> {
-        let tracee = self.processes.get(id).ok_or(TraceError::Died)?.tracee;
-        let modules = Modules::of(self, tracee, cache);
+    fn request(&mut self, id: i32) -> Result<(), TraceError> {
+        let tracee = self.copy.processes.get(id).ok_or(TraceError::Died)?.tracee;
+        let modules = Modules::of(self.copy, tracee, &mut self.cache);
         let runtime = modules.runtime();
         if runtime == Runtime::Native {
             return Ok(());
         }
         let access = (libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC) as u64;
         let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS) as u64;
-        let area = self.inject(tracee, libc::SYS_mmap, &[0, AREA_BYTES, access, flags])?;
+        let area = self.copy.inject(tracee, libc::SYS_mmap, &[0, AREA_BYTES, access, flags])?;
         self.capture_output(id, tracee, area)?;
-        let mut slots: Vec<_> = self.by_age(|it| it.process == id).into_iter().map(|it| it.0).collect();
+        let mut slots: Vec<_> = self.copy.by_age(|it| it.process == id).into_iter().map(|it| it.0).collect();
         let signal = if runtime == Runtime::Java { libc::SIGQUIT } else { SIGNAL };
         if runtime == Runtime::Go {
             // Go cannot show a goroutine that runs on another thread than the signal's.
-            slots.sort_by_key(|&slot| self.shared.slot(slot).phase.get() != Phase::READY);
+            slots.sort_by_key(|&slot| self.copy.shared.slot(slot).phase.get() != Phase::READY);
         } else if runtime != Runtime::Java {
-            write_handler(&modules, scope, tracee, area)?;
-            self.signals.set_handler(
+            write_handler(&modules, self.scope, tracee, area)?;
+            self.copy.signals.set_handler(
                 id,
                 signal,
                 Handler { address: area, mask: u64::MAX, ..Handler::default() },
             );
         }
         for slot in slots.into_iter().take(if runtime == Runtime::Python { usize::MAX } else { 1 }) {
-            self.shared.slot(slot).mask.update(|mask| mask & !bit(signal));
-            self.post(id, Some(slot), Info::of_process(signal, libc::SI_USER, (0, 0), 0));
+            self.copy.shared.slot(slot).mask.update(|mask| mask & !bit(signal));
+            self.copy.post(id, Some(slot), Info::of_process(signal, libc::SI_USER, (0, 0), 0));
         }
         Ok(())
     }
 
     /// Gives a process output streams of its own. It may have redirected the first ones, or share them.
     fn capture_output(&mut self, id: i32, tracee: Tracee, scratch: u64) -> Result<(), TraceError> {
-        let streams = self.streams.open_for(FIRST_COMMAND + id as u64, &[])?;
-        let given = self.give_files(tracee, &[streams[2].as_raw_fd()], scratch)?[0];
-        self.descriptors.forget(tracee, 1..=2);
-        self.descriptors.close(tracee, 1..=2);
+        let streams = self.copy.streams.open_for(FIRST_COMMAND + id as u64, &[])?;
+        let given = self.copy.give_files(tracee, &[streams[2].as_raw_fd()], scratch)?[0];
+        self.copy.descriptors.forget(tracee, 1..=2);
+        self.copy.descriptors.close(tracee, 1..=2);
         for number in [1, 2].into_iter().filter(|&it| it != given) {
-            self.inject(tracee, libc::SYS_dup3, &[given, number])?;
+            self.copy.inject(tracee, libc::SYS_dup3, &[given, number])?;
         }
         Ok(())
     }

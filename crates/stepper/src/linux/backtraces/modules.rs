@@ -11,7 +11,7 @@ use ovid_sorted::SortedMap;
 
 use super::unwinding::Table;
 use crate::host::tracee::Tracee;
-use crate::linux::{Stepper, elf};
+use crate::linux::{Stepper, elf, language};
 use crate::{Frame, Runtime};
 
 /// The files that have been opened, by their real paths. A host's processes share most of them.
@@ -75,15 +75,8 @@ impl Modules {
     }
 
     pub(super) fn runtime(&self) -> Runtime {
-        if self.0.first().is_some_and(|it| it.contents.is_go) {
-            return Runtime::Go;
-        }
-        let marks = [
-            ("JVM_DumpThreads", Runtime::Java),
-            ("PyGILState_Ensure", Runtime::Python),
-            ("node_module_register", Runtime::Node),
-        ];
-        marks.into_iter().find(|(name, _)| self.symbol(name).is_some()).map_or(Runtime::Native, |it| it.1)
+        let is_go = self.0.first().is_some_and(|it| it.contents.is_go);
+        language::runtime(is_go, |name| self.symbol(name).is_some())
     }
 
     /// Where a symbol is in the process.
@@ -151,7 +144,7 @@ impl Contents {
         let cache = ReadCache::new(&file);
         let parsed = elf::parse(&cache)?;
         let first_address = elf::first_address(&parsed)?;
-        let is_go = parsed.section_by_name(".go.buildinfo").is_some();
+        let is_go = parsed.section_by_name(language::GO_SECTION).is_some();
         let (symbols, lines, table) = Default::default();
         Some(Self { file, first_address, is_go, symbols, lines, table })
     }

@@ -10,7 +10,6 @@ use gimli::{
 use libc::user_regs_struct;
 use object::{Object as _, ObjectSection as _, ReadCache};
 
-use super::modules::Modules;
 use crate::host::call;
 use crate::host::tracee::Tracee;
 use crate::linux::{arch, elf};
@@ -32,8 +31,13 @@ struct Cursor {
     address: u64,
 }
 
-/// The current address in each frame, from the innermost on.
-pub(super) fn addresses(modules: &Modules, tracee: Tracee, mut registers: user_regs_struct) -> Vec<u64> {
+/// The current address in each frame, from the innermost on. `table_at` finds the table for the code at an
+/// address, and that address in the table's file.
+pub(super) fn addresses<'a>(
+    table_at: impl Fn(u64) -> Option<(&'a Table, u64)>,
+    tracee: Tracee,
+    mut registers: user_regs_struct,
+) -> Vec<u64> {
     let words = arch::words_of(&registers);
     let mut cursor = Cursor {
         registers: abi::REGISTERS.iter().map(|&index| words[index]).collect(),
@@ -41,12 +45,11 @@ pub(super) fn addresses(modules: &Modules, tracee: Tracee, mut registers: user_r
     };
     let mut addresses = vec![cursor.address];
     while addresses.len() < FRAMES_MAX {
-        let caller =
-            match modules.table_at(cursor.address).filter(|(table, at)| table.function(*at).is_some()) {
-                Some((table, address)) => table.caller(tracee, &cursor, address),
-                None if addresses.len() == 1 => search(modules, tracee, &cursor),
-                None => None,
-            };
+        let caller = match table_at(cursor.address).filter(|(table, at)| table.function(*at).is_some()) {
+            Some((table, address)) => table.caller(tracee, &cursor, address),
+            None if addresses.len() == 1 => search(&table_at, tracee, &cursor),
+            None => None,
+        };
         let Some(caller) = caller.filter(|it| *it != cursor) else { break };
         addresses.push(caller.address);
         cursor = caller;
@@ -55,11 +58,15 @@ pub(super) fn addresses(modules: &Modules, tracee: Tracee, mut registers: user_r
 }
 
 /// Leaves code without a table, such as musl's or the vDSO, by the nearest return address on the stack.
-fn search(modules: &Modules, tracee: Tracee, cursor: &Cursor) -> Option<Cursor> {
+fn search<'a>(
+    table_at: impl Fn(u64) -> Option<(&'a Table, u64)>,
+    tracee: Tracee,
+    cursor: &Cursor,
+) -> Option<Cursor> {
     (0..SEARCHED_WORDS).find_map(|index| {
         let place = cursor.registers[abi::STACK_POINTER].checked_add(8 * index)?;
         let [word] = tracee.read_words(place).ok()?;
-        let (table, address) = modules.table_at(word)?;
+        let (table, address) = table_at(word)?;
         table.function(address)?;
         let [code] = tracee.read_words(word.checked_sub(8)?).ok()?;
         let mut caller = Cursor { registers: cursor.registers.clone(), address: word - 1 };

@@ -78,7 +78,7 @@ impl Stepper {
         change: &Change,
     ) -> Result<Option<Ino>, Errno> {
         let Some(inode) = self.inode_of(target.file) else {
-            return self.screen_descriptor(target.number, FileUse::Change).map(|()| None);
+            return self.on_descriptor_use(target.number, FileUse::Change).map(|()| None);
         };
         let (mut table, length) = (self.storage.files.table(), target.metadata.len());
         let fits = match change {
@@ -135,7 +135,7 @@ impl Stepper {
         let is_writable = metadata.is_file() && file.flags() & libc::O_ACCMODE != libc::O_RDONLY;
         let Some(inode) = self.inode_of(&file).filter(|_| is_writable) else {
             return self
-                .screen_descriptor(call.arguments()[0] as RawFd, FileUse::Change)
+                .on_descriptor_use(call.arguments()[0] as RawFd, FileUse::Change)
                 .map(|()| Action::Pass);
         };
         if let Some(stall) = self.stall_before_change(|it| it.disk_use("truncate", Some(inode), 0)) {
@@ -175,7 +175,7 @@ impl Stepper {
         {
             return Ok(());
         }
-        self.screen_descriptor(number, FileUse::SharedMapping)?;
+        self.on_descriptor_use(number, FileUse::SharedMapping)?;
         if !self.is_in_image(call, number)
             && let Some(inode) = self.unshare(call, number)?
             && access & libc::PROT_WRITE != 0

@@ -36,8 +36,8 @@ impl Stepper {
         let Some(registers) = tracee.registers() else { return Ok(true) };
         let call = Call { tracee, process: tracee, registers };
         let arguments = self.placed(call.number(), call.arguments());
-        if arguments != call.arguments() || self.call_log.is_some() {
-            self.log_entry(&call);
+        if arguments != call.arguments() || self.observers.need_results() {
+            self.on_call_entered(&call);
             call.replace(call.number(), arguments);
             for _ in 0..=u8::from(self.host.has_late_entry) {
                 tracee.resume_to_call_boundary();
@@ -45,7 +45,7 @@ impl Stepper {
             }
             if let Some(result) = call::result(tracee) {
                 call.finish(result);
-                self.log_result(tracee, result);
+                self.on_call_returns(tracee, result);
             }
         }
         Ok(true)

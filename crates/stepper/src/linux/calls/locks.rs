@@ -18,7 +18,7 @@ impl Stepper {
     pub(super) fn lock(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_poll();
         let mut arguments = call.arguments();
-        self.screen_descriptor(arguments[0] as c_int, FileUse::Lock)?;
+        self.on_descriptor_use(arguments[0] as c_int, FileUse::Lock)?;
         self.unshare(call, arguments[0] as c_int)?;
         arguments[1] = match (call.number(), arguments[1] as c_int) {
             (libc::SYS_flock, operation @ (libc::LOCK_SH | libc::LOCK_EX)) => operation | libc::LOCK_NB,

@@ -67,7 +67,7 @@ impl Stepper {
 
     /// Lets the kernel run a call with its real paths.
     pub(super) fn pass_with(&mut self, call: &Call, targets: Vec<Target>) -> Result<Action, Errno> {
-        self.screen_targets(call, &targets)?;
+        self.on_path_use(call, &targets)?;
         Ok(self.host.enter_with(call, targets, &self.ids)?.map_or(Action::Resume, Action::Return))
     }
 

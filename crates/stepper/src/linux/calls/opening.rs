@@ -21,7 +21,7 @@ impl Stepper {
     pub(super) fn open(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
         let targets = self.targets(call)?;
-        if let Some(adapter) = self.redirect_import(&targets[0].name)? {
+        if let Some(adapter) = self.on_open(&targets[0].name)? {
             return self.open_instead(call, &adapter, O_RDONLY | libc::O_CLOEXEC).map(Action::Return);
         }
         match &targets[0].file.entry {

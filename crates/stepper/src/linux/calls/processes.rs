@@ -66,13 +66,13 @@ impl Stepper {
         task.cleared_at_exit = if has(libc::CLONE_CHILD_CLEARTID) { in_child } else { 0 };
         if has(CLONE_THREAD) {
             task.name = name;
-            task.role = self.role_of_new_thread();
         } else {
             task.process = id;
             task.stack = signal_stack;
             self.add_child(call, tracee, flags as c_int, in_parent);
         }
         let slot = self.add_task(task, self.shared.thread().mask.get());
+        self.on_clone(slot);
         if has(CLONE_VM) {
             self.shared.slot(slot).memory.set(self.shared.thread().memory.get());
         }
@@ -248,7 +248,7 @@ impl Stepper {
                 let name = call.tracee.read_string(value)?;
                 self.task_mut().name =
                     Some(String::from_utf8_lossy(&name[..name.len().min(15)]).into_owned());
-                self.recognize_helper();
+                self.on_thread_named();
             }
             libc::PR_GET_NAME => {
                 call.tracee.write(value, &[self.task().name().as_bytes(), &[0; 16]].concat()[..16])?;

@@ -24,7 +24,7 @@ use crate::shared::clock::TICK_NS;
 impl Stepper {
     pub(super) fn socket(&mut self, call: &Call) -> Result<Action, Errno> {
         let [family, kind, protocol, ..] = call.arguments().map(|argument| argument as i32);
-        if !self.is_server && (family == AF_UNIX || !self.agents.is_loaded()) {
+        if !self.is_server && (family == AF_UNIX || !self.observers.need_sockets()) {
             if family == AF_UNIX {
                 // The C library tries to reach a name service daemon over a Unix socket. If that fails, it
                 // reads the files itself.

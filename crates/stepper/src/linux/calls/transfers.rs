@@ -13,7 +13,6 @@ use crate::host::ProcessIds as _;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::agents::Role;
 use crate::linux::open_files::File;
 use crate::linux::storage::FileUse;
 use crate::linux::streams::Outlet;
@@ -32,7 +31,7 @@ impl Stepper {
             Some(File::Signals(signals)) => return self.read_signal(call, signals),
             _ => {}
         }
-        self.screen_descriptor(call.arguments()[0] as i32, FileUse::Read)?;
+        self.on_descriptor_use(call.arguments()[0] as i32, FileUse::Read)?;
         if self.descriptors.is_untracked_file(call.process, call.arguments()[0] as i32) {
             self.note_read(self.inode_at(call.tracee, call.arguments()[0] as i32));
             self.shared.charge_file_call();
@@ -108,7 +107,7 @@ impl Stepper {
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {
         self.shared.note_transfer(bytes.len());
-        if !self.agents.is_steady() || self.task().role != Role::Helper {
+        if !self.observers.own_thread(self.current) {
             self.streams.record_sent(self.shared.clock.now(), bytes);
         }
     }

@@ -1,7 +1,7 @@
 //! What GDB needs of aarch64. `x86_64.rs` describes the items. There are no watchpoints here.
 
+use super::field::Field;
 use super::position::Watch;
-use super::scene::Field;
 use crate::host::tracee::Tracee;
 use crate::linux::arch;
 

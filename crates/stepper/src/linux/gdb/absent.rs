@@ -1,5 +1,7 @@
 //! Replaces `gdb.rs` without the feature `gdb`.
 
+#![expect(clippy::unnecessary_wraps, reason = "the real module needs them")]
+
 #[path = "../../without_gdb.rs"]
 mod public;
 
@@ -22,47 +24,46 @@ use crate::{Error, Step};
 #[derive(Default)]
 pub(super) struct Debugging(());
 
-#[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "the real module needs them")]
-impl Stepper {
-    pub(super) fn step_with_gdb(&mut self, _: u64) -> Option<Result<Step, Error>> {
-        None
-    }
-
-    pub(super) fn input<T>(&mut self, change: impl Fn(&mut Self) -> T) -> T {
-        change(self)
-    }
-
+impl Debugging {
     pub(super) fn is_tapped(&self) -> bool {
-        let Debugging(()) = self.debugging;
+        let Self(()) = self;
         false
     }
+}
 
-    pub(super) fn screen_descriptor(&mut self, _: RawFd, _: FileUse) -> Result<(), Errno> {
-        Ok(())
-    }
+pub(super) fn step(_: &mut Stepper, _: u64) -> Option<Result<Step, Error>> {
+    None
+}
 
-    pub(super) fn screen_targets(&mut self, _: &Call, _: &[Target]) -> Result<(), Errno> {
-        Ok(())
-    }
+pub(super) fn input<T>(stepper: &mut Stepper, change: impl Fn(&mut Stepper) -> T) -> T {
+    change(stepper)
+}
 
-    pub(super) fn screen_effect(&mut self, _: &Path, _: FileUse) -> Result<(), Errno> {
-        Ok(())
-    }
+pub(super) fn screen_descriptor(_: &mut Stepper, _: RawFd, _: FileUse) -> Result<(), Errno> {
+    Ok(())
+}
 
-    pub(super) fn run_or_halt(
-        &mut self,
-        tracee: Tracee,
-        how: Resumption,
-        _: &mut Pursuit,
-    ) -> Result<Option<c_int>, TraceError> {
-        self.run_to_stop(tracee, how).map(Some)
-    }
+pub(super) fn screen_targets(_: &mut Stepper, _: &Call, _: &[Target]) -> Result<(), Errno> {
+    Ok(())
+}
 
-    pub(super) fn halts_at_fault(&mut self, _: c_int) -> bool {
-        false
-    }
+pub(super) fn screen_change(_: &mut Stepper, _: &Path) -> Result<(), Errno> {
+    Ok(())
+}
 
-    pub(super) fn halts_before_death(&mut self, _: c_int, _: &user_regs_struct) -> bool {
-        false
-    }
+pub(super) fn run_or_halt(
+    stepper: &mut Stepper,
+    tracee: Tracee,
+    how: Resumption,
+    _: &mut Pursuit,
+) -> Result<Option<c_int>, TraceError> {
+    stepper.run_to_stop(tracee, how).map(Some)
+}
+
+pub(super) fn halts_at_fault(_: &mut Stepper, _: c_int) -> bool {
+    false
+}
+
+pub(super) fn halts_before_death(_: &mut Stepper, _: c_int, _: &user_regs_struct) -> bool {
+    false
 }

@@ -27,76 +27,75 @@ impl Debuggee {
     pub(super) fn includes(&self, process: &Process) -> bool {
         matches!(self, Self::Chosen(path) if *path == process.executable)
     }
-}
 
-impl Stepper {
-    /// The debuggee's threads with their slots.
-    pub(super) fn debugged_tasks(&self) -> impl Iterator<Item = (usize, &Task)> {
-        let all = self.tasks.iter().map(|(&slot, task)| (slot, task));
-        all.filter(|(_, task)| self.tap().debuggee.includes(&self.processes[&task.process]))
+    /// Its threads with their slots.
+    pub(super) fn tasks<'a>(&self, stepper: &'a Stepper) -> impl Iterator<Item = (usize, &'a Task)> {
+        let all = stepper.tasks.iter().map(|(&slot, task)| (slot, task));
+        all.filter(|(_, task)| self.includes(&stepper.processes[&task.process]))
     }
 
     /// Chooses among the present processes, or else leaves the choice to the next step.
-    pub(super) fn choose_debuggee(&mut self) {
-        let ranked = self.processes.ids().map(|id| ([self.serves(id), self.has_symbols(id)], id));
+    pub(super) fn choose(stepper: &Stepper) -> Self {
+        let ranked = stepper.processes.ids().map(|id| ([serves(stepper, id), has_symbols(stepper, id)], id));
         let best = ranked.filter(|(rank, _)| rank.contains(&true)).max_by_key(|&(rank, id)| (rank, -id));
-        self.tap_mut().debuggee = best.map_or(Debuggee::Wanted(None), |(_, id)| {
-            Debuggee::Chosen(Rc::clone(&self.processes[&id].executable))
-        });
+        best.map_or(Self::Wanted(None), |(_, id)| Self::Chosen(Rc::clone(&stepper.processes[&id].executable)))
     }
 
-    pub(super) fn consider_running_program(&mut self) {
-        let path = Rc::clone(&self.process().executable);
-        if matches!(&self.tap().debuggee, Debuggee::Wanted(last) if last.as_ref() != Some(&path)) {
-            let has_symbols = self.has_symbols(self.task().process);
-            self.tap_mut().debuggee =
-                if has_symbols { Debuggee::Chosen(path) } else { Debuggee::Wanted(Some(path)) };
-        }
+    /// The new choice, if one is wanted and the running program has not been examined.
+    pub(super) fn after_running_program(&self, stepper: &Stepper) -> Option<Self> {
+        let path = Rc::clone(&stepper.process().executable);
+        matches!(self, Self::Wanted(last) if last.as_ref() != Some(&path)).then(|| {
+            if has_symbols(stepper, stepper.task().process) {
+                Self::Chosen(path)
+            } else {
+                Self::Wanted(Some(path))
+            }
+        })
     }
 
     /// Completes the sentence "The server ..." for the user, once the debuggee has a thread.
-    pub(super) fn invitation(&self, address: SocketAddr) -> String {
-        let (_, task) = self.debugged_tasks().next().expect("GDB is invited at a halt");
+    pub(super) fn invitation(&self, stepper: &Stepper, address: SocketAddr) -> String {
+        let (_, task) = self.tasks(stepper).next().expect("GDB is invited at a halt");
         // GDB loads the printers for C++'s containers only with a library from its own machine.
-        let setup = if !self.has_root() && self.needs_cpp_library(task).unwrap_or(false) {
+        let setup = if !stepper.has_root() && needs_cpp_library(stepper, task).unwrap_or(false) {
             LOCAL_LIBRARIES
         } else {
             ""
         };
-        let program = self.processes[&task.process].executable.to_string_lossy();
+        let program = stepper.processes[&task.process].executable.to_string_lossy();
         format!(
             "waits for a debugger on {address}, in {}. Run this, set breakpoints and type `continue`:\n    \
              gdb -ex 'target remote {address}'{setup}",
             program.escape_debug()
         )
     }
+}
 
-    fn needs_cpp_library(&self, task: &Task) -> io::Result<bool> {
-        let mut head = Vec::new();
-        File::open(self.executable_of(task.tracee).0)?.take(HEAD_BYTES).read_to_end(&mut head)?;
-        Ok(head.split(|&byte| byte == 0).any(|name| name.starts_with(b"libstdc++.so")))
-    }
+fn needs_cpp_library(stepper: &Stepper, task: &Task) -> io::Result<bool> {
+    let mut head = Vec::new();
+    File::open(stepper.executable_of(task.tracee).0)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(head.split(|&byte| byte == 0).any(|name| name.starts_with(b"libstdc++.so")))
+}
 
-    /// Whether a process has a port, or waits for its standard input.
-    fn serves(&self, id: i32) -> bool {
-        let is_port = |status: net::Status| {
-            status.state == net::State::Listen || status.protocol == Protocol::Udp && status.peer.is_none()
-        };
-        let reads = |slot| match &self.tasks[&slot].state {
-            State::Waiting(wait) => matches!(wait.until, Until::Input(_)),
-            _ => false,
-        };
-        let mut files = self.descriptors.of(self.processes[&id].tracee);
-        self.slots_of(id).any(reads)
-            || files.any(|(_, file)| matches!(file, open_files::File::Socket(it) if is_port(it.status())))
-    }
+/// Whether a process has a port, or waits for its standard input.
+fn serves(stepper: &Stepper, id: i32) -> bool {
+    let is_port = |status: net::Status| {
+        status.state == net::State::Listen || status.protocol == Protocol::Udp && status.peer.is_none()
+    };
+    let reads = |slot| match &stepper.tasks[&slot].state {
+        State::Waiting(wait) => matches!(wait.until, Until::Input(_)),
+        _ => false,
+    };
+    let mut files = stepper.descriptors.of(stepper.processes[&id].tracee);
+    stepper.slots_of(id).any(reads)
+        || files.any(|(_, file)| matches!(file, open_files::File::Socket(it) if is_port(it.status())))
+}
 
-    /// Distributions strip their shells and tools. An interpreter's symbols say nothing about the program.
-    fn has_symbols(&self, id: i32) -> bool {
-        !self.slots_of(id).any(|slot| self.shared.slot(slot).is_interpreted.get())
-            && File::open(self.executable_of(self.processes[&id].tracee).0)
-                .is_ok_and(|it| has_symbol_table(&it))
-    }
+/// Distributions strip their shells and tools. An interpreter's symbols say nothing about the program.
+fn has_symbols(stepper: &Stepper, id: i32) -> bool {
+    !stepper.slots_of(id).any(|slot| stepper.shared.slot(slot).is_interpreted.get())
+        && File::open(stepper.executable_of(stepper.processes[&id].tracee).0)
+            .is_ok_and(|it| has_symbol_table(&it))
 }
 
 /// See `elf(5)`.

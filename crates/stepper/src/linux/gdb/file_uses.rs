@@ -10,14 +10,25 @@ use std::os::fd::RawFd;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use super::answers::Tape;
+use crate::Files;
+use crate::host::ProcessIds;
 use crate::host::call::Call;
 use crate::host::paths::{self, Target};
 use crate::host::procfs::{self, Procfs};
-use crate::host::tracee::Errno;
-use crate::linux::Stepper;
+use crate::host::tracee::{Errno, Tracee};
+use crate::host::view::View;
 use crate::linux::calls::{opening, requests};
 use crate::linux::setup::is_generated;
 use crate::linux::storage::FileUse;
+
+/// Looks at a use of a file before it happens. Each check returns the use's effect, and fails only in a replay.
+pub(super) struct Screen<'a> {
+    pub(super) tape: &'a Tape,
+    pub(super) stretch: u64,
+    pub(super) view: &'a View,
+    pub(super) files: &'a Files,
+}
 
 /// A use of one of the machine's files that no replay may repeat.
 pub(super) struct Effect {
@@ -55,62 +66,63 @@ impl Effect {
     }
 }
 
-impl Stepper {
-    /// Call this before the running thread uses a descriptor. It fails only in a replay.
-    pub(in crate::linux) fn screen_descriptor(&mut self, number: RawFd, kind: FileUse) -> Result<(), Errno> {
-        if !self.is_tapped() {
-            return Ok(());
-        }
-        let link = self.task().tracee.proc_path(&format!("fd/{number}"));
-        let (Ok(real), Ok(metadata)) = (fs::read_link(&link), link.metadata()) else { return Ok(()) };
+impl Screen<'_> {
+    pub(super) fn descriptor(
+        &self,
+        tracee: Tracee,
+        number: RawFd,
+        kind: FileUse,
+    ) -> Result<Option<Effect>, Errno> {
+        let link = tracee.proc_path(&format!("fd/{number}"));
+        let (Ok(real), Ok(metadata)) = (fs::read_link(&link), link.metadata()) else { return Ok(None) };
         if kind == FileUse::Read || kind == FileUse::SharedMapping && !procfs::is_open_for_writing(&link) {
             self.compare_version(&real, Some(&metadata));
         } else if metadata.nlink() > 0 && (kind == FileUse::Lock || !metadata.file_type().is_char_device()) {
-            return self.screen_effect(&real, kind);
+            return self.effect(&real, kind);
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// The same for a call on names or attributes that the kernel is about to run.
-    pub(in crate::linux) fn screen_targets(&mut self, call: &Call, targets: &[Target]) -> Result<(), Errno> {
-        if !self.is_tapped() {
-            return Ok(());
-        }
+    /// For a call on names or attributes that the kernel is about to run.
+    pub(super) fn targets(
+        &self,
+        call: &Call,
+        ids: &dyn ProcessIds,
+        targets: &[Target],
+    ) -> Result<Option<Effect>, Errno> {
+        let mut latest = None;
         for Target { file, .. } in targets.iter().filter(|it| it.file.entry.is_none()) {
             let is_in_proc = file.real.starts_with("/proc");
             let real = if is_in_proc {
-                fs::read_link(Procfs { call, ids: &*self }.for_supervisor(&file.real)).unwrap_or_default()
+                fs::read_link(Procfs { call, ids }.for_supervisor(&file.real)).unwrap_or_default()
             } else {
                 file.real.clone()
             };
             let metadata = real.symlink_metadata().ok();
             if file.is_writable && changes(call, metadata.as_ref()) {
-                self.screen_effect(&real, FileUse::Change)?;
+                latest = self.effect(&real, FileUse::Change)?.or(latest);
             } else if !is_in_proc && self.is_on_machine(&real) {
                 self.compare_version(&real, metadata.as_ref());
             }
         }
-        Ok(())
+        Ok(latest)
     }
 
-    /// The same for anything but a read of a real path.
-    pub(in crate::linux) fn screen_effect(&mut self, real: &Path, kind: FileUse) -> Result<(), Errno> {
-        if !self.is_tapped() || !self.is_on_machine(real) {
-            return Ok(());
+    /// For anything but a read of a real path.
+    pub(super) fn effect(&self, real: &Path, kind: FileUse) -> Result<Option<Effect>, Errno> {
+        if !self.is_on_machine(real) {
+            return Ok(None);
         }
-        let effect = Effect { shown: self.host.shown(real), kind };
-        let tap = self.tap_mut();
-        if !tap.tape.is_recording {
-            tap.tape.diverge(|| effect.describe());
+        let effect = Effect { shown: self.view.shown(real), kind };
+        if !self.tape.is_recording {
+            self.tape.diverge(|| effect.describe());
             return Err(Errno(libc::EROFS));
-        } else if !tap.effect.as_ref().is_some_and(Effect::is_lasting) {
-            tap.effect = Some(effect);
         }
-        Ok(())
+        Ok(Some(effect))
     }
 
     fn compare_version(&self, real: &Path, metadata: Option<&Metadata>) {
-        let own = self.storage.files.table().version_of(real);
+        let own = self.files.table().version_of(real);
         let version = match metadata {
             None => Version::Missing,
             Some(it) if !it.is_file() || it.nlink() == 0 => Version::Untracked,
@@ -121,10 +133,10 @@ impl Stepper {
             },
             Some(_) => own.map_or(Version::Untracked, Version::Own),
         };
-        self.tap().tape.compare((self.stretch_number(), version), || {
+        self.tape.compare((self.stretch, version), || {
             format!(
                 "it does not find {} as the run did",
-                self.host.shown(real).to_string_lossy().escape_debug()
+                self.view.shown(real).to_string_lossy().escape_debug()
             )
         });
     }
@@ -135,7 +147,7 @@ impl Stepper {
             && !["/proc", "/sys"].iter().any(|it| real.starts_with(it))
             && !real.as_os_str().as_encoded_bytes().ends_with(crate::files::DELETED.as_bytes())
             && !is_generated(real)
-            && self.storage.files.table().inode_of(real).is_none()
+            && self.files.table().inode_of(real).is_none()
     }
 }
 

@@ -20,64 +20,62 @@ impl Thread {
     }
 }
 
-impl Stepper {
-    /// Runs a thread of a copy up to a signal, which is SIGTRAP after a step or at a breakpoint.
-    pub(super) fn run_function(
-        &mut self,
-        thread: &mut Thread,
-        breakpoints: &SortedSet<u64>,
-        steps: bool,
-        link: &mut Link,
-    ) -> Result<c_int, TraceError> {
-        let tracee = thread.tracee;
-        self.shared.context_address.set(0);
-        arch::set_vectors(tracee, &thread.registers.vectors);
-        self.insist(call::leave_kernel(tracee, thread.registers.general))?;
-        let inserted = Inserted::at(tracee, breakpoints.iter().copied().filter(|_| !steps));
-        self.watchdog.begin(&self.program.cancel, self.program.stall_limit, self.shared.mapping());
-        let signal = self.run_to_signal(thread, steps, link);
-        self.watchdog.idle();
-        inserted.remove(tracee);
-        let signal = signal?;
-        if signal == libc::SIGTRAP {
-            inserted.rewind(tracee);
-        }
-        let mut general = tracee.registers().ok_or(TraceError::Died)?;
-        thread.registers = Registers { general, vectors: arch::vectors(tracee) };
-        // The function returns to a breakpoint on the stack, which is not executable.
-        let has_returned = signal == libc::SIGSEGV && breakpoints.contains(call::pc(&mut general));
-        Ok(if has_returned { libc::SIGTRAP } else { signal })
+/// Runs a thread of a copy up to a signal, which is SIGTRAP after a step or at a breakpoint.
+pub(super) fn run(
+    copy: &mut Stepper,
+    thread: &mut Thread,
+    breakpoints: &SortedSet<u64>,
+    steps: bool,
+    link: &mut Link,
+) -> Result<c_int, TraceError> {
+    let tracee = thread.tracee;
+    copy.shared.context_address.set(0);
+    arch::set_vectors(tracee, &thread.registers.vectors);
+    copy.insist(call::leave_kernel(tracee, thread.registers.general))?;
+    let inserted = Inserted::at(tracee, breakpoints.iter().copied().filter(|_| !steps));
+    copy.watchdog.begin(&copy.program.cancel, copy.program.stall_limit, copy.shared.mapping());
+    let signal = run_to_signal(copy, thread, steps, link);
+    copy.watchdog.idle();
+    inserted.remove(tracee);
+    let signal = signal?;
+    if signal == libc::SIGTRAP {
+        inserted.rewind(tracee);
     }
+    let mut general = tracee.registers().ok_or(TraceError::Died)?;
+    thread.registers = Registers { general, vectors: arch::vectors(tracee) };
+    // The function returns to a breakpoint on the stack, which is not executable.
+    let has_returned = signal == libc::SIGSEGV && breakpoints.contains(call::pc(&mut general));
+    Ok(if has_returned { libc::SIGTRAP } else { signal })
+}
 
-    fn run_to_signal(
-        &mut self,
-        &Thread { tracee, .. }: &Thread,
-        steps: bool,
-        link: &mut Link,
-    ) -> Result<c_int, TraceError> {
-        let mut refusals = 0;
-        while refusals < REFUSALS_MAX {
-            if link.is_interrupted() {
-                return Ok(libc::SIGINT);
-            }
-            self.watchdog.watch(tracee, SLICE);
-            if steps {
-                tracee.single_step();
-            } else {
-                tracee.resume(0);
-            }
-            let status = self.next_stop(tracee)?;
-            let mut registers = tracee.registers().ok_or(TraceError::Died)?;
-            if status >> 16 == libc::PTRACE_EVENT_SECCOMP {
-                refusals += u32::from(!answer(&Call { tracee, process: tracee, registers }, link));
-            } else if status >> 8 == libc::SIGSEGV && self.emulate_instruction(tracee, &mut registers) {
-                tracee.set_registers(&registers);
-            } else if status >> 8 != libc::SIGSTOP {
-                return Ok(libc::WSTOPSIG(status));
-            }
+fn run_to_signal(
+    copy: &mut Stepper,
+    &Thread { tracee, .. }: &Thread,
+    steps: bool,
+    link: &mut Link,
+) -> Result<c_int, TraceError> {
+    let mut refusals = 0;
+    while refusals < REFUSALS_MAX {
+        if link.is_interrupted() {
+            return Ok(libc::SIGINT);
         }
-        Ok(libc::SIGSYS)
+        copy.watchdog.watch(tracee, SLICE);
+        if steps {
+            tracee.single_step();
+        } else {
+            tracee.resume(0);
+        }
+        let status = copy.next_stop(tracee)?;
+        let mut registers = tracee.registers().ok_or(TraceError::Died)?;
+        if status >> 16 == libc::PTRACE_EVENT_SECCOMP {
+            refusals += u32::from(!answer(&Call { tracee, process: tracee, registers }, link));
+        } else if status >> 8 == libc::SIGSEGV && copy.emulate_instruction(tracee, &mut registers) {
+            tracee.set_registers(&registers);
+        } else if status >> 8 != libc::SIGSTOP {
+            return Ok(libc::WSTOPSIG(status));
+        }
     }
+    Ok(libc::SIGSYS)
 }
 
 /// Returns false if the call is refused.

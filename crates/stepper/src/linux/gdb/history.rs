@@ -12,9 +12,9 @@ use std::time::Duration;
 use ovid_sorted::SortedMap;
 
 use super::answers::{Answers, Tape, hash};
+use super::driver::{self, Outcome, real_now};
 use super::file_uses::Effect;
 use super::position::{Event, Position};
-use super::tap::{Outcome, real_now};
 use crate::linux::Stepper;
 use crate::net::Network;
 use crate::{Error, Files, Purpose, Step};
@@ -75,7 +75,7 @@ impl History {
     pub(super) fn begin(live: &mut Stepper) -> Self {
         let tape = Rc::new(Tape::recording(live.stack.network.clone()));
         live.stack.intercept(Box::new(Rc::clone(&tape)));
-        live.add_tap(&tape);
+        driver::add_tap(live, &tape);
         Self {
             tape,
             inputs: VecDeque::new(),
@@ -159,7 +159,7 @@ impl History {
         };
         let files = frozen.storage.files.restore()?;
         let (mut stepper, tape) = copy(frozen, Purpose::Restoring, files)?;
-        stepper.add_tap(&tape);
+        driver::add_tap(&mut stepper, &tape);
         Ok(Some(Replay { stepper, tape, input, is_in_step: false }))
     }
 
@@ -167,7 +167,7 @@ impl History {
     pub(super) fn advance(&mut self, replay: &mut Replay) -> io::Result<Progress> {
         let Replay { stepper, tape, input, is_in_step } = replay;
         if !*is_in_step {
-            if stepper.halts_between_turns() {
+            if driver::halts_between_turns(stepper) {
                 return Ok(Progress::Halted);
             }
             self.consider_saving(stepper, *input);
@@ -185,7 +185,7 @@ impl History {
                 if !std::mem::replace(is_in_step, true) {
                     stepper.begin_step(now_ns);
                 }
-                let outcome = stepper.proceed();
+                let outcome = driver::proceed(stepper);
                 check_replay(stepper)?;
                 match outcome {
                     Outcome::Halted => return Ok(Progress::Halted),

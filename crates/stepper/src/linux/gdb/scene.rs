@@ -9,6 +9,7 @@ use std::rc::Rc;
 use libc::user_regs_struct;
 use ovid_sorted::SortedMap;
 
+use super::field::Field;
 use super::machine;
 use crate::files::PAGE;
 use crate::host::call::{self, Call};
@@ -48,20 +49,11 @@ pub(super) struct Registers {
     pub(super) vectors: [u64; VECTOR_WORDS],
 }
 
-/// Where some bytes of GDB's packet are in the general registers followed by the vectors.
-#[derive(Clone, Copy)]
-pub(super) struct Field {
-    pub(super) offset: usize,
-    pub(super) bytes: usize,
-    /// The zeros that follow them in the packet.
-    pub(super) padding: usize,
-}
-
 impl Scene {
     /// `None` if the debuggee has no thread. If `focus` does not exist, the oldest thread is selected.
     pub(super) fn of(stepper: &Stepper, focus: i32) -> Option<Self> {
         let mut threads = Vec::new();
-        for (slot, task) in stepper.debugged_tasks() {
+        for (slot, task) in stepper.tap().debuggee.tasks(stepper) {
             let is_running = slot == stepper.current && stepper.tap().is_in_turn();
             let general = if is_running { task.tracee.registers()? } else { stepper.saved_registers(slot) };
             let vectors = if stepper.processes[&task.process].loaded == Some(slot) {
@@ -82,16 +74,11 @@ impl Scene {
         }
         threads.sort_by_key(|it| (it.id != focus, it.id));
         let process = &stepper.processes[&threads.first()?.process];
-        let mut originals = SortedMap::new();
-        for id in stepper.processes.ids() {
-            let replaced = stepper.processes[&id].places.iter().flat_map(|it| it.replaced_code());
-            originals.extend(replaced.map(|(address, byte)| ((id, address), byte)));
-        }
         Some(Self {
             threads,
             writes: SortedMap::new(),
             has_assignment: false,
-            originals,
+            originals: stepper.observers.replaced_code().into_iter().collect(),
             executable: Rc::clone(&process.executable),
             now_ns: stepper.shared.clock.now(),
             auxiliary_vector: process.auxiliary_vector.clone(),
@@ -209,16 +196,6 @@ impl Registers {
             .chain(&self.vectors)
             .flat_map(|word| word.to_le_bytes())
             .collect()
-    }
-}
-
-impl Field {
-    pub(super) fn general(offset: usize, bytes: usize) -> Self {
-        Self { offset, bytes, padding: 0 }
-    }
-
-    pub(super) fn vector(offset: usize, bytes: usize) -> Self {
-        Self::general(size_of::<user_regs_struct>() + offset, bytes)
     }
 }
 

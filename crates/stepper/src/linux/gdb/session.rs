@@ -18,6 +18,7 @@ use super::reverse::{Found, Search, Trail};
 use super::scene::Scene;
 use super::stub::{Request, Stub, tid_of};
 use super::tap::{Arrivals, Wants};
+use super::{driver, functions};
 use crate::DebugPort;
 use crate::host::call;
 use crate::linux::{Stepper, arch};
@@ -102,15 +103,15 @@ impl Session {
         history.consider_saving_present(live);
         let stops = match self {
             Self::Listening(..) => {
-                live.choose_debuggee();
+                live.tap_mut().debuggee = Debuggee::choose(live);
                 live.tap_mut().wants.arrivals = Arrivals::FromStretch(0);
                 true
             }
             Self::Connected(client, _) => client.link.is_interrupted(),
             Self::Passive | Self::Over => false,
         };
-        if stops && live.debugged_tasks().next().is_some() {
-            live.halt_between_steps();
+        if stops && live.tap().debuggee.tasks(live).next().is_some() {
+            driver::halt_between_steps(live);
             self.stop(live, history, INTERRUPT);
         }
     }
@@ -129,7 +130,7 @@ impl Session {
     fn stop(&mut self, live: &mut Stepper, history: &mut History, stop: Stop) {
         let (served, tell) = match std::mem::replace(self, Self::Over) {
             Self::Listening(port, tell) => {
-                tell(&live.invitation(port.address()));
+                tell(&live.tap().debuggee.invitation(live, port.address()));
                 (Client::accept(&port, live, history), tell)
             }
             Self::Connected(mut client, tell) => (client.visit(live, history, stop).map(|()| client), tell),
@@ -185,7 +186,7 @@ impl Client {
     fn stop_at_halt(&mut self, stepper: &Stepper) -> Option<Stop> {
         let tap = stepper.tap();
         let request = &mut self.stub.request;
-        if request.stepping.is_some_and(|id| stepper.debugged_tasks().all(|(_, it)| it.id != id)) {
+        if request.stepping.is_some_and(|id| tap.debuggee.tasks(stepper).all(|(_, it)| it.id != id)) {
             *request = Request::default();
         }
         let is_stepping = request.stepping == Some(tap.thread);
@@ -298,14 +299,14 @@ impl Visit<'_> {
             Some(copy) => copy,
             None => copy.insert(self.search(|search| search.seek(&here, &here))?),
         };
-        copy.stepper.remove_tap();
+        driver::remove_tap(&mut copy.stepper);
         let Client { link, stub, focus, .. } = &mut *self.client;
         let scene = stub.scene.as_mut().expect("a call is pending");
         scene.move_to(&copy.stepper)?;
         let thread = scene.threads.iter_mut().find(|it| it.is_calling()).expect("a call is pending");
         *focus = thread.id;
         let steps = stub.request.stepping == Some(thread.id);
-        match copy.stepper.run_function(thread, &stub.breakpoints, steps, link) {
+        match functions::run(&mut copy.stepper, thread, &stub.breakpoints, steps, link) {
             Ok(libc::SIGTRAP)
                 if !steps && stub.breakpoints.contains(call::pc(&mut thread.registers.general)) =>
             {
@@ -363,8 +364,10 @@ impl Visit<'_> {
                     }
                 }
                 Ok(Progress::BetweenSteps) => {
-                    if self.client.link.is_interrupted() && stepper.debugged_tasks().next().is_some() {
-                        replay.stepper.halt_between_steps();
+                    if self.client.link.is_interrupted()
+                        && stepper.tap().debuggee.tasks(stepper).next().is_some()
+                    {
+                        driver::halt_between_steps(&mut replay.stepper);
                         break INTERRUPT;
                     }
                 }

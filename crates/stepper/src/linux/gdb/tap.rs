@@ -6,10 +6,11 @@
 //! a single step finds them. For that reason, a thread arrives at an instruction only once the stepper has
 //! removed its own breakpoint from it.
 
+use std::ops::ControlFlow;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use libc::{c_int, user_regs_struct};
+use libc::c_int;
 use ovid_sorted::{SortedMap, SortedSet};
 
 use super::answers::Tape;
@@ -21,12 +22,10 @@ use super::traps::{self, Inserted, Traps, WATCHES_MAX};
 use crate::host::call;
 use crate::host::injection::BOUNDARY;
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
+use crate::linux::processes::Processes;
 use crate::linux::spinning::Pursuit;
 use crate::linux::switching::is_in_guest;
-use crate::linux::trace_error::TraceError;
 use crate::linux::tracing::Resumption;
-use crate::{Error, Step};
 
 #[derive(Default)]
 pub(super) struct Tap {
@@ -68,9 +67,13 @@ pub(super) enum Arrivals {
     FromStretch(u64),
 }
 
-pub(super) enum Outcome {
-    Halted,
-    Finished(Box<Result<Step, Error>>),
+/// The breakpoints with which a thread runs to its next stop.
+pub(super) struct Armed {
+    pub(super) inserted: Inserted,
+    /// Whether it takes a single step instead.
+    pub(super) steps: bool,
+    process: i32,
+    pc: Option<u64>,
 }
 
 #[derive(Default)]
@@ -95,13 +98,154 @@ enum Fault {
     Shown(c_int),
 }
 
-enum Suspended {
+pub(super) enum Suspended {
     Turn(Pursuit),
     /// The running thread's process dies of this signal next.
     Death(c_int),
 }
 
 impl Tap {
+    pub(super) fn new(tape: &Rc<Tape>) -> Self {
+        Self { tape: Rc::clone(tape), ..Self::default() }
+    }
+
+    /// Clears the debug registers of the processes.
+    pub(super) fn remove(self, processes: &Processes) {
+        for (id, mut traps) in self.traps {
+            if let Some(process) = processes.get(id) {
+                traps.watch(process.tracee, Vec::new());
+            }
+        }
+    }
+
+    pub(super) fn note_effect(&mut self, effect: Effect) {
+        if !self.effect.as_ref().is_some_and(Effect::is_lasting) {
+            self.effect = Some(effect);
+        }
+    }
+
+    pub(super) fn enter_stretch(&mut self, number: u64) {
+        if self.stretch.number != number {
+            self.stretch = Stretch { number, ..Stretch::default() };
+        }
+    }
+
+    /// Notes that the running thread is at the entry of a call.
+    pub(super) fn enter_call(&mut self) {
+        self.stretch.is_between_instructions = false;
+    }
+
+    /// The signal of a fault that GDB has seen, and that the program has yet to get.
+    pub(super) fn shown_fault(&self) -> Option<c_int> {
+        if let Fault::Shown(signal) = self.stretch.fault { Some(signal) } else { None }
+    }
+
+    /// Halts if an event is due, and keeps the pursuit. Otherwise returns the address of the next
+    /// instruction, unless another's breakpoint is there.
+    pub(super) fn halt_if_due(
+        &mut self,
+        tracee: Tracee,
+        pursuit: &mut Pursuit,
+    ) -> ControlFlow<(), Option<u64>> {
+        let pc = tracee.registers().map(|mut it| *call::pc(&mut it));
+        self.stretch.arrived_at.take_if(|it| Some(*it) != pc);
+        let pc = pc.filter(|&it| !traps::is_breakpoint(tracee, it));
+        let Some(event) = self.take_event(pc) else { return ControlFlow::Continue(pc) };
+        self.halt_at(event);
+        pursuit.restore(tracee);
+        self.suspended = Some(Suspended::Turn(std::mem::take(pursuit)));
+        ControlFlow::Break(())
+    }
+
+    pub(super) fn halts_at_fault(&mut self, signal: c_int) -> bool {
+        let halts = matches!(std::mem::take(&mut self.stretch.fault), Fault::None);
+        if halts {
+            self.stretch.fault = Fault::Found(signal);
+        }
+        halts
+    }
+
+    pub(super) fn halt_before_death(&mut self, signal: c_int) {
+        self.halt_at(Event::Signal(signal));
+        self.suspended = Some(Suspended::Death(signal));
+    }
+
+    pub(super) fn halts_between_turns(&mut self, stretch: u64) -> bool {
+        self.enter_stretch(stretch);
+        let has_halted = self.position.stretch == stretch && self.position.event() == Some(Event::TurnEnd);
+        let halts = !has_halted && self.is_wanted(Event::TurnEnd);
+        if halts {
+            self.halt_at(Event::TurnEnd);
+        }
+        halts
+    }
+
+    pub(super) fn halt_between_steps(&mut self, stretch: u64) {
+        self.enter_stretch(stretch);
+        self.halt_at(Event::TurnEnd);
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.suspended.is_some()
+    }
+
+    /// What the latest halt has interrupted, which must now continue.
+    pub(super) fn resume(&mut self) -> Option<Suspended> {
+        self.suspended.take()
+    }
+
+    /// The cost of a halt does not count as the thread's work. The watchdog then never finds a loop that halts
+    /// in each round, so the number of halts takes its place.
+    pub(super) fn count_halt(&mut self, tracee: Tracee, pursuit: &mut Pursuit) {
+        let stretch = &mut self.stretch;
+        stretch.halts += 1;
+        if stretch.halts > 4 * stretch.halts_at_probe + HALTS_BEFORE_PROBE
+            && stretch.arrived_at.is_some()
+            && matches!(stretch.fault, Fault::None)
+            && !tracee.registers().is_some_and(is_in_guest)
+        {
+            stretch.halts_at_probe = stretch.halts;
+            pursuit.suspect_loop();
+        }
+    }
+
+    pub(super) fn insert_traps(
+        &mut self,
+        process: i32,
+        tracee: Tracee,
+        pc: Option<u64>,
+        how: Resumption,
+    ) -> Armed {
+        let addresses = self.arm(process, tracee, pc, how);
+        let steps = addresses.is_none();
+        Armed { inserted: Inserted::at(tracee, addresses.unwrap_or_default()), steps, process, pc }
+    }
+
+    /// Call this at the next stop. Returns whether only the tap needs it.
+    pub(super) fn remove_traps(
+        &mut self,
+        armed: Armed,
+        tracee: Tracee,
+        how: Resumption,
+        status: c_int,
+    ) -> bool {
+        let Armed { inserted, steps, process, pc } = armed;
+        inserted.remove(tracee);
+        let stretch = &mut self.stretch;
+        stretch.is_between_instructions = status >> 16 == 0 && status >> 8 != BOUNDARY;
+        if status >> 8 != libc::SIGTRAP {
+            return false;
+        }
+        stretch.accesses = self.traps[&process].take_hits(tracee);
+        stretch.arrived_at.take_if(|_| steps && pc.is_some());
+        how != Resumption::Step && (steps || !stretch.accesses.is_empty() || inserted.rewind(tracee))
+    }
+
+    /// Call this instead if the process has died or executed a program.
+    pub(super) fn forget_traps(&mut self, process: i32) {
+        self.traps.remove(&process);
+    }
+
     /// Whether the running thread's general registers are in the CPU.
     pub(super) fn is_in_turn(&self) -> bool {
         matches!(self.suspended, Some(Suspended::Turn(_)))
@@ -183,215 +327,6 @@ impl Tap {
             }
         }
     }
-}
-
-impl Stepper {
-    pub(in crate::linux) fn is_tapped(&self) -> bool {
-        self.debugging.tap.is_some()
-    }
-
-    /// Like [`Self::run_to_stop`], but after a halt it keeps the pursuit and returns `None`.
-    pub(in crate::linux) fn run_or_halt(
-        &mut self,
-        tracee: Tracee,
-        how: Resumption,
-        pursuit: &mut Pursuit,
-    ) -> Result<Option<c_int>, TraceError> {
-        if !self.runs_debuggee() {
-            return self.run_to_stop(tracee, how).map(Some);
-        }
-        if let Fault::Shown(signal) = self.tap().stretch.fault {
-            return Ok(Some(libc::W_STOPCODE(signal)));
-        }
-        if self.process().is_at_entry {
-            self.tap_mut().stretch.is_between_instructions = false;
-        }
-        loop {
-            let pc = tracee.registers().map(|mut it| *call::pc(&mut it));
-            let tap = self.tap_mut();
-            tap.stretch.arrived_at.take_if(|it| Some(*it) != pc);
-            let pc = pc.filter(|&it| !traps::is_breakpoint(tracee, it));
-            if let Some(event) = tap.take_event(pc) {
-                tap.halt_at(event);
-                pursuit.restore(tracee);
-                tap.suspended = Some(Suspended::Turn(std::mem::take(pursuit)));
-                return Ok(None);
-            }
-            if let Some(status) = self.run_with_traps(tracee, pc, how)? {
-                return Ok(Some(status));
-            }
-        }
-    }
-
-    /// Whether the running thread's fault must wait. Its stop is then reported again after the halt.
-    pub(in crate::linux) fn halts_at_fault(&mut self, signal: c_int) -> bool {
-        let halts =
-            self.runs_debuggee() && matches!(std::mem::take(&mut self.tap_mut().stretch.fault), Fault::None);
-        if halts {
-            self.tap_mut().stretch.fault = Fault::Found(signal);
-        }
-        halts
-    }
-
-    /// Whether the tap takes over killing the running thread's process, which it does after a halt.
-    pub(in crate::linux) fn halts_before_death(
-        &mut self,
-        signal: c_int,
-        registers: &user_regs_struct,
-    ) -> bool {
-        let halts = self.runs_debuggee();
-        if halts {
-            self.save_registers(self.current, registers);
-            self.tap_mut().halt_at(Event::Signal(signal));
-            self.tap_mut().suspended = Some(Suspended::Death(signal));
-        }
-        halts
-    }
-
-    /// Continues a step that has begun.
-    pub(super) fn proceed(&mut self) -> Outcome {
-        let began = real_now();
-        self.watchdog.begin(&self.program.cancel, self.program.stall_limit, self.shared.mapping());
-        match self.tap_mut().suspended.take() {
-            Some(Suspended::Turn(pursuit)) => self.continue_turn(pursuit),
-            Some(Suspended::Death(signal)) => self.kill_process(self.task().process, signal),
-            None => {}
-        }
-        let outcome = loop {
-            if self.tap().suspended.is_some() || self.halts_between_turns() {
-                self.watchdog.idle();
-                break Outcome::Halted;
-            }
-            if let Some(result) = self.continue_step() {
-                break Outcome::Finished(Box::new(result));
-            }
-        };
-        self.tap_mut().work += began.elapsed();
-        outcome
-    }
-
-    pub(super) fn halts_between_turns(&mut self) -> bool {
-        let number = self.enter_stretch();
-        let tap = self.tap_mut();
-        let has_halted = tap.position.stretch == number && tap.position.event() == Some(Event::TurnEnd);
-        let halts = !has_halted && tap.is_wanted(Event::TurnEnd);
-        if halts {
-            tap.halt_at(Event::TurnEnd);
-        }
-        halts
-    }
-
-    pub(super) fn halt_between_steps(&mut self) {
-        self.enter_stretch();
-        self.tap_mut().halt_at(Event::TurnEnd);
-    }
-
-    pub(super) fn stretch_number(&self) -> u64 {
-        self.shared.mapping().calls().wrapping_add(self.shared.turns.get())
-    }
-
-    pub(super) fn tap(&self) -> &Tap {
-        self.debugging.tap.as_ref().expect("a program that GDB can show has a tap")
-    }
-
-    pub(super) fn tap_mut(&mut self) -> &mut Tap {
-        self.debugging.tap.as_mut().expect("a program that GDB can show has a tap")
-    }
-
-    pub(super) fn add_tap(&mut self, tape: &Rc<Tape>) {
-        self.debugging.tap = Some(Box::new(Tap { tape: Rc::clone(tape), ..Tap::default() }));
-    }
-
-    pub(super) fn remove_tap(&mut self) {
-        for (id, mut traps) in self.debugging.tap.take().into_iter().flat_map(|tap| tap.traps) {
-            if let Some(process) = self.processes.get(id) {
-                traps.watch(process.tracee, Vec::new());
-            }
-        }
-    }
-
-    fn enter_stretch(&mut self) -> u64 {
-        let number = self.stretch_number();
-        if self.tap().stretch.number != number {
-            self.tap_mut().stretch = Stretch { number, ..Stretch::default() };
-        }
-        number
-    }
-
-    /// Whether the running thread is one of the debuggee's. If so, the tap is brought up to date.
-    fn runs_debuggee(&mut self) -> bool {
-        if !self.is_tapped() {
-            return false;
-        }
-        self.consider_running_program();
-        let is_included = self.tap().debuggee.includes(self.process());
-        if is_included {
-            self.enter_stretch();
-            self.tap_mut().thread = self.task().id;
-        }
-        is_included
-    }
-
-    fn continue_turn(&mut self, mut pursuit: Pursuit) {
-        let tracee = self.task().tracee;
-        // The cost of a halt must not count as the thread's work. The watchdog then never finds a loop that
-        // halts in each round, so the number of halts takes its place.
-        self.watchdog.watch(tracee, self.slice_of(self.task().spin));
-        let stretch = &mut self.tap_mut().stretch;
-        stretch.halts += 1;
-        if stretch.halts > 4 * stretch.halts_at_probe + HALTS_BEFORE_PROBE
-            && stretch.arrived_at.is_some()
-            && matches!(stretch.fault, Fault::None)
-            && !tracee.registers().is_some_and(is_in_guest)
-        {
-            stretch.halts_at_probe = stretch.halts;
-            pursuit.suspect_loop();
-        }
-        if let Err(error) = self.follow(tracee, pursuit, true) {
-            log::debug!("stepper: turn cut short after a halt: {error}");
-        }
-    }
-
-    /// Runs the thread to its next stop. Returns the status, unless only the tap needs that stop.
-    fn run_with_traps(
-        &mut self,
-        tracee: Tracee,
-        pc: Option<u64>,
-        how: Resumption,
-    ) -> Result<Option<c_int>, TraceError> {
-        let process = self.task().process;
-        let memory = self.shared.slot(self.current).memory.get();
-        let addresses = self.tap_mut().arm(process, tracee, pc, how);
-        let steps = addresses.is_none();
-        let inserted = Inserted::at(tracee, addresses.unwrap_or_default());
-        let status = match self.run_to_stop(tracee, if steps { Resumption::Step } else { how }) {
-            Ok(status) if status >> 16 != libc::PTRACE_EVENT_EXEC => status,
-            result => {
-                // After `vfork`, the breakpoints stay behind in the parent's memory.
-                if let Some(owner) = self.processes.get(memory).filter(|_| memory != process) {
-                    inserted.remove(owner.tracee);
-                }
-                self.tap_mut().traps.remove(&process);
-                return result.map(Some);
-            }
-        };
-        inserted.remove(tracee);
-        let Tap { stretch, traps, .. } = self.tap_mut();
-        stretch.is_between_instructions = status >> 16 == 0 && status >> 8 != BOUNDARY;
-        if status >> 8 != libc::SIGTRAP {
-            return Ok(Some(status));
-        }
-        stretch.accesses = traps[&process].take_hits(tracee);
-        stretch.arrived_at.take_if(|_| steps && pc.is_some());
-        let is_own =
-            how != Resumption::Step && (steps || !stretch.accesses.is_empty() || inserted.rewind(tracee));
-        Ok((!is_own).then_some(status))
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "it only decides when to take a snapshot")]
-pub(super) fn real_now() -> Instant {
-    Instant::now()
 }
 
 const HALTS_BEFORE_PROBE: u64 = 500;

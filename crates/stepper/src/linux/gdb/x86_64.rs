@@ -4,8 +4,8 @@ use std::mem::offset_of;
 
 use libc::user_regs_struct;
 
+use super::field::Field;
 use super::position::Watch;
-use super::scene::Field;
 use crate::host::tracee::Tracee;
 
 /// The registers of GDB's default description for Linux, in its order.

@@ -15,7 +15,7 @@ use super::instructions::Place;
 use crate::Focus;
 use crate::host::tracee::Tracee;
 use crate::linux::arch;
-use crate::linux::preemption::{Trap, Visit};
+use crate::linux::visits::{Trap, Visit};
 use crate::shared::random::Random;
 
 #[derive(Clone)]

@@ -5,6 +5,7 @@
 //! stepper sets it again, so a loop without system calls soon stops counting, and can be recognised as idle.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 
 use libc::user_regs_struct;
@@ -12,11 +13,10 @@ use ovid_sorted::{SortedMap, SortedSet};
 
 use super::hotspot::{self, HotSpot};
 use super::python::{self, Python};
-use super::read_word;
+use super::{Table, read_word};
 use crate::Focus;
 use crate::host::tracee::Tracee;
-use crate::linux::Stepper;
-use crate::linux::preemption::{Trap, Visit};
+use crate::linux::visits::{Trap, Visit};
 use crate::shared::BASE;
 use crate::shared::random::Random;
 
@@ -28,8 +28,15 @@ pub(super) enum Interpreter {
     HotSpot(Rc<HotSpot>),
 }
 
-/// The address of a table, and its handler for each opcode.
-pub(super) type Table = (u64, [u64; 256]);
+/// The code for an interpreter's stubs, and the tables that lead to them.
+#[derive(Clone)]
+pub(super) struct Stubs {
+    interpreter: Interpreter,
+    code: Vec<u8>,
+    /// The opcode and the handler of each stub.
+    handlers: Vec<(u8, u64)>,
+    tables: Vec<Table>,
+}
 
 #[derive(Clone)]
 pub(super) struct Counters {
@@ -101,43 +108,46 @@ impl Interpreter {
     }
 }
 
-impl Counters {
-    pub(super) fn install(
-        stepper: &mut Stepper,
-        tracee: Tracee,
-        interpreter: Interpreter,
-        tables: &[Table],
-    ) -> Option<Self> {
-        let (mut code, mut stubs, mut tables) = (Vec::new(), Vec::new(), tables.to_vec());
+impl Stubs {
+    /// `None` if there are too many.
+    pub(super) fn new(interpreter: Interpreter, mut tables: Vec<Table>) -> Option<Self> {
+        let (mut code, mut handlers) = (Vec::new(), Vec::new());
         for (opcode, entry) in tables.iter_mut().flat_map(|(_, entries)| (0..=u8::MAX).zip(entries)) {
             let Some(stub) = interpreter.stub(opcode, *entry) else { continue };
-            stubs.push((opcode, *entry));
+            handlers.push((opcode, *entry));
             // All stubs end at a multiple of their size, so their traps are at the same offset.
-            code.resize(stubs.len() * STUB_BYTES as usize - stub.len(), 0);
+            code.resize(handlers.len() * STUB_BYTES as usize - stub.len(), 0);
             *entry = STUBS + code.len() as u64;
             code.extend(stub);
         }
+        (code.len() as u64 <= HISTORY - STUBS).then_some(Self { interpreter, code, handlers, tables })
+    }
+
+    pub(super) fn name(&self) -> &'static str {
+        self.interpreter.name()
+    }
+
+    /// The addresses of the stubs and their counters.
+    pub(super) fn memory(&self) -> Range<u64> {
+        let is_python = matches!(self.interpreter, Interpreter::Python(_));
+        STUBS..COUNTERS + 2 * if is_python { PYTHON_COUNTERS } else { JAVA_COUNTERS }
+    }
+
+    /// Call this when the process has the memory.
+    pub(super) fn install(self, tracee: Tracee, seed: u64, focus: Option<Focus>) -> Option<Counters> {
+        let Self { interpreter, code, handlers, tables } = self;
         let is_python = matches!(interpreter, Interpreter::Python(_));
-        let bytes = COUNTERS - STUBS + 2 * if is_python { PYTHON_COUNTERS } else { JAVA_COUNTERS };
-        let access = (libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC) as u64;
-        let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE) as u64;
-        let address = stepper.inject(tracee, libc::SYS_mmap, &[STUBS, bytes, access, flags]).ok()?;
-        if address != STUBS || code.len() as u64 > HISTORY - STUBS {
-            stepper.try_inject(tracee, libc::SYS_munmap, &[address, bytes]);
-            return None;
-        }
-        stepper.try_inject(tracee, libc::SYS_madvise, &[STUBS, bytes, libc::MADV_NOHUGEPAGE as u64]);
-        let counters = Self {
+        let counters = Counters {
             interpreter,
-            stubs: stubs.into(),
-            seed: stepper.holds.random.number(),
+            stubs: handlers.into(),
+            seed,
             visits: SortedMap::new(),
             resting: VecDeque::new(),
             recent: VecDeque::new(),
             provoked: SortedSet::new(),
             methods: SortedSet::new(),
             methods_with_places: 0,
-            focus: stepper.holds.focus(),
+            focus,
             focused: SortedSet::new(),
             spent: SortedMap::new(),
         };
@@ -153,7 +163,9 @@ impl Counters {
         }
         Some(counters)
     }
+}
 
+impl Counters {
     /// Returns how many counters were set.
     pub(super) fn arm(&mut self, tracee: Tracee, count_max: u64) -> u64 {
         let count = self.resting.len().min(count_max as usize);

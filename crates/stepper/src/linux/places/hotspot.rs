@@ -8,9 +8,8 @@ use std::ops::Range;
 use libc::user_regs_struct;
 use ovid_sorted::{SortedMap, SortedSet};
 
-use super::dispatch::Table;
 use super::elf::Loaded;
-use super::{describe, read_text, read_word};
+use super::{Table, describe, read_text, read_word};
 use crate::host::tracee::Tracee;
 
 pub(super) struct HotSpot {

@@ -1,8 +1,10 @@
 //! The holds at the places of a [`Focus`].
 
-use super::{BRIEF_NS, Holds, LONG_NS, Visit};
+use super::{BRIEF_NS, Holds, LONG_NS};
 use crate::Focus;
-use crate::linux::Stepper;
+use crate::host::tracee::Tracee;
+use crate::linux::threads::ThreadTable;
+use crate::linux::visits::Visit;
 
 impl Holds {
     pub(in crate::linux) fn focus(&self) -> Option<Focus> {
@@ -17,25 +19,36 @@ impl Holds {
             duration_ns
         }
     }
-}
 
-impl Stepper {
+    pub(in crate::linux) fn arm_focus(&mut self, threads: ThreadTable<'_>, process: i32, tracee: Tracee) {
+        if self.is_focus_due(threads)
+            && let Some(places) = self.places.get_mut(&process)
+        {
+            places.arm_focus(tracee, &self.random);
+        }
+    }
+
     /// Whether a hold in the focus could begin now. Otherwise its places would trap in vain.
-    pub(in crate::linux) fn is_focus_due(&self) -> bool {
-        self.holds.focus().is_some()
-            && self.holds.held.is_empty()
-            && self.holds.left_ns(self.shared.clock.now(), true) >= self.holds.longest_ns().unwrap_or(0) / 4
+    fn is_focus_due(&self, threads: ThreadTable<'_>) -> bool {
+        self.focus().is_some()
+            && self.held.is_empty()
+            && self.left_ns(threads.now_ns(), true) >= self.longest_ns().unwrap_or(0) / 4
     }
 
     /// A rival that reaches the same lines during a hold should mostly overtake the thread.
-    pub(super) fn consider_focused_hold(&mut self, visit: Visit, focus: Focus) -> bool {
-        let random = &self.holds.random;
-        if !random.one_in(focus.odds * if self.is_focus_due() { 1 } else { 8 }) {
+    pub(super) fn consider_focused_hold(
+        &mut self,
+        threads: ThreadTable<'_>,
+        visit: Visit,
+        focus: Focus,
+    ) -> bool {
+        let random = &self.random;
+        if !random.one_in(focus.odds * if self.is_focus_due(threads) { 1 } else { 8 }) {
             return false;
         }
-        let left_ns = self.holds.left_ns(self.shared.clock.now(), true);
+        let left_ns = self.left_ns(threads.now_ns(), true);
         let duration_ns = if random.one_in(2) { left_ns } else { random.spread(LONG_NS).min(left_ns) };
-        self.begin_hold(visit, self.holds.fit_to_focus(duration_ns));
+        self.begin_hold(threads, visit, self.fit_to_focus(duration_ns));
         true
     }
 }

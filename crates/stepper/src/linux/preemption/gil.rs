@@ -1,7 +1,8 @@
 //! Makes a held Python thread give up the interpreter's lock, by the interpreter's own protocol.
 
-use super::Visit;
-use crate::linux::Stepper;
+use super::Holds;
+use crate::linux::threads::ThreadTable;
+use crate::linux::visits::Visit;
 use crate::shared::Phase;
 
 /// How far a held thread has come in giving up the GIL.
@@ -14,14 +15,14 @@ pub(super) enum Handover {
     Requested,
 }
 
-impl Stepper {
+impl Holds {
     /// Advances the handover of a GIL before a thread is chosen.
-    pub(in crate::linux) fn hand_over_gil(&mut self) {
-        let Some((&slot, held)) = self.holds.held.iter().find(|(_, held)| held.gil.is_some()) else { return };
-        let now_ns = self.shared.clock.now();
-        let thread = self.shared.slot(slot);
-        let next = match (held.gil, self.gil_waiter(slot, &held.visit)) {
-            _ if now_ns >= held.during_ns.end => return self.end_hold(slot),
+    pub(in crate::linux) fn hand_over_gil(&mut self, threads: ThreadTable<'_>) {
+        let Some((&slot, held)) = self.held.iter().find(|(_, held)| held.gil.is_some()) else { return };
+        let now_ns = threads.now_ns();
+        let thread = threads.shared.slot(slot);
+        let next = match (held.gil, gil_waiter(threads, slot, &held.visit)) {
+            _ if now_ns >= held.during_ns.end => return self.end_hold(threads, slot),
             (Some(Handover::Requested), _) => {
                 let has_switched = held.visit.gil.contains(&thread.futex.get().address);
                 if thread.phase.get() == Phase::RETURNING && has_switched {
@@ -29,24 +30,24 @@ impl Stepper {
                 }
                 return;
             }
-            (Some(Handover::Awaited(left)), Some(waiter)) if self.shared.next_due() > now_ns => {
-                self.shared.slot(if left == 0 { slot } else { waiter }).due_ns.set(0);
+            (Some(Handover::Awaited(left)), Some(waiter)) if threads.shared.next_due() > now_ns => {
+                threads.shared.slot(if left == 0 { slot } else { waiter }).due_ns.set(0);
                 left.checked_sub(1).map_or(Handover::Requested, Handover::Awaited)
             }
             _ => return,
         };
-        self.holds.held.get_mut(&slot).expect("it was just found").gil = Some(next);
+        self.held.get_mut(&slot).expect("it was just found").gil = Some(next);
     }
+}
 
-    /// A thread that waits for the GIL of the one in `slot`.
-    pub(super) fn gil_waiter(&self, slot: usize, visit: &Visit) -> Option<usize> {
-        self.slots_of(self.tasks[&slot].process).find(|&other| {
-            let thread = self.shared.slot(other);
-            thread.phase.get() == Phase::ON_FUTEX
-                && thread.due_ns.get() <= self.shared.clock.now() + GIL_WAIT_NS_MAX
-                && visit.gil.contains(&thread.futex.get().address)
-        })
-    }
+/// A thread that waits for the GIL of the one in `slot`.
+pub(super) fn gil_waiter(threads: ThreadTable<'_>, slot: usize, visit: &Visit) -> Option<usize> {
+    threads.slots_of(threads[slot].process).find(|&other| {
+        let thread = threads.shared.slot(other);
+        thread.phase.get() == Phase::ON_FUTEX
+            && thread.due_ns.get() <= threads.now_ns() + GIL_WAIT_NS_MAX
+            && visit.gil.contains(&thread.futex.get().address)
+    })
 }
 
 /// The default switch interval with a late wake-up. A program that has chosen a longer one keeps it.

@@ -3,10 +3,10 @@
 //! A hold inside a critical section only makes the rivals queue for the lock. The race, if there is one, is
 //! in the few instructions after the unlock. Following the thread there makes the whole section its window.
 
-use super::{BRIEF_NS, Held, LONG_NS, Visit};
+use super::{BRIEF_NS, Held, Holds, LONG_NS};
 use crate::host::call::Call;
-use crate::linux::Stepper;
-use crate::linux::threads::State;
+use crate::linux::threads::{State, ThreadTable};
+use crate::linux::visits::Visit;
 use crate::shared::Phase;
 
 /// A thread during whose hold a rival has begun to wait.
@@ -16,62 +16,60 @@ pub(super) struct Contended {
     visit: Visit,
 }
 
-impl Stepper {
+impl Holds {
     /// Call this at the end of a hold.
-    pub(super) fn await_unlock(&mut self, slot: usize, held: Held) {
+    pub(super) fn await_unlock(&mut self, threads: ThreadTable<'_>, slot: usize, held: Held) {
         let has_queued = |other: usize| {
-            let thread = self.shared.slot(other);
+            let thread = threads.shared.slot(other);
             thread.phase.get() == Phase::ON_FUTEX
-                && held.others_ns.get(&self.tasks[&other].id) != Some(&thread.cpu_ns.get())
+                && held.others_ns.get(&threads[other].id) != Some(&thread.cpu_ns.get())
         };
-        let is_contended =
-            self.slots_of(self.tasks[&slot].process).any(|other| other != slot && has_queued(other));
+        let is_contended = threads.rivals_of(slot).any(has_queued);
         if is_contended && held.visit.is_own && held.visit.wakes < WAKES_MAX {
-            let until_ns = self.shared.clock.now() + SECTION_NS_MAX;
-            self.holds.contended.insert(self.tasks[&slot].id, Contended { until_ns, visit: held.visit });
+            let until_ns = threads.now_ns() + SECTION_NS_MAX;
+            self.contended.insert(threads[slot].id, Contended { until_ns, visit: held.visit });
         }
     }
 
     /// Whether the guest must leave the running thread's calls to the stepper.
-    pub(in crate::linux) fn may_hold_at_unlock(&self) -> bool {
-        let is_current = |it: &Contended| self.shared.clock.now() < it.until_ns;
-        self.holds.is_held(self.current)
-            || !self.holds.contended.is_empty()
-                && self.holds.contended.get(&self.task().id).is_some_and(is_current)
+    pub(in crate::linux) fn may_hold_at_unlock(&self, threads: ThreadTable<'_>) -> bool {
+        let is_current = |it: &Contended| threads.now_ns() < it.until_ns;
+        self.is_held(threads.current)
+            || !self.contended.is_empty() && self.contended.get(&threads.running().id).is_some_and(is_current)
     }
 
     /// Call this when the running thread begins to wait. It has then left its section, unless it only needs
     /// the GIL or the disk.
-    pub(in crate::linux) fn note_wait(&mut self) {
-        let (id, thread) = (self.task().id, self.shared.thread());
-        let Some(contended) = self.holds.contended.get(&id) else { return };
+    pub(in crate::linux) fn note_wait(&mut self, threads: ThreadTable<'_>) {
+        let (id, thread) = (threads.running().id, threads.shared.thread());
+        let Some(contended) = self.contended.get(&id) else { return };
         let is_idle = thread.phase.get() == Phase::ON_FUTEX
             && !contended.visit.gil.contains(&thread.futex.get().address);
-        if is_idle || matches!(self.task().state, State::Waiting(_)) {
-            self.holds.contended.remove(&id);
+        if is_idle || matches!(threads.running().state, State::Waiting(_)) {
+            self.contended.remove(&id);
         }
     }
 
     /// Begins a hold if the call has woken the rival.
-    pub(super) fn holds_at_unlock(&mut self, call: &Call, result: i64) -> bool {
+    pub(super) fn holds_at_unlock(&mut self, threads: ThreadTable<'_>, call: &Call, result: i64) -> bool {
         if call.number() != libc::SYS_futex || result <= 0 {
             return false;
         }
-        let (id, now_ns) = (self.task().id, self.shared.clock.now());
-        self.holds.contended.retain(|_, it| now_ns < it.until_ns);
-        let Some(contended) = self.holds.contended.get(&id) else { return false };
+        let (id, now_ns) = (threads.running().id, threads.now_ns());
+        self.contended.retain(|_, it| now_ns < it.until_ns);
+        let Some(contended) = self.contended.get(&id) else { return false };
         if contended.visit.gil.contains(&call.arguments()[0]) {
             return false;
         }
-        let Contended { visit, .. } = self.holds.contended.remove(&id).expect("it was just found");
-        let duration_ns =
-            self.holds.random.spread(BRIEF_NS.end..LONG_NS.end).min(self.holds.left_ns(now_ns, true));
-        if duration_ns < BRIEF_NS.start || self.holds.is_handing_over() {
+        let Contended { visit, .. } = self.contended.remove(&id).expect("it was just found");
+        let duration_ns = self.random.spread(BRIEF_NS.end..LONG_NS.end).min(self.left_ns(now_ns, true));
+        if duration_ns < BRIEF_NS.start || self.is_handing_over() {
             return false;
         }
         self.begin_hold(
+            threads,
             Visit { wakes: visit.wakes + 1, update: None, ..visit },
-            self.holds.fit_to_focus(duration_ns),
+            self.fit_to_focus(duration_ns),
         );
         true
     }

@@ -23,7 +23,6 @@ use crate::linux::calls::options::{FILTERS, PRIVILEGED};
 use crate::linux::calls::sockets::FLAGS;
 use crate::linux::calls::transfers::not_a_socket;
 use crate::linux::open_files::Channel;
-use crate::linux::storage::FileUse;
 use crate::shared::clock::TICK_NS;
 
 impl Stepper {
@@ -197,7 +196,7 @@ impl Stepper {
         } else if self.has_root() {
             return Err(if file.real.exists() { Errno::ADDRINUSE } else { Errno::NOENT });
         }
-        self.screen_effect(&file.real, FileUse::Change)?;
+        self.on_file_change(&file.real)?;
         // Binding the placeholder creates the file with the program's rights, and keeps its inode in use.
         self.host.enter(call, &self.ids);
         let result = self.complete(call).ok_or(Errno(libc::ESRCH))?;

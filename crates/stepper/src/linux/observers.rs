@@ -1,0 +1,139 @@
+//! The only interface between the emulated kernel and the parts that watch or steer a run: the holds of
+//! [`preemption`](super::preemption), the debuggers' [`agents`](super::agents), [`gdb`](super::gdb) and the
+//! [`call_log`](super::call_log).
+//!
+//! The scheduler, the tracing loop and the handlers report [`events`], and ask [`Observers`] the questions in
+//! this file. They name no observer. The caller's [`controls`] also arrive here.
+//!
+//! Holds, agents and the log never see the [`Stepper`]. They get a [`ThreadTable`], and return what they need
+//! from the scheduler as a value. GDB is the exception, because it also takes and replays steps.
+//!
+//! **Invariant.** An observer that is not in use takes no virtual time and draws no random number.
+
+mod controls;
+mod events;
+
+use super::Stepper;
+use super::agents::{self, Agents};
+use super::call_log::CallLog;
+use super::gdb::Debugging;
+use super::preemption::Holds;
+use super::threads::ThreadTable;
+use crate::host::call::Call;
+use crate::{Program, Step};
+
+pub(super) struct Observers {
+    holds: Holds,
+    agents: Agents,
+    /// `None` unless `Program::logs_calls` is set.
+    call_log: Option<CallLog>,
+    /// Only [`gdb`](super::gdb) can see inside.
+    pub(super) debugging: Debugging,
+}
+
+impl Observers {
+    pub(super) fn new(program: &Program) -> Self {
+        Self {
+            holds: Holds::new(!program.seed),
+            agents: Agents::default(),
+            call_log: program.logs_calls.then(CallLog::default),
+            debugging: Debugging::default(),
+        }
+    }
+
+    /// No debugger is connected to a copy.
+    pub(super) fn duplicate(&self) -> Self {
+        Self {
+            holds: self.holds.clone(),
+            agents: self.agents.duplicate(),
+            call_log: self.call_log.clone(),
+            debugging: Debugging::default(),
+        }
+    }
+
+    pub(super) fn reseed(&mut self, seed: u64) {
+        self.holds.reseed(!seed);
+    }
+
+    /// Adds what has been observed to the result of a step.
+    pub(super) fn report(&mut self, step: Step) -> Step {
+        let (holds, hold_count) = self.holds.end_step();
+        let calls = self.call_log.as_mut().map(|log| log.take_lines(step.now_ns)).unwrap_or_default();
+        Step { holds, hold_count, calls, ..step }
+    }
+
+    /// Whether a thread has been stopped between two instructions, or before its call returns.
+    pub(super) fn delays(&self, slot: usize) -> bool {
+        self.holds.is_held(slot)
+    }
+
+    /// When the next thread is due.
+    pub(super) fn next_due(&self, threads: ThreadTable<'_>) -> u64 {
+        if self.agents.is_steady() { self.agents.next_due(threads) } else { threads.shared.next_due() }
+    }
+
+    /// Whether the guest must leave each choice of a thread to the stepper.
+    pub(super) fn need_every_turn(&self) -> bool {
+        self.holds.is_handing_over()
+    }
+
+    /// Whether the guest must leave each call of the running thread to the stepper.
+    pub(super) fn need_every_call(&self, threads: ThreadTable<'_>) -> bool {
+        self.call_log.is_some()
+            || self.debugging.is_tapped()
+            || self.holds.may_hold_at_unlock(threads)
+            || self.agents.is_steady()
+    }
+
+    /// Whether the results of the calls that the kernel runs are wanted.
+    pub(super) fn need_results(&self) -> bool {
+        self.call_log.is_some()
+    }
+
+    /// Whether a thread must stop at the next boundary of its call.
+    pub(super) fn need_boundary(&self, slot: usize) -> bool {
+        self.call_log.as_ref().is_some_and(|log| log.awaits_kernel(slot))
+    }
+
+    /// Whether the program's code must not be patched.
+    pub(super) fn need_original_code(&self) -> bool {
+        self.debugging.is_tapped()
+    }
+
+    /// Whether each change between two steps is kept for a replay.
+    pub(super) fn need_inputs(&self) -> bool {
+        self.debugging.is_tapped()
+    }
+
+    /// Whether the program may open sockets even if it is no server.
+    pub(super) fn need_sockets(&self) -> bool {
+        self.agents.is_loaded()
+    }
+
+    /// Whether no time may pass in this step.
+    pub(super) fn stop_time(&self) -> bool {
+        self.agents.is_serving()
+    }
+
+    /// Whether the running thread makes a call only for a debugger, so that it must not change the schedule.
+    pub(super) fn own_call(&self, threads: ThreadTable<'_>, call: &Call) -> bool {
+        agents::is_request(call) || call.number() == libc::SYS_close && self.agents.is_importing_pdb(threads)
+    }
+
+    /// Whether a thread works for a debugger, so that its output is no part of the run.
+    pub(super) fn own_thread(&self, slot: usize) -> bool {
+        self.agents.is_helper(slot)
+    }
+
+    /// The process and the address of each breakpoint for holds, and the byte that it replaces.
+    #[cfg(feature = "gdb")]
+    pub(super) fn replaced_code(&self) -> Vec<((i32, u64), u8)> {
+        self.holds.replaced_code()
+    }
+}
+
+impl Stepper {
+    fn observed(&mut self) -> (&mut Observers, ThreadTable<'_>) {
+        (&mut self.observers, ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current })
+    }
+}

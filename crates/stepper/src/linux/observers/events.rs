@@ -1,0 +1,369 @@
+//! The events that the observers hear of, in the order of a step. Each passes on only what an observer needs,
+//! and carries out what it asks for.
+
+use std::ops::Range;
+use std::os::fd::RawFd;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use libc::{c_int, user_regs_struct};
+
+use crate::host::call::{self, Call};
+use crate::host::paths::Target;
+use crate::host::tracee::{Errno, Tracee};
+use crate::linux::agents::{self, Answer, Choice};
+use crate::linux::places::Places;
+use crate::linux::preemption::{Verdict, must_keep_places};
+use crate::linux::spinning::Pursuit;
+use crate::linux::storage::FileUse;
+use crate::linux::threads::{Action, ThreadTable, Turn};
+use crate::linux::trace_error::TraceError;
+use crate::linux::tracing::Resumption;
+use crate::linux::visits::Errand;
+use crate::linux::{Stepper, gdb};
+use crate::{Error, Step};
+
+/// Steps and turns.
+impl Stepper {
+    /// Returns the result of the step if an observer has taken it in the stepper's place.
+    pub(in crate::linux) fn on_step_requested(&mut self, now_ns: u64) -> Option<Result<Step, Error>> {
+        gdb::step(self, now_ns)
+    }
+
+    pub(in crate::linux) fn on_step_begins(&mut self) {
+        let (observers, threads) = self.observed();
+        let (processes, provokes) = observers.holds.begin_step(threads);
+        for process in processes {
+            tend_places(self, process);
+            if provokes {
+                let (observers, threads) = self.observed();
+                observers.holds.provoke(threads, process);
+            }
+        }
+    }
+
+    /// The waits are up to date, and a thread is about to be chosen.
+    pub(in crate::linux) fn on_choice_begins(&mut self) {
+        let (observers, threads) = self.observed();
+        observers.holds.hand_over_gil(threads);
+    }
+
+    /// No signal decides the choice. Returns the thread that runs next, if any can.
+    pub(in crate::linux) fn on_free_choice(&mut self) -> Option<usize> {
+        if self.observers.agents.is_steady() { pick_steadily(self) } else { self.shared.pick() }
+    }
+
+    /// A thread that is new or has been delayed is about to get a turn.
+    pub(in crate::linux) fn on_release(&mut self, slot: usize, is_signalled: bool) {
+        let next = *call::pc(&mut self.saved_registers(slot));
+        let (observers, threads) = self.observed();
+        if observers.holds.release(threads, slot, next, is_signalled) {
+            tend_places(self, self.tasks[&slot].process);
+        }
+    }
+
+    /// The running thread may be another one than before.
+    pub(in crate::linux) fn on_switch(&mut self) {
+        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
+        self.observers.agents.adopt_role(threads, &mut self.entropy);
+    }
+
+    /// The running thread's turn ends at a call.
+    pub(in crate::linux) fn on_yield(&mut self) {
+        let (observers, threads) = self.observed();
+        observers.holds.note_wait(threads);
+    }
+}
+
+/// The stops of the running thread.
+impl Stepper {
+    /// Runs the thread to its next stop, and returns the status. If it halts for a debugger instead, that
+    /// keeps the pursuit and continues the turn later.
+    pub(in crate::linux) fn on_resumption(
+        &mut self,
+        tracee: Tracee,
+        how: Resumption,
+        pursuit: &mut Pursuit,
+    ) -> Result<Option<c_int>, TraceError> {
+        gdb::run_or_halt(self, tracee, how, pursuit)
+    }
+
+    /// Returns whether only an observer needs the stop.
+    pub(in crate::linux) fn on_stop(&mut self, tracee: Tracee, status: c_int) -> bool {
+        let Some(log) = &mut self.observers.call_log else { return false };
+        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
+        log.note_stop(threads, &self.host, tracee, status)
+    }
+
+    /// Handles a stop for SIGTRAP, if an observer has caused it.
+    pub(in crate::linux) fn on_trap(&mut self, tracee: Tracee) -> Result<Option<Turn>, TraceError> {
+        let (observers, threads) = self.observed();
+        let Some((registers, verdict)) = observers.holds.reach_place(threads, tracee) else {
+            return Ok(None);
+        };
+        let is_held = match verdict {
+            Verdict::Continues => false,
+            Verdict::Held => true,
+            Verdict::Open(visit) => {
+                // Whether a rival is known to be ready must not depend on how many stops the guest has saved.
+                self.progress.is_kernel_due = false;
+                self.update_waits();
+                let (observers, threads) = self.observed();
+                observers.holds.weigh_rivals(threads, visit)
+            }
+        };
+        if is_held {
+            self.save_registers(self.current, &registers);
+            return Ok(Some(Turn::Ends));
+        }
+        self.insist(tracee.set_registers(&registers))?;
+        Ok(Some(Turn::Continues))
+    }
+
+    /// Returns whether the fault must wait. Its stop is then reported again.
+    pub(in crate::linux) fn on_fault(&mut self, signal: c_int) -> bool {
+        gdb::halts_at_fault(self, signal)
+    }
+
+    /// Returns whether an observer takes over killing the thread's process.
+    pub(in crate::linux) fn on_fatal_signal(&mut self, signal: c_int, registers: &user_regs_struct) -> bool {
+        gdb::halts_before_death(self, signal, registers)
+    }
+
+    /// The thread is about to run its own code, even if its call has not returned.
+    pub(in crate::linux) fn on_user_code(&mut self) {
+        if let Some(log) = &mut self.observers.call_log {
+            log.abandon(self.current, self.shared.clock.now());
+        }
+    }
+}
+
+/// The calls of the running thread.
+impl Stepper {
+    pub(in crate::linux) fn on_call_entered(&mut self, call: &Call) {
+        let (observers, threads) = self.observed();
+        if let Some(log) = &mut observers.call_log {
+            log.begin(threads, call);
+        }
+    }
+
+    /// Returns whether the thread keeps its turn at the call, unless that is left to the scheduler.
+    pub(in crate::linux) fn on_admission(&mut self, call: &Call) -> Option<bool> {
+        self.observers.agents.is_steady().then(|| {
+            let is_full = self.streams.is_full();
+            let (observers, threads) = self.observed();
+            observers.agents.admit(threads, call, is_full)
+        })
+    }
+
+    /// Answers a call that is addressed to an observer.
+    pub(in crate::linux) fn on_call_admitted(&mut self, call: &Call) -> Option<Result<Action, Errno>> {
+        agents::is_request(call).then(|| answer_agent(self, call))
+    }
+
+    /// The stepper has the call's result. Returns whether the turn ends before the thread gets it.
+    pub(in crate::linux) fn on_call_answered(&mut self, call: &Call, result: i64) -> bool {
+        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
+        let is_held = self.observers.holds.holds_after(threads, &self.descriptors, call, result);
+        if is_held {
+            self.save_registers(self.current, &call.registers);
+        }
+        is_held
+    }
+
+    /// The call's result comes from the kernel, which may already have run it.
+    pub(in crate::linux) fn on_call_passed(&mut self, tracee: Tracee) {
+        let is_due = self.observers.need_results() && self.process_of(tracee).is_ok_and(|it| it.is_at_entry);
+        let has_late_entry = self.host.has_late_entry;
+        let (observers, threads) = self.observed();
+        match &mut observers.call_log {
+            Some(log) if is_due => log.await_kernel(threads.current, has_late_entry),
+            Some(log) => log.end_in_kernel(threads, tracee),
+            None => {}
+        }
+    }
+
+    pub(in crate::linux) fn on_call_returns(&mut self, tracee: Tracee, result: i64) {
+        let (observers, threads) = self.observed();
+        if let Some(log) = &mut observers.call_log {
+            log.end(threads, tracee, result);
+        }
+    }
+}
+
+/// The running thread is about to use a file. An observer can make its call fail.
+impl Stepper {
+    /// Returns the real file to open instead of `name`, if any.
+    pub(in crate::linux) fn on_open(&mut self, name: &[u8]) -> Result<Option<PathBuf>, Errno> {
+        let language = self.process().language;
+        let threads = ThreadTable { shared: &self.shared, tasks: &self.tasks, current: self.current };
+        self.observers.agents.redirect_import(threads, language, &self.private, name)
+    }
+
+    pub(in crate::linux) fn on_descriptor_use(&mut self, number: RawFd, kind: FileUse) -> Result<(), Errno> {
+        gdb::screen_descriptor(self, number, kind)
+    }
+
+    /// For a call on names or attributes that the kernel is about to run.
+    pub(in crate::linux) fn on_path_use(&mut self, call: &Call, targets: &[Target]) -> Result<(), Errno> {
+        gdb::screen_targets(self, call, targets)
+    }
+
+    /// For any other change to a real path.
+    pub(in crate::linux) fn on_file_change(&mut self, real: &Path) -> Result<(), Errno> {
+        gdb::screen_change(self, real)
+    }
+}
+
+/// The lives of threads and programs.
+impl Stepper {
+    /// The running thread has created the thread or the process in `slot`.
+    pub(in crate::linux) fn on_clone(&mut self, slot: usize) {
+        let (parent, child) = (self.task().process, self.tasks[&slot].process);
+        if parent == child {
+            self.observers.agents.add_thread(self.current, slot);
+        } else {
+            self.observers.holds.inherit_places(parent, child);
+        }
+    }
+
+    /// The running thread has named itself.
+    pub(in crate::linux) fn on_thread_named(&mut self) {
+        let (observers, threads) = self.observed();
+        if observers.agents.recognize_helper(threads) {
+            self.on_switch();
+        }
+    }
+
+    /// The thread is still in the table.
+    pub(in crate::linux) fn on_thread_exits(&mut self, slot: usize) {
+        let (observers, threads) = self.observed();
+        observers.holds.end_hold(threads, slot);
+        observers.agents.remove_thread(slot);
+        if let Some(log) = &mut observers.call_log {
+            log.abandon(slot, threads.now_ns());
+        }
+    }
+
+    /// A process has died or executed another program, but still has its threads.
+    pub(in crate::linux) fn on_program_ends(&mut self, process: i32) {
+        let (observers, threads) = self.observed();
+        for slot in threads.slots_of(process) {
+            observers.holds.end_hold(threads, slot);
+        }
+        observers.holds.forget_places(process);
+    }
+
+    /// It has lost its threads, apart from one that has executed a program.
+    pub(in crate::linux) fn on_program_ended(&mut self, process: i32) {
+        let (observers, threads) = self.observed();
+        observers.agents.forget_program(threads, process);
+        review_agents(self);
+    }
+
+    /// The running thread is at the first instruction of a program, unless it has died on the way there.
+    pub(in crate::linux) fn on_program_loaded(&mut self) {
+        if self.observers.agents.is_wanted()
+            && self.tasks.contains_key(&self.current)
+            && let Err(error) = add_agent(self)
+        {
+            self.fail(error);
+        }
+    }
+}
+
+/// Moves the places of a process on. None of its threads may be running.
+fn tend_places(stepper: &mut Stepper, process: i32) {
+    let Some(tracee) = stepper.processes.get(process).map(|it| it.tracee) else { return };
+    let holds = &stepper.observers.holds;
+    if must_keep_places(stepper.threads(), process) {
+        return;
+    }
+    if holds.lacks_places(process) {
+        let places = Places::of(tracee, &stepper.host.view, &stepper.executable_of(tracee), holds.focus());
+        stepper.observers.holds.add_places(process, places);
+    }
+    let (observers, threads) = stepper.observed();
+    match observers.holds.arm_places(threads, process, tracee) {
+        Some(Errand::Tell(notice)) => stepper.notice(notice),
+        Some(Errand::Map(memory)) => {
+            let is_mapped = map_exactly(stepper, tracee, memory);
+            stepper.observers.holds.install_places(process, tracee, is_mapped);
+        }
+        None => {}
+    }
+    let (observers, threads) = stepper.observed();
+    observers.holds.arm_focus(threads, process, tracee);
+}
+
+/// Returns false if the addresses are in use.
+fn map_exactly(stepper: &mut Stepper, tracee: Tracee, Range { start, end }: Range<u64>) -> bool {
+    let bytes = end - start;
+    let access = (libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC) as u64;
+    let flags = (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE) as u64;
+    let Ok(address) = stepper.inject(tracee, libc::SYS_mmap, &[start, bytes, access, flags]) else {
+        return false;
+    };
+    if address == start {
+        stepper.try_inject(tracee, libc::SYS_madvise, &[start, bytes, libc::MADV_NOHUGEPAGE as u64]);
+    } else {
+        stepper.try_inject(tracee, libc::SYS_munmap, &[address, bytes]);
+    }
+    address == start
+}
+
+fn pick_steadily(stepper: &mut Stepper) -> Option<usize> {
+    while !stepper.program.cancel.load(Ordering::Relaxed) {
+        let Stepper { observers, shared, tasks, current, watchdog, .. } = stepper;
+        match observers.agents.choose(ThreadTable { shared, tasks, current: *current }, watchdog) {
+            Choice::Run(slot) => return slot,
+            Choice::Advance { duration_ns, then } => {
+                observers.agents.advance(shared, tasks, duration_ns);
+                // The agent's threads must see what the client has sent.
+                stepper.stack.deliver_wakes();
+                stepper.stack.note_news();
+                stepper.update_waits();
+                if then.is_some() {
+                    return then;
+                }
+            }
+        }
+    }
+    stepper.failure = Some(Error::Cancelled);
+    None
+}
+
+fn answer_agent(stepper: &mut Stepper, call: &Call) -> Result<Action, Errno> {
+    stepper.shared.charge_file_call();
+    stepper.watchdog.idle();
+    let (observers, threads) = stepper.observed();
+    match observers.agents.answer(threads, call)? {
+        Answer::Final(action) => return Ok(action),
+        Answer::Granted(Some(notice)) => stepper.notice(notice),
+        Answer::Granted(None) => {}
+    }
+    review_agents(stepper);
+    Ok(Action::Return(0))
+}
+
+fn add_agent(stepper: &mut Stepper) -> Result<(), TraceError> {
+    let (tracee, language) = (stepper.task().tracee, stepper.process().language);
+    let mut registers = stepper.saved_registers(stepper.current);
+    let Some(offer) = stepper.observers.agents.offer(tracee, language, call::sp(&mut registers))? else {
+        return Ok(());
+    };
+    stepper.save_registers(stepper.current, &registers);
+    stepper.insist(call::leave_kernel(tracee, registers))?;
+    let folder = if stepper.is_server { stepper.first_directory() } else { std::env::current_dir()? };
+    let process = stepper.task().process;
+    stepper.observers.agents.confirm(offer, process, folder);
+    review_agents(stepper);
+    Ok(())
+}
+
+/// Holds would disturb the steady schedule.
+fn review_agents(stepper: &mut Stepper) {
+    let Stepper { observers, shared, tasks, current, entropy, .. } = stepper;
+    observers.agents.review(ThreadTable { shared, tasks, current: *current }, entropy);
+    observers.holds.set_suspended(observers.agents.is_steady());
+}

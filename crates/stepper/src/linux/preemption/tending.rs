@@ -1,0 +1,78 @@
+//! Keeps the [`Places`] of each process.
+//!
+//! Tending them takes three steps: [`Holds::arm_places`], the [`Errand`] that this may return, and
+//! [`Holds::arm_focus`].
+
+use super::Holds;
+use crate::host::tracee::Tracee;
+use crate::linux::places::Places;
+use crate::linux::threads::{State, ThreadTable};
+use crate::linux::visits::Errand;
+
+impl Holds {
+    pub(in crate::linux) fn lacks_places(&self, process: i32) -> bool {
+        !self.places.contains_key(&process)
+    }
+
+    pub(in crate::linux) fn add_places(&mut self, process: i32, places: Places) {
+        let old = self.places.insert(process, places);
+        assert!(old.is_none(), "a program's places are found or inherited once");
+    }
+
+    pub(in crate::linux) fn arm_places(
+        &mut self,
+        threads: ThreadTable<'_>,
+        process: i32,
+        tracee: Tracee,
+    ) -> Option<Errand> {
+        self.places.get_mut(&process)?.tend(threads, tracee, &self.random)
+    }
+
+    /// Completes an [`Errand::Map`], during which the process may have died.
+    pub(in crate::linux) fn install_places(&mut self, process: i32, tracee: Tracee, is_mapped: bool) {
+        let focus = self.focus();
+        if let Some(places) = self.places.get_mut(&process) {
+            places.install(tracee, is_mapped, &self.random, focus);
+        }
+    }
+
+    pub(in crate::linux) fn provoke(&mut self, threads: ThreadTable<'_>, process: i32) {
+        if !must_keep_places(threads, process)
+            && let Some(slot) = threads.slots_of(process).next()
+            && let Some(places) = self.places.get_mut(&process)
+        {
+            places.provoke(threads[slot].tracee, &self.random);
+        }
+    }
+
+    /// A child has its parent's memory, with the breakpoints.
+    pub(in crate::linux) fn inherit_places(&mut self, parent: i32, child: i32) {
+        if let Some(places) = self.places.get(&parent) {
+            self.add_places(child, places.clone());
+        }
+    }
+
+    pub(in crate::linux) fn forget_places(&mut self, process: i32) {
+        self.places.remove(&process);
+    }
+
+    /// The process and the address of each breakpoint, and the byte that it replaces.
+    #[cfg(feature = "gdb")]
+    pub(in crate::linux) fn replaced_code(&self) -> Vec<((i32, u64), u8)> {
+        let mut originals = Vec::new();
+        for (&id, places) in &self.places {
+            originals.extend(places.replaced_code().into_iter().map(|(address, byte)| ((id, address), byte)));
+        }
+        originals
+    }
+
+    pub(super) fn has_places(&self, process: i32) -> bool {
+        self.places.get(&process).is_some_and(Places::exist)
+    }
+}
+
+/// A trap would make an idle loop look as if it made progress, and the child of a `vfork` may not know the
+/// places.
+pub(in crate::linux) fn must_keep_places(threads: ThreadTable<'_>, process: i32) -> bool {
+    threads.slots_of(process).any(|slot| matches!(threads[slot].state, State::Parked(_) | State::Vforked(_)))
+}

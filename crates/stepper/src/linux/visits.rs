@@ -1,0 +1,50 @@
+//! What the [`places`](super::places) report to the [holds](super::preemption).
+
+#![cfg_attr(
+    not(all(target_arch = "x86_64", feature = "preemption")),
+    expect(dead_code, reason = "there are no places")
+)]
+
+use std::ops::Range;
+
+use crate::Notice;
+
+/// What the stepper must do for the places of a process, which cannot run it or reach the user themselves.
+pub(super) enum Errand {
+    Tell(Notice),
+    /// Map memory for code and data at exactly these addresses.
+    Map(Range<u64>),
+}
+
+/// What a stop for SIGTRAP means.
+pub(super) enum Trap {
+    /// It has nothing to do with the places.
+    Other,
+    /// The thread simply continues.
+    Passed,
+    Place(Visit),
+}
+
+/// A thread at a place where it can be held.
+#[derive(Clone, Default)]
+pub(super) struct Visit {
+    /// The source line, if it is known.
+    pub(super) place: String,
+    /// Whether it counts as the program's own code. A library's gets fewer holds.
+    pub(super) is_own: bool,
+    /// 0 for a rare place. It grows with the square root of the earlier visits.
+    pub(super) familiarity: u64,
+    /// The address and the value of the memory that the next instruction updates without a lock.
+    pub(super) update: Option<(u64, Vec<u8>)>,
+    /// The memory that contains the GIL, if the thread has one.
+    pub(super) gil: Range<u64>,
+    /// How often the thread has woken another one since it was at the place.
+    pub(super) wakes: u8,
+}
+
+impl Visit {
+    /// Whether the place is in the program's own code, and has hardly ever been reached.
+    pub(super) fn is_rare(&self) -> bool {
+        self.is_own && self.familiarity == 0
+    }
+}

@@ -417,12 +417,6 @@ fn a_program_that_tampers_with_the_shared_memory_stays_in_its_host() {
 }
 
 #[test]
-#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-fn exactly_the_handled_calls_have_a_handler() {
-    assert_eq!(Stepper::misclassified_calls(), [""; 0]);
-}
-
-#[test]
 fn java_follows_the_seed() {
     require!(available());
     let folder = tempfile::tempdir().unwrap();

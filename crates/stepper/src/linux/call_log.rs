@@ -19,12 +19,12 @@ use libc::c_int;
 use ovid_sorted::SortedMap;
 
 use self::format::Decoded;
-use super::filter;
 use super::threads::ThreadTable;
+use super::{filter, table};
 use crate::host::Interceptor;
 use crate::host::call::{self, Call};
 use crate::host::injection::BOUNDARY;
-use crate::host::tracee::Tracee;
+use crate::host::tracee::{Errno, Tracee};
 use crate::shared::clock::SECOND_NS;
 
 #[derive(Clone, Default)]
@@ -76,7 +76,7 @@ impl CallLog {
                 if let Some(registers) = tracee.registers() {
                     let call = Call { tracee, process: tracee, registers };
                     self.begin(threads, &call);
-                    if let Some(&(_, errno)) = filter::PROBED.iter().find(|it| it.0 == call.number()) {
+                    if let Some(Errno(errno)) = table::row(call.number()).probe_error() {
                         call.skip(-i64::from(errno));
                         self.end(threads, tracee, -i64::from(errno));
                     } else {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::language::Language;
 use super::open_files::File;
 use super::signals::Info;
+use super::table::{self, Flag};
 use super::threads::{Interest, State, Task, Until, Wait};
 use super::{Stepper, core_file};
 use crate::channels::Side;
@@ -118,7 +119,7 @@ fn describe_wait(wait: &Wait) -> String {
         Until::Exit(_) => "waits for a child process".to_owned(),
         Until::Signal(_) => "waits for a signal".to_owned(),
         Until::Change(_) => "waits for a semaphore or for asynchronous I/O".to_owned(),
-        Until::Channel(_) if super::calls::opening::CALLS.contains(&wait.call.number()) => {
+        Until::Channel(_) if table::row(wait.call.number()).has(Flag::Opening) => {
             "waits for the other end of a named pipe".to_owned()
         }
         Until::Socket { interest: Interest { file: File::Socket(socket), events }, .. } => {

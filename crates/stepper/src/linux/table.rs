@@ -1,9 +1,23 @@
-//! Every system call of Linux, with what virtual time does about it.
+//! Every system call of Linux, with what virtual time does about it. The facts are in [`rows`].
 
-use std::sync::LazyLock;
+pub(super) mod commands;
+mod rows;
 
 use libc::c_long;
-use ovid_sorted::SortedMap;
+
+pub(super) use self::rows::with_rows;
+use crate::errno::Errno;
+
+/// The facts about one call.
+#[derive(Clone, Copy)]
+pub(super) struct Row {
+    /// Empty if no call has the number.
+    pub(super) name: &'static str,
+    /// A letter for each argument, as [`rows`] explains.
+    pub(super) signature: &'static str,
+    pub(super) policy: Policy,
+    flags: &'static [Flag],
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Policy {
@@ -19,130 +33,206 @@ pub(super) enum Policy {
     Refused,
 }
 
-/// A call that is newer than this table is absent.
-pub(super) fn policy(number: c_long) -> Policy {
-    let name = name(number);
-    let group = GROUPS.iter().find(|(_, names)| names.split_whitespace().any(|other| other == name));
-    group.map_or(Policy::Absent, |&(policy, _)| policy)
+/// A call touches the kernel's files, which means that it may change what a `poll` of them finds, unless it
+/// is `Quick`, `Polling` or `Streaming`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flag {
+    /// It stops a thread only so that the stepper can translate or track something.
+    Bookkeeping,
+    /// It touches no file if [`is_quick`](crate::shared::quick::is_quick) holds for its arguments.
+    Quick,
+    /// It waits for files, and touches none.
+    Polling,
+    /// It touches none of the kernel's files if its first argument is a socket or a channel.
+    Streaming,
+    /// It opens a file by its path.
+    Opening,
+    /// It concerns the attributes of the descriptor in its first argument, and has no path.
+    OnDescriptor,
+    /// It is handled in a container, and passed elsewhere.
+    ContainerOnly,
+    /// It is absent or forbidden, and runtimes try it. A container's filter fails it without a stop, so ours
+    /// must too, or it would take time only outside a container. If calls are logged, it fails at the log's
+    /// stop.
+    Probed,
+    /// Its result is an address, which the log hides.
+    GivesAddress,
+    /// It fails all the time in healthy programs, so the log does not point that out.
+    OftenFails,
 }
 
-pub(super) fn passed() -> impl Iterator<Item = c_long> {
-    let groups = GROUPS.iter().filter(|(policy, _)| *policy == Policy::Passed);
-    let names: Vec<_> = groups.flat_map(|(_, names)| names.split_whitespace()).collect();
-    numbered().filter(move |(_, name)| names.contains(name)).map(|(number, _)| number)
+impl Row {
+    pub(super) fn has(&self, flag: Flag) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    /// The error of a call that fails without a notice.
+    pub(super) fn error(&self) -> Option<Errno> {
+        match self.policy {
+            Policy::Absent => Some(Errno(libc::ENOSYS)),
+            Policy::Forbidden => Some(Errno::PERM),
+            Policy::Handled | Policy::Passed | Policy::Refused => None,
+        }
+    }
+
+    /// The error of a call that is [`Flag::Probed`].
+    pub(super) fn probe_error(&self) -> Option<Errno> {
+        self.error().filter(|_| self.has(Flag::Probed))
+    }
+}
+
+/// A call that is newer than this table is absent.
+pub(super) fn row(number: c_long) -> &'static Row {
+    ROWS.get(number as usize).unwrap_or(&UNKNOWN)
+}
+
+/// The calls of this architecture, in the order of their numbers.
+pub(super) fn all() -> impl Iterator<Item = (c_long, &'static Row)> {
+    (0..).zip(&ROWS).filter(|(_, row)| !row.name.is_empty())
 }
 
 pub(super) fn name(number: c_long) -> String {
-    static NAMES: LazyLock<SortedMap<c_long, &str>> = LazyLock::new(|| numbered().collect());
-    NAMES.get(&number).map_or_else(|| format!("number {number}"), |&name| name.to_owned())
+    match row(number).name {
+        "" => format!("number {number}"),
+        name => name.to_owned(),
+    }
 }
 
-fn numbered() -> impl Iterator<Item = (c_long, &'static str)> {
-    (0..).zip(super::arch::CALLS.split_whitespace()).chain((424..).zip(FROM_424.split_whitespace()))
+/// Selects this architecture's number among those of a row.
+macro_rules! number {
+    (_) => {
+        None
+    };
+    ($number:literal) => {
+        Some::<usize>($number)
+    };
+    ($x86_64:tt $aarch64:tt) => {
+        [number!($x86_64), number!($aarch64)][cfg!(target_arch = "aarch64") as usize]
+    };
+}
+pub(super) use number;
+
+macro_rules! facts {
+    ($($name:ident $x86_64:tt $aarch64:tt $signature:literal $policy:ident $(($($handler:tt)*))? $($flag:ident)*;)*) => {
+        &[$((
+            number!($x86_64 $aarch64),
+            Row { name: stringify!($name), signature: $signature, policy: Policy::$policy, flags: &[$(Flag::$flag),*] },
+        )),*]
+    };
 }
 
-#[rustfmt::skip]
-const GROUPS: [(Policy, &str); 13] = [
-    // Files, paths, and the user who accesses them.
-    (Policy::Handled, "
-        read write open close stat fstat lstat pread64 pwrite64 readv writev access dup dup2 sendfile fcntl
-        flock fsync fdatasync truncate ftruncate getcwd chdir rename mkdir rmdir creat link unlink symlink
-        readlink chmod chown lchown utime mknod statfs fstatfs sync setxattr lsetxattr getxattr lgetxattr
-        listxattr llistxattr removexattr lremovexattr getdents64 utimes inotify_add_watch openat mkdirat
-        mknodat fchownat futimesat newfstatat unlinkat renameat linkat symlinkat readlinkat fchmodat
-        faccessat splice sync_file_range utimensat fallocate dup3 preadv pwritev syncfs renameat2
-        copy_file_range preadv2 pwritev2 statx close_range faccessat2 fchmodat2 msync ioctl io_setup
-        io_destroy io_getevents io_submit io_cancel getdents fchmod fchown fsetxattr fgetxattr flistxattr
-        fremovexattr inotify_init inotify_init1 inotify_rm_watch umask setuid setgid setreuid setregid
-        setresuid setresgid setgroups setfsuid setfsgid getuid geteuid getgid getegid getresuid getresgid
-        getgroups"),
-    // Sockets, channels, and waiting for files.
-    (Policy::Handled, "
-        socket socketpair pipe pipe2 eventfd eventfd2 connect accept sendto recvfrom sendmsg recvmsg shutdown
-        bind listen getsockname getpeername setsockopt getsockopt accept4 recvmmsg sendmmsg poll select
-        epoll_create epoll_wait epoll_ctl pselect6 ppoll epoll_pwait epoll_create1 epoll_pwait2"),
-    // Time, randomness and the machine.
-    (Policy::Handled, "
-        timerfd_create nanosleep getitimer alarm setitimer gettimeofday time timer_create timer_settime
-        timer_gettime timer_getoverrun timer_delete clock_gettime clock_getres clock_nanosleep timerfd_settime
-        timerfd_gettime getrandom uname getrusage sysinfo times getcpu adjtimex clock_adjtime mmap mremap brk
-        mincore"),
-    // Processes, threads, signals and their synchronisation.
-    (Policy::Handled, "
-        execve execveat exit wait4 waitid kill tkill tgkill rt_sigaction rt_sigtimedwait rt_sigqueueinfo
-        rt_tgsigqueueinfo rt_sigsuspend pause signalfd signalfd4 pidfd_send_signal pidfd_open getpid gettid
-        clone fork vfork prctl rt_sigprocmask rt_sigreturn rt_sigpending sigaltstack
-        getppid getpgrp setpgid getpgid setsid getsid set_tid_address get_robust_list prlimit64 futex
-        sched_yield getpriority setpriority sched_setparam sched_getparam sched_setscheduler
-        sched_getscheduler sched_setaffinity sched_getaffinity sched_setattr ioprio_set ioprio_get shmget
-        shmat shmctl shmdt semget semop semctl semtimedop exit_group set_robust_list capget capset
-        getrlimit setrlimit ptrace sched_getattr sched_rr_get_interval"),
-    // Memory belongs to the process.
-    (Policy::Passed, "
-        munmap mprotect madvise mlock munlock mlock2 mlockall munlockall membarrier memfd_create
-        get_mempolicy set_mempolicy mbind set_mempolicy_home_node pkey_free pkey_mprotect
-        remap_file_pages map_shadow_stack mseal modify_ldt set_thread_area get_thread_area"),
-    // These concern an open file, never wait, and change no inode.
-    (Policy::Passed, "
-        lseek fchdir fadvise64 readahead"),
-    // These are attributes of the process, or constants.
-    (Policy::Passed, "
-        restart_syscall arch_prctl personality sched_get_priority_min sched_get_priority_max"),
-    // Libraries fall back to other calls.
-    (Policy::Absent, "
-        rseq io_uring_setup io_uring_enter io_uring_register io_pgetevents openat2 futex_waitv futex_wake
-        futex_wait futex_requeue name_to_handle_at cachestat statmount listmount setxattrat getxattrat
-        listxattrat removexattrat open_tree_attr file_getattr file_setattr memfd_secret process_madvise
-        process_mrelease migrate_pages move_pages kcmp clone3 pkey_alloc"),
-    // A program's own sandbox would hide its calls from the stepper, or forbid those that the stepper
-    // injects.
-    (Policy::Absent, "
-        seccomp landlock_create_ruleset landlock_add_rule landlock_restrict_self lsm_get_self_attr
-        lsm_set_self_attr lsm_list_modules"),
-    // Linux has removed these, or never had them.
-    (Policy::Absent, "
-        uselib ustat sysfs _sysctl create_module get_kernel_syms query_module nfsservctl getpmsg putpmsg
-        afs_syscall tuxcall security lookup_dcookie epoll_ctl_old epoll_wait_old vserver uretprobe"),
-    // These administer or inspect the machine. A default container forbids them too.
-    (Policy::Forbidden, "
-        syslog vhangup settimeofday clock_settime acct swapon swapoff reboot sethostname setdomainname iopl
-        ioperm init_module finit_module delete_module quotactl quotactl_fd kexec_load kexec_file_load
-        add_key request_key keyctl perf_event_open bpf userfaultfd fanotify_init fanotify_mark
-        open_by_handle_at"),
-    // These would lead out of the host.
-    (Policy::Refused, "
-        process_vm_readv process_vm_writev pidfd_getfd chroot pivot_root mount umount2 unshare setns
-        open_tree move_mount fsopen fsconfig fsmount fspick mount_setattr"),
-    // Not implemented.
-    (Policy::Refused, "
-        tee vmsplice msgget msgsnd msgrcv msgctl mq_open mq_unlink mq_timedsend mq_timedreceive mq_notify
-        mq_getsetattr"),
-];
+static ROWS: [Row; NUMBERS] = {
+    let listed: &[(Option<usize>, Row)] = with_rows!(facts);
+    let (mut rows, mut index) = ([UNKNOWN; NUMBERS], 0);
+    while index < listed.len() {
+        if let (Some(number), row) = listed[index] {
+            assert!(rows[number].name.is_empty(), "two calls have the same number");
+            rows[number] = row;
+        }
+        index += 1;
+    }
+    rows
+};
 
-const FROM_424: &str = "
-    pidfd_send_signal io_uring_setup io_uring_enter io_uring_register open_tree move_mount fsopen fsconfig
-    fsmount fspick pidfd_open clone3 close_range openat2 pidfd_getfd faccessat2 process_madvise epoll_pwait2
-    mount_setattr quotactl_fd landlock_create_ruleset landlock_add_rule landlock_restrict_self memfd_secret
-    process_mrelease futex_waitv set_mempolicy_home_node cachestat fchmodat2 map_shadow_stack futex_wake
-    futex_wait futex_requeue statmount listmount lsm_get_self_attr lsm_set_self_attr lsm_list_modules mseal
-    setxattrat getxattrat listxattrat removexattrat open_tree_attr file_getattr file_setattr";
+/// One more than the highest number of a call.
+pub(super) const NUMBERS: usize = 470;
+const UNKNOWN: Row = Row { name: "", signature: "?", policy: Policy::Absent, flags: &[] };
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::paths;
+    use crate::shared::quick;
 
     #[test]
-    fn every_call_is_in_exactly_one_group() {
-        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.split_whitespace()).collect();
-        let mut all: Vec<_> = numbered().map(|(_, name)| name).collect();
-        grouped.sort_unstable();
-        all.sort_unstable();
-        // aarch64 lacks the older calls.
-        grouped.retain(|name| cfg!(target_arch = "x86_64") || all.contains(name));
-        all.retain(|&name| name != "-");
-        assert_eq!(grouped, all);
-        let names =
-            [libc::SYS_read, libc::SYS_futex, libc::SYS_rseq, libc::SYS_clone3, libc::SYS_mseal].map(name);
-        assert_eq!(names, ["read", "futex", "rseq", "clone3", "mseal"]);
+    fn every_number_of_linux_has_a_row_with_a_name_of_its_own() {
+        let older = if cfg!(target_arch = "x86_64") { [0..336, 0..0] } else { [0..244, 260..295] };
+        let expected = older.into_iter().flatten().chain(424..NUMBERS as c_long);
+        assert_eq!(all().map(|(number, _)| number).collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+        for (number, row) in all() {
+            assert_eq!(all().find(|it| it.1.name == row.name).map(|it| it.0), Some(number), "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn an_unknown_call_is_absent() {
+        for number in [-1, 400, NUMBERS as c_long, c_long::MAX] {
+            assert_eq!((row(number).policy, name(number)), (Policy::Absent, format!("number {number}")));
+        }
+    }
+
+    #[test]
+    fn the_numbers_agree_with_the_c_library() {
+        macro_rules! check {
+            ($($constant:ident)*) => {
+                $(assert_eq!(format!("SYS_{}", name(libc::$constant)), stringify!($constant));)*
+            };
+        }
+        check!(
+            SYS_read SYS_write SYS_openat SYS_close SYS_fstat SYS_mmap SYS_brk SYS_ioctl SYS_fcntl SYS_fsync
+            SYS_socket SYS_accept4 SYS_recvmmsg SYS_pselect6 SYS_epoll_ctl SYS_futex SYS_clone SYS_execve
+            SYS_wait4 SYS_tgkill SYS_rt_sigaction SYS_timerfd_create SYS_semctl SYS_shmat SYS_io_submit
+            SYS_setresuid SYS_prlimit64 SYS_sched_setattr SYS_getrandom SYS_statx SYS_rseq SYS_clone3 SYS_mseal
+        );
+    }
+
+    #[test]
+    fn the_guest_agrees_with_the_table() {
+        macro_rules! check {
+            ($($constant:ident)*) => {
+                $(if quick::number::$constant >= 0 {
+                    assert_eq!(name(quick::number::$constant).to_uppercase(), stringify!($constant));
+                })*
+            };
+        }
+        check!(
+            READ WRITE POLL RT_SIGPROCMASK WRITEV SCHED_YIELD NANOSLEEP GETPID SENDTO RECVFROM SENDMSG GETTID
+            FUTEX CLOCK_GETTIME CLOCK_NANOSLEEP EPOLL_WAIT EPOLL_CTL PPOLL EPOLL_PWAIT
+        );
+        for (number, row) in all() {
+            let is_quick = row.has(Flag::Quick);
+            assert_eq!(quick::is_quick(number, [0; 6]), is_quick, "{}", row.name);
+            assert_eq!(
+                quick::is_unobservable(number),
+                is_quick && row.has(Flag::Bookkeeping),
+                "{}",
+                row.name
+            );
+            assert!(
+                !quick::is_worth_patching(number, [0; 6]) || row.policy == Policy::Handled,
+                "{}",
+                row.name
+            );
+            assert!(!row.has(Flag::Streaming) || quick::uses_mailboxes(number), "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn every_call_whose_paths_the_host_translates_is_handled() {
+        for (_, row) in all().filter(|&(number, _)| paths::is_handled(number)) {
+            assert_eq!(row.policy, Policy::Handled, "{}", row.name);
+            assert_ne!(row.has(Flag::Opening), row.has(Flag::Bookkeeping), "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn every_call_that_can_succeed_has_a_signature() {
+        for (_, row) in all().filter(|(_, row)| matches!(row.policy, Policy::Handled | Policy::Passed)) {
+            assert!(row.signature != "?" && row.signature.len() <= 6, "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn flags_suit_the_policy() {
+        for (_, row) in all() {
+            for flag in row.flags {
+                let suits = match flag {
+                    Flag::Probed => row.error().is_some(),
+                    Flag::OftenFails => true,
+                    _ => row.policy == Policy::Handled,
+                };
+                assert!(suits, "{} is {flag:?}", row.name);
+            }
+        }
     }
 }

@@ -3,13 +3,10 @@
 use std::fmt;
 use std::hash::Hasher as _;
 use std::mem::offset_of;
-use std::sync::LazyLock;
-
-use ovid_sorted::SortedMap;
 
 use crate::host::socket::Address;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::table;
+use crate::linux::table::{self, Flag};
 
 #[derive(Clone)]
 pub(super) struct Decoded {
@@ -50,10 +47,7 @@ impl Decoded {
                 *text = stored;
             }
         }
-        match self.number {
-            libc::SYS_mmap | libc::SYS_mremap | libc::SYS_brk | libc::SYS_shmat => ADDRESS.to_owned(),
-            _ => result.to_string(),
-        }
+        if table::row(self.number).has(Flag::GivesAddress) { ADDRESS.to_owned() } else { result.to_string() }
     }
 
     /// Whether the result is an error other than those that healthy programs get all the time.
@@ -62,7 +56,7 @@ impl Decoded {
             [libc::EAGAIN, libc::EINTR, libc::ENOTTY, libc::ESPIPE, libc::EINPROGRESS, libc::ECHILD];
         (-4095..0).contains(&result)
             && !routine.contains(&(-result as i32))
-            && !matches!(self.number, libc::SYS_rseq | libc::SYS_clone3 | libc::SYS_futex)
+            && !table::row(self.number).has(Flag::OftenFails)
     }
 }
 
@@ -76,10 +70,8 @@ impl fmt::Display for Decoded {
 
 /// An argument that a command does not use holds whatever was in its register, so it must not appear.
 fn signature(number: i64, [_, second, third, ..]: [u64; 6]) -> &'static str {
-    static BY_NAME: LazyLock<SortedMap<&str, &str>> =
-        LazyLock::new(|| SIGNATURES.split_whitespace().filter_map(|it| it.split_once(':')).collect());
-    let command = second as i32;
-    match table::name(number).as_str() {
+    let (row, command) = (table::row(number), second as i32);
+    match row.name {
         "open" if command & libc::O_CREAT == 0 => "sx",
         "openat" if third as i32 & libc::O_CREAT == 0 => "dsx",
         "fcntl" if matches!(command, libc::F_SETFD | libc::F_SETFL) => "iix",
@@ -87,7 +79,7 @@ fn signature(number: i64, [_, second, third, ..]: [u64; 6]) -> &'static str {
         "futex" if matches!(command & libc::FUTEX_CMD_MASK, libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET) => {
             "pxit"
         }
-        name => BY_NAME.get(name).copied().unwrap_or("?"),
+        _ => row.signature,
     }
 }
 
@@ -160,53 +152,6 @@ const ADDRESS: &str = "*";
 const HASHED_BYTES_MAX: u64 = 1 << 20;
 const SHOWN_BYTES_MAX: u64 = 48;
 
-/// The calls with a letter for each argument. Most of those that always fail are left out.
-///
-/// - Numbers: `i` has 32 bits and `z` 64, `x` is flags, `m` a mode, `d` a folder's descriptor, `-` unused.
-/// - Inputs: `s` is a string, `t` a `timespec` and `h` a `msghdr`. A buffer `b`, an array of `iovec` `v` and
-///   a socket address `a` are followed by their lengths.
-/// - Outputs: `o` is a buffer, `V` an array of `iovec`, `H` a `msghdr`, and `P` a pair of descriptors.
-/// - `p` is any other pointer.
-const SIGNATURES: &str = "
-    read:ioz write:ibz open:sxm close:i stat:sp fstat:ip lstat:sp poll:pii lseek:izi mmap:pzxxiz
-    mprotect:pzx munmap:pz brk:p rt_sigaction:ippz rt_sigprocmask:ippz rt_sigreturn: ioctl:ix pread64:iozz
-    pwrite64:ibzz readv:iVi writev:ivi access:sx pipe:P select:ipppp sched_yield: mremap:pzzx msync:pzx
-    mincore:pzp madvise:pzi shmget:izx shmat:ipx shmctl:ii dup:i dup2:ii pause: nanosleep:tp getitimer:ip
-    alarm:i setitimer:ipp getpid: sendfile:iipz socket:ixi connect:iai accept:ipp sendto:ibzxai
-    recvfrom:iozxpp sendmsg:ihx recvmsg:iHx shutdown:ii bind:iai listen:ii getsockname:ipp getpeername:ipp
-    socketpair:ixiP setsockopt:iiipi getsockopt:iiipp clone:xp fork: vfork: execve:spp exit:i wait4:ipxp
-    kill:ii uname:p semget:iix semop:ipz semctl:iii shmdt:p fcntl:ii flock:ix fsync:i fdatasync:i
-    truncate:sz ftruncate:iz getdents:ipi getcwd:oz chdir:s fchdir:i rename:ss mkdir:sm rmdir:s creat:sm
-    link:ss unlink:s symlink:ss readlink:spz chmod:sm fchmod:im chown:sii fchown:iii lchown:sii umask:m
-    gettimeofday:pp getrlimit:ip getrusage:ip sysinfo:p times:p getuid: getgid: setuid:i setgid:i geteuid:
-    getegid: setpgid:ii getppid: getpgrp: setsid: setreuid:ii setregid:ii getgroups:ip setgroups:ip
-    setresuid:iii getresuid:ppp setresgid:iii getresgid:ppp getpgid:i setfsuid:i setfsgid:i getsid:i
-    capget:pp capset:pp rt_sigpending:pz rt_sigtimedwait:pptz rt_sigqueueinfo:iip rt_sigsuspend:pz
-    sigaltstack:pp utime:sp mknod:smx personality:x statfs:sp fstatfs:ip getpriority:ii setpriority:iii
-    sched_setparam:ip sched_getparam:ip sched_setscheduler:iip sched_getscheduler:i sched_get_priority_max:i
-    sched_get_priority_min:i mlock:pz munlock:pz mlockall:x munlockall: modify_ldt:ipz prctl:i arch_prctl:xp
-    adjtimex:p setrlimit:ip chroot:s sync: mount:sssxp gettid: readahead:izz setxattr:ssbzx lsetxattr:ssbzx
-    fsetxattr:isbzx getxattr:sspz lgetxattr:sspz fgetxattr:ispz listxattr:spz llistxattr:spz flistxattr:ipz
-    removexattr:ss lremovexattr:ss fremovexattr:is tkill:ii time:p futex:pxi sched_setaffinity:iip
-    sched_getaffinity:iip set_thread_area:p get_thread_area:p io_setup:ip io_destroy:p io_getevents:pzzpt
-    io_submit:pzp io_cancel:ppp epoll_create:i remap_file_pages:pzxzx getdents64:ipi set_tid_address:p
-    restart_syscall: semtimedop:ipzt fadvise64:izzi timer_create:ipp timer_settime:ixpp timer_gettime:ip
-    timer_getoverrun:i timer_delete:i clock_gettime:ip clock_getres:ip clock_nanosleep:ixtp exit_group:i
-    epoll_wait:ipii epoll_ctl:iiip tgkill:iii utimes:sp mbind:pzipzx set_mempolicy:ipz get_mempolicy:ppzpx
-    waitid:iipxp ioprio_set:iii ioprio_get:ii inotify_init: inotify_add_watch:isx inotify_rm_watch:ii
-    openat:dsxm mkdirat:dsm mknodat:dsmx fchownat:dsiix futimesat:dsp newfstatat:dspx unlinkat:dsx
-    renameat:dsds linkat:dsdsx symlinkat:sds readlinkat:dspz fchmodat:dsm faccessat:dsx pselect6:ippptp
-    ppoll:pitp unshare:x set_robust_list:pz get_robust_list:ipp splice:ipipzx sync_file_range:izzx
-    utimensat:dspx epoll_pwait:ipiip signalfd:ipz timerfd_create:ix eventfd:i fallocate:ixzz
-    timerfd_settime:ixpp timerfd_gettime:ip accept4:ippx signalfd4:ipzx eventfd2:ix epoll_create1:x dup3:iix
-    pipe2:Px inotify_init1:x preadv:iViz pwritev:iviz rt_tgsigqueueinfo:iiip recvmmsg:ipixt prlimit64:iipp
-    clock_adjtime:ip syncfs:i sendmmsg:ihix getcpu:pp sched_setattr:ipx renameat2:dsdsx getrandom:ozx
-    sched_getattr:ipix sched_rr_get_interval:ip
-    memfd_create:sx execveat:dsppx membarrier:ix mlock2:pzx copy_file_range:ipipzx preadv2:iViz-x
-    pwritev2:iviz-x pkey_mprotect:pzxi pkey_free:i statx:dsxxp rseq:pixx pidfd_send_signal:iipx
-    pidfd_open:ix clone3:pz close_range:iix openat2:dspz faccessat2:dsxx epoll_pwait2:ipitp ptrace:iipp
-    set_mempolicy_home_node:pzzx fchmodat2:dsmx map_shadow_stack:pzx mseal:pzx";
-
 /// The names of the error numbers from 0 on.
 const ERRORS: &str = "
     - EPERM ENOENT ESRCH EINTR EIO ENXIO E2BIG ENOEXEC EBADF ECHILD EAGAIN ENOMEM EACCES EFAULT ENOTBLK
@@ -220,16 +165,3 @@ const ERRORS: &str = "
     ECONNABORTED ECONNRESET ENOBUFS EISCONN ENOTCONN ESHUTDOWN ETOOMANYREFS ETIMEDOUT ECONNREFUSED EHOSTDOWN
     EHOSTUNREACH EALREADY EINPROGRESS ESTALE EUCLEAN ENOTNAM ENAVAIL EISNAM EREMOTEIO EDQUOT ENOMEDIUM
     EMEDIUMTYPE ECANCELED ENOKEY EKEYEXPIRED EKEYREVOKED EKEYREJECTED EOWNERDEAD ENOTRECOVERABLE";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::linux::table::Policy;
-
-    #[test]
-    fn every_call_that_can_succeed_has_a_signature() {
-        for number in (0..1024).filter(|&it| matches!(table::policy(it), Policy::Handled | Policy::Passed)) {
-            assert_ne!(signature(number, [0; 6]), "?", "{}", table::name(number));
-        }
-    }
-}

@@ -12,8 +12,6 @@ use std::rc::Rc;
 
 use libc::{O_ASYNC, O_DIRECT, O_NONBLOCK, c_int};
 
-use super::ids::{F_GETOWN, F_GETOWN_EX, F_SETOWN, F_SETOWN_EX};
-use super::options::{FIOASYNC, FIONBIO, FIONREAD, SIOCOUTQ};
 use super::{Action, Call};
 use crate::Resource;
 use crate::capabilities::SYS_RESOURCE;
@@ -24,11 +22,11 @@ use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::open_files::{Channel, File};
 use crate::linux::signals::{Info, RESTART};
+use crate::linux::table::commands::{
+    F_GETOWN, F_GETOWN_EX, F_GETSIG, F_SETOWN, F_SETOWN_EX, F_SETSIG, FIOASYNC, FIONBIO, FIONREAD, SIOCOUTQ,
+};
+use crate::linux::table::{self, Flag};
 use crate::linux::threads::{Blocked, Until, Wake};
-
-/// The commands of `fcntl` at which a thread stops only for the sake of channels.
-pub(in crate::linux) const COMMANDS: [c_int; 4] =
-    [F_SETSIG, F_GETSIG, libc::F_SETPIPE_SZ, libc::F_GETPIPE_SZ];
 
 impl Stepper {
     /// The channel in a call's first argument.
@@ -137,7 +135,7 @@ impl Stepper {
         has_timeout: bool,
     ) -> Result<Action, Errno> {
         match (call.number(), wake) {
-            (number, _) if super::opening::CALLS.contains(&number) => {
+            (number, _) if table::row(number).has(Flag::Opening) => {
                 self.meet_other_end(call, channel, done as c_int, wake)
             }
             (libc::SYS_connect, Wake::Ready) => self.connect_unix(call, channel),
@@ -268,8 +266,6 @@ fn set_async(mode: &mut Mode, number: c_int, is_on: bool) {
     mode.async_number = is_on.then_some(mode.async_number.unwrap_or(number));
 }
 
-pub(in crate::linux) const F_SETSIG: c_int = 10;
-pub(in crate::linux) const F_GETSIG: c_int = 11;
 const F_OWNER_TID: c_int = 0;
 const F_OWNER_PID: c_int = 1;
 const F_OWNER_PGRP: c_int = 2;

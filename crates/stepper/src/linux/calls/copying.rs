@@ -35,6 +35,10 @@ struct End {
 }
 
 impl Stepper {
+    pub(super) fn begin_copy(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.copy(call, 0)
+    }
+
     /// A `sendfile` that has waited for its socket has already sent `done` bytes.
     pub(super) fn copy(&mut self, call: &Call, done: usize) -> Result<Action, Errno> {
         self.shared.charge_poll();

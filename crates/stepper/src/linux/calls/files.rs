@@ -4,13 +4,14 @@ use std::fs::{self, Metadata};
 use std::ops::RangeBounds;
 use std::rc::Rc;
 
-use super::{Action, Call, channels, locks};
+use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::open_files::File;
+use crate::linux::table::commands;
 use crate::linux::threads::{Interest, Until};
 use crate::net::DRAINED;
 use crate::shared::clock::SECOND_NS;
@@ -119,7 +120,7 @@ impl Stepper {
         let [_, command, flags, ..] = call.arguments().map(|argument| argument as i32);
         match (command, self.channel_of(call)) {
             (libc::F_DUPFD | libc::F_DUPFD_CLOEXEC, _) => Ok(self.duplicate_descriptor(call)),
-            _ if locks::COMMANDS.contains(&command) => self.lock(call),
+            _ if commands::OF_LOCKS.contains(&command) => self.lock(call),
             (_, Some(channel)) => self.control_channel(call, &channel),
             (libc::F_SETFL, None) => {
                 self.shared.charge_file_call();
@@ -130,7 +131,7 @@ impl Stepper {
                 socket.is_blocking.set(flags & libc::O_NONBLOCK == 0);
                 Ok(Action::Pass)
             }
-            _ if channels::COMMANDS.contains(&command) => {
+            _ if commands::OF_CHANNELS.contains(&command) => {
                 self.shared.charge_file_call();
                 Ok(Action::Pass)
             }
@@ -138,6 +139,3 @@ impl Stepper {
         }
     }
 }
-
-/// The commands of `fcntl` that create a descriptor or change its mode.
-pub(in crate::linux) const COMMANDS: [i32; 3] = [libc::F_DUPFD, libc::F_DUPFD_CLOEXEC, libc::F_SETFL];

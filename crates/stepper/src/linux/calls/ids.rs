@@ -4,30 +4,10 @@ use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-
-/// The commands of `fcntl` that set or get the receiver of SIGIO.
-pub(in crate::linux) const OWNER_COMMANDS: [i32; 4] = [F_SETOWN, F_GETOWN, F_SETOWN_EX, F_GETOWN_EX];
-pub(in crate::linux) const F_SETOWN: i32 = 8;
-pub(in crate::linux) const F_GETOWN: i32 = 9;
-pub(in crate::linux) const F_SETOWN_EX: i32 = 15;
-pub(in crate::linux) const F_GETOWN_EX: i32 = 16;
-
-/// The calls that change with which permissions a process uses and creates files.
-pub(super) const CREDENTIALS: [i64; 10] = [
-    libc::SYS_umask,
-    libc::SYS_setuid,
-    libc::SYS_setgid,
-    libc::SYS_setreuid,
-    libc::SYS_setregid,
-    libc::SYS_setresuid,
-    libc::SYS_setresgid,
-    libc::SYS_setgroups,
-    libc::SYS_setfsuid,
-    libc::SYS_setfsgid,
-];
+use crate::linux::table::commands::{F_GETOWN_EX, F_SETOWN, F_SETOWN_EX};
 
 impl Stepper {
-    /// Outside a container, the kernel decides whether one of the [`CREDENTIALS`] succeeds.
+    /// Outside a container, the kernel decides whether a change of credentials succeeds.
     pub(super) fn change_credentials(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
         if call.number() == libc::SYS_umask {
@@ -40,7 +20,7 @@ impl Stepper {
         Ok(Action::Pass)
     }
 
-    /// Runs one of the [`OWNER_COMMANDS`].
+    /// Runs a command of `fcntl` that sets or gets the receiver of SIGIO.
     pub(super) fn control_owner(&mut self, call: &Call) -> Result<Action, Errno> {
         let mut arguments = call.arguments();
         // The extended commands take a struct whose second field is the id.

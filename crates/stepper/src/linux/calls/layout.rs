@@ -14,7 +14,7 @@ use libc::{MAP_ANONYMOUS, MAP_FIXED, MAP_FIXED_NOREPLACE, c_int};
 use super::Action;
 use crate::host::After;
 use crate::host::call::{self, Call};
-use crate::host::tracee::Tracee;
+use crate::host::tracee::{Errno, Tracee};
 use crate::linux::addresses::{HUGE_PAGE, IS_RANDOM, Landmarks, LatestSpace, PAGE, Space, huge_page_offset};
 use crate::linux::trace_error::TraceError;
 use crate::linux::{Stepper, filter};
@@ -51,11 +51,15 @@ impl Stepper {
         Ok(true)
     }
 
-    /// Passes an `mmap` that stops a thread on every machine.
-    pub(super) fn place_memory(&mut self, call: &Call) -> Action {
+    /// Handles an `mmap` that stops a thread on every machine.
+    pub(super) fn map_memory(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.note_mapping(call)?;
+        if let Some(action) = self.map_code(call) {
+            return Ok(action);
+        }
         let arguments = self.placed(call.number(), call.arguments());
         self.host.change(call, arguments, After::Nothing);
-        Action::Pass
+        Ok(Action::Pass)
     }
 
     /// Maps new memory in place of a call, which gets the result.

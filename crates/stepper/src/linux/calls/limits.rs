@@ -89,5 +89,5 @@ impl Stepper {
 }
 
 /// The `libc` crate lacks these numbers on aarch64.
-pub(super) const GETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 97 } else { 163 };
-pub(super) const SETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 160 } else { 164 };
+const GETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 97 } else { 163 };
+const SETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 160 } else { 164 };

@@ -8,10 +8,6 @@ use crate::linux::Stepper;
 use crate::linux::storage::FileUse;
 use crate::linux::threads::Until;
 
-/// The commands of `fcntl` that concern locks.
-pub(in crate::linux) const COMMANDS: [c_int; 6] =
-    [F_GETLK, F_SETLK, F_SETLKW, F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW];
-
 impl Stepper {
     /// The kernel keeps the locks. A call that would wait is tried without waiting, and again after each
     /// change on this host. It is also tried from time to time, in case hosts share the file.

@@ -8,18 +8,6 @@ use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::shared::clock::{BOOT_NS, Layout, SECOND_NS};
 
-pub(super) const CALLS: [i64; 9] = [
-    libc::SYS_mincore,
-    libc::SYS_getrandom,
-    libc::SYS_getcpu,
-    libc::SYS_sysinfo,
-    libc::SYS_getrusage,
-    libc::SYS_times,
-    libc::SYS_clock_getres,
-    libc::SYS_adjtimex,
-    libc::SYS_clock_adjtime,
-];
-
 impl Stepper {
     pub(super) fn describe_machine(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();

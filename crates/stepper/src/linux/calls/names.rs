@@ -14,6 +14,7 @@ use crate::host::paths::{self, Target};
 use crate::host::sys;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
+use crate::linux::table::{self, Flag};
 
 impl Stepper {
     pub(super) fn name_call(&mut self, call: &Call) -> Result<Action, Errno> {
@@ -54,7 +55,7 @@ impl Stepper {
 
     /// The files that a call names.
     pub(super) fn targets(&self, call: &Call) -> Result<Vec<Target>, Errno> {
-        if requests::ON_DESCRIPTORS.contains(&call.number()) {
+        if table::row(call.number()).has(Flag::OnDescriptor) {
             return Ok(vec![self.host.target_of(call, call.arguments()[0] as i32, &self.ids)?]);
         }
         let targets = self.host.targets(call, self)?;

@@ -15,8 +15,6 @@ use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 
-pub(in crate::linux) const CALLS: [i64; 3] = [libc::SYS_open, libc::SYS_openat, libc::SYS_creat];
-
 impl Stepper {
     pub(super) fn open(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();

@@ -19,26 +19,12 @@ use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::interfaces;
 use crate::linux::open_files::Socket;
+use crate::linux::table::commands::{
+    FICLONE, FICLONERANGE, FIOASYNC, FIOGETOWN, FIONBIO, FIONREAD, FIOSETOWN, FS_IOC_FSSETXATTR,
+    FS_IOC_SETFLAGS, REQUESTS, SIOCATMARK, SIOCGPGRP, SIOCSPGRP,
+};
 use crate::net::{self, Protocol, Setting, State};
 use crate::shared::clock::Layout;
-
-/// The requests of `ioctl` that concern a socket or a channel.
-pub(in crate::linux) const REQUESTS: [c_int; 14] = [
-    FICLONE,
-    FICLONERANGE,
-    FS_IOC_SETFLAGS,
-    FS_IOC_FSSETXATTR,
-    FIONBIO,
-    FIOASYNC,
-    FIONREAD,
-    SIOCOUTQ,
-    SIOCOUTQNSD,
-    SIOCATMARK,
-    FIOSETOWN,
-    SIOCSPGRP,
-    FIOGETOWN,
-    SIOCGPGRP,
-];
 
 impl Socket {
     /// The value that the program has set.
@@ -317,20 +303,6 @@ const BUFFER_BYTES: usize = 212_992;
 const TCP_INFO_TIMES: std::ops::Range<usize> = 44..60;
 const OPTION_BYTES_MAX: u32 = 1024;
 const ACCEPTED_OPTIONS_MAX: usize = 256;
-pub(super) const FIONBIO: c_int = 0x5421;
-pub(super) const FIOASYNC: c_int = 0x5452;
-pub(super) const FIONREAD: c_int = 0x541b;
-pub(super) const SIOCOUTQ: c_int = 0x5411;
-const SIOCOUTQNSD: c_int = 0x894b;
-const FIOSETOWN: c_int = 0x8901;
-const SIOCSPGRP: c_int = 0x8902;
-const FIOGETOWN: c_int = 0x8903;
-const SIOCGPGRP: c_int = 0x8904;
-const SIOCATMARK: c_int = 0x8905;
-const FS_IOC_SETFLAGS: c_int = 0x4008_6602;
-const FS_IOC_FSSETXATTR: c_int = 0x401c_5820;
-const FICLONE: c_int = 0x4004_9409;
-const FICLONERANGE: c_int = 0x4020_940d;
 /// A container is refused these options, because the kernel would decide by the user who runs ovid.
 pub(super) const PRIVILEGED: [(c_int, c_int); 5] = [
     (SOL_SOCKET, libc::SO_SNDBUFFORCE),

@@ -211,4 +211,4 @@ fn signal_mask(call: &Call) -> Result<Option<u64>, Errno> {
     Ok((address != 0).then_some(address))
 }
 
-pub(super) const EPOLL: [i64; 3] = [libc::SYS_epoll_wait, libc::SYS_epoll_pwait, libc::SYS_epoll_pwait2];
+const EPOLL: [i64; 3] = [libc::SYS_epoll_wait, libc::SYS_epoll_pwait, libc::SYS_epoll_pwait2];

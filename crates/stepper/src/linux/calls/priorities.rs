@@ -13,22 +13,6 @@ use crate::linux::priorities::Priorities;
 use crate::linux::threads::Task;
 use crate::shared::clock::Layout;
 
-pub(super) const CALLS: [i64; 13] = [
-    SYS_getpriority,
-    SYS_setpriority,
-    SYS_ioprio_get,
-    SYS_ioprio_set,
-    SYS_sched_getaffinity,
-    SYS_sched_setaffinity,
-    SYS_sched_getscheduler,
-    SYS_sched_setscheduler,
-    SYS_sched_getparam,
-    SYS_sched_setparam,
-    SYS_sched_getattr,
-    SYS_sched_setattr,
-    SYS_sched_rr_get_interval,
-];
-
 #[expect(non_upper_case_globals, reason = "the constants have their C names")]
 impl Stepper {
     pub(super) fn priority_call(&mut self, call: &Call) -> Result<Action, Errno> {

@@ -15,21 +15,6 @@ use crate::shared::clock::TICK_NS;
 use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase};
 
-/// The options of `prctl` that concern a thread or the tree of processes, or that would hide calls or files
-/// from the stepper.
-pub(in crate::linux) const OPTIONS: [c_int; 10] = [
-    libc::PR_SET_DUMPABLE,
-    libc::PR_GET_DUMPABLE,
-    libc::PR_SET_SECCOMP,
-    PR_SET_SYSCALL_USER_DISPATCH,
-    libc::PR_SET_NAME,
-    libc::PR_GET_NAME,
-    libc::PR_SET_PDEATHSIG,
-    libc::PR_GET_PDEATHSIG,
-    libc::PR_SET_CHILD_SUBREAPER,
-    libc::PR_GET_CHILD_SUBREAPER,
-];
-
 impl Stepper {
     /// Handles `clone`, `fork` and `vfork`.
     pub(super) fn create(&mut self, call: &Call) -> Result<Action, Errno> {
@@ -153,7 +138,7 @@ impl Stepper {
         Action::Yield
     }
 
-    pub(super) fn exit_process(&self) -> Action {
+    pub(super) fn exit_process(&self, _: &Call) -> Action {
         self.release_robust_mutexes(self.task().process);
         Action::Pass
     }
@@ -229,7 +214,7 @@ impl Stepper {
         Ok(Action::Return(result.into()))
     }
 
-    /// Handles `set_tid_address`, and the [`OPTIONS`] of `prctl`.
+    /// Handles `set_tid_address`, and the [`OPTIONS`](crate::linux::table::commands::OPTIONS) of `prctl`.
     pub(super) fn configure(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
         let [option, value, ..] = call.arguments();
@@ -305,7 +290,6 @@ impl Stepper {
     }
 }
 
-const PR_SET_SYSCALL_USER_DISPATCH: c_int = 59;
 const NAMESPACES: c_int = libc::CLONE_NEWNS
     | libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWUTS

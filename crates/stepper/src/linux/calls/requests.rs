@@ -8,6 +8,7 @@ use crate::host::paths::FCHMODAT2;
 use crate::host::tracee::Errno;
 #[cfg_attr(not(test), expect(clippy::wildcard_imports, reason = "the match names sixty system calls"))]
 use crate::linux::arch::libc::*;
+use crate::linux::table::{self, Flag};
 
 /// What a call wants, apart from its files. A pair of numbers is the address and the size of a buffer.
 pub(in crate::linux) enum Request {
@@ -36,18 +37,6 @@ pub(in crate::linux) enum Request {
     Use,
 }
 
-/// The calls among them whose first argument is a descriptor, and that have no path.
-pub(super) const ON_DESCRIPTORS: [i64; 8] = [
-    SYS_fstat,
-    SYS_fstatfs,
-    SYS_fchmod,
-    SYS_fchown,
-    SYS_fgetxattr,
-    SYS_flistxattr,
-    SYS_fsetxattr,
-    SYS_fremovexattr,
-];
-
 /// Also returns the call's `AT_` flags, with `AT_EMPTY_PATH` wherever a descriptor may stand for the file.
 #[expect(non_upper_case_globals, reason = "the constants have their C names")]
 pub(in crate::linux) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
@@ -55,7 +44,7 @@ pub(in crate::linux) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
     const OF_STAT: i32 = OF_PATH | AT_NO_AUTOMOUNT | AT_STATX_SYNC_TYPE;
     let [first, second, third, fourth, fifth, _] = call.arguments();
     let flags = |given: u64, known: i32| Some(given as i32).filter(|it| it & !known == 0).ok_or(Errno::INVAL);
-    let plain = if ON_DESCRIPTORS.contains(&call.number()) { AT_EMPTY_PATH } else { 0 };
+    let plain = if table::row(call.number()).has(Flag::OnDescriptor) { AT_EMPTY_PATH } else { 0 };
     let without_path = if second == 0 { AT_EMPTY_PATH } else { 0 };
     let status = |buffer| Request::Status { buffer, is_extended: call.number() == SYS_statx };
     let access = |mode| flags(mode, 7).map(|mode| Request::Access(mode as u32));
@@ -118,7 +107,8 @@ pub(in crate::linux) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
 pub(super) fn needs_open_file(call: &Call) -> bool {
     let sets_times = [SYS_utimensat, SYS_futimesat].contains(&call.number()) && call.arguments()[1] == 0;
     sets_times
-        || ON_DESCRIPTORS.contains(&call.number()) && ![SYS_fstat, SYS_fstatfs].contains(&call.number())
+        || table::row(call.number()).has(Flag::OnDescriptor)
+            && ![SYS_fstat, SYS_fstatfs].contains(&call.number())
 }
 
 fn node(mode: u32) -> Result<Request, Errno> {

@@ -9,17 +9,6 @@ use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::credentials::{self, Credentials, IdChange};
 
-/// Only a container's threads stop at these calls.
-pub(in crate::linux) const QUERIES: [i64; 7] = [
-    libc::SYS_getuid,
-    libc::SYS_geteuid,
-    libc::SYS_getresuid,
-    libc::SYS_getgid,
-    libc::SYS_getegid,
-    libc::SYS_getresgid,
-    libc::SYS_getgroups,
-];
-
 impl Stepper {
     /// Those of a process's oldest thread.
     pub(in crate::linux) fn credentials_of(&self, process: Tracee) -> Rc<Credentials> {
@@ -47,7 +36,7 @@ impl Stepper {
         self.task_mut().credentials = Some(Rc::new(new));
     }
 
-    /// Handles the [`QUERIES`].
+    /// Only a container's threads stop at the calls that read their ids.
     pub(super) fn show_credentials(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
         let (own, arguments) = (self.task().credentials(), call.arguments());

@@ -21,6 +21,7 @@ use crate::host::view::View;
 use crate::linux::calls::{opening, requests};
 use crate::linux::setup::is_generated;
 use crate::linux::storage::FileUse;
+use crate::linux::table::{self, Flag};
 
 /// Looks at a use of a file before it happens. Each check returns the use's effect, and fails only in a replay.
 pub(super) struct Screen<'a> {
@@ -154,7 +155,7 @@ impl Screen<'_> {
 /// Whether a call may change what is at one of its paths.
 fn changes(call: &Call, found: Option<&Metadata>) -> bool {
     use requests::Request::{Create, CreateLink, RemoveFolder, SetAttribute, SetMode, SetOwner, Unlink};
-    if opening::CALLS.contains(&call.number()) {
+    if table::row(call.number()).has(Flag::Opening) {
         let (flags, _) = opening::flags_and_mode(call);
         return found.map_or(flags & libc::O_CREAT != 0, |it| it.is_file() && flags & libc::O_TRUNC != 0);
     }

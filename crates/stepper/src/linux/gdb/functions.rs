@@ -11,7 +11,7 @@ use super::scene::{Registers, Thread};
 use super::traps::Inserted;
 use crate::host::call::{self, Call};
 use crate::linux::trace_error::TraceError;
-use crate::linux::{Stepper, arch, filter};
+use crate::linux::{Stepper, arch, filter, table};
 
 impl Thread {
     /// Whether GDB has put a frame on top of the thread's stack.
@@ -83,7 +83,7 @@ fn answer(call: &Call, link: &mut Link) -> bool {
     if matches!(
         call.tracee.event_message().map(|it| it as u32),
         Some(filter::ONLY_PLACED | filter::ONLY_LOGGED)
-    ) && filter::PROBED.iter().all(|it| it.0 != call.number())
+    ) && table::row(call.number()).probe_error().is_none()
     {
         return true;
     }

@@ -10,8 +10,7 @@ use super::Table;
 use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
-use crate::linux::calls::channels::{F_GETSIG, F_SETSIG};
-use crate::linux::calls::ids::{F_GETOWN_EX, F_SETOWN_EX};
+use crate::linux::table::commands::{F_GETOWN_EX, F_GETSIG, F_SETOWN_EX, F_SETSIG};
 use crate::linux::trace_error::TraceError;
 
 impl Stepper {

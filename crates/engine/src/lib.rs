@@ -14,6 +14,7 @@
 
 mod call_log;
 mod console;
+mod debugger;
 mod engine;
 mod journal;
 pub mod links;
@@ -33,7 +34,8 @@ pub use ovid_stepper::{
 
 pub use self::call_log::{CallLog, Comparison};
 pub use self::console::Console;
-pub use self::engine::debugging::{Attach, DEBUG_PORT, Debugger, Debugging};
+pub use self::debugger::{Attach, DEBUG_PORT, Debugger};
+pub use self::engine::debugging::Debugging;
 pub use self::engine::{Engine, Event, Look, NamedHost, Settings, Sight, Snapshot};
 pub use self::journal::{Journal, RewindError};
 pub use self::moment::Moment;

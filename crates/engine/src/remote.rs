@@ -10,6 +10,7 @@
 //! [`Journal`] skips those that it has in common with an earlier one.
 
 mod debugging;
+mod latin1;
 mod requests;
 mod shelf;
 mod stops;
@@ -21,7 +22,8 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 
-use self::requests::{Answer, Connections, Master, path_of};
+use self::latin1::path_of;
+use self::requests::{Answer, Connections, Master};
 pub use self::shelf::Shelf;
 use crate::{CallLog, Engine, Journal, Record, Settings};
 

@@ -1,10 +1,7 @@
 //! Lets a person debug the programs of a run. All waiting happens within a step, so no other host runs.
 
 use std::cell::{Cell, RefCell};
-use std::fmt;
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -15,29 +12,8 @@ use ovid_stepper::{Program, Stepper};
 use super::Engine;
 use super::gdb::Offer;
 use crate::Console;
+use crate::debugger::{Attach, DEBUG_PORT, Debugger};
 use crate::relay::{Person, Relay, SharedRelay};
-
-/// The port for every debugger, unless another is chosen.
-pub const DEBUG_PORT: u16 = 5678;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Debugger {
-    Gdb,
-    Pdb,
-    Debugpy,
-    Jdb,
-}
-
-/// The settings of [`Engine::attach`].
-#[derive(Clone, Debug, Default)]
-pub struct Attach {
-    /// By default, the one that suits the program.
-    pub debugger: Option<Debugger>,
-    /// By default, the one that the program's arguments give its agent, or else [`DEBUG_PORT`].
-    pub port: Option<u16>,
-    /// The user's folder of which [`Program::folder`] is a copy.
-    pub sources: Option<PathBuf>,
-}
 
 /// What debugging has done to a run.
 #[derive(Clone, Debug, Default)]
@@ -266,27 +242,6 @@ impl Terminal for HostTerminal {
     fn close(&self) {
         self.prompts.is_closed.set(true);
         self.prompts.console.say("The run continues without breakpoints.");
-    }
-}
-
-impl FromStr for Debugger {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        let known =
-            [Self::Gdb, Self::Pdb, Self::Debugpy, Self::Jdb].into_iter().find(|it| it.to_string() == name);
-        known.ok_or_else(|| "the debuggers are gdb, pdb, debugpy and jdb".to_owned())
-    }
-}
-
-impl fmt::Display for Debugger {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Gdb => "gdb",
-            Self::Pdb => "pdb",
-            Self::Debugpy => "debugpy",
-            Self::Jdb => "jdb",
-        })
     }
 }
 

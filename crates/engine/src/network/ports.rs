@@ -7,15 +7,8 @@ use ovid_agent::sorted::SortedSet;
 use ovid_stepper::net::{Errno, Protocol, SocketId, State};
 
 use super::Network;
+use super::packets::Route;
 use super::socket::Socket;
-
-/// Where a socket's packets go, and the addresses that they carry.
-#[derive(Clone)]
-pub(super) struct Route {
-    pub(super) host: u32,
-    pub(super) source: SocketAddr,
-    pub(super) destination: SocketAddr,
-}
 
 impl Network {
     pub(super) fn bind(&mut self, id: SocketId, address: SocketAddr) -> Result<(), Errno> {

@@ -7,8 +7,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_stepper::net::{self, Errno, Protocol, Received, Setting, SocketId, State};
 
-use super::timeouts::Timeouts;
-use super::udp::Datagram;
+use super::packets::Datagram;
 
 /// The fields of the other protocol stay empty.
 #[derive(Clone)]
@@ -121,6 +120,34 @@ pub(super) enum Segment {
     Data(Vec<u8>),
     Fin,
     Reset,
+}
+
+/// The state of the [timers](super::timeouts) of one end.
+#[derive(Clone, Default)]
+pub(super) struct Timeouts {
+    /// When the other end last sent or acknowledged something.
+    pub(super) heard_at: Time,
+    pub(super) stall: Option<Stall>,
+    /// The next keepalive probe is not sent before this time.
+    pub(super) probe_at: Time,
+    pub(super) unanswered_probes: u32,
+    /// Since when the other end has had a full buffer without reading.
+    pub(super) window_closed_at: Option<Time>,
+    /// Whether a FIN waits behind the data that exceeds this end's buffer.
+    pub(super) has_held_fin: bool,
+    /// Whether the other end has vanished while this end's buffer was full.
+    pub(super) owes_window_update: bool,
+    /// The key of its entry in the network's timers.
+    pub(super) alarm: Option<(Time, u64)>,
+}
+
+/// A segment has not been acknowledged.
+#[derive(Clone, Copy)]
+pub(super) struct Stall {
+    pub(super) since: Time,
+    pub(super) retransmit_at: Time,
+    /// Whether a segment itself is lost, and not only its acknowledgement.
+    pub(super) has_gap: bool,
 }
 
 impl Socket {

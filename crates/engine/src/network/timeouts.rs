@@ -11,36 +11,8 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use ovid_stepper::net::{Errno, READABLE, Setting, SocketId, State};
 
-use super::socket::{Owner, Pipe, Segment};
+use super::socket::{Owner, Pipe, Segment, Stall, Timeouts};
 use super::{Network, Outgoing, Timer};
-
-/// The state of the timers of one end.
-#[derive(Clone, Default)]
-pub(super) struct Timeouts {
-    /// When the other end last sent or acknowledged something.
-    heard_at: Time,
-    stall: Option<Stall>,
-    /// The next keepalive probe is not sent before this time.
-    probe_at: Time,
-    unanswered_probes: u32,
-    /// Since when the other end has had a full buffer without reading.
-    window_closed_at: Option<Time>,
-    /// Whether a FIN waits behind the data that exceeds this end's buffer.
-    pub(super) has_held_fin: bool,
-    /// Whether the other end has vanished while this end's buffer was full.
-    pub(super) owes_window_update: bool,
-    /// The key of its entry in the network's timers.
-    alarm: Option<(Time, u64)>,
-}
-
-/// A segment has not been acknowledged.
-#[derive(Clone, Copy)]
-struct Stall {
-    since: Time,
-    retransmit_at: Time,
-    /// Whether a segment itself is lost, and not only its acknowledgement.
-    has_gap: bool,
-}
 
 /// What an alarm is for.
 #[derive(Clone, Copy)]

@@ -7,19 +7,9 @@ use ovid_stepper::net::{
     SocketId, State, WRITABLE,
 };
 
-use super::ports::Route;
+use super::packets::{Datagram, Route};
 use super::{NAME_SERVER, Network, Outgoing, Timer};
 use crate::links::Fate;
-
-#[derive(Clone)]
-pub(super) struct Datagram {
-    host: u32,
-    route: Route,
-    dispatch: Dispatch,
-    bytes: Vec<u8>,
-    /// Its number in the record.
-    recorded: u64,
-}
 
 impl Network {
     pub(super) fn connect_datagrams(

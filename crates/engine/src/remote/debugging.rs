@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::requests::path_of;
+use super::latin1::path_of;
 use crate::{Attach, Console, Debugger, Debugging, Engine};
 
 /// `None` if the request is malformed.

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use ovid_agent::sorted::SortedMap;
@@ -10,6 +9,7 @@ use ovid_agent::time::Time;
 use ovid_stepper::net::{self, Errno, Network as _, SocketId};
 use serde_json::{Value, json};
 
+use super::latin1::{bytes_of, path_of, text_of};
 use crate::links::{Cut, Faults};
 use crate::{Engine, Error, Event, Host, Mount, Notice, PowerLoss, Preemption, Program, Record, Stream};
 
@@ -311,23 +311,6 @@ fn link_of(link: &Value) -> Option<((u32, u32), Faults)> {
         duplicate_percent,
     };
     Some(((from, to), faults))
-}
-
-fn bytes_of(text: &Value) -> Option<Vec<u8>> {
-    let text = text.as_str()?;
-    if text.is_ascii() { Some(text.into()) } else { text.chars().map(|it| it.try_into().ok()).collect() }
-}
-
-fn text_of(bytes: &[u8]) -> Value {
-    let ascii = str::from_utf8(bytes).ok().filter(|text| text.is_ascii());
-    ascii.map_or_else(|| bytes.iter().copied().map(char::from).collect::<String>().into(), Value::from)
-}
-
-pub(super) fn path_of(text: &Value) -> Option<PathBuf> {
-    #[cfg(unix)]
-    return bytes_of(text).map(|bytes| <OsString as std::os::unix::ffi::OsStringExt>::from_vec(bytes).into());
-    #[cfg(not(unix))]
-    return text.as_str().map(Into::into);
 }
 
 fn micros(time: Time) -> u64 {

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use serde_json::{Value, json};
 
-use super::requests::path_of;
+use super::latin1::path_of;
 use crate::{Console, Engine, Look, Moment, NamedHost, Sight};
 
 /// `None` if the request is malformed.

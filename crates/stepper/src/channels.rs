@@ -12,6 +12,7 @@
 
 mod backlog;
 mod counters;
+pub(crate) mod envelopes;
 pub(crate) mod messages;
 pub(crate) mod parcels;
 mod pipes;
@@ -25,12 +26,12 @@ use ovid_sorted::{SortedMap, SortedSet};
 
 use self::backlog::Backlog;
 use self::counters::Counter;
-use self::messages::{Envelope, Received};
+use self::envelopes::Envelope;
+use self::messages::Received;
 use self::parcels::Parcel;
 use self::pipes::{End, Pipe};
 use self::sockets::Socket;
 use crate::errno::Errno;
-use crate::files::Ino;
 
 #[derive(Clone, Default)]
 pub(crate) struct Channels {
@@ -59,18 +60,12 @@ pub(crate) struct Id(u64);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name {
-    Own(Ino),
+    /// The inode of a file in the host's folders.
+    Own(u64),
     /// A file outside the host's folders. As on a network file system, it connects no two hosts.
-    Machine {
-        device: u64,
-        inode: u64,
-    },
+    Machine { device: u64, inode: u64 },
     /// Each program and each type of socket has its own.
-    Abstract {
-        program: u64,
-        kind: c_int,
-        bytes: Vec<u8>,
-    },
+    Abstract { program: u64, kind: c_int, bytes: Vec<u8> },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 //! of these folders starts as an [`image`] that many hosts share, and an entry gets an inode when it is first
 //! used. The [`contents`] of a file stay in a real file, so that the kernel can read, map, lock and execute
 //! them. That file is the image's until the host changes it, and is then copied into the host's [`store`].
-//! A container's only folder is `/`, with its [`mounts`] inside.
+//! A container's only folder is its [`root`], with its [`mounts`] inside.
 //!
 //! [`durability`] decides what a power loss takes. It undoes changes to metadata with the [`journal`], and
 //! changes to data with the [`page_cache`]. [`watches`] are the state of inotify. [`orphans`] frees deleted
@@ -36,6 +36,7 @@ pub(crate) mod mounts;
 pub(crate) mod names;
 mod orphans;
 mod page_cache;
+pub(crate) mod root;
 pub(crate) mod sparse;
 mod store;
 #[cfg(test)]
@@ -56,10 +57,12 @@ pub use self::handle::Files;
 pub use self::image::Image;
 use self::inode::{Caller, Content, Inode, Kind};
 use self::orphans::Orphans;
+use self::root::{MountSource, RootMount};
 use self::store::Store;
 use self::watches::Watches;
+use crate::EPOCH_NS;
 use crate::errno::Errno;
-use crate::{EPOCH_NS, MountSource, RootMount};
+use crate::sys::DELETED;
 
 #[derive(Clone)]
 pub(crate) struct FileSystem {
@@ -343,8 +346,6 @@ impl FileSystem {
 
 pub(crate) const PAGE: u64 = 4096;
 pub(crate) const SECTOR_BYTES: u64 = 512;
-/// What the kernel appends to the path of a file without a name.
-pub(crate) const DELETED: &str = " (deleted)";
 /// Above the real numbers, which the machine's files keep.
 const FIRST_INODE: Ino = Ino(1 << 40);
 const NAME_BYTES_MAX: usize = 255;

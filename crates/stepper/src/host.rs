@@ -32,7 +32,6 @@ pub(crate) mod procfs;
 pub(crate) mod socket;
 pub(crate) mod sockets;
 mod supervisor;
-pub(crate) mod sys;
 pub(crate) mod tracee;
 pub(crate) mod view;
 
@@ -51,7 +50,7 @@ pub use self::supervisor::supervise;
 use self::tracee::{Errno, Tracee};
 use self::view::View;
 use crate::files::inode::Caller;
-use crate::{Files, Host};
+use crate::{Files, Host, sys};
 
 /// Rewrites the system calls of one program.
 pub(crate) struct Interceptor {

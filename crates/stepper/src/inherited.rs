@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::time::Duration;
 
-use crate::host::sys;
+use crate::sys;
 
 /// A duplicate of a descriptor that this process has inherited. Unless that is a standard stream, child
 /// processes no longer inherit it.

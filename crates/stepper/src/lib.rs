@@ -29,8 +29,10 @@ mod backtrace;
 mod capabilities;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod channels;
+mod command;
 mod debug_port;
 mod errno;
+mod file_attributes;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
     path = "files/absent.rs"
@@ -53,11 +55,14 @@ mod inherited;
     path = "absent.rs"
 )]
 mod linux;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
+mod maps;
 pub mod net;
-mod root;
 mod session;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 mod shared;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
+mod sys;
 // `build.rs` compiles it. This declaration is for rustfmt.
 #[cfg(any())]
 mod guest;
@@ -72,14 +77,16 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 pub use self::backtrace::{Backtrace, Dumps, Frame, ProcessStacks, Runtime, StackScope};
+pub use self::command::Command;
 pub use self::debug_port::DebugPort;
+pub use self::file_attributes::FileAttributes;
+pub use self::files::root::{MountSource, Root, RootMount};
 pub use self::files::{Files, Image};
 pub use self::focus::{Focus, SourceLine};
 pub use self::hash::FixedHasher;
 pub use self::host::supervise;
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
 pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread};
-pub use self::root::{Command, FileAttributes, MountSource, Root, RootMount};
 pub use self::session::without_session;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
@@ -486,6 +493,9 @@ pub fn exit_code(status: ExitStatus) -> i32 {
 
 /// The calendar time at virtual time 0: the start of 2024 in UTC.
 pub const EPOCH_NS: u64 = 1_704_067_200_000_000_000;
+/// How many CPUs a host appears to have.
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
+const CPUS: u64 = 4;
 /// The path at which every program sees its [`Program::folder`], so that the real path cannot affect a run.
 pub const WORKING_DIRECTORY: &str = "/dev/shm/node";
 const MACHINE_SOCKET: &str = "connects to the machine's socket";

@@ -74,6 +74,7 @@ mod mailboxes;
 mod memory;
 mod observers;
 mod open_files;
+mod operands;
 #[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "linux/places/absent.rs")]
 mod places;
 mod preemption;
@@ -123,7 +124,6 @@ use self::observers::Observers;
 use self::processes::Processes;
 use self::redials::Redials;
 use self::scheduler::Progress;
-pub(crate) use self::setup::CPUS;
 use self::setup::Private;
 use self::shared_words::SharedWords;
 use self::signals::Signals;
@@ -134,13 +134,14 @@ use self::terminals::Terminals;
 use self::threads::Task;
 use self::timers::Timers;
 use self::watchdog::Watchdog;
+use crate::host::affinity;
 pub use crate::host::affinity::pin_thread;
 use crate::host::tracee::Tracee;
 use crate::host::{Interceptor, ProcessIds as _};
-use crate::host::{affinity, sys};
 use crate::net::Network;
 use crate::shared::NEVER;
 use crate::shared::random::Random;
+use crate::sys;
 use crate::{Error, Files, Notice, Program, Resource, Step};
 
 /// A program in virtual time. Dropping it kills all its processes.

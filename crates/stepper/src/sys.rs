@@ -1,5 +1,12 @@
 //! Safe wrappers around the system calls that the stepper makes for itself.
 
+#![expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_possible_wrap,
+    clippy::cast_sign_loss,
+    reason = "system calls take and return C integers of every width and sign"
+)]
+
 use std::cell::OnceCell;
 use std::fs::{File, Metadata};
 use std::hash::{BuildHasher as _, RandomState};
@@ -18,21 +25,24 @@ pub(crate) use crate::shared::epolls::EpollEvent;
 /// has closed them; see [`Descriptor`].
 pub(crate) static SPAWNING: RwLock<()> = RwLock::new(());
 
+/// What the kernel appends to the path of a file without a name.
+pub(crate) const DELETED: &str = " (deleted)";
+
 /// A duplicate of one of the program's file descriptors.
 #[derive(Clone)]
 pub(crate) struct Descriptor {
     pub(crate) file: Rc<File>,
-    pub(super) known: Rc<Known>,
+    pub(crate) known: Rc<Known>,
     // Fields are dropped in order, so this waits after `file` is closed.
     _barrier: SpawnBarrier,
 }
 
 /// What cannot change while a file is open. Most calls need it, so it is asked for only once.
 #[derive(Default)]
-pub(super) struct Known {
+pub(crate) struct Known {
     metadata: OnceCell<Metadata>,
     real_path: OnceCell<PathBuf>,
-    pub(super) family: OnceCell<c_int>,
+    pub(crate) family: OnceCell<c_int>,
 }
 
 /// Waits, when dropped, until no other thread is starting a program. Otherwise that new process could keep a
@@ -198,7 +208,7 @@ pub(crate) fn hide_this_process() {
 }
 
 /// The result of `uname`, with another host name.
-pub(super) fn describe_system(name: &str) -> [u8; size_of::<libc::utsname>()] {
+pub(crate) fn describe_system(name: &str) -> [u8; size_of::<libc::utsname>()] {
     const FIELD_BYTES: usize = 65;
     let mut fields = [0; size_of::<libc::utsname>()];
     // SAFETY: the buffer has the size of the struct, which consists of bytes.

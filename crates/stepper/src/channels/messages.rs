@@ -4,21 +4,10 @@ use std::rc::Rc;
 
 use libc::{SO_PASSCRED, SOCK_DGRAM, SOCK_SEQPACKET};
 
+use super::envelopes::{Envelope, Message};
 use super::sockets::Socket;
 use super::{Channels, Id, LOAN_BYTES_MAX, Loan, Name, News, PAGE, Request, WRITABLE};
 use crate::errno::Errno;
-
-/// What travels with the bytes.
-#[derive(Clone, Default)]
-pub(crate) struct Envelope {
-    /// The destination of a datagram, unless that is the peer. A bad path is reported after other errors.
-    pub(crate) to: Option<Result<Name, Errno>>,
-    pub(crate) parcels: Vec<Id>,
-    /// A `struct ucred`.
-    pub(crate) credentials: Option<[u32; 3]>,
-    /// The sender's calendar.
-    pub(crate) sent_ns: u64,
-}
 
 #[derive(Default)]
 pub(crate) struct Received {
@@ -31,26 +20,9 @@ pub(crate) struct Received {
     pub(crate) envelope: Envelope,
 }
 
-#[derive(Clone)]
-pub(super) struct Message {
-    bytes: Vec<u8>,
-    read_bytes: usize,
-    pub(super) sender: Id,
-    pub(super) source: Rc<[u8]>,
-    charged_bytes: usize,
-    pub(super) envelope: Envelope,
-    is_peeked: bool,
-}
-
 impl Received {
     pub(super) fn plain(count: usize) -> Self {
         Self { count, ..Self::default() }
-    }
-}
-
-impl Message {
-    fn unread(&self) -> &[u8] {
-        &self.bytes[self.read_bytes..]
     }
 }
 

@@ -4,7 +4,7 @@ use ovid_sorted::SortedSet;
 
 use super::{Channels, Id};
 use crate::errno::Errno;
-use crate::host::sys::Descriptor;
+use crate::sys::Descriptor;
 
 #[derive(Clone)]
 pub(crate) struct Parcel {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use libc::{POLLERR, POLLHUP, POLLRDHUP, SOCK_DGRAM, c_int};
 use ovid_sorted::{SortedMap, SortedSet};
 
-use super::messages::Message;
+use super::envelopes::Message;
 use super::{ANY_EVENT, Cause, Channels, Id, Kind, Name, READABLE, WRITABLE, events_if};
 use crate::errno::Errno;
 

@@ -1,5 +1,7 @@
 //! Replaces `files` on the platforms that have no stepper.
 
+pub(crate) mod root;
+
 use std::convert::Infallible;
 use std::fs::File;
 use std::io;

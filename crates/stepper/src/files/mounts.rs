@@ -165,7 +165,7 @@ impl FileSystem {
         for name in ["online", "possible", "present"] {
             self.put(&format!("/sys/devices/system/cpu/{name}"), Kind::Regular, 0o444)?;
         }
-        for cpu in 0..crate::linux::CPUS {
+        for cpu in 0..crate::CPUS {
             self.put(&format!("/sys/devices/system/cpu/cpu{cpu}"), Kind::Folder, 0o755)?;
         }
         for (path, target) in LINKS {

@@ -4,15 +4,14 @@
 //! The kernel has the descriptors, so instead of counting references, the table looks through /proc whenever
 //! enough orphans have collected.
 
-use std::ffi::OsStr;
 use std::fs;
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use ovid_sorted::{SortedMap, SortedSet};
 
 use super::inode::{Content, Kind};
 use super::{FileSystem, Ino};
+use crate::maps;
 
 #[derive(Clone, Default)]
 pub(super) struct Orphans {
@@ -102,12 +101,9 @@ impl FileSystem {
         let mut used: SortedSet<Ino> = self.descriptors().map(|(inode, _)| inode).collect();
         for folder in self.process_folders() {
             used.extend(fs::read_link(folder.join("cwd")).ok().and_then(|real| self.inode_of(&real)));
-            for line in fs::read(folder.join("maps")).unwrap_or_default().split(|&byte| byte == b'\n') {
-                if let Some(start) = line.iter().position(|&byte| byte == b'/') {
-                    used.extend(self.inode_of(Path::new(OsStr::from_bytes(&line[start..]))));
-                }
-            }
         }
+        let mappings = self.orphans.processes.values().flatten().flat_map(|&id| maps::of(id));
+        used.extend(mappings.filter(|it| it.path.is_absolute()).filter_map(|it| self.inode_of(&it.path)));
         // The path of a deleted file leads through its former folders.
         let mut unvisited: Vec<Ino> = used.iter().copied().collect();
         while let Some(inode) = unvisited.pop() {

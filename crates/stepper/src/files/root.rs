@@ -1,9 +1,8 @@
-//! The description of a host that is a container, and of the commands that start inside a running host.
+//! The description of a host that is a container.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::Image;
+use super::Image;
 
 /// Makes a host a container: it sees an image instead of the machine's files, and its users are virtual.
 #[derive(Clone, Debug)]
@@ -65,36 +64,6 @@ pub enum MountSource {
     },
 }
 
-/// What an image says about a file, and an unpacked copy cannot keep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct FileAttributes {
-    /// The permissions, with the set-id and sticky bits.
-    pub mode: u32,
-    /// The owner.
-    pub user: u32,
-    /// The owning group.
-    pub group: u32,
-    /// Since 1970.
-    pub modified_seconds: i64,
-}
-
-/// A further program for a running host. It shares the host's processes, files and network.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Command {
-    /// The program's name, which is looked up in its `PATH`, and its arguments.
-    pub words: Vec<OsString>,
-    /// Variables on top of those with which the host's program has started.
-    pub environment: Vec<(OsString, OsString)>,
-    /// Replaces [`Root::user`]. A host without a root ignores it.
-    pub user: Option<String>,
-    /// An existing folder, in place of the one in which the host's program has started.
-    pub directory: Option<PathBuf>,
-    /// All of its standard input.
-    pub input: Vec<u8>,
-}
-
 impl Root {
     /// A writable root without mounts, whose program runs as root in `/`.
     pub fn new(image: Image) -> Self {
@@ -126,20 +95,6 @@ impl RootMount {
     /// A writable mount that belongs to root.
     pub fn new(path: impl Into<PathBuf>, source: MountSource) -> Self {
         Self { path: path.into(), source, is_read_only: false, owner: (0, 0) }
-    }
-}
-
-impl FileAttributes {
-    /// Attributes with these fields.
-    pub fn new(mode: u32, user: u32, group: u32, modified_seconds: i64) -> Self {
-        Self { mode, user, group, modified_seconds }
-    }
-}
-
-impl Command {
-    /// A command without input, which starts as the host's program did.
-    pub fn new(words: Vec<OsString>) -> Self {
-        Self { words, environment: Vec::new(), user: None, directory: None, input: Vec::new() }
     }
 }
 

@@ -13,7 +13,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::{DELETED, Ino, sparse};
+use super::{Ino, sparse};
+use crate::sys::DELETED;
 
 /// The folder of one copy of a file system.
 pub(super) struct Store {

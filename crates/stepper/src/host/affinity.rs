@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use super::sys;
+use crate::sys;
 
 #[derive(Clone, Copy)]
 struct Pin {

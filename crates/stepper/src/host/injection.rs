@@ -13,8 +13,8 @@ use libc::c_int;
 use super::Interceptor;
 use super::call::{self, Call};
 use super::socket::Address;
-use super::sys::{self, Descriptor};
 use super::tracee::{Errno, Tracee};
+use crate::sys::{self, Descriptor};
 
 /// The status of a stop at the entry or the exit of a call, shifted right by 8.
 pub(crate) const BOUNDARY: c_int = libc::SIGTRAP | 0x80;

@@ -9,8 +9,8 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::sys;
 use crate::files::mounts::DEVICES;
+use crate::sys;
 use crate::{Files, Host, Mount};
 
 struct Ruleset {

@@ -12,7 +12,8 @@ use libc::{c_char, c_int, c_long};
 use super::call::{self, Call};
 use super::injection::BOUNDARY;
 use super::tracee::Tracee;
-use super::{Interceptor, ProcessIds, sys};
+use super::{Interceptor, ProcessIds};
+use crate::sys;
 use crate::{Error, Program};
 
 /// What differs between real and virtual time.

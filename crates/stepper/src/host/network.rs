@@ -25,9 +25,9 @@ use ovid_sorted::SortedMap;
 
 use super::call::Call;
 use super::socket::Address;
-use super::sys::{self, Descriptor};
 use super::tracee::{Errno, Tracee};
 use crate::NetworkPlan;
+use crate::sys::{self, Descriptor};
 
 pub(crate) struct Network {
     plan: NetworkPlan,

@@ -15,9 +15,10 @@ use super::filter::Rule;
 use super::procfs::{self, Procfs};
 use super::tracee::Errno;
 use super::view::{Last, Resolved, bytes};
-use super::{Interceptor, ProcessIds, Rewrite, sys};
-use crate::files::DELETED;
+use super::{Interceptor, ProcessIds, Rewrite};
 use crate::files::inode::{Caller, EXECUTE, Kind};
+use crate::sys;
+use crate::sys::DELETED;
 
 /// A path among a call's arguments: its index, whether the argument before it is the descriptor of the folder
 /// that it is relative to, and how the call uses it.

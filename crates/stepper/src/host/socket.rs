@@ -6,8 +6,8 @@ use std::os::fd::AsRawFd as _;
 
 use libc::{c_int, socklen_t};
 
-use super::sys::{self, Descriptor, check};
 use super::tracee::{Errno, Tracee};
+use crate::sys::{self, Descriptor, check};
 
 /// The bytes of a `sockaddr`.
 pub(crate) struct Address(pub(crate) Vec<u8>);

@@ -19,7 +19,8 @@ use super::filter::{self, Rule};
 use super::injection::BOUNDARY;
 use super::launch::Launch;
 use super::tracee::Tracee;
-use super::{Interceptor, ProcessIds, paths, sockets, sys};
+use super::{Interceptor, ProcessIds, paths, sockets};
+use crate::sys;
 use crate::{Error, Program};
 
 #[derive(Default)]

@@ -3,9 +3,6 @@
 //! A thread can be killed at any time, and ptrace requests then fail. Most methods ignore that, because the
 //! next wait reports the death.
 
-use std::ffi::OsStr;
-use std::ops::Range;
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,8 +10,9 @@ use std::{fs, io};
 
 use libc::{c_int, c_uint, iovec, user_regs_struct};
 
-use super::sys::check;
+use crate::maps::{self, Mapping};
 pub(crate) use crate::net::Errno;
+use crate::sys::check;
 
 /// A traced thread, by its real id. A process has the id of its first thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,17 +20,6 @@ pub(crate) struct Tracee(pub(crate) i32);
 
 /// The text of `/proc/<id>/status`.
 pub(crate) struct Status(String);
-
-/// A line of `/proc/<id>/maps`.
-pub(crate) struct Mapping {
-    pub(crate) range: Range<u64>,
-    /// The flags of `mmap`.
-    pub(crate) access: c_int,
-    pub(crate) is_shared: bool,
-    pub(crate) offset: u64,
-    pub(crate) inode: u64,
-    pub(crate) path: PathBuf,
-}
 
 impl Tracee {
     pub(crate) fn seize(self) -> io::Result<()> {
@@ -254,8 +241,7 @@ impl Tracee {
     }
 
     pub(crate) fn mappings(self) -> Vec<Mapping> {
-        let lines = fs::read(self.proc_path("maps")).unwrap_or_default();
-        lines.split(|&byte| byte == b'\n').filter_map(Mapping::parse).collect()
+        maps::of(self.0)
     }
 
     pub(crate) fn proc_file(self, name: &str) -> String {
@@ -269,29 +255,6 @@ impl Tracee {
 
     pub(crate) fn status(self) -> Status {
         Status(self.proc_file("status"))
-    }
-}
-
-impl Mapping {
-    pub(crate) fn is_deleted(&self) -> bool {
-        self.path.as_os_str().as_bytes().ends_with(crate::files::DELETED.as_bytes())
-    }
-
-    pub(crate) fn parse(line: &[u8]) -> Option<Self> {
-        let hex = |digits| u64::from_str_radix(digits, 16).ok();
-        let mut fields = line.splitn(6, |&byte| byte == b' ');
-        let [range, access, offset, _, inode] =
-            [(); 5].map(|()| fields.next().and_then(|it| str::from_utf8(it).ok()).unwrap_or_default());
-        let (start, end) = range.split_once('-')?;
-        let bits = access.bytes().zip([libc::PROT_READ, libc::PROT_WRITE, libc::PROT_EXEC]);
-        Some(Self {
-            range: hex(start)?..hex(end)?,
-            access: bits.filter(|&(letter, _)| letter != b'-').map(|(_, bit)| bit).sum(),
-            is_shared: access.ends_with('s'),
-            offset: hex(offset)?,
-            inode: inode.parse().ok()?,
-            path: OsStr::from_bytes(fields.next().unwrap_or_default().trim_ascii_start()).into(),
-        })
     }
 }
 

@@ -17,7 +17,8 @@ use super::procfs::{self, Procfs};
 use super::tracee::Errno;
 use crate::files::inode::Caller;
 use crate::files::names::{Ending, Entry};
-use crate::files::{DELETED, Files, Ino, SYMBOLIC_LINKS_MAX};
+use crate::files::{Files, Ino, SYMBOLIC_LINKS_MAX};
+use crate::sys::DELETED;
 use crate::{Host, Mount};
 
 #[derive(Clone)]

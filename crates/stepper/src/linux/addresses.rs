@@ -9,8 +9,8 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 
 use ovid_sorted::SortedMap;
 
-use crate::host::sys;
 use crate::host::tracee::Tracee;
+use crate::{maps, sys};
 
 /// Whether the kernel randomizes a program's addresses despite [`disable_randomization`].
 pub(super) static IS_RANDOM: LazyLock<bool> = LazyLock::new(|| {
@@ -103,12 +103,7 @@ impl LatestSpace {
 impl Space {
     /// `None` if the kernel hides them.
     pub(super) fn of(process: Tracee) -> Option<Self> {
-        let range = |line: &str| {
-            let (start, end) = line.split_once(' ')?.0.split_once('-')?;
-            Some(u64::from_str_radix(start, 16).ok()?..u64::from_str_radix(end, 16).ok()?)
-        };
-        Some(Self(process.proc_file("maps").lines().filter_map(range).collect()))
-            .filter(|it| !it.0.is_empty())
+        Some(Self(maps::ranges(process.0))).filter(|it| !it.0.is_empty())
     }
 
     pub(super) fn with(mut ranges: Vec<Range<u64>>) -> Self {

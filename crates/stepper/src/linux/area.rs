@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::vdso;
-use crate::host::sys;
 use crate::shared::{BASE, CODE, STATE, Shared};
+use crate::sys;
 
 /// A clone refers to the same memory.
 #[derive(Clone)]

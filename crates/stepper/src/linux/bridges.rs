@@ -14,11 +14,11 @@ use std::path::Path;
 use libc::{POLLHUP, POLLIN, POLLOUT, SOCK_DGRAM, SOCK_STREAM, pollfd};
 
 use super::Stepper;
-use crate::channels::messages::Envelope;
+use crate::channels::envelopes::Envelope;
 use crate::channels::sockets::Identity;
 use crate::channels::{Channels, Id, Name};
 use crate::errno::Errno;
-use crate::host::sys;
+use crate::sys;
 
 #[derive(Default)]
 pub(super) struct Bridges {

@@ -27,6 +27,7 @@ mod proc;
 mod processes;
 pub(super) mod ptrace;
 mod quick;
+mod refused_options;
 pub(super) mod requests;
 pub(super) mod segments;
 pub(super) mod semaphores;

@@ -8,7 +8,8 @@ use std::path::Path;
 use libc::user_regs_struct;
 
 use super::arch;
-use crate::host::tracee::{Mapping, Tracee};
+use crate::host::tracee::Tracee;
+use crate::maps::Mapping;
 
 /// `threads` has the id and the registers of each thread, the first thread of the process first.
 pub(super) fn write(process: Tracee, threads: &[(i32, user_regs_struct)], path: &Path) -> io::Result<()> {

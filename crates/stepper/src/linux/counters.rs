@@ -9,6 +9,7 @@
 use libc::user_regs_struct;
 
 use super::arch;
+use super::operands::{Access, Flags, Operand};
 use crate::host::call;
 use crate::host::tracee::Tracee;
 
@@ -18,30 +19,6 @@ pub(super) struct Instruction {
     /// The value of the operand, unless its access is [`Access::Other`].
     value: Option<i64>,
     flags: Flags,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Operand {
-    pub(super) address: u64,
-    pub(super) bytes: usize,
-    pub(super) access: Access,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Access {
-    /// It adds or subtracts in place, and changes no register.
-    Counts,
-    /// It may compute in place in another way.
-    Computes,
-    /// It loads, stores or compares.
-    Other,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flags {
-    Read,
-    Replaced,
-    Kept,
 }
 
 pub(super) struct Counter {

@@ -16,8 +16,8 @@ use ovid_sorted::SortedMap;
 
 use super::open_files::{Channel, Copies, File, Socket};
 use crate::channels::Id;
-use crate::host::sys::Descriptor;
 use crate::host::tracee::Tracee;
+use crate::sys::Descriptor;
 
 #[derive(Default)]
 pub(super) struct Descriptors {

@@ -73,6 +73,8 @@ impl ProcessIds for Ids {
     }
 }
 
+pub(super) const INIT: i32 = 1;
+
 #[cfg(test)]
 mod tests {
     use super::*;

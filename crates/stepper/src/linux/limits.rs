@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 
 use libc::{RLIM_INFINITY as NONE, RLIMIT_NOFILE, RLIMIT_NPROC};
 
-use crate::host::sys;
 use crate::host::tracee::Errno;
+use crate::sys;
 
 /// The soft and the hard limit of each resource.
 #[derive(Clone, Copy)]

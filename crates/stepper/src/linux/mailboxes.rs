@@ -7,7 +7,7 @@ use std::os::fd::RawFd;
 use super::Stepper;
 use super::open_files::File;
 use super::switching::TAMPERED;
-use crate::channels::messages::Envelope;
+use crate::channels::envelopes::Envelope;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Tracee;
 use crate::shared::mailboxes::{LOG_ENTRIES, Route, Transfer};

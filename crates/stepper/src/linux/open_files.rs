@@ -16,9 +16,9 @@ use super::terminals::End;
 use crate::channels::{Channels, Id, Kind, Mode};
 use crate::host::socket::Address;
 use crate::host::sockets::check_family;
-use crate::host::sys::{Descriptor, EpollEvent};
 use crate::host::tracee::{Errno, Tracee};
 use crate::net::{Network, Protocol, SocketId, Status};
+use crate::sys::{Descriptor, EpollEvent};
 
 /// An open file of the program.
 #[derive(Clone)]

@@ -5,7 +5,7 @@
 
 use libc::{SCHED_BATCH, SCHED_FIFO, SCHED_IDLE, SCHED_OTHER, SCHED_RESET_ON_FORK, SCHED_RR, c_int};
 
-use super::setup::CPUS;
+use crate::CPUS;
 use crate::host::tracee::Errno;
 
 #[derive(Clone, Copy)]

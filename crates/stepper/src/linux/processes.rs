@@ -16,6 +16,7 @@ use std::rc::Rc;
 use libc::{EPERM, ESRCH, SIGCHLD, c_int};
 use ovid_sorted::SortedMap;
 
+use super::ids::INIT;
 use super::language::Language;
 use super::limits::Limits;
 use super::signals::Info;
@@ -402,8 +403,6 @@ impl Zombie {
         Info::of_process(signal, code, (self.id, self.user), status)
     }
 }
-
-pub(super) const INIT: i32 = 1;
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,8 @@ use super::addresses::{CAN_MOVE_LANDMARKS, IS_RANDOM, Landmarks, PAGE, Space, TO
 use super::calls::layout::file_alignment;
 use super::trace_error::TraceError;
 use crate::host::call;
-use crate::host::tracee::{Mapping, Tracee};
+use crate::host::tracee::Tracee;
+use crate::maps::Mapping;
 
 /// Mappings that move together: a file with its zeroed data, the vDSO with its variables, or the stack.
 struct Part {

@@ -5,8 +5,8 @@ use libc::pollfd;
 use super::Stepper;
 use super::open_files::{self, File};
 use super::threads::{Interest, State, Task, Until, Wait, Wake};
-use crate::host::sys;
 use crate::shared::{NEVER, Phase};
+use crate::sys;
 
 /// What the scheduler remembers from one turn to the next, out of the program's reach.
 #[derive(Clone, Copy, Default)]

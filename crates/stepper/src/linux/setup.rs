@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use super::{addresses, environment, filter, limits};
 use crate::capabilities;
 use crate::files::mounts::DEVICES;
+use crate::host::landlock;
 use crate::host::launch::Launch;
-use crate::host::{landlock, sys};
 use crate::shared::clock::{BOOT_NS, SECOND_NS};
-use crate::{Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY};
+use crate::sys;
+use crate::{CPUS, Files, Host, Image, Mount, PowerLoss, Program, WORKING_DIRECTORY};
 
 /// A temporary folder for the files that the stepper shows to a program. Dropping it deletes the folder.
 pub(super) struct Private(pub(super) PathBuf);
@@ -180,7 +181,6 @@ fn fixed_files(epoch_ns: u64) -> [(&'static str, String); 8] {
 }
 
 const PRIVATE_PREFIX: &str = "ovid-stepper-";
-pub(crate) const CPUS: u64 = 4;
 /// The files in /proc/1.
 const INIT: [(&str, &str); 4] = [
     ("comm", "init\n"),

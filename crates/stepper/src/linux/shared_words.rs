@@ -4,7 +4,8 @@ use std::cell::RefCell;
 
 use ovid_sorted::SortedMap;
 
-use crate::host::tracee::{Mapping, Tracee};
+use crate::host::tracee::Tracee;
+use crate::maps::Mapping;
 
 /// The shared mappings of each process, as last seen. Reading them from /proc takes as long as twenty stops.
 #[derive(Default)]

@@ -12,9 +12,10 @@ use super::Stepper;
 use super::trace_error::TraceError;
 use crate::files::{Ino, PAGE, Trouble, sparse};
 use crate::host::call::Call;
-use crate::host::sys::{self, Descriptor};
-use crate::host::tracee::{Errno, Mapping, Tracee};
+use crate::host::tracee::{Errno, Tracee};
+use crate::maps::Mapping;
 use crate::shared::STATE;
+use crate::sys::{self, Descriptor};
 use crate::{Error, Resource};
 
 /// An open file, and all descriptors that refer to it.

@@ -7,7 +7,7 @@
 use libc::{SIGCHLD, SIGKILL, c_int};
 use ovid_sorted::SortedMap;
 
-use super::processes::INIT;
+use super::ids::INIT;
 use crate::errno::Errno;
 
 #[derive(Clone, Default)]

@@ -31,11 +31,12 @@ use super::trace_error::TraceError;
 use super::{Stepper, area};
 use crate::files::sparse;
 use crate::host::call::Call;
-use crate::host::sys::{self, Descriptor};
-use crate::host::tracee::{Mapping, Tracee};
+use crate::host::tracee::Tracee;
 use crate::host::{Interceptor, ProcessIds as _};
+use crate::maps;
 use crate::net::Network;
 use crate::shared::{BASE, STATE};
+use crate::sys::{self, Descriptor};
 use crate::{Files, Purpose};
 
 /// Duplicates of the descriptors of all processes.
@@ -157,7 +158,7 @@ impl Stepper {
     fn fork_exactly(&mut self, tracee: Tracee) -> Result<Tracee, TraceError> {
         // The stepper may have moved to another CPU since it saved the process.
         sys::set_affinity(tracee.0, sys::affinity());
-        let advice = advice_against_forks(tracee);
+        let advice = maps::advice_against_forks(tracee.0);
         for &[start, length, kind] in &advice {
             // The opposite advice has the next number.
             self.try_inject(tracee, libc::SYS_madvise, &[start, length, kind + 1]);
@@ -329,23 +330,6 @@ impl Drop for Forks {
             let _ = sys::wait(tracee.0);
         }
     }
-}
-
-/// The arguments of `madvise` for the memory that a child must not inherit. Libraries mark the state of their
-/// random generators in this way.
-fn advice_against_forks(tracee: Tracee) -> Vec<[u64; 3]> {
-    let mut advice = Vec::new();
-    let mut range = 0..0;
-    for line in tracee.proc_file("smaps").lines() {
-        if let Some(flags) = line.strip_prefix("VmFlags:") {
-            let kinds = [(" dc", libc::MADV_DONTFORK), (" wf", libc::MADV_WIPEONFORK)];
-            let kinds = kinds.into_iter().filter(|(flag, _)| flags.contains(flag) && !flags.contains(" io"));
-            advice.extend(kinds.map(|(_, kind)| [range.start, range.end - range.start, kind as u64]));
-        } else if let Some(mapping) = Mapping::parse(line.as_bytes()) {
-            range = mapping.range;
-        }
-    }
-    advice
 }
 
 fn spend_memory(purpose: Purpose<'_>, bytes: u64) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use super::open_files::Copies;
 use crate::files::inode::{Attributes, Caller};
-use crate::host::sys::{self, Descriptor};
+use crate::sys::{self, Descriptor};
 use crate::{EPOCH_NS, FixedHasher, Output, Program, Step, Stream};
 
 pub(super) struct Streams {

@@ -16,9 +16,9 @@ use super::watchdog::Busy;
 use super::{Stepper, arch};
 use crate::host::call::{self, Call};
 use crate::host::socket::Address;
-use crate::host::sys;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::{CODE, STATE, entry};
+use crate::sys;
 
 impl Stepper {
     pub(super) fn save_registers(&self, slot: usize, registers: &user_regs_struct) {

@@ -13,9 +13,9 @@ use super::signals::Stack;
 use crate::channels::Side;
 use crate::files::durability::Barrier;
 use crate::host::call::Call;
-use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Tracee;
-use crate::shared::Shared;
+use crate::shared::{Phase, Shared};
+use crate::sys::{self, Descriptor};
 
 /// What happens to a thread's call.
 pub(super) enum Action {
@@ -81,7 +81,16 @@ pub(super) enum State {
     /// The thread shares its memory with this child until the child executes a program or exits.
     Vforked(i32),
     /// Another process has stopped it with `ptrace`, in this state.
-    Attached(super::calls::ptrace::Attachment, Box<Self>),
+    Attached(Attachment, Box<Self>),
+}
+
+/// Who has stopped a thread, and how it goes on afterwards.
+#[derive(Clone, Copy)]
+pub(super) struct Attachment {
+    pub(super) tracer: i32,
+    pub(super) phase: Phase,
+    pub(super) due_ns: u64,
+    pub(super) is_reported: bool,
 }
 
 /// A thread that was preempted in a loop, and presumably waits for another one.
@@ -202,6 +211,18 @@ impl Index<usize> for ThreadTable<'_> {
 
     fn index(&self, slot: usize) -> &Task {
         &self.tasks[&slot]
+    }
+}
+
+impl State {
+    /// Ends the `vfork` of a thread that a tracer has stopped meanwhile.
+    pub(super) fn release_attached(&mut self, child: i32) {
+        if let Self::Attached(attachment, before) = self
+            && matches!(**before, Self::Vforked(awaited) if awaited == child)
+        {
+            **before = Self::Free;
+            attachment.due_ns = 0;
+        }
     }
 }
 

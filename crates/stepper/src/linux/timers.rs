@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 
 use super::signals::Info;
 use crate::errno::Errno;
-use crate::host::sys::Descriptor;
+use crate::sys::Descriptor;
 
 #[derive(Clone, Default)]
 pub(super) struct Timers(Vec<Timer>);

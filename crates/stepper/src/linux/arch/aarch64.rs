@@ -7,9 +7,8 @@ use std::sync::LazyLock;
 use ::libc::user_regs_struct;
 
 use super::Stepper;
-use super::counters::{Access, Flags, Operand};
+use super::operands::{Access, Flags, Operand};
 use super::signals::Frame;
-use super::threads::Action;
 use super::trace_error::TraceError;
 use crate::host::call::Call;
 use crate::host::tracee::{Errno, Tracee};
@@ -181,8 +180,8 @@ impl Stepper {
         true
     }
 
-    pub(super) fn map_code(&self, _: &Call) -> Option<Action> {
-        None
+    pub(super) fn map_code(&self, _: &Call) -> bool {
+        false
     }
 
     #[allow(clippy::unnecessary_wraps, reason = "it can fail on x86-64")]

@@ -16,12 +16,12 @@ use super::{Action, Call};
 use crate::channels::Kind;
 use crate::files::contents::Change;
 use crate::files::durability::{Barrier, Scope, WHOLE};
-use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::open_files::{Channel, Copies, File};
 use crate::linux::threads::Until;
 use crate::shared::clock::{Layout, TICK_NS};
+use crate::sys::Descriptor;
 
 #[derive(Default)]
 pub(in crate::linux) struct Aio {

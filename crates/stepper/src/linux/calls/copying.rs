@@ -12,13 +12,13 @@ use libc::{POLLIN, POLLOUT};
 use super::disk::Regular;
 use super::{Action, Call};
 use crate::channels::Kind;
-use crate::channels::messages::Envelope;
+use crate::channels::envelopes::Envelope;
 use crate::files::contents::Change;
-use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::open_files::{Channel, Socket};
+use crate::sys::{self, Descriptor};
 
 /// The source or the sink of a copy.
 struct End {

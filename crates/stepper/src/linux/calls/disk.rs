@@ -21,13 +21,13 @@ use crate::files::contents::Change;
 use crate::files::durability::{Barrier, Scope, WHOLE};
 use crate::files::{Ino, PAGE};
 use crate::host::ProcessIds as _;
-use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::storage::FileUse;
 use crate::linux::threads::State;
 use crate::shared::Phase;
+use crate::sys::{self, Descriptor};
 
 /// One of the caller's descriptors for a regular file.
 #[derive(Clone, Copy)]

@@ -5,11 +5,11 @@ use std::os::fd::RawFd;
 use std::rc::Rc;
 
 use super::{Action, Call};
-use crate::host::sys::EpollEvent;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::open_files::{Epoll, File, Other};
 use crate::shared::epolls::{Control, Member};
+use crate::sys::EpollEvent;
 
 impl Stepper {
     pub(super) fn create_epoll(&mut self, call: &Call) -> Result<Action, Errno> {

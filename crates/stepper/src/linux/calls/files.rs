@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
-use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
@@ -15,6 +14,7 @@ use crate::linux::table::commands;
 use crate::linux::threads::{Interest, Until};
 use crate::net::DRAINED;
 use crate::shared::clock::SECOND_NS;
+use crate::sys::Descriptor;
 
 impl Stepper {
     /// The open file behind one of the caller's descriptors.

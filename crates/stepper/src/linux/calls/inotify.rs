@@ -8,12 +8,12 @@ use crate::Notice;
 use crate::files::Ino;
 use crate::files::inode::{Kind, READ};
 use crate::files::names::Entry;
-use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::host::view::Resolved;
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::open_files::File;
+use crate::sys::Descriptor;
 
 impl Stepper {
     pub(super) fn create_watcher(&mut self, call: &Call) -> Result<Action, Errno> {

@@ -54,8 +54,8 @@ impl Stepper {
     /// Handles an `mmap` that stops a thread on every machine.
     pub(super) fn map_memory(&mut self, call: &Call) -> Result<Action, Errno> {
         self.note_mapping(call)?;
-        if let Some(action) = self.map_code(call) {
-            return Ok(action);
+        if self.map_code(call) {
+            return Ok(Action::Resume);
         }
         let arguments = self.placed(call.number(), call.arguments());
         self.host.change(call, arguments, After::Nothing);

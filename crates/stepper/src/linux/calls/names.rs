@@ -11,10 +11,10 @@ use crate::files::attributes::DISK_DEVICE;
 use crate::files::inode::{Kind, WRITE};
 use crate::files::names::Entry;
 use crate::host::paths::{self, Target};
-use crate::host::sys;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::table::{self, Flag};
+use crate::sys;
 
 impl Stepper {
     pub(super) fn name_call(&mut self, call: &Call) -> Result<Action, Errno> {

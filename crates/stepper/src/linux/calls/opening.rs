@@ -49,7 +49,7 @@ impl Stepper {
         }
         let is_pipe = self.storage.files.table().kind(opening.inode) == Kind::Pipe;
         let action = if is_pipe && flags & O_PATH == 0 {
-            self.open_fifo(call, Name::Own(opening.inode), &opening.real, opening.real_flags)?
+            self.open_fifo(call, Name::Own(opening.inode.0), &opening.real, opening.real_flags)?
         } else {
             Action::Return(self.open_instead(call, &opening.real, opening.real_flags)?)
         };

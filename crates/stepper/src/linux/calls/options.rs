@@ -12,9 +12,9 @@ use libc::{IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET, c_int};
 use ovid_sorted::SortedSet;
 
 use super::control::{TIMESTAMPS, UDP_CORK};
+use super::refused_options::{FILTERS, PRIVILEGED};
 use super::{Action, Call};
 use crate::Notice;
-use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::interfaces;
@@ -25,6 +25,7 @@ use crate::linux::table::commands::{
 };
 use crate::net::{self, Protocol, Setting, State};
 use crate::shared::clock::Layout;
+use crate::sys::Descriptor;
 
 impl Socket {
     /// The value that the program has set.
@@ -290,24 +291,9 @@ fn buffer_bytes(requested: u32) -> usize {
 /// `TCP_FASTOPEN_CONNECT` and `TCP_ULP`.
 const UNKNOWN: [(c_int, c_int); 5] =
     [(libc::SOL_UDP, 103), (libc::SOL_UDP, 104), (SOL_SOCKET, 60), (IPPROTO_TCP, 30), (IPPROTO_TCP, 31)];
-/// A model would look for their pointers and descriptors in the stepper.
-pub(super) const FILTERS: [c_int; 4] = [
-    libc::SO_ATTACH_FILTER,
-    libc::SO_ATTACH_BPF,
-    libc::SO_ATTACH_REUSEPORT_CBPF,
-    libc::SO_ATTACH_REUSEPORT_EBPF,
-];
 const SO_COOKIE: c_int = 57;
 const SO_NETNS_COOKIE: c_int = 71;
 const BUFFER_BYTES: usize = 212_992;
 const TCP_INFO_TIMES: std::ops::Range<usize> = 44..60;
 const OPTION_BYTES_MAX: u32 = 1024;
 const ACCEPTED_OPTIONS_MAX: usize = 256;
-/// A container is refused these options, because the kernel would decide by the user who runs ovid.
-pub(super) const PRIVILEGED: [(c_int, c_int); 5] = [
-    (SOL_SOCKET, libc::SO_SNDBUFFORCE),
-    (SOL_SOCKET, libc::SO_RCVBUFFORCE),
-    (SOL_SOCKET, libc::SO_MARK),
-    (IPPROTO_IP, libc::IP_TRANSPARENT),
-    (IPPROTO_TCP, libc::TCP_REPAIR),
-];

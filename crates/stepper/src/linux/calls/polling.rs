@@ -3,13 +3,13 @@
 use libc::{POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT, POLLPRI};
 
 use super::{Action, Call};
-use crate::host::sys::EpollEvent;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
 use crate::linux::open_files::File;
 use crate::linux::threads::{Interest, Until, Wait, Wake, events_of};
 use crate::shared::clock::{Layout, TICK_NS};
+use crate::sys::EpollEvent;
 
 impl Stepper {
     pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {

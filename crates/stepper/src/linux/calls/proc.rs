@@ -12,7 +12,7 @@ use super::Call;
 use crate::files::attributes::{MEMORY_DEVICE, Status};
 use crate::files::inode::{Attributes, Caller, Kind};
 use crate::host::procfs::Procfs;
-use crate::host::tracee::{Mapping, Tracee};
+use crate::host::tracee::Tracee;
 use crate::host::view::{Resolved, bytes};
 use crate::linux::Stepper;
 use crate::linux::arch::libc;
@@ -23,6 +23,7 @@ use crate::linux::setup::{MOUNT_INFO, MOUNTS};
 use crate::linux::signals::{Handler, bit};
 use crate::linux::terminals::SLAVE_MAJOR;
 use crate::linux::threads::Task;
+use crate::maps::{self, Disguise};
 use crate::net::{Protocol, SocketId};
 use crate::shared::clock::{BOOT_NS, SECOND_NS};
 use crate::{EPOCH_NS, FixedHasher};
@@ -139,28 +140,15 @@ impl Stepper {
 
     /// The kernel's list, without the inodes and real paths of the files that each run creates anew.
     fn memory_map(&mut self, tracee: Tracee) -> String {
-        let mut text = String::new();
-        for line in tracee.proc_file("maps").lines() {
-            let Some(mapping) = Mapping::parse(line.as_bytes()).filter(|it| it.inode != 0) else {
-                let _ = writeln!(text, "{line}");
-                continue;
+        maps::disguised(tracee.0, |mapping| {
+            let own = self.storage.files.table().inode_of(&mapping.path);
+            let (device, inode) = match own {
+                Some(inode) => (Some(self.storage.files.table().device(inode)), inode.0),
+                None if mapping.is_deleted() => (None, DELETED_INODE),
+                None => (None, mapping.inode),
             };
-            let path = &mapping.path;
-            let start = |count| line.split_inclusive(' ').take(count).collect::<String>();
-            let own = self.storage.files.table().inode_of(path);
-            let columns = match own {
-                Some(inode) => {
-                    let (major, minor) = self.storage.files.table().device(inode);
-                    format!("{}{major:02x}:{minor:02x} {}", start(3), inode.0)
-                }
-                None if mapping.is_deleted() => {
-                    format!("{}{DELETED_INODE}", start(4))
-                }
-                None => format!("{}{}", start(4), mapping.inode),
-            };
-            let _ = writeln!(text, "{columns:<72} {}", self.host.shown(path).display());
-        }
-        text
+            Disguise { device, inode, path: self.host.shown(&mapping.path) }
+        })
     }
 
     fn thread_state(&self, slot: usize) -> &'static str {

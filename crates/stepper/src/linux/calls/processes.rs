@@ -5,8 +5,8 @@ use libc::{CLONE_PARENT, CLONE_THREAD, CLONE_VFORK, CLONE_VM, EPERM, ESRCH, SIGC
 use super::machine::RUSAGE_WORDS;
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
+use crate::host::call;
 use crate::host::tracee::{Errno, Tracee};
-use crate::host::{call, sys};
 use crate::linux::Stepper;
 use crate::linux::arch::{self, libc};
 use crate::linux::threads::{State, Task, Until};
@@ -14,6 +14,7 @@ use crate::linux::{credentials, robust};
 use crate::shared::clock::TICK_NS;
 use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase};
+use crate::sys;
 
 impl Stepper {
     /// Handles `clone`, `fork` and `vfork`.
@@ -278,7 +279,7 @@ impl Stepper {
         self.process_behind(number).or_else(|errno| {
             let link = std::fs::read_link(self.task().tracee.proc_path(&format!("fd/{number}")));
             let real = link.ok().and_then(|path| {
-                path.to_str()?.strip_prefix("/proc/")?.trim_end_matches(crate::files::DELETED).parse().ok()
+                path.to_str()?.strip_prefix("/proc/")?.trim_end_matches(sys::DELETED).parse().ok()
             });
             let id = self.ids.shown(Tracee(real.ok_or(errno)?));
             self.processes.get(id).map(|_| id).ok_or(Errno(ESRCH))

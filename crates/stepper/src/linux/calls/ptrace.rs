@@ -5,18 +5,9 @@ use std::cell::Cell;
 
 use super::{Action, Call};
 use crate::host::tracee::Errno;
-use crate::linux::threads::State;
+use crate::linux::threads::{Attachment, State};
 use crate::linux::{Stepper, arch};
 use crate::shared::{NEVER, Phase};
-
-/// Who has stopped a thread, and how it goes on afterwards.
-#[derive(Clone, Copy)]
-pub(in crate::linux) struct Attachment {
-    tracer: i32,
-    phase: Phase,
-    due_ns: u64,
-    is_reported: bool,
-}
 
 impl Stepper {
     pub(super) fn trace_parent(&mut self, call: &Call) -> Result<Action, Errno> {
@@ -98,18 +89,6 @@ impl Stepper {
             VECTOR_SET if process.loaded == Some(slot) => Ok(arch::vectors(process.tracee).to_vec()),
             VECTOR_SET => Ok(self.shared.context(slot).vectors.iter().map(Cell::get).collect()),
             _ => Err(Errno::INVAL),
-        }
-    }
-}
-
-impl State {
-    /// Ends the `vfork` of a thread that a tracer has stopped meanwhile.
-    pub(in crate::linux) fn release_attached(&mut self, child: i32) {
-        if let Self::Attached(attachment, before) = self
-            && matches!(**before, Self::Vforked(awaited) if awaited == child)
-        {
-            **before = Self::Free;
-            attachment.due_ns = 0;
         }
     }
 }

@@ -10,7 +10,6 @@ use super::{Action, Call};
 use crate::channels::Side;
 use crate::files::Ino;
 use crate::host::ProcessIds as _;
-use crate::host::sys::Descriptor;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 use crate::linux::open_files::File;
@@ -18,6 +17,7 @@ use crate::linux::storage::FileUse;
 use crate::linux::streams::Outlet;
 use crate::linux::threads::{Interest, Until};
 use crate::shared::clock::TICK_NS;
+use crate::sys::Descriptor;
 
 impl Stepper {
     pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {

@@ -146,7 +146,7 @@ impl Screen<'_> {
     fn is_on_machine(&self, real: &Path) -> bool {
         real.is_absolute()
             && !["/proc", "/sys"].iter().any(|it| real.starts_with(it))
-            && !real.as_os_str().as_encoded_bytes().ends_with(crate::files::DELETED.as_bytes())
+            && !real.as_os_str().as_encoded_bytes().ends_with(crate::sys::DELETED.as_bytes())
             && !is_generated(real)
             && self.files.table().inode_of(real).is_none()
     }

@@ -12,8 +12,8 @@ use object::{LittleEndian, Object as _, ObjectSection as _, ObjectSymbol as _, R
 use ovid_sorted::SortedMap;
 
 use super::executable::Executable;
-use crate::host::tracee::Mapping;
 use crate::linux::elf::{first_address, open, parse, table, text_at};
+use crate::maps::Mapping;
 
 pub(super) struct Loaded {
     elf: Rc<Elf>,

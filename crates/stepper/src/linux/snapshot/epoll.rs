@@ -9,11 +9,11 @@ use std::os::fd::{AsRawFd as _, RawFd};
 use libc::{EPOLL_CTL_ADD, EPOLL_CTL_DEL, EPOLLET, EPOLLONESHOT, POLLIN, POLLOUT, c_int};
 
 use super::{Table, number_in};
-use crate::host::sys::{self, Descriptor, EpollEvent};
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
 use crate::linux::trace_error::TraceError;
 use crate::shared::STATE;
+use crate::sys::{self, Descriptor, EpollEvent};
 
 /// All its descriptors are those of the original processes.
 pub(super) struct Set {

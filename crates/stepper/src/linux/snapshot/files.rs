@@ -14,13 +14,14 @@ use ovid_sorted::{SortedMap, SortedSet};
 
 use super::{Table, pipes, refusal, spend_memory};
 use crate::files::sparse;
-use crate::host::sys::{self, Descriptor, path_of};
-use crate::host::tracee::{Errno, Mapping, Tracee};
+use crate::host::tracee::{Errno, Tracee};
 use crate::linux::area::Area;
 use crate::linux::open_files::{Channel, Copies, Epoll, File, Other, SignalFile, Socket};
 use crate::linux::setup::is_generated;
 use crate::linux::stack::Stack;
 use crate::linux::terminals::Terminals;
+use crate::maps::Mapping;
+use crate::sys::{self, Descriptor, path_of};
 use crate::{Files, Purpose};
 
 pub(super) struct Copier<'a> {

@@ -4,11 +4,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 
+use super::because;
 use super::files::Copier;
-use super::{advice_against_forks, because};
 use crate::host::tracee::Tracee;
 use crate::linux::sharing::private_pages;
 use crate::linux::{Stepper, area};
+use crate::maps;
 use crate::shared::{BASE, STATE};
 
 impl Stepper {
@@ -36,7 +37,7 @@ impl Stepper {
         let files: Vec<_> =
             mappings.iter().map(|it| &it.1).chain([&folder]).map(AsRawFd::as_raw_fd).collect();
         let mut replace = || {
-            for arguments in advice_against_forks(original) {
+            for arguments in maps::advice_against_forks(original.0) {
                 self.inject(tracee, libc::SYS_madvise, &arguments)?;
             }
             self.close_all(tracee)?;

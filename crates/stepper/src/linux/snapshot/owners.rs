@@ -7,11 +7,11 @@ use libc::{O_ASYNC, c_int};
 use ovid_sorted::SortedMap;
 
 use super::Table;
-use crate::host::sys::{self, Descriptor};
 use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
 use crate::linux::table::commands::{F_GETOWN_EX, F_GETSIG, F_SETOWN_EX, F_SETSIG};
 use crate::linux::trace_error::TraceError;
+use crate::sys::{self, Descriptor};
 
 impl Stepper {
     /// Call this last, since a change to a file may now raise a signal.

@@ -10,7 +10,7 @@ use std::path::Path;
 use libc::{O_ACCMODE, O_RDONLY, O_WRONLY, c_int};
 
 use super::require;
-use crate::host::sys::{self, Descriptor, path_of};
+use crate::sys::{self, Descriptor, path_of};
 
 pub(super) struct Pipe {
     reader: File,

@@ -4,12 +4,12 @@ use std::io;
 
 use super::{number_in, require};
 use crate::host::call::{self, Call};
-use crate::host::sys;
 use crate::host::tracee::Tracee;
 use crate::linux::addresses::Landmarks;
 use crate::linux::switching::TRAP;
 use crate::linux::trace_error::TraceError;
 use crate::linux::{Stepper, arch};
+use crate::sys;
 
 /// Docker forbids `kcmp`, so this changes a word in one process and looks at the other.
 pub(super) fn shares_memory(parent: Tracee, child: Tracee) -> io::Result<bool> {

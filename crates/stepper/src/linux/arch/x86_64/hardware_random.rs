@@ -15,9 +15,9 @@ use libc::user_regs_struct;
 use ovid_sorted::SortedMap;
 
 use crate::host::call::Call;
-use crate::host::tracee::{Mapping, Tracee};
+use crate::host::tracee::Tracee;
 use crate::linux::Stepper;
-use crate::linux::threads::Action;
+use crate::maps::Mapping;
 
 /// Whether a program can find out that the CPU has the instructions.
 pub(in crate::linux) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
@@ -27,23 +27,27 @@ pub(in crate::linux) static IS_VISIBLE: LazyLock<bool> = LazyLock::new(|| {
 });
 
 impl Stepper {
-    /// Runs an `mmap` if it maps code that has the instructions.
-    pub(in crate::linux) fn map_code(&mut self, call: &Call) -> Option<Action> {
+    /// Runs an `mmap` if it maps code that has the instructions. Returns whether it has done so.
+    pub(in crate::linux) fn map_code(&mut self, call: &Call) -> bool {
         let [_, length, access, flags, number, offset] = call.arguments();
         let is_code = access as i32 & libc::PROT_EXEC != 0
             && flags as i32 & (libc::MAP_ANONYMOUS | libc::MAP_SHARED) == 0;
         if !*IS_VISIBLE || call.number() != libc::SYS_mmap || !is_code {
-            return None;
+            return false;
         }
-        let file = File::open(call.tracee.proc_path(&format!("fd/{}", number as i32))).ok()?;
+        let Ok(file) = File::open(call.tracee.proc_path(&format!("fd/{}", number as i32))) else {
+            return false;
+        };
         let sites = sites(&file, offset..offset.saturating_add(length));
-        sites.first()?;
+        if sites.is_empty() {
+            return false;
+        }
         if let Some(address @ 0..) =
             self.run_instead(call, libc::SYS_mmap, self.placed(libc::SYS_mmap, call.arguments()))
         {
             set_traps(call.tracee, address as u64, &sites);
         }
-        Some(Action::Resume)
+        true
     }
 
     /// Emulates the instruction at which a thread has trapped, if it is one of them. Returns its length.

@@ -3,7 +3,7 @@
 
 use libc::user_regs_struct;
 
-use crate::linux::counters::{Access, Flags, Operand};
+use crate::linux::operands::{Access, Flags, Operand};
 
 /// The memory operand of the instruction at the start of `code`.
 pub(in crate::linux) fn operand(code: &[u8], r: &user_regs_struct) -> Option<Operand> {

@@ -7,7 +7,8 @@ use libc::{MSG_CMSG_CLOEXEC, SCM_CREDENTIALS, SCM_RIGHTS, SOCK_STREAM, SOL_SOCKE
 use super::Call;
 use crate::Notice;
 use crate::capabilities::{SETGID, SETUID, SYS_ADMIN};
-use crate::channels::messages::{Envelope, Received};
+use crate::channels::envelopes::Envelope;
+use crate::channels::messages::Received;
 use crate::channels::parcels::{Contents, Parcel};
 use crate::channels::{Id, Kind};
 use crate::host::ProcessIds as _;

@@ -15,15 +15,15 @@ use crate::channels::{Kind, Name, Side};
 use crate::files::inode::WRITE;
 use crate::host::socket::Address;
 use crate::host::sockets::AddressBuffer;
-use crate::host::sys::Descriptor;
 use crate::host::tracee::Errno;
 use crate::host::view::Last;
 use crate::linux::Stepper;
-use crate::linux::calls::options::{FILTERS, PRIVILEGED};
+use crate::linux::calls::refused_options::{FILTERS, PRIVILEGED};
 use crate::linux::calls::sockets::FLAGS;
 use crate::linux::calls::transfers::not_a_socket;
 use crate::linux::open_files::Channel;
 use crate::shared::clock::TICK_NS;
+use crate::sys::Descriptor;
 
 impl Stepper {
     pub(in crate::linux::calls) fn create_unix_socket(&mut self, call: &Call) -> Action {
@@ -162,7 +162,7 @@ impl Stepper {
         };
         let table = self.storage.files.table();
         let inode = table.existing(entry)?;
-        table.check_access(&self.host.caller, inode, WRITE).map(|()| Name::Own(inode))
+        table.check_access(&self.host.caller, inode, WRITE).map(|()| Name::Own(inode.0))
     }
 
     /// The socket at this path, if it is one of the machine that the program may reach.
@@ -190,7 +190,7 @@ impl Stepper {
                 .storage
                 .files
                 .table()
-                .create_socket(&self.host.caller, entry, |it| bind(Name::Own(it)));
+                .create_socket(&self.host.caller, entry, |it| bind(Name::Own(it.0)));
         } else if !socket.table().socket(socket.id).address.is_empty() {
             return Err(Errno::INVAL);
         } else if self.has_root() {

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use libc::{MSG_DONTWAIT, MSG_PEEK, MSG_TRUNC, SOCK_STREAM};
 
 use super::{Action, Call};
-use crate::channels::messages::{Envelope, Received};
+use crate::channels::envelopes::Envelope;
+use crate::channels::messages::Received;
 use crate::channels::{Kind, Request, Side};
 use crate::host::socket::Address;
 use crate::host::tracee::Errno;

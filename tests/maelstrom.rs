@@ -38,6 +38,21 @@ fn stale_reads_are_found_at_the_highest_rate_and_again_in_the_history_file() {
 }
 
 #[test]
+fn a_check_gives_the_conflicting_operations_as_json() {
+    let folder = temp_dir();
+    let file = folder.path().join("history.edn");
+    let events = [":invoke :f :write :value 1", ":ok :f :write :value 1", ":invoke :f :read", ":ok :f :read"];
+    fs::write(&file, events.map(|event| format!("{{:process 0 :type {event}}}\n")).concat()).unwrap();
+    let done = ovid(&["maelstrom", "check", "--json"]).arg(&file).run();
+    let result: serde_json::Value = serde_json::from_str(&done.stdout).expect(&done.stdout);
+    assert!(done.code == Some(1) && result["valid"] == "invalid", "{done}");
+    assert_eq!(
+        result["findings"][0]["operations"],
+        serde_json::json!([{"line": 3, "f": "read", "value": null}, {"line": 1, "f": "write", "value": 1}])
+    );
+}
+
+#[test]
 fn nodes_that_do_too_little_are_not_valid() {
     for (flaw, arguments, why) in [
         ("refuses-cas", "-w lin-kv", "cas requests succeeded"),

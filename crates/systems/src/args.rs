@@ -127,6 +127,9 @@ pub struct SystemArgs {
     /// For the grader: instead of testing, unpack all --images into the cache
     #[arg(long, hide = true)]
     pub(crate) only_unpack: bool,
+    /// For the grader: instead of testing, print an outline of the system file on standard input as JSON
+    #[arg(long, hide = true)]
+    pub(crate) only_outline: bool,
     #[command(flatten)]
     pub(crate) debugging: DebugArgs,
 }

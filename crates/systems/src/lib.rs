@@ -33,6 +33,7 @@ mod image;
 mod injection;
 mod junit;
 mod machine;
+mod outline;
 mod properties;
 mod recovery;
 mod replay;
@@ -75,6 +76,8 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
         folder::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
     } else if args.only_unpack {
         image::unpack_all(&args.images).map(|()| Validity::Valid)
+    } else if args.only_outline {
+        outline::print().map(|()| Validity::Valid)
     } else if args.only_build {
         let build = |system: file::System| {
             suite::build(system.test.build.as_ref(), &folder::parent(&args.file).canonicalize()?)

@@ -28,17 +28,32 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
     words.push(attempt.as_ref().map_or_else(|| format!("--seed {}", case.seed), |it| it.flags()));
     let case = attempt.as_ref().map_or(case, |it| &it.base);
     words.extend(args.tests.iter().map(|name| format!("--test {}", quoted(name))));
-    let in_file = system.options.time_limit_s();
-    words.extend((case.time_limit_s != in_file).then(|| format!("--time-limit {}", case.time_limit_s)));
-    let point = case.crash_point.filter(|_| case.selection.keeps_fault(crate::faults::CHOSEN_CRASH));
-    words.extend(point.map(|point| format!("--crash-point {point}")));
-    words.extend(case.selection.faults.iter().map(|numbers| format!("--only-faults {numbers}")));
-    words.extend(case.holds.map(|count| format!("--holds {count}")));
-    words.extend(case.selection.requests.iter().map(|numbers| format!("--only-requests {numbers}")));
+    words.extend(variation(system, case).map(|(flag, value)| format!("{flag} {value}")));
     words.extend(
         args.server_folder.iter().map(|it| format!("--server-folder {}", quoted(&it.to_string_lossy()))),
     );
     words.join(" ")
+}
+
+/// The flags that select the run of a case among those of its seed, each as one word.
+pub(crate) fn flags(system: &System, case: &Case) -> Vec<String> {
+    let attempt = Attempt::of(case);
+    let case = attempt.as_ref().map_or(case, |it| &it.base);
+    variation(system, case).map(|(flag, value)| format!("{flag}={value}")).collect()
+}
+
+/// How a case differs from the plain run of its seed, as flags with their values.
+fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str, String)> {
+    let time_limit_s = Some(case.time_limit_s).filter(|it| *it != system.options.time_limit_s());
+    let point = case.crash_point.filter(|_| case.selection.keeps_fault(crate::faults::CHOSEN_CRASH));
+    let flags = [
+        ("--time-limit", time_limit_s.map(|it| it.to_string())),
+        ("--crash-point", point.map(|it| it.to_string())),
+        ("--only-faults", case.selection.faults.as_ref().map(ToString::to_string)),
+        ("--holds", case.holds.map(|it| it.to_string())),
+        ("--only-requests", case.selection.requests.as_ref().map(ToString::to_string)),
+    ];
+    flags.into_iter().filter_map(|(flag, value)| Some((flag, value?)))
 }
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {

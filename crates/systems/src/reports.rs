@@ -62,6 +62,9 @@ pub(crate) struct Summary {
     /// The command that repeats it, unless it has passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     replay: Option<String>,
+    /// The flags of that command that select the run among those of the seed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    flags: Vec<String>,
     virtual_seconds: f64,
     requests: usize,
     faults: usize,
@@ -80,11 +83,13 @@ impl Summary {
         let mut evidence = run.evidence.clone();
         evidence.crash_points = Vec::new();
         evidence.gap.take_if(|_| run.validity != Validity::Valid);
+        let has_passed = run.validity == Validity::Valid;
         Self {
             seed: run.case.seed,
             valid: run.validity,
             hash: format!("{:016x}", run.hash),
-            replay: (run.validity != Validity::Valid).then(|| crate::replay::of(args, system, run)),
+            replay: (!has_passed).then(|| crate::replay::of(args, system, run)),
+            flags: if has_passed { Vec::new() } else { crate::replay::flags(system, &run.case) },
             virtual_seconds: run.seconds(),
             requests: run.happened.requests.len(),
             faults: run.happened.faults.len(),

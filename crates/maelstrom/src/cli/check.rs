@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::text::{print_result, printable};
+use serde_json::{Value, json};
 
 use crate::checkers::SEARCH_LIMIT;
-use crate::history::{Model, TransactionKind, Validity};
+use crate::history::{Finding, Model, TransactionKind, Validity, Verdict};
 use crate::jepsen::check::{Check, Checker, NO_KAFKA};
-use crate::jepsen::events;
+use crate::jepsen::events::{self, History};
 use crate::options::WorkloadName;
 use crate::results::report::{describe_findings, figure_rows, plural, table, verdict_word};
 
@@ -29,6 +30,9 @@ pub struct CheckArgs {
     /// txn-rw-register
     #[arg(long, value_name = "STEPS", default_value_t = SEARCH_LIMIT)]
     search_limit: u64,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
 }
 
 pub(super) fn run(args: &CheckArgs) -> anyhow::Result<Validity> {
@@ -39,6 +43,10 @@ pub(super) fn run(args: &CheckArgs) -> anyhow::Result<Validity> {
     let checker = args.workload.map_or_else(|| Checker::of(&history), checker_of).map_err(in_file)?;
     let mut check = Check::new(&history);
     let verdict = check.run(checker, args.consistency_models, args.search_limit).map_err(in_file)?;
+    if args.json {
+        print_result(&format!("{:#}", as_json(&verdict, &history, &check.remarks)))?;
+        return Ok(verdict.validity);
+    }
     let count = plural(history.operations.len(), "operation");
     let mut lines =
         vec![format!("{}: {count}, checked for {}", verdict_word(verdict.validity), args.property(checker))];
@@ -82,6 +90,20 @@ impl CheckArgs {
             }
         }
     }
+}
+
+/// The format is documented in `docs/lab/glomers.md`.
+fn as_json(verdict: &Verdict, history: &History, notes: &[String]) -> Value {
+    let operation = |&index: &usize| {
+        let call = &history.operations[index].call;
+        json!({"line": history.lines[index], "f": call.f, "value": call.value})
+    };
+    let finding = |finding: &Finding| {
+        let operations: Vec<_> = finding.operations.iter().map(operation).collect();
+        json!({"message": finding.what, "operations": operations})
+    };
+    let findings: Vec<_> = verdict.findings.iter().map(finding).collect();
+    json!({"valid": verdict.validity, "findings": findings, "notes": notes, "figures": verdict.figures})
 }
 
 fn checker_of(workload: WorkloadName) -> Result<Checker, String> {

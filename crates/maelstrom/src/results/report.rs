@@ -172,6 +172,7 @@ impl Report {
         let describe = |finding| describe_findings(finding, |operation| run.load().describe(operation));
         let value = json!({
             "headline": self.headline(),
+            "summary": self.summary(),
             "findings": shown.map(|finding| describe(finding).join("\n")).collect::<Vec<_>>(),
             "details": self.details(run).join("\n"),
             "results": self.json(),
@@ -192,7 +193,12 @@ impl Report {
     }
 
     fn headline(&self) -> String {
-        format!("{}: {} (--seed {})", verdict_word(self.validity), self.title, self.seed)
+        format!("{} (--seed {})", self.summary(), self.seed)
+    }
+
+    /// The headline without the seed, which a grader must not reveal to students.
+    fn summary(&self) -> String {
+        format!("{}: {}", verdict_word(self.validity), self.title)
     }
 
     /// The remarks and the statistics.

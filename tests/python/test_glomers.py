@@ -90,7 +90,7 @@ class Challenges(WithFolder):
 
 class Verdicts(unittest.TestCase):
     def judge(self, status, below, **values):
-        result = {"headline": "valid", "findings": [], "details": "", "results": RESULTS, "replay": None}
+        result = {"summary": "valid", "findings": [], "details": "", "results": RESULTS, "replay": None}
         output = json.dumps({**result, **values}).encode()
         attempt = judge(Finished(Outcome(status), output, b"", b"", 1.0), below, Limits())
         return attempt.correct, render(attempt.findings).split("\n")
@@ -115,7 +115,7 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(found, (False, ["- n1 lost 5.", "lost  1"]))
 
     def test_nobody_can_say(self) -> None:
-        self.assertEqual(self.judge(2, {}, headline="unknown: broadcast"), (False, ["unknown: broadcast"]))
+        self.assertEqual(self.judge(2, {}, summary="unknown: broadcast"), (False, ["unknown: broadcast"]))
 
     def test_a_tester_that_fails_says_nothing_about_nodes(self) -> None:
         attempt = judge(Finished(Outcome(2), b"", b"error: what?\n", b"", 1.0), {}, Limits())
@@ -139,7 +139,7 @@ class Graded(InSandbox):
     def test_tests_with_equal_arguments_share_a_run(self) -> None:
         program = self.folder / "ovid"
         results = json.dumps(
-            {"headline": "%s", "findings": [], "details": "", "results": RESULTS, "replay": None}
+            {"summary": "%s", "findings": [], "details": "", "results": RESULTS, "replay": None}
         )
         program.write_text(f"""#!/bin/sh
 [ "$1 $2 $3" = "maelstrom test --bin" ] && [ -x "$4" ] || exit 9

@@ -16,7 +16,7 @@ from grading_support import CHECKOUT, DEFAULT_CLOCK, GRADER, PATIENCE_SECONDS, I
 
 from ovid_grader.intake import class_export
 from ovid_grader.judge import overlay
-from ovid_grader.lab import lab_folder, suite_names, system_lab
+from ovid_grader.lab import lab_folder, suite_names, system_lab, system_outline
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.lab_files import File
 from ovid_grader.sandbox import system_results
@@ -88,9 +88,18 @@ def run(*command, folder="/", **variables):
 
 
 class Description(WithFolder):
+    def setUp(self):
+        super().setUp()
+        self.use(OVID_BIN=OVID)
+
+    def use(self, **variables):
+        patch = mock.patch.dict(os.environ, variables)
+        patch.start()
+        self.addCleanup(patch.stop)
+
     def names(self, command, files):
         files = {name: File(text.encode()) for name, text in files.items()}
-        return list(suite_names.find(f'[test]\nsuite = "{command}"', files))
+        return list(suite_names.find(system_outline.read("", f'[test]\nsuite = "{command}"'), files))
 
     def read(self, files):
         shutil.rmtree(self.folder / "lab", ignore_errors=True)
@@ -106,7 +115,7 @@ class Description(WithFolder):
         go = "func TestMain(m *testing.M) {}\n/*\nfunc TestOld(t *testing.T) {}\n*/\nfunc TestA(t *testing.T) {}\n"
         self.assertEqual(self.names("./a.test", {"a_test.go": go}), ["TestA"])
         cases = '[test.cases]\na = """\nB=1 c"""\n"d/e" = "f"\n# g = "h"\n[servers]\nrun = "i"'
-        self.assertEqual(list(suite_names.find(cases, {})), ["a", "d/e"])
+        self.assertEqual(list(suite_names.find(system_outline.read("", cases), {})), ["a", "d/e"])
 
     def test_cases_count_beside_a_suite_in_any_notation(self):
         for system in [
@@ -182,6 +191,31 @@ class Description(WithFolder):
         ]:
             with self.subTest(settings), self.assertRaisesRegex(UsageError, words):
                 system_lab.find(str(write(self.folder / "lab", {**LAB, "lab.json": json.dumps(settings)})))
+
+    def test_a_broken_system_file_is_named_with_its_line(self):
+        for name in ("system.toml", "hidden/system.toml"):
+            with self.assertRaisesRegex(UsageError, f"lab/{name}:2: invalid TOML"):
+                self.read({**LAB, name: "[test]\nsuite = pytest -q\n"})
+
+    def test_cases_keep_their_order_in_a_file_from_windows(self):
+        lab = self.read({"system.toml": '\ufeff[test.cases]\r\nz = "a"\r\ny = ["b", "c"]\r\n'})
+        self.assertEqual([case.name for case in lab.listed], ["z", "y"])
+
+    def test_the_program_is_asked_once_for_each_text(self):
+        with mock.patch("subprocess.run", wraps=subprocess.run) as started:
+            self.read({**LAB, "system.toml": f"{SYSTEM}# {self.id()}\n"})
+        self.assertEqual(started.call_count, 1)
+
+    def test_a_program_for_another_machine_needs_an_installed_one(self):
+        files = {**BARE, "system.toml": f"{SYSTEM}# {self.id()}\n"}
+        foreign = self.folder / "foreign"
+        self.use(OVID_BIN=str(foreign), PATH=str(self.folder))
+        self.assertRaisesRegex(UsageError, "system.toml: the program ovid was not found", self.read, files)
+        foreign.write_bytes(b"\x7fELF")
+        foreign.chmod(0o755)
+        self.assertRaisesRegex(UsageError, "is another program.*foreign", self.read, files)
+        (self.folder / "ovid").symlink_to(os.path.abspath(OVID))
+        self.assertEqual([case.name for case in self.read(files).listed], [SHORT])
 
     def test_a_lab_with_verbs_keeps_its_meaning(self):
         home = self.folder / "chain"

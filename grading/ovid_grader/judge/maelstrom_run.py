@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 import threading
 from collections import Counter
@@ -36,8 +35,6 @@ SAID_LINES = 8
 VIRTUAL_TIME = "--virtual-time"
 # Holding threads would distort these figures.
 LATENCIES = {"median", "maximum"}
-# The end of the headline. Students may read a headline, but must not learn the teacher's seed.
-SEED = re.compile(r" \(--seed \d+\)$")
 
 
 class MaelstromTester(Tester):
@@ -156,8 +153,8 @@ def judge(finished: Finished, below: dict[str, float | None], limits: Limits) ->
 def _of_result(
     attempt: Attempt, result: dict[str, Any], is_valid: bool, below: dict[str, float | None]
 ) -> Attempt:
-    result["headline"] = SEED.sub("", result["headline"])
-    attempt.came = "\n".join([result["headline"], *result["findings"], result["details"]])
+    # Students may read the summary. The headline would tell them the teacher's seed.
+    attempt.came = "\n".join([result["summary"], *result["findings"], result["details"]])
     if run := result["replay"]:
         abandoned, refused, leak = (
             run[name] and printable(run[name]) for name in ("abandoned", "refused", "leak")
@@ -168,12 +165,12 @@ def _of_result(
         attempt.findings = [_compare(result["results"], name, number) for name, number in below.items()]
         attempt.correct = all(finding.blame is Blame.NOBODY for finding in attempt.findings)
         return attempt
-    texts = result["findings"] or [result["headline"]]
+    texts = result["findings"] or [result["summary"]]
     attempt.findings = [Finding(INVALID, _shown(text), Blame.SUBMISSION) for text in texts]
     attempt.findings += notes(*filter(None, [_shown(result["details"])]))
     is_about_answers = [bool(finding["operations"]) for finding in result["results"]["findings"]]
     if any(is_about_answers):
-        attempt.violation = Violation(INVALID, result["headline"])
+        attempt.violation = Violation(INVALID, result["summary"])
         # If virtual time has ended the run or a node, the operations may only show that.
         attempt.is_unsafe = not (attempt.virtual and attempt.virtual.obstacle(not all(is_about_answers)))
     return attempt

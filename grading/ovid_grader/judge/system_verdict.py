@@ -10,7 +10,6 @@ import hashlib
 import json
 import os
 import re
-import shlex
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -29,8 +28,6 @@ LINES_MAX = 30
 # A terminal's colour codes, which the report may have escaped.
 COLOUR = re.compile(r"(?:\x1b|\\u\{1b\})\[[0-9;]*m")
 VALID, VIOLATED = 0, 1  # exit statuses
-# With the seed, these flags of `ovid test` define a run.
-RUN_FLAGS = ("--crash-point", "--time-limit", "--only-faults", "--only-requests", "--holds")
 
 
 def judge(case: SystemCase, finished: Finished, results: Path, limits: Limits, lab: SystemLab) -> Attempt:
@@ -67,11 +64,8 @@ def _shown_run(report: dict[str, Any]) -> tuple[str, ...]:
     if not report["shown"]:
         return ()
     seed = report["shown"]["seed"]
-    command = next((each.get("replay") for each in report["seeds"] if each["seed"] == seed), None)
-    words = shlex.split(command or "")
-    return f"--seed={seed}", *(
-        f"{flag}={value}" for flag, value in zip(words, words[1:]) if flag in RUN_FLAGS
-    )
+    flags: list[str] = next((each.get("flags", []) for each in report["seeds"] if each["seed"] == seed), [])
+    return f"--seed={seed}", *flags
 
 
 def _of_report(

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import posixpath
 import re
 from dataclasses import dataclass, field
 
-from ovid_grader.lab import lab_files, system_keys
+from ovid_grader.lab import lab_files
 from ovid_grader.lab.cases import UsageError
 from ovid_grader.lab.lab_files import Files
+from ovid_grader.lab.system_outline import Outline
 
 NO_BUILDER = "none"
 NAME = re.compile(r"[a-z0-9][\w./:-]*")
@@ -56,26 +56,19 @@ class LabImages:
             )
 
 
-def named(system: str, key: str) -> list[str]:
-    """The paths under a key at the top of a system file."""
-    return [posixpath.normpath(path) for path in system_keys.elements(system, (key,))]
-
-
-def read(contexts: object, bases: object, systems: list[str], files: Files) -> LabImages:
-    """The first two are from lab.json, and `systems` are the texts of all system files. A mistake is a ValueError."""
+def read(contexts: object, bases: object, systems: list[Outline], files: Files) -> LabImages:
+    """The first two are from lab.json, and `systems` are all system files. A mistake is a ValueError."""
     if not isinstance(contexts, dict) or not all(
         NAME.fullmatch(name) and isinstance(path, str) and (path == "." or lab_files.is_inside(path))
         for name, path in contexts.items()
     ):
         raise ValueError('images: must give the folder of each Dockerfile in an upload, as in {"store": "."}')
-    keys = [system_keys.read(system) for system in systems]
-    commands = [{key[-1] for key in each if key[:-1] == ("containers", "commands")} for each in keys]
     images = LabImages(
         contexts,
-        archives=_common(systems, "images"),
-        compose=_common(systems, "compose"),
-        profiles=_common(systems, "profiles"),
-        commands=set.intersection(*commands),
+        archives=_common("images", [system.images for system in systems]),
+        compose=_common("compose", [system.compose for system in systems]),
+        profiles=_common("profiles", [system.profiles for system in systems]),
+        commands=set.intersection(*(set(system.images_with_commands) for system in systems)),
     )
     if bases is not None:
         if not isinstance(bases, list) or not all(isinstance(it, str) and NAME.match(it) for it in bases):
@@ -86,14 +79,14 @@ def read(contexts: object, bases: object, systems: list[str], files: Files) -> L
             raise ValueError(f'the archive {path} is not among the lab\'s "files"')
     if not all(map(lab_files.is_inside, images.compose)):
         raise ValueError("`compose` must name files inside the upload's folder")
-    for each in keys if images.compose else []:
-        if ("test", "service") in each or not any(key[0] in ("test", "workload") for key in each):
+    for system in systems if images.compose else []:
+        if "service" in system.test or not (system.test or system.cases or "workload" in system.keys):
             raise ValueError("an upload could replace a test inside a service; use [test] without `service`")
     return images
 
 
-def _common(systems: list[str], key: str) -> list[str]:
-    first, *others = (named(system, key) for system in systems)
+def _common(key: str, values: list[list[str]]) -> list[str]:
+    first, *others = values
     if any(other != first for other in others):
         raise ValueError(f"all system files of a lab must have the same `{key}`")
-    return first
+    return list(first)

@@ -6,7 +6,6 @@ The checker is the one behind `ovid maelstrom check`. docs/lab/promises.md descr
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
@@ -18,6 +17,7 @@ from ovid_master.system import own_program
 READ, WRITE, CAS = "read", "write", "cas"
 VALID, INVALID = 0, 1
 SECONDS_MAX = 120
+OPERATIONS_SHOWN = 6  # of each finding
 # A handout's model runs in a sandbox that hides the ovid program. There, `check` appends its arguments to this list,
 # and the grader passes them to `check_deferred` afterwards.
 deferred: list[dict[str, Any]] | None = None
@@ -70,7 +70,7 @@ def _violation(promise: str, steps: list[dict[str, Any]]) -> Violation | None:
     if program is None:
         raise RuntimeError(f"linearizability cannot be checked: {own_program.NOT_FOUND}")
     done = subprocess.run(
-        [program, "maelstrom", "check", "--workload=lin-kv", "-"],
+        [program, "maelstrom", "check", "--workload=lin-kv", "--json", "-"],
         input="".join(json.dumps(step["entry"]) + "\n" for step in steps),
         capture_output=True,
         encoding="utf-8",
@@ -79,12 +79,16 @@ def _violation(promise: str, steps: list[dict[str, Any]]) -> Violation | None:
     )
     if done.returncode == VALID:
         return None
-    # The report lists the operations that conflict by the lines of their requests.
-    lines = re.findall(r"^    line (\d+) ", done.stdout, re.MULTILINE)
+    try:
+        findings = json.loads(done.stdout)["findings"]
+    except ValueError:
+        findings = []
+    lines = [each["line"] for finding in findings for each in finding["operations"][:OPERATIONS_SHOWN]]
     if done.returncode != INVALID or not lines:
-        cause = " ".join((done.stderr or done.stdout).split())
-        raise RuntimeError(f"linearizability cannot be checked: {cause}")
-    processes = [steps[int(line) - 1]["entry"]["process"] for line in lines]
+        cause = done.stderr or " ".join(finding["message"] for finding in findings)
+        raise RuntimeError(f"linearizability cannot be checked: {' '.join(cause.split())}")
+    requests = [steps[line - 1]["entry"] for line in lines]
+    processes = [request["process"] for request in requests]
     evidence = [Event(**step["event"]) for step in steps if step["entry"]["process"] in processes]
-    key = steps[int(lines[0]) - 1]["entry"]["value"][0]
+    key = requests[0]["value"][0]
     return Violation(promise, f"no order of the operations on `{key}` explains all their answers", evidence)

@@ -11,10 +11,9 @@ import re
 from collections.abc import Iterator
 from pathlib import PurePosixPath
 
-from ovid_grader.lab import system_keys
 from ovid_grader.lab.lab_files import Files
+from ovid_grader.lab.system_outline import Outline
 
-CASES = ("test", "cases")
 DISCOVER = re.compile(r"unittest\s+discover\b([^;&|>\n]*)")
 START = re.compile(r"""(?:\s-s\s*|--start-directory[\s=]+|^(?:\s+-[vqfbc]+)*\s+(?!-))["']?([\w./-]+)""")
 TOP = re.compile(r"""(?:\s-t\s*|--top-level-directory[\s=]+)["']?([\w./-]+)""")
@@ -23,25 +22,17 @@ GO_TEST = re.compile(r"^func (Test(?![a-z])\w*)\(\s*\w*\s*\*testing\.T\s*\)", re
 GO_TEXT = re.compile(r"""//[^\n]*|/\*.*?\*/|`[^`]*`|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'""", re.DOTALL)
 
 
-def has_servers(system: str) -> bool:
-    """Whether a system file starts servers. Otherwise its suite runs the student's code itself."""
-    return any(system_keys.has_key(system, name) for name in ("servers", "containers", "compose"))
-
-
 def is_test_file(name: str) -> bool:
     """Whether a runner would look for tests in this file."""
     return name.endswith("_test.go") or PYTHON_FILE.fullmatch(posixpath.basename(name)) is not None
 
 
-def find(system: str, files: Files) -> dict[str, str]:
+def find(system: Outline, files: Files) -> dict[str, str]:
     """The tests of a system file with their definitions, in the order of their source, or a ValueError."""
-    values = system_keys.read(system)
-    cases = {key[2]: text for key, text in values.items() if key[:2] == CASES and key[2:]}
-    rest = {key: text for key, text in values.items() if key[0] == "test" and key[:2] != CASES}
-    commands = {key[1] for key in rest if key[1:]}
-    if "suite" not in commands and (cases or "once" not in commands):
+    cases = dict(system.cases)
+    if "suite" not in system.test and (cases or "once" not in system.test):
         return cases
-    suite = _of_suite("\n".join(rest.values()), files)
+    suite = _of_suite("\n".join(system.test.values()), files)
     if cases and not suite:
         raise ValueError('cannot find the tests of `suite`; list them and the cases in "tests"')
     return suite | cases

@@ -14,10 +14,11 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from ovid_grader.lab import lab_files, lab_images, suite_names, tables
+from ovid_grader.lab import lab_files, lab_images, suite_names, system_outline, tables
 from ovid_grader.lab.cases import Case, UsageError, apply_points, check_encoding, points_file
 from ovid_grader.lab.graded_lab import GradedLab, Traits
 from ovid_grader.lab.lab_files import HIDDEN, Files
+from ovid_grader.lab.system_outline import Outline
 from ovid_master.script import lab_file, labs
 from ovid_master.system.text import plain, printable
 
@@ -145,7 +146,12 @@ class SystemLab(GradedLab):
     def has_servers(self, case: SystemCase) -> bool:
         """Whether the system file of a test starts servers."""
         files = self.files | self.hidden_files if case.has_hidden_files else self.files
-        return suite_names.has_servers(files[case.system].text)
+        return self.outline(case.system, files).has_servers()
+
+    def outline(self, name: str, files: Files) -> Outline:
+        """What a system file says, in the version that `files` has."""
+        folder = HIDDEN if files[name] != self.files.get(name) else ""
+        return system_outline.read(os.path.join(self.home(), folder, name), files[name].text)
 
     def systems(self) -> set[str]:
         """The system files of all tests."""
@@ -153,12 +159,12 @@ class SystemLab(GradedLab):
 
     def commands(self) -> str:
         """The text of the system files."""
-        return "\n".join(self.system_texts())
+        return "\n".join(files[name].text for name, files in self.system_versions())
 
-    def system_texts(self) -> list[str]:
-        """The public and the hidden version of each system file."""
-        files = [*self.files.items(), *self.hidden_files.items()]
-        return [file.text for name, file in files if name in self.systems()]
+    def system_versions(self) -> list[tuple[str, Files]]:
+        """The name of each system file with the public files that have it, and then with the hidden ones."""
+        layers = (self.files, self.hidden_files)
+        return [(name, files) for files in layers for name in files if name in self.systems()]
 
     def description(self, has_hidden_tests: bool) -> bytes:
         """lab.json for a folder that has only the lab's files, as in a handout or an autograder."""
@@ -200,7 +206,7 @@ def _read(home: Path) -> SystemLab:
     if both := [name for name in lab.required() if name in lab.files]:
         raise ValueError(f'{both[0]} is the student\'s work, but the lab would replace it; narrow "files"')
     lab.hidden_files = lab_files.read(home / HIDDEN, ["*"]) if any(home.glob(f"{HIDDEN}/*")) else {}
-    lab.is_shared = settings.get("shared", not suite_names.has_servers(lab.files[FILE].text))
+    lab.is_shared = settings.get("shared", not lab.outline(FILE, lab.files).has_servers())
     if not isinstance(lab.is_shared, bool):
         raise ValueError("shared: must be true or false")
     lab.listed = _cases(lab)
@@ -211,9 +217,8 @@ def _read(home: Path) -> SystemLab:
         if case.system not in lab.files and not (case.is_hidden and case.system in lab.hidden_files):
             raise ValueError(f"{case.name}: {case.system} is not among the lab's files")
     _check_hidden_versions(lab)
-    lab.images = lab_images.read(
-        settings.get("images", {}), settings.get("bases"), lab.system_texts(), lab.files
-    )
+    systems = [lab.outline(name, files) for name, files in lab.system_versions()]
+    lab.images = lab_images.read(settings.get("images", {}), settings.get("bases"), systems, lab.files)
     if not lab.required():
         recipes = [os.path.normpath(f"{path}/Dockerfile") for path in lab.images.contexts.values()]
         lab.sources = [name for name in dict.fromkeys(recipes + lab.images.compose) if name not in lab.files]
@@ -232,9 +237,9 @@ def _default_files(home: Path, required: list[str]) -> list[str]:
     paths = [path for path in sorted(home.glob("[!.]*")) if path.is_file()]
     names = [path.name for path in paths if path.name not in (*required, *lab_files.PRIVATE)]
     own = [name for name in names if SUITE_FILE.fullmatch(name) or suite_names.is_test_file(name)]
-    system = plain((home / FILE).read_bytes())
-    own += lab_images.named(system, "images")
-    recipes = lab_images.named(system, "compose")
+    system = system_outline.read(str(home / FILE), lab_files.File((home / FILE).read_bytes()).text)
+    own += system.images
+    recipes = system.compose
     if unclear := [name for name in names if name not in own and (name in recipes or is_source(home / name))]:
         raise ValueError(
             f"{', '.join(unclear)} could belong to the suite or to a solution. List the suite's files in "
@@ -247,7 +252,7 @@ def _definitions(lab: SystemLab, system: str) -> list[dict[str, str]]:
     """The tests of a system file without and with the hidden files."""
     try:
         return [
-            suite_names.find(files[system].text, files) if system in files else {}
+            suite_names.find(lab.outline(system, files), files) if system in files else {}
             for files in (lab.files, lab.files | lab.hidden_files)
         ]
     except ValueError:

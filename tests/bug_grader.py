@@ -19,7 +19,9 @@ from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "grading"))
 
-import grading
+from ovid_grader.commands import single_run
+from ovid_grader.commands.main import Grading
+from ovid_grader.commands.statuses import SOME_WRONG
 from ovid_grader.judge import search
 from ovid_grader.judge.run import NOT_RUN, WRONG, Result, Runner
 from ovid_grader.judge.script_run import ScriptTester
@@ -91,7 +93,7 @@ def breaks_promise(tester: ScriptTester, trial: Case, passed: Callable[[], Attem
 
 
 if __name__ == "__main__":
-    with mock.patch.object(grading, "Runner", Reordered):
+    with mock.patch.object(single_run, "Runner", Reordered):
         options = ["--search=0", "--jobs=1", "--runs=none", "--shrink-seconds=0"]
         # The grader gets no results, so this is its status unless it has failed itself.
-        sys.exit(grading.Grading([*sys.argv[2:], *options]).main() != grading.SOME_WRONG)
+        sys.exit(Grading([*sys.argv[2:], *options]).main() != SOME_WRONG)

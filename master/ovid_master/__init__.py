@@ -1,4 +1,13 @@
-"""The master's code. ARCHITECTURE.md describes the packages, each of which imports only those before it."""
+"""The master's code. ARCHITECTURE.md describes the packages, each of which imports only those before it.
+
+The modules in the order in which a line of a script passes them: `script` (from bytes to checked commands, by the
+table in `labs`), `runner` (what each command does), `readiness` (waiting for the grid), `grid` (the servers, and all
+waiting), `connection` and `process` (one server's socket and process group), `report` (what is said). `text` is for
+all that others wrote, `promises` and `survey` for `--dry-run`.
+
+`network` isolates the servers on `hosts` and injects `faults` through the `relay`. For `--trace`, `capture` records
+the run and `tracing` converts it. All of them take the time from `clock`, which `virtual_time` can replace.
+"""
 
 import os
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
@@ -49,6 +50,31 @@ MODULES |= {
 _SHARED = (
     "faults handout_file lab_file lab_lines labs linux network own_program report script survey trace_files"
 )
+# The modules that have the names of each entry point.
+_ENTRY_POINTS = {
+    "master": (
+        "ovid_master.commands",
+        "main options lab_choice script_input dry_run isolation settings execution",
+    ),
+    "grading": (
+        "ovid_grader.commands",
+        "main single_run statuses call selection hidden_paths machine_features tester_settings",
+    ),
+}
+
+
+def released_names(entry_point: str) -> Callable[[str], object]:
+    """The `__getattr__` of master.py or grading.py, through which labs import the names that these files had."""
+    package, parts = _ENTRY_POINTS[entry_point]
+
+    def find(name: str) -> object:
+        for part in [] if name.startswith("__") else parts.split():
+            names = vars(importlib.import_module(f"{package}.{part}"))
+            if name in names:
+                return names[name]
+        raise AttributeError(f"module {entry_point!r} has no attribute {name!r}")
+
+    return find
 
 
 def install() -> None:

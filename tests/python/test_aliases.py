@@ -30,6 +30,9 @@ from submission import CHECKOUT, find_submission
 from lab_lines import LEADER_ID, LabCommand, read_through
 [(_, start)] = read_through(b"1 start 2 10001", labs.find("raft"))
 assert isinstance(start, LabCommand) and (start.port(), start.verb.does) == (10001, "start")
+from grading import ALL_CORRECT, BUILD_FAILED, PROGRAM, Grading, Interrupted, Runner, main
+from master import AUTO, READ_BYTES, SIGNALS, dry_run, find_lab, main, make_settings, mechanism, program
+assert find_lab("raft").name == "raft" and not hasattr(__import__("master"), "Grading")
 import history, ovid_grader.lab.history
 assert history is ovid_grader.lab.history and Violation is history.Violation
 assert labs.find("raft").name == "raft" and printable("a\\n") == "a\\u2424"

@@ -24,8 +24,10 @@ from grading_support import (
     write_tests,
 )
 
-from grading import Grading
-from ovid_grader.commands import lab_choice
+from ovid_grader.commands import hidden_paths, lab_choice
+from ovid_grader.commands.call import Call
+from ovid_grader.commands.selection import Selection
+from ovid_grader.commands.single_run import SingleRun
 from ovid_grader.judge.findings import notes
 from ovid_grader.judge.run import WRONG, Result
 from ovid_grader.lab.cases import Case
@@ -103,10 +105,9 @@ class BuildTime(unittest.TestCase):
 
     def seconds(self, *words: str) -> float | None:
         submission = mock.Mock()
-        grading = Grading(list(words))
-        grading.lab = lab_choice.choose(grading.options).lab
-        grading._build(submission)
-        grading.progress.end()
+        call = Call(list(words))
+        SingleRun(call, lab_choice.choose(call.options), Selection([]))._build(submission)
+        call.progress.end()
         limits, *_ = submission.build.call_args.args
         return limits.seconds
 
@@ -128,11 +129,12 @@ class Secrets(WithFolder):
 
     def early_report(self, separation: Isolation, hidden: list[str]) -> str:
         path = self.folder / "report.json"
-        grading = Grading([])
-        grading.files = report_files.parse([f"json={path}"])
-        grading.explains_early = grading._can_hide_reports(separation, hidden)
+        call = Call([])
+        call.files = report_files.parse([f"json={path}"])
+        run = SingleRun(call, mock.Mock(), Selection([]))
+        run.explains_early = hidden_paths.can_hide_reports(call.files, separation, hidden)
         result = Result(Case("a", "", "", ""), WRONG, findings=notes("expected: alive 0"), came="alive 1")
-        grading._keep_reports(Summary([], 0.0, 0.0), 1, "running b", lambda: [result])
+        run._keep_reports(Summary([], 0.0, 0.0), 1, "running b", lambda: [result])
         return path.read_text()
 
     def test_a_report_that_a_submission_can_read_does_not_explain_before_the_end(self) -> None:
@@ -141,11 +143,10 @@ class Secrets(WithFolder):
         self.assertNotIn("alive", text)
 
     def test_a_report_in_tmp_does_not_take_tmp_from_the_sandbox(self) -> None:
-        grading = Grading([])
-        grading.files = report_files.parse(["json=/tmp/report.json"])
-        grading.lab = mock.Mock(hidden=list)
-        grading.choice = mock.Mock(has_public_tests=False)
-        self.assertNotIn("/tmp", grading.hidden(str(EXAMPLES), str(EXAMPLES)))
+        call = Call([])
+        call.files = report_files.parse(["json=/tmp/report.json"])
+        choice = mock.Mock(lab=mock.Mock(hidden=list), has_public_tests=False)
+        self.assertNotIn("/tmp", hidden_paths.find(call, choice, str(EXAMPLES), str(EXAMPLES)))
 
     def test_others_explain(self) -> None:
         for separation, hidden in (

@@ -11,7 +11,9 @@ from echo_lab import CANARY, write_echo_lab, write_echo_submission
 from grading_support import InSandbox, WithFolder, grade
 from runner_support import make_runner
 
-from grading import Grading
+from ovid_grader.commands.call import Call
+from ovid_grader.commands.selection import Selection
+from ovid_grader.commands.single_run import SingleRun
 from ovid_grader.judge.run import CORRECT, WRONG, Result
 from ovid_grader.judge.tester import Attempt
 from ovid_grader.lab import lab_folder
@@ -93,15 +95,16 @@ class WithoutServers(WithFolder):
         self.assertIn("write the report to a file", done.stderr)
 
     def test_a_run_that_is_cut_off_does_not_name_the_running_hidden_test(self):
-        grading = Grading([])
-        grading.cases = [Case(CANARY, "", "", "", visibility="after_due_date"), Case("open", "", "", "")]
-        grading.files = report_files.parse([f"gradescope={self.folder / 'report'}"])
-        grading.progress = mock.Mock(seconds=lambda: 1.0)
+        call = Call([])
+        cases = [Case(CANARY, "", "", "", visibility="after_due_date"), Case("open", "", "", "")]
+        call.files = report_files.parse([f"gradescope={self.folder / 'report'}"])
+        call.progress = mock.Mock(seconds=lambda: 1.0)
         runner = mock.Mock(running={CANARY, "open"}, results=lambda cases: [])
-        grading._on_result(runner, reports.Summary([], 0.0, 0.0), 0, 2, None)
+        run = SingleRun(call, mock.Mock(), Selection(cases))
+        run._on_result(runner, reports.Summary([], 0.0, 0.0), 0, 2, None)
         output = json.loads((self.folder / "report").read_text())["output"]
         self.assertIn("stopped while running open, 1 hidden test", output)
-        self.assertNotIn(CANARY, str(grading.progress.mock_calls))
+        self.assertNotIn(CANARY, str(call.progress.mock_calls))
 
     def test_hidden_scripts_run_after_all_visible_ones(self):
         cases = [Case("a", "a", "short", "x", visibility="hidden"), Case("b", "b", "the longer one", "x")]

@@ -1,0 +1,163 @@
+"""One call of the grader: finds the mistakes in its command line, and then runs the command that it names.
+
+Each command other than grading one submission imports its modules itself, because they would slow down every grade.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import dataclasses
+import os
+import sys
+import traceback
+
+from ovid_grader.commands import debug_options, hidden_paths, lab_choice, machine_features
+from ovid_grader.commands import options as command_line
+from ovid_grader.commands.call import Call
+from ovid_grader.commands.options import PROGRAM
+from ovid_grader.commands.selection import Selection
+from ovid_grader.commands.single_run import SingleRun
+from ovid_grader.commands.statuses import ALL_CORRECT, SOME_WRONG, USAGE
+from ovid_grader.intake import given_submission
+from ovid_grader.lab.cases import Case, UsageError, select
+from ovid_grader.lab.graded_lab import GradedLab
+from ovid_grader.report import reports
+from ovid_grader.sandbox.sandbox import Sandboxes
+from ovid_master.system import console, own_program
+from ovid_master.system.text import printable
+
+
+def main() -> int:
+    """The program."""
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(AttributeError, ValueError):
+            # A terminal that cannot show a character must not end the grading.
+            stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
+    try:
+        return Grading(sys.argv[1:]).main()
+    except (UsageError, console.NoPort) as error:
+        print(f"{PROGRAM}: {printable(str(error), keep=reports.LINES)}", file=sys.stderr)
+        return USAGE
+    except argparse.ArgumentError as error:
+        print(f"{PROGRAM}: {printable(str(error))}", file=sys.stderr)
+        return USAGE
+    except BrokenPipeError:
+        raise  # not an internal error
+    except Exception as error:  # a traceback's status would be that of a wrong answer
+        traceback.print_exc()
+        print(
+            f"{PROGRAM}: internal error in the grader, not in the submission: {printable(str(error))}",
+            file=sys.stderr,
+        )
+        return USAGE
+
+
+class Grading:
+    """One call of the grader."""
+
+    def __init__(self, words: list[str]) -> None:
+        self.call = Call(words)
+        self.parser, self.options, self.progress = self.call.parser, self.call.options, self.call.progress
+
+    def main(self) -> int:
+        """Everything that can be wrong with the call is found before anything runs."""
+        options = self.options
+        if options.doctor:
+            from ovid_grader.commands import doctor
+
+            return ALL_CORRECT if doctor.report(self.progress.say) else SOME_WRONG
+        choice = lab_choice.choose(options)
+        lab = choice.lab
+        if lab.folder is not None:
+            own_program.offer()
+        if options.power_loss and not lab.traits.has_power_loss:
+            raise UsageError("--power-loss: this lab's tester cannot simulate it")
+        tests = os.path.abspath(options.tests or lab.tests)
+        if options.check:
+            return self._check(lab, choice.cases)
+        cases = self._cases(choice)
+        if not cases:
+            raise UsageError(
+                f"{tests}: no tests found (a test is a pair of files, name.input and name.output)"
+            )
+        debug_options.check_tests(options, lab, cases)
+        if options.list:
+            for case in cases:
+                self.progress.say(f"{case.name}  {reports.number(case.points)}")
+            return ALL_CORRECT
+        if options.autograder_zip:
+            return self._write_autograder(lab, cases)
+        self.call.open_reports(cases)
+        for option, paths in (("--hide", options.hide), ("--show", options.show)):
+            for path in paths:
+                if not os.path.exists(path):
+                    raise UsageError(f"{option} {path}: no such file or folder")
+        if options.export is not None:
+            return self._grade_class(lab, Selection(cases))
+        return self._grade_submission(choice, Selection(cases), tests)
+
+    def _cases(self, choice: lab_choice.Choice) -> list[Case]:
+        """The tests that the options select. It also says where they come from."""
+        options, lab, replay = self.options, choice.lab, self.call.replay
+        cases = select([case for case in choice.cases if case.name.startswith(lab.part)], options.pattern)
+        if options.fail_fast and options.pattern:
+            ordered = {case.name: case for each in options.pattern for case in select(cases, [each])}
+            cases = list(ordered.values())
+        if replay:
+            replay.apply(options)
+            cases = [replay.case([choice.name(), lab.name()], choice.cases)]
+        if not options.list and options.export is None:
+            for note in (choice.describe(), *choice.notes):
+                self.progress.note(note)
+        if options.show_hidden:
+            cases = [dataclasses.replace(case, visibility="visible") for case in cases]
+        return cases
+
+    def _check(self, lab: GradedLab, cases: list[Case]) -> int:
+        """Check the lab itself."""
+        from ovid_grader.commands import lab_check, lab_mutation
+
+        options = self.options
+        separation = command_line.isolation_of(options, lab.traits.uses_relay, Sandboxes())
+        separation.release()
+        if not separation.side_by_side():
+            options.jobs = 1
+        elif not options.has_jobs:
+            options.jobs = lab.traits.check_jobs
+        words = command_line.words_for_check(self.parser, options)
+        if options.mutants:
+            return lab_mutation.check(lab, cases, words, options.mutants, options.jobs, self.progress)
+        lab_check.report_coverage(lab, cases, options.search, self.progress)
+        return lab_check.check(lab, cases, words, options.matrix, options.jobs, self.progress)
+
+    def _write_autograder(self, lab: GradedLab, cases: list[Case]) -> int:
+        from ovid_grader.commands import autograder
+
+        notes = autograder.create(self.parser, self.options, lab, cases)
+        self.progress.say(f"wrote {self.options.autograder_zip}: {len(cases)} tests")
+        for note in notes:
+            self.progress.note(note)
+        return ALL_CORRECT
+
+    def _grade_class(self, lab: GradedLab, selection: Selection) -> int:
+        if self.options.no_relay:
+            separation = command_line.isolation_of(self.options, lab.traits.uses_relay, Sandboxes())
+            separation.release()
+            for finding in machine_features.missing(self.call, lab, selection, separation):
+                self.progress.note(finding.text)
+        from ovid_grader.commands.class_run import ClassRun
+
+        run = ClassRun(self.parser, self.options, lab, selection.cases, self.progress)
+        return run.main(lab.fault_tests(selection.cases))
+
+    def _grade_submission(self, choice: lab_choice.Choice, selection: Selection, tests: str) -> int:
+        call, lab = self.call, choice.lab
+        with given_submission.opened(self.options.submission or lab.solution, lab.required()) as given:
+            lab_choice.check_unpacked(self.options, choice, given.folder)
+            for note in given.notes:
+                self.progress.note(note)
+            call.open_run_folder()
+            selection.plan_local_run(call, choice.name(), given.folder)
+            hidden = hidden_paths.find(call, choice, tests, given.folder)
+            return SingleRun(call, choice, selection).grade(given, hidden)

@@ -121,7 +121,9 @@ impl Relay {
             Err(net::Errno::AGAIN) if room > 0 => Vec::new(),
             _ => {
                 // The agent has ended or makes no sense, so nothing could resume the program.
-                self.person.iter_mut().for_each(|person| person.stream = None);
+                if let Some(person) = &mut self.person {
+                    person.stream = None;
+                }
                 return Next::Run;
             }
         };
@@ -140,7 +142,9 @@ impl Relay {
             Protocol::Jdwp(jdwp) => jdwp.advance(wire, is_awaited),
         };
         self.was_used |= wire.has_debugger;
-        self.person.iter_mut().for_each(|person| person.send(wire));
+        if let Some(person) = &mut self.person {
+            person.send(wire);
+        }
         wire.to_person.clear();
         let has_left = std::mem::take(&mut wire.is_closing);
         if has_left {

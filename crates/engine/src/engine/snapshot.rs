@@ -44,7 +44,9 @@ impl Engine {
         self.stalls = Rng::new(hash(&(seed, "stalls")));
         self.network().reseed(seed);
         for host in self.running.keys().copied().collect::<Vec<_>>() {
-            self.stepper(host).into_iter().for_each(|stepper| stepper.reseed(hash(&(seed, host))));
+            if let Some(stepper) = self.stepper(host) {
+                stepper.reseed(hash(&(seed, host)));
+            }
         }
     }
 

@@ -39,7 +39,9 @@ impl Engine {
     /// clock stays where it is. Only the master of 0.4.0 asks for this.
     pub(crate) fn print_stacks(&mut self, host: u32) {
         let now = self.now;
-        self.stepper(host).into_iter().for_each(Stepper::request_stacks);
+        if let Some(stepper) = self.stepper(host) {
+            stepper.request_stacks();
+        }
         let mut due = Some(now);
         for _ in 0..STACKS_STEPS {
             let Some(at) = due.filter(|&at| at <= now + STACKS_TIME && self.running.contains_key(&host))

@@ -57,7 +57,9 @@ impl Network {
         let arrivals =
             self.links.iter().filter(|((from, _), _)| *from == host).filter_map(|(_, it)| it.last_arrival());
         let due = arrivals.fold(self.now, Time::max) + EXIT_TIME;
-        self.socket(id).pipe.on_wire.back_mut().into_iter().for_each(|(arrival, _)| *arrival = due);
+        if let Some((arrival, _)) = self.socket(id).pipe.on_wire.back_mut() {
+            *arrival = due;
+        }
         self.schedule(due, Timer::Pump(id));
     }
 

@@ -48,7 +48,9 @@ pub(crate) fn ruleset(host: &Host, files: &Files) -> std::io::Result<Option<Owne
     let ruleset = Ruleset { file, all, hidden: moved.filter_map(covered).collect() };
     for mount in &host.mounts {
         if !mount.is_writable {
-            mount.real.canonicalize().iter().for_each(|real| ruleset.allow_reading(real));
+            if let Ok(real) = mount.real.canonicalize() {
+                ruleset.allow_reading(&real);
+            }
         } else if !mount.is_own() && mount.real != Path::new("/dev") {
             ruleset.allow(&mount.real, all);
         }

@@ -51,8 +51,11 @@ impl Stepper {
     /// Adds a thread that is ready to run, and returns its slot.
     pub(super) fn add_task(&mut self, task: Task, mask: u64) -> usize {
         assert!(self.has_free_slot(), "the caller checks the number of threads");
+        assert_eq!(self.processes[&task.process].tracee, task.tracee, "a process has one kernel thread");
+        assert!(self.tasks.values().all(|other| other.id != task.id), "an id is never used twice");
         let slot =
             (0..).zip(self.tasks.keys()).position(|(free, &used)| free != used).unwrap_or(self.tasks.len());
+        assert!(!self.observers.delays(slot), "a hold ends with its thread");
         let thread = self.shared.slot(slot);
         thread.phase.set(Phase::READY);
         thread.id.set(task.id);
@@ -95,6 +98,10 @@ impl Stepper {
         self.release_robust_mutexes(id);
         tracee.kill();
         while self.next_stop(tracee).is_ok() {}
+        assert!(
+            self.processes.get(id).is_none() || self.failure.is_some(),
+            "a killed process is reaped at once"
+        );
     }
 
     /// Call this before a process dies, while its memory still exists.
@@ -111,14 +118,14 @@ impl Stepper {
         self.host.forget(tracee);
         self.shared_words.forget(tracee);
         let id = self.ids.shown(tracee);
-        if self.processes.get(id).is_none() {
-            return;
-        }
+        let Some(process) = self.processes.get(id) else { return };
+        assert_eq!(process.tracee, tracee, "the ids agree with the processes");
         debug!("stepper: process died id={id} status={status:#x}");
         self.on_program_ends(id);
         for slot in self.slots_of(id).collect::<Vec<_>>() {
             self.remove_task(slot);
         }
+        assert!(self.tasks.values().all(|task| task.tracee != tracee), "no thread outlives its process");
         self.on_program_ended(id);
         let signals = self.processes.remove(id, status, |parent| self.signals.discards_zombies(parent));
         self.signals.remove_process(id);
@@ -150,6 +157,8 @@ impl Stepper {
     pub(super) fn executed(&mut self, tracee: Tracee) {
         let id = self.task().process;
         let caller = self.current;
+        assert_eq!(self.task().tracee, tracee, "only the running thread can execute a program");
+        assert!(matches!(self.task().state, State::Free), "a thread that waits executes nothing");
         self.on_program_ends(id);
         let others: Vec<_> = self.slots_of(id).filter(|&slot| slot != caller).collect();
         for slot in others {

@@ -315,6 +315,7 @@ impl Stepper {
             spin.stops = 0;
         }
         let deadline_ns = limit_ns.map(|limit_ns| now_ns + limit_ns);
+        assert!(matches!(task.state, State::Free), "only a thread that runs can spin");
         task.state = State::Parked(Parked { turns, earliest_ns: now_ns + pause_ns, deadline_ns });
     }
 }

@@ -44,10 +44,13 @@ impl Stepper {
         self.reach_entry(tracee)?;
         let slot = self.current;
         let process = self.process_of(tracee)?;
+        assert!(process.is_at_entry, "threads are switched at a seccomp stop");
         let previous = process.loaded.replace(slot);
         let saved = process.saved_last.take();
         if previous != Some(slot) {
             if let Some(previous) = previous {
+                let owner = self.tasks.get(&previous).map(|task| task.tracee);
+                assert_eq!(owner, Some(tracee), "the CPU has the registers of one of the process's threads");
                 self.save_vectors(tracee, previous);
             }
             let old = previous.or(saved).map(|slot| self.shared.context(slot));
@@ -157,7 +160,8 @@ impl Stepper {
 
     pub(super) fn reach_entry(&mut self, tracee: Tracee) -> Result<(), TraceError> {
         let process = self.process_of(tracee)?;
-        process.at_call_of = None;
+        let waiter = process.at_call_of.take();
+        assert!(waiter.is_none() || process.is_at_entry, "a waiting thread's process stays at its call");
         if !process.is_at_entry {
             let mut registers = tracee.registers().ok_or(TraceError::Died)?;
             *call::pc(&mut registers) = process.trap;

@@ -172,7 +172,10 @@ impl Stepper {
 
     /// Resumes the running thread, and returns the status of its next stop.
     pub(super) fn run_to_stop(&mut self, tracee: Tracee, how: Resumption) -> Result<c_int, TraceError> {
-        self.process_mut().is_at_entry = false;
+        let process = self.process_mut();
+        assert_eq!(process.tracee, tracee, "only the running thread's process runs freely");
+        assert!(process.at_call_of.is_none(), "the kernel never runs the call of a waiting thread");
+        process.is_at_entry = false;
         match how {
             Resumption::Step => tracee.single_step(),
             Resumption::ToBoundary => tracee.resume_to_call_boundary(),
@@ -281,6 +284,7 @@ impl Stepper {
                     self.shared.add_backlog(Price::Switch);
                 }
                 self.shared.note_progress();
+                assert_eq!(wait.call.tracee, self.task().tracee, "a thread waits in its own call");
                 self.task_mut().state = State::Waiting(wait);
                 self.process_mut().at_call_of = self.process().is_at_entry.then_some(self.current);
                 return self.apply(call, Ok(Action::Yield));

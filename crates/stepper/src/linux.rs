@@ -8,9 +8,9 @@
 //! kernel; if one does, the [`watchdog`] ends the run. A thread that makes no calls is preempted by
 //! [`spinning`].
 //!
-//! These report events to the [`observers`], and know none of them: [`preemption`] holds threads between their
-//! calls, at [`places`] in their code, [`agents`] and [`gdb`] serve debuggers, and [`call_log`] lists the calls.
-//! [`backtraces`] reads stacks between two steps.
+//! These report events to the [`observers`], and know none of them: [`preemption`] holds threads between
+//! their calls, at [`places`] in their code, [`agents`] and [`gdb`] serve debuggers, and [`call_log`] lists
+//! the calls. [`backtraces`] reads stacks between two steps.
 //!
 //! A stop costs two context switches, so on x86-64 the most frequent calls are patched, and go to a guest
 //! inside the process instead. It works on the same [`area`] of memory as the scheduler.

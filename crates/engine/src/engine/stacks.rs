@@ -6,7 +6,7 @@ mod dumps;
 use std::io;
 use std::time::Duration;
 
-use ovid_stepper::{Backtrace, ProcessStacks, Runtime, StackScope, Stepper};
+use ovid_stepper::{Backtrace, ProcessStacks, Runtime, StackScope};
 
 use super::Engine;
 

@@ -1,5 +1,5 @@
 //! The only interface between the emulated kernel and the parts that watch or steer a run: the holds of
-//! [`preemption`](super::preemption), the debuggers' [`agents`](super::agents), [`gdb`](super::gdb) and the
+//! [`preemption`](super::preemption), the debuggers' [`agents`], [`gdb`](super::gdb) and the
 //! [`call_log`](super::call_log).
 //!
 //! The scheduler, the tracing loop and the handlers report [`events`], and ask [`Observers`] the questions in
@@ -111,7 +111,7 @@ impl Observers {
     }
 
     /// Whether no time may pass in this step.
-    pub(super) fn stop_time(&self) -> bool {
+    pub(super) fn freeze_time(&self) -> bool {
         self.agents.is_serving()
     }
 

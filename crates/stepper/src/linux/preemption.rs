@@ -205,7 +205,8 @@ impl Holds {
         false
     }
 
-    /// Looks at a stop for SIGTRAP. If it is at a place, returns the registers with which the thread continues.
+    /// Looks at a stop for SIGTRAP. If it is at a place, returns the registers with which the thread
+    /// continues.
     pub(super) fn reach_place(
         &mut self,
         threads: ThreadTable<'_>,

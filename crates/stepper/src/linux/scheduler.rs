@@ -162,7 +162,7 @@ impl Stepper {
         self.shared.mailboxes.is_set_awaited.set(is_set_awaited);
         self.shared.has_signals.set(self.signals.may_be_pending());
         let may_skip =
-            self.is_server && self.storage.activity.disk_use.is_none() && !self.observers.stop_time();
+            self.is_server && self.storage.activity.disk_use.is_none() && !self.observers.freeze_time();
         self.shared.may_skip.set(may_skip);
         self.shared.step_end_ns.set(if self.is_step_over() { 0 } else { self.progress.step_end_ns });
     }

@@ -23,7 +23,8 @@ use crate::linux::setup::is_generated;
 use crate::linux::storage::FileUse;
 use crate::linux::table::{self, Flag};
 
-/// Looks at a use of a file before it happens. Each check returns the use's effect, and fails only in a replay.
+/// Looks at a use of a file before it happens. Each check returns the use's effect, and fails only in a
+/// replay.
 pub(super) struct Screen<'a> {
     pub(super) tape: &'a Tape,
     pub(super) stretch: u64,

@@ -194,8 +194,8 @@ impl Tap {
         self.suspended.take()
     }
 
-    /// The cost of a halt does not count as the thread's work. The watchdog then never finds a loop that halts
-    /// in each round, so the number of halts takes its place.
+    /// The cost of a halt does not count as the thread's work. The watchdog then never finds a loop that
+    /// halts in each round, so the number of halts takes its place.
     pub(super) fn count_halt(&mut self, tracee: Tracee, pursuit: &mut Pursuit) {
         let stretch = &mut self.stretch;
         stretch.halts += 1;

@@ -1,8 +1,8 @@
 //! Chooses whether an ordinary hold begins at a place, and how long it lasts.
 //!
 //! **The policy.** A hold is useful only if a rival runs during it, and it spends a budget. So it lasts just
-//! until a rival is likely to have worked, and the budget goes first to rare places and to a host that is busy
-//! with requests. Each [`Aim`] names the work for which a hold waits.
+//! until a rival is likely to have worked, and the budget goes first to rare places and to a host that is
+//! busy with requests. Each [`Aim`] names the work for which a hold waits.
 //!
 //! **Invariant.** The order of the random choices is part of every run.
 

@@ -22,6 +22,18 @@ impl Call {
         abi::arguments(&mut registers).map(|register| *register)
     }
 
+    /// The descriptor of a call that has one as its first argument.
+    pub(crate) fn fd(&self) -> i32 {
+        self.arguments()[0] as i32
+    }
+
+    /// The arguments with one of them replaced.
+    pub(crate) fn arguments_with(&self, index: usize, value: u64) -> [u64; 6] {
+        let mut arguments = self.arguments();
+        arguments[index] = value;
+        arguments
+    }
+
     /// At the entry: makes the kernel skip the call and return `result` instead.
     pub(crate) fn skip(&self, result: i64) {
         leave_kernel(self.tracee, self.returning(result));

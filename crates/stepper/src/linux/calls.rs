@@ -25,7 +25,7 @@ mod polling;
 mod priorities;
 mod proc;
 mod processes;
-pub(super) mod ptrace;
+mod ptrace;
 mod quick;
 mod refused_options;
 pub(super) mod requests;

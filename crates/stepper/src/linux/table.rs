@@ -113,10 +113,18 @@ macro_rules! number {
 pub(super) use number;
 
 macro_rules! facts {
-    ($($name:ident $x86_64:tt $aarch64:tt $signature:literal $policy:ident $(($($handler:tt)*))? $($flag:ident)*;)*) => {
+    ($(
+        $name:ident $x86_64:tt $aarch64:tt $signature:literal
+        $policy:ident $(($($handler:tt)*))? $($flag:ident)*;
+    )*) => {
         &[$((
             number!($x86_64 $aarch64),
-            Row { name: stringify!($name), signature: $signature, policy: Policy::$policy, flags: &[$(Flag::$flag),*] },
+            Row {
+                name: stringify!($name),
+                signature: $signature,
+                policy: Policy::$policy,
+                flags: &[$(Flag::$flag),*],
+            },
         )),*]
     };
 }
@@ -172,7 +180,8 @@ mod tests {
             SYS_read SYS_write SYS_openat SYS_close SYS_fstat SYS_mmap SYS_brk SYS_ioctl SYS_fcntl SYS_fsync
             SYS_socket SYS_accept4 SYS_recvmmsg SYS_pselect6 SYS_epoll_ctl SYS_futex SYS_clone SYS_execve
             SYS_wait4 SYS_tgkill SYS_rt_sigaction SYS_timerfd_create SYS_semctl SYS_shmat SYS_io_submit
-            SYS_setresuid SYS_prlimit64 SYS_sched_setattr SYS_getrandom SYS_statx SYS_rseq SYS_clone3 SYS_mseal
+            SYS_setresuid SYS_prlimit64 SYS_sched_setattr SYS_getrandom SYS_statx SYS_rseq SYS_clone3
+            SYS_mseal
         );
     }
 

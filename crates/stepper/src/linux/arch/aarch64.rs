@@ -25,14 +25,11 @@ pub(super) mod libc {
     }
     #[rustfmt::skip]
     numbers!(
-        SYS_renameat = 38, SYS_sendfile = 71, SYS_sync_file_range = 84, SYS_open = -10, SYS_creat = -11,
-        SYS_stat = -12, SYS_lstat = -13, SYS_poll = -14, SYS_select = -15, SYS_epoll_wait = -16,
-        SYS_epoll_create = -17, SYS_dup2 = -18, SYS_pause = -19, SYS_alarm = -20, SYS_time = -21, SYS_fork = -22,
-        SYS_vfork = -23, SYS_getpgrp = -24, SYS_readlink = -25, SYS_rename = -26, SYS_unlink = -27,
-        SYS_signalfd = -28, SYS_pipe = -29, SYS_eventfd = -30,
+        SYS_renameat = 38, SYS_sendfile = 71, SYS_open = -10, SYS_stat = -12, SYS_lstat = -13, SYS_poll = -14,
+        SYS_select = -15, SYS_epoll_wait = -16, SYS_readlink = -25, SYS_rename = -26, SYS_unlink = -27,
         SYS_access = -40, SYS_mkdir = -41, SYS_mknod = -42, SYS_symlink = -43, SYS_link = -44,
         SYS_rmdir = -45, SYS_chmod = -46, SYS_chown = -47, SYS_lchown = -48, SYS_utime = -49,
-        SYS_utimes = -50, SYS_futimesat = -51, SYS_getdents = -52, SYS_inotify_init = -53
+        SYS_utimes = -50, SYS_futimesat = -51
     );
 }
 

@@ -41,6 +41,23 @@ struct Operation {
     eventfd: Option<Rc<Channel>>,
 }
 
+/// The arguments of `io_getevents`.
+struct Completions {
+    context: u64,
+    count_min: u64,
+    count_max: u64,
+    buffer: u64,
+    timeout: u64,
+}
+
+impl Completions {
+    fn of(call: &Call) -> Self {
+        assert_eq!(call.number(), libc::SYS_io_getevents);
+        let [context, count_min, count_max, buffer, timeout, _] = call.arguments();
+        Self { context, count_min, count_max, buffer, timeout }
+    }
+}
+
 impl Aio {
     pub(in crate::linux) fn duplicate(&self, copies: &mut impl Copies) -> Self {
         let mut copy = Self::default();
@@ -68,59 +85,77 @@ impl Aio {
 }
 
 impl Stepper {
-    pub(super) fn aio_call(&mut self, call: &Call) -> Result<Action, Errno> {
+    /// `address` receives the new context.
+    pub(super) fn create_aio_context(
+        &mut self,
+        call: &Call,
+        capacity: u32,
+        address: u64,
+    ) -> Result<Action, Errno> {
         self.shared.clock.spend(TICK_NS);
-        let [first, second, third, ..] = call.arguments();
-        let context = (call.process, first);
-        if call.number() == libc::SYS_io_setup {
-            if first as u32 == 0 || call.tracee.read_words(second)? != [0] {
-                return Err(Errno::INVAL);
-            }
-            let Some(address @ 0..) = self.map_instead(call, 4096, libc::MAP_PRIVATE) else {
-                return Ok(Action::Resume);
-            };
-            self.aio.contexts.insert((call.process, address as u64), VecDeque::new());
-            call.finish(
-                call.tracee.write_words(second, &[address as u64]).map_or(-i64::from(libc::EFAULT), |()| 0),
-            );
+        if capacity == 0 || call.tracee.read_words(address)? != [0] {
+            return Err(Errno::INVAL);
+        }
+        let Some(context @ 0..) = self.map_instead(call, 4096, libc::MAP_PRIVATE) else {
             return Ok(Action::Resume);
+        };
+        self.aio.contexts.insert((call.process, context as u64), VecDeque::new());
+        call.finish(
+            call.tracee.write_words(address, &[context as u64]).map_or(-i64::from(libc::EFAULT), |()| 0),
+        );
+        Ok(Action::Resume)
+    }
+
+    pub(super) fn destroy_aio_context(&mut self, call: &Call, context: u64) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        self.aio.contexts.remove(&(call.process, context)).ok_or(Errno::INVAL)?;
+        self.progress.changes += 1;
+        self.run_instead(call, libc::SYS_munmap, [context, 4096, 0, 0, 0, 0]);
+        Ok(Action::Resume)
+    }
+
+    /// `blocks` is the address of `count` pointers to a `struct iocb`.
+    pub(super) fn submit_operations(
+        &mut self,
+        call: &Call,
+        context: u64,
+        count: u64,
+        blocks: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        self.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?;
+        if let Some(stall) = self.stall_before_change(|it| it.disk_use("write", None, 0)) {
+            return Ok(stall);
         }
-        self.aio.contexts.get(&context).ok_or(Errno::INVAL)?;
-        match call.number() {
-            libc::SYS_io_destroy => {
-                self.aio.contexts.remove(&context);
-                self.progress.changes += 1;
-                self.run_instead(call, libc::SYS_munmap, [first, 4096, 0, 0, 0, 0]);
-                Ok(Action::Resume)
-            }
-            libc::SYS_io_submit => {
-                if let Some(stall) = self.stall_before_change(|it| it.disk_use("write", None, 0)) {
-                    return Ok(stall);
-                }
-                self.shared.note_progress();
-                for index in 0..second {
-                    let block = call.tracee.read_words(third.wrapping_add(8 * index));
-                    if let Err(errno) = block.and_then(|[block]| self.submit(call, block)) {
-                        return if index == 0 { Err(errno) } else { Ok(Action::Return(index as i64)) };
-                    }
-                }
-                Ok(Action::Return(second as i64))
-            }
-            // Linux cannot cancel operations on files either.
-            libc::SYS_io_cancel => Err(Errno::INVAL),
-            _ if self.aio.contexts[&context].len() as u64 >= second => self.take_completions(call),
-            _ => {
-                let timeout = call.arguments()[4];
-                let timeout_ns =
-                    (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
-                let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
-                Ok(call.wait(Until::Change(self.progress.changes), deadline_ns))
+        self.shared.note_progress();
+        for index in 0..count {
+            let block = call.tracee.read_words(blocks.wrapping_add(8 * index));
+            if let Err(errno) = block.and_then(|[block]| self.submit(call, context, block)) {
+                return if index == 0 { Err(errno) } else { Ok(Action::Return(index as i64)) };
             }
         }
+        Ok(Action::Return(count as i64))
+    }
+
+    /// Linux cannot cancel operations on files either.
+    pub(super) fn cancel_operation(&self, _: &Call) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        Err(Errno::INVAL)
+    }
+
+    pub(super) fn await_completions(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let Completions { context, count_min, timeout, .. } = Completions::of(call);
+        if self.aio.contexts.get(&(call.process, context)).ok_or(Errno::INVAL)?.len() as u64 >= count_min {
+            return self.take_completions(call);
+        }
+        let timeout_ns = (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+        let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
+        Ok(call.wait(Until::Change(self.progress.changes), deadline_ns))
     }
 
     pub(super) fn take_completions(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [context, _, count_max, buffer, ..] = call.arguments();
+        let Completions { context, count_max, buffer, .. } = Completions::of(call);
         let events = self.aio.contexts.get_mut(&(call.process, context)).ok_or(Errno::INVAL)?;
         let taken: Vec<Event> = events.drain(..events.len().min(count_max as usize)).collect();
         if taken.is_empty() {
@@ -150,7 +185,7 @@ impl Stepper {
     }
 
     /// Starts the operation whose `struct iocb` is at the address `block`.
-    fn submit(&mut self, call: &Call, block: u64) -> Result<(), Errno> {
+    fn submit(&mut self, call: &Call, context: u64, block: u64) -> Result<(), Errno> {
         let [data, key_and_flags, command, buffer, length, offset, _, notification] =
             call.tracee.read_words(block)?;
         let operation = command as u16;
@@ -209,7 +244,7 @@ impl Stepper {
         }
         let result = result.map_or_else(|Errno(errno)| -i64::from(errno) as u64, |count| count as u64);
         self.aio.running.push(Operation {
-            context: (call.process, call.arguments()[0]),
+            context: (call.process, context),
             due_ns: self.shared.clock.now() + duration_ns,
             event: [data, block, result, 0],
             sync,

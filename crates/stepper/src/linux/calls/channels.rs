@@ -12,6 +12,7 @@ use std::rc::Rc;
 
 use libc::{O_ASYNC, O_DIRECT, O_NONBLOCK, c_int};
 
+use super::transfers::Transfer;
 use super::{Action, Call};
 use crate::Resource;
 use crate::capabilities::SYS_RESOURCE;
@@ -29,26 +30,23 @@ use crate::linux::table::{self, Flag};
 use crate::linux::threads::{Blocked, Until, Wake};
 
 impl Stepper {
-    /// The channel in a call's first argument.
-    pub(super) fn channel_of(&self, call: &Call) -> Option<Rc<Channel>> {
-        self.descriptors.channel(call.process, call.arguments()[0] as c_int)
+    pub(super) fn channel_of(&self, call: &Call, fd: c_int) -> Option<Rc<Channel>> {
+        self.descriptors.channel(call.process, fd)
     }
 
-    pub(super) fn create_counter(&mut self, call: &Call) -> Action {
+    pub(super) fn create_counter(&mut self, call: &Call, value: u32, flags: c_int) -> Action {
         self.shared.charge_file_call();
-        let flags = if call.number() == libc::SYS_eventfd2 { call.arguments()[1] as c_int } else { 0 };
         if let Some(number @ 0..) = self.complete(call) {
             let is_semaphore = flags & libc::EFD_SEMAPHORE != 0;
-            let id = self.stack.channels().create_counter(call.arguments()[0] as u32, is_semaphore);
+            let id = self.stack.channels().create_counter(value, is_semaphore);
             self.install(call, number as c_int, id, flags);
         }
         Action::Resume
     }
 
-    pub(super) fn create_pipe(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn create_pipe(&mut self, call: &Call, address: u64, flags: c_int) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let flags = if call.number() == libc::SYS_pipe2 { call.arguments()[1] as c_int } else { 0 };
-        if let Some(numbers) = self.complete_pair(call, call.arguments()[0])? {
+        if let Some(numbers) = self.complete_pair(call, address)? {
             let [reader, writer] = self.stack.channels().create_pipe();
             self.install(call, numbers[0], reader, flags);
             self.install(call, numbers[1], writer, flags);
@@ -57,10 +55,17 @@ impl Stepper {
     }
 
     /// Handles `F_SETFL`, and the commands of `fcntl` that concern SIGIO or a pipe's capacity.
-    pub(super) fn control_channel(&mut self, call: &Call, channel: &Channel) -> Result<Action, Errno> {
+    pub(super) fn control_channel(
+        &mut self,
+        call: &Call,
+        fd: c_int,
+        channel: &Channel,
+        command: c_int,
+        argument: u64,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [number, command, value, ..] = call.arguments().map(|argument| argument as c_int);
-        let address = call.arguments()[2];
+        // It depends on the command which of these the argument is.
+        let (value, address) = (argument as c_int, argument);
         let mode = channel.mode();
         let owner = mode.owner.map_or([F_OWNER_TID, 0], |(_, owner)| owner);
         match (command, channel.kind) {
@@ -70,7 +75,7 @@ impl Stepper {
             (libc::F_SETFL, _) => {
                 channel.change_mode(|mode| {
                     set_flags(mode, value);
-                    set_async(mode, number, value & O_ASYNC != 0);
+                    set_async(mode, fd, value & O_ASYNC != 0);
                 });
                 return Ok(Action::Pass);
             }
@@ -97,11 +102,16 @@ impl Stepper {
     }
 
     /// Handles the requests of `ioctl` that are a socket's `F_SETOWN` and `F_GETOWN`.
-    pub(super) fn control_socket_owner(&mut self, call: &Call, sets: bool) -> Result<Action, Errno> {
-        let [number, _, address, ..] = call.arguments();
-        let channel = self.channel_of(call).filter(|it| matches!(it.kind, Kind::Socket(_)));
-        if channel.is_none() && self.socket_of(call).is_none() {
-            return self.file(call, number as c_int).and(Err(Errno(libc::ENOTTY)));
+    pub(super) fn control_socket_owner(
+        &mut self,
+        call: &Call,
+        fd: c_int,
+        address: u64,
+        sets: bool,
+    ) -> Result<Action, Errno> {
+        let channel = self.channel_of(call, fd).filter(|it| matches!(it.kind, Kind::Socket(_)));
+        if channel.is_none() && self.socket_of(call, fd).is_none() {
+            return self.file(call, fd).and(Err(Errno(libc::ENOTTY)));
         }
         let given = sets.then(|| call.tracee.read_u32(address)).transpose()?;
         let owner = match (channel, given) {
@@ -111,13 +121,13 @@ impl Stepper {
             (Some(channel), None) => channel.mode().owner.map_or(0, |(_, owner)| encode_owner(owner)),
             // The placeholder of a network socket remembers its owner.
             (None, Some(id)) => {
-                let arguments = [number, F_SETOWN as u64, self.ids.real_argument(id.into())?, 0, 0, 0];
+                let arguments = [fd as u64, F_SETOWN as u64, self.ids.real_argument(id.into())?, 0, 0, 0];
                 self.signals.expect_sigio();
                 self.run_instead(call, libc::SYS_fcntl, arguments);
                 return Ok(Action::Resume);
             }
             (None, None) => {
-                match self.run_instead(call, libc::SYS_fcntl, [number, F_GETOWN as u64, 0, 0, 0, 0]) {
+                match self.run_instead(call, libc::SYS_fcntl, [fd as u64, F_GETOWN as u64, 0, 0, 0, 0]) {
                     Some(real @ 1..) => self.ids.shown(Tracee(real as c_int)),
                     _ => 0,
                 }
@@ -140,9 +150,11 @@ impl Stepper {
             }
             (libc::SYS_connect, Wake::Ready) => self.connect_unix(call, channel),
             (libc::SYS_accept | libc::SYS_accept4, Wake::Ready) => self.accept_unix(call, channel),
-            (_, Wake::Ready) if side == Side::Writing => self.write_channel(call, channel, done),
-            (_, Wake::Ready) => self.read_channel(call, channel, done),
-            _ if done > 0 => transfers::end_early(call, done),
+            (_, Wake::Ready) if side == Side::Writing => {
+                self.write_channel(&Transfer::of(call), channel, done)
+            }
+            (_, Wake::Ready) => self.read_channel(&Transfer::of(call), channel, done),
+            _ if done > 0 => transfers::end_early(&Transfer::of(call), done),
             (_, Wake::Timeout) => Err(Errno::AGAIN),
             (_, Wake::Signal) => Err(if has_timeout { Errno::INTR } else { RESTART }),
         }
@@ -230,16 +242,21 @@ impl Stepper {
 }
 
 /// Handles `ioctl`.
-pub(super) fn answer_request(call: &Call, channel: &Channel) -> Result<Action, Errno> {
-    let [number, request, address, ..] = call.arguments();
-    let count = match (request as c_int, channel.kind) {
+pub(super) fn answer_request(
+    call: &Call,
+    fd: c_int,
+    channel: &Channel,
+    request: c_int,
+    address: u64,
+) -> Result<Action, Errno> {
+    let count = match (request, channel.kind) {
         (FIONREAD, _) => channel.table().unread_bytes(channel.id)?,
         (SIOCOUTQ, Kind::Socket(_)) => channel.table().socket(channel.id).charged_bytes,
-        (request @ (FIONBIO | FIOASYNC), _) => {
+        (FIONBIO | FIOASYNC, _) => {
             let is_on = call.tracee.read_u32(address)? != 0;
             channel.change_mode(|mode| match request {
                 FIONBIO => mode.is_nonblocking = is_on,
-                _ => set_async(mode, number as c_int, is_on),
+                _ => set_async(mode, fd, is_on),
             });
             return Ok(Action::Pass);
         }

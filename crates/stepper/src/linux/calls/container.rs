@@ -189,7 +189,7 @@ impl Stepper {
     }
 
     fn path_for_stepper(&self, call: &Call, target: &Target) -> PathBuf {
-        match call.arguments()[0] as i32 {
+        match call.fd() {
             _ if !target.name.is_empty() => Procfs { call, ids: self }.for_supervisor(&target.file.real),
             libc::AT_FDCWD => call.tracee.proc_path("cwd"),
             number => call.tracee.proc_path(&format!("fd/{number}")),

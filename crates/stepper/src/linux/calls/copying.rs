@@ -20,6 +20,23 @@ use crate::linux::arch::libc;
 use crate::linux::open_files::{Channel, Socket};
 use crate::sys::{self, Descriptor};
 
+/// The arguments of the three calls.
+struct Copying {
+    method: Method,
+    /// Each is a descriptor, and the address of the offset that replaces its position, or 0.
+    source: (i32, u64),
+    sink: (i32, u64),
+    count: usize,
+    flags: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Method {
+    Sendfile,
+    Splice,
+    FileRange,
+}
+
 /// The source or the sink of a copy.
 struct End {
     number: i32,
@@ -35,25 +52,17 @@ struct End {
 }
 
 impl Stepper {
-    pub(super) fn begin_copy(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.copy(call, 0)
-    }
-
     /// A `sendfile` that has waited for its socket has already sent `done` bytes.
     pub(super) fn copy(&mut self, call: &Call, done: usize) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        let (source, sink, count, flags) = match (call.number(), call.arguments()) {
-            (libc::SYS_sendfile, [sink, source, offset, count, ..]) => {
-                ([source, offset], [sink, 0], count, 0)
-            }
-            (_, [source, from, sink, to, count, flags]) => ([source, from], [sink, to], count, flags as u32),
-        };
+        let Copying { method, source, sink, count, flags } = Copying::of(call);
+        assert!(done == 0 || method == Method::Sendfile && done < count, "only sendfile waits halfway");
         let source = self.end_of_copy(call, source)?;
         let sink = self.end_of_copy(call, sink)?;
-        let is_valid = match call.number() {
-            libc::SYS_sendfile => source.offset.is_some(),
-            libc::SYS_splice => source.is_pipe() || sink.is_pipe(),
-            _ => source.offset.is_some() && sink.offset.is_some(),
+        let is_valid = match method {
+            Method::Sendfile => source.offset.is_some(),
+            Method::Splice => source.is_pipe() || sink.is_pipe(),
+            Method::FileRange => source.offset.is_some() && sink.offset.is_some(),
         };
         if !is_valid || sink.offset.is_some() && sink.file.flags() & libc::O_APPEND != 0 {
             return Err(Errno(libc::EINVAL));
@@ -68,10 +77,10 @@ impl Stepper {
             }
         }
         if let Some(socket) = &sink.socket {
-            let waits = call.number() == libc::SYS_sendfile && may_wait(&sink);
-            return self.copy_to_socket(call, &source, socket, (done, count as usize), waits);
+            let waits = method == Method::Sendfile && may_wait(&sink);
+            return self.copy_to_socket(call, &source, socket, (done, count), waits);
         }
-        let take = |room: usize| source.peek(room.min(count as usize));
+        let take = |room: usize| source.peek(room.min(count));
         let action = if let Some(stream) = self.streams.output_stream(&sink.metadata) {
             self.print(stream, take(usize::MAX)?)
         } else if self.streams.is_report_file(&sink.metadata) {
@@ -81,14 +90,14 @@ impl Stepper {
             match &take(room)?[..] {
                 [] => Action::Return(0),
                 bytes => {
-                    Action::Return(self.write_bytes(call, channel, (bytes, Envelope::default()), 0)? as i64)
+                    Action::Return(self.write_bytes(channel, (bytes, Envelope::default()), 0, 0)? as i64)
                 }
             }
         } else if let Some(offset) = sink.offset {
             // Files in /proc claim to be empty.
             let is_sized = source.offset.is_none() || source.metadata.len() > 0;
             let length = if is_sized { source.available() } else { take(usize::MAX)?.len() };
-            let length = length.min(count as usize).min(COPY_BYTES_MAX);
+            let length = length.min(count).min(COPY_BYTES_MAX);
             let change = Change::Write(offset..offset.saturating_add(length as u64));
             let copy = || {
                 let count = sink.file.file.write_at(&take(length)?, offset)? as u64;
@@ -98,7 +107,7 @@ impl Stepper {
                 self.shared.note_progress();
             }
             let target = Regular { number: sink.number, file: &sink.file, metadata: &sink.metadata };
-            return self.change_file(call, target, &change, copy);
+            return self.change_file(call, target, &change, 0, copy);
         } else {
             // A writable pipe takes this much without blocking.
             let room = if sink.metadata.file_type().is_char_device() { usize::MAX } else { libc::PIPE_BUF };
@@ -131,14 +140,14 @@ impl Stepper {
         Ok(Action::Return((done + sent) as i64))
     }
 
-    fn end_of_copy(&mut self, call: &Call, [number, address]: [u64; 2]) -> Result<End, Errno> {
-        let channel = self.descriptors.channel(call.process, number as i32);
+    fn end_of_copy(&mut self, call: &Call, (number, address): (i32, u64)) -> Result<End, Errno> {
+        let channel = self.descriptors.channel(call.process, number);
         let is_counter = channel.as_ref().is_some_and(|it| it.kind == Kind::Counter);
-        if is_counter || self.terminal_of(call, number as i32).is_some() {
+        if is_counter || self.terminal_of(call, number).is_some() {
             // Programs then fall back to `read` and `write`.
             return Err(Errno::INVAL);
         }
-        let file = self.descriptor(call, number as i32)?;
+        let file = self.descriptor(call, number)?;
         let metadata = file.file.metadata()?;
         let offset = match (metadata.is_file(), address) {
             (true, 0) => Some((&*file.file).stream_position()?),
@@ -147,14 +156,34 @@ impl Stepper {
             (false, _) => return Err(Errno(libc::ESPIPE)),
         };
         Ok(End {
-            number: number as i32,
+            number,
             file,
             metadata,
-            socket: self.descriptors.socket(call.process, number as i32),
+            socket: self.descriptors.socket(call.process, number),
             channel,
             address,
             offset,
         })
+    }
+}
+
+impl Copying {
+    fn of(call: &Call) -> Self {
+        let (method, [source, from, sink, to, count, flags]) = match (call.number(), call.arguments()) {
+            (libc::SYS_sendfile, [sink, source, from, count, ..]) => {
+                (Method::Sendfile, [source, from, sink, 0, count, 0])
+            }
+            (libc::SYS_splice, arguments) => (Method::Splice, arguments),
+            (libc::SYS_copy_file_range, arguments) => (Method::FileRange, arguments),
+            (number, _) => unreachable!("system call {number} copies nothing"),
+        };
+        Self {
+            method,
+            source: (source as i32, from),
+            sink: (sink as i32, to),
+            count: count as usize,
+            flags: flags as u32,
+        }
     }
 }
 

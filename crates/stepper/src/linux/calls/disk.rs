@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt as _;
 
 use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 
-use super::transfers::{gather, length, offset};
+use super::transfers::Transfer;
 use super::{Action, Call};
 use crate::DiskUse;
 use crate::files::contents::Change;
@@ -23,7 +23,6 @@ use crate::files::{Ino, PAGE};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::arch::libc;
 use crate::linux::storage::FileUse;
 use crate::linux::threads::State;
 use crate::shared::Phase;
@@ -46,8 +45,10 @@ impl Stepper {
         call: &Call,
         target: Regular<'_>,
         change: &Change,
+        write_flags: i32,
         perform: impl FnOnce() -> Result<Option<i64>, Errno>,
     ) -> Result<Action, Errno> {
+        assert!(target.metadata.is_file());
         let flags = target.file.flags();
         if flags & libc::O_ACCMODE == libc::O_RDONLY {
             return Ok(Action::Pass);
@@ -60,8 +61,7 @@ impl Stepper {
         }
         let inode = self.record_change(target, change)?;
         let result = perform()?;
-        let Some(scope) = inode.and_then(|inode| implied_sync(inode, change, flags, write_flags(call)))
-        else {
+        let Some(scope) = inode.and_then(|inode| implied_sync(inode, change, flags, write_flags)) else {
             return Ok(result.map_or(Action::Pass, Action::Return));
         };
         match result.or_else(|| self.complete(call)) {
@@ -97,62 +97,71 @@ impl Stepper {
 
     pub(super) fn write_file(
         &mut self,
-        call: &Call,
+        transfer: &Transfer<'_>,
         file: &Descriptor,
         metadata: &Metadata,
     ) -> Result<Action, Errno> {
-        let target = Regular { number: call.arguments()[0] as RawFd, file, metadata };
-        let appends = file.flags() & libc::O_APPEND != 0 && write_flags(call) & RWF_NOAPPEND == 0;
-        let start = match offset(call) {
-            _ if appends || write_flags(call) & libc::RWF_APPEND != 0 => metadata.len(),
+        let target = Regular { number: transfer.fd, file, metadata };
+        let appends = file.flags() & libc::O_APPEND != 0 && !transfer.has_file_flag(RWF_NOAPPEND);
+        let start = match transfer.offset {
+            _ if appends || transfer.has_file_flag(libc::RWF_APPEND) => metadata.len(),
             Some(offset) => offset,
             None => (&*file.file).stream_position()?,
         };
-        let range = start..start.saturating_add(length(call)?.min(WRITE_BYTES_MAX));
+        let range = start..start.saturating_add(transfer.length()?.min(WRITE_BYTES_MAX));
         if self.storage.is_full
             && file.flags() & libc::O_DIRECT == 0
             && let Some(inode) = self.inode_of(file)
         {
             let room = self.storage.files.table().room_on_full_disk(inode, &range, metadata.len());
             let perform = || {
-                let count = file.file.write_at(&gather(call, room as usize)?, start)?;
-                if offset(call).is_none() {
+                let count = file.file.write_at(&transfer.gather(room as usize)?, start)?;
+                if transfer.offset.is_none() {
                     (&*file.file).seek(SeekFrom::Start(start + count as u64))?;
                 }
                 Ok(Some(count as i64))
             };
             if room > 0 && start + room < range.end {
-                return self.change_file(call, target, &Change::Write(start..start + room), perform);
+                return self.change_file(
+                    transfer.call,
+                    target,
+                    &Change::Write(start..start + room),
+                    transfer.file_flags,
+                    perform,
+                );
             }
         }
-        self.change_file(call, target, &Change::Write(range), || Ok(None))
+        self.change_file(transfer.call, target, &Change::Write(range), transfer.file_flags, || Ok(None))
     }
 
     /// Handles `ftruncate`.
-    pub(super) fn truncate(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn truncate(&mut self, call: &Call, fd: RawFd, length: u64) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let (file, metadata) = self.file_of(call)?;
+        let (file, metadata) = self.file_of(call, fd)?;
         let is_writable = metadata.is_file() && file.flags() & libc::O_ACCMODE != libc::O_RDONLY;
         let Some(inode) = self.inode_of(&file).filter(|_| is_writable) else {
-            return self
-                .on_descriptor_use(call.arguments()[0] as RawFd, FileUse::Change)
-                .map(|()| Action::Pass);
+            return self.on_descriptor_use(fd, FileUse::Change).map(|()| Action::Pass);
         };
         if let Some(stall) = self.stall_before_change(|it| it.disk_use("truncate", Some(inode), 0)) {
             return Ok(stall);
         }
-        let length = allowed_length(call, call.arguments()[1])?;
+        let length = allowed_length(call, length)?;
         self.storage.files.table().set_length(&self.host.caller, inode, length).map(|()| Action::Return(0))
     }
 
     /// Handles `fallocate`.
-    pub(super) fn allocate(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn allocate(
+        &mut self,
+        call: &Call,
+        fd: RawFd,
+        mode: i32,
+        start: u64,
+        length: u64,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [number, mode, start, length, ..] = call.arguments();
-        let (file, metadata) = self.file_of(call)?;
-        let (range, lengthens) =
-            (start..start.saturating_add(length), mode as i32 & FALLOC_FL_KEEP_SIZE == 0);
-        let change = match mode as i32 & !FALLOC_FL_KEEP_SIZE {
+        let (file, metadata) = self.file_of(call, fd)?;
+        let (range, lengthens) = (start..start.saturating_add(length), mode & FALLOC_FL_KEEP_SIZE == 0);
+        let change = match mode & !FALLOC_FL_KEEP_SIZE {
             _ if !metadata.is_file() => return Ok(Action::Pass),
             0 => Change::Allocate { range, lengthens },
             FALLOC_FL_ZERO_RANGE if lengthens => Change::Zero(range),
@@ -161,18 +170,21 @@ impl Stepper {
             // The modes that move data. Many file systems lack them too.
             _ => return Err(Errno::OPNOTSUPP),
         };
-        let target = Regular { number: number as RawFd, file: &file, metadata: &metadata };
-        self.change_file(call, target, &change, || Ok(None))
+        let target = Regular { number: fd, file: &file, metadata: &metadata };
+        self.change_file(call, target, &change, 0, || Ok(None))
     }
 
     /// Call this before an `mmap`. A shared mapping sees later writes, and can change the file without a
     /// call.
-    pub(super) fn note_mapping(&mut self, call: &Call) -> Result<(), Errno> {
+    pub(super) fn note_mapping(
+        &mut self,
+        call: &Call,
+        access: i32,
+        flags: i32,
+        number: RawFd,
+    ) -> Result<(), Errno> {
         self.shared_words.forget(call.process);
-        let [_, _, access, flags, number, _] = call.arguments().map(|argument| argument as i32);
-        if call.number() != libc::SYS_mmap
-            || flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) != libc::MAP_SHARED
-        {
+        if flags & (libc::MAP_SHARED | libc::MAP_ANONYMOUS) != libc::MAP_SHARED {
             return Ok(());
         }
         self.on_descriptor_use(number, FileUse::SharedMapping)?;
@@ -191,24 +203,33 @@ impl Stepper {
             && self.inode_at(call.tracee, number).is_some_and(|it| self.storage.files.table().is_in_image(it))
     }
 
-    pub(super) fn sync(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn sync_everything(&mut self, _: &Call) -> Result<Action, Errno> {
         self.shared.charge_work();
-        match call.number() {
-            libc::SYS_sync | libc::SYS_syncfs => self.wait_for_sync(0, &Scope::Everything, None),
-            libc::SYS_fsync | libc::SYS_fdatasync => {
-                let (file, metadata) = self.file_of(call)?;
-                if !metadata.is_file() && !metadata.is_dir() || file.flags() & libc::O_PATH != 0 {
-                    return Ok(Action::Pass);
-                }
-                let Some(inode) = self.inode_of(&file) else { return Ok(Action::Return(0)) };
-                let scope =
-                    Scope::File { inode, range: WHOLE, is_data_only: call.number() == libc::SYS_fdatasync };
-                self.wait_for_sync(0, &scope, Some(call.arguments()[0] as RawFd))
-            }
-            libc::SYS_msync => self.sync_mapping(call),
-            // `sync_file_range` promises no durability.
-            _ => Ok(Action::Return(0)),
+        self.wait_for_sync(0, &Scope::Everything, None)
+    }
+
+    pub(super) fn sync_file(&mut self, call: &Call, fd: RawFd) -> Result<Action, Errno> {
+        self.sync_descriptor(call, fd, false)
+    }
+
+    pub(super) fn sync_data(&mut self, call: &Call, fd: RawFd) -> Result<Action, Errno> {
+        self.sync_descriptor(call, fd, true)
+    }
+
+    /// `sync_file_range` promises no durability.
+    pub(super) fn sync_range(&self, _: &Call) -> Action {
+        self.shared.charge_work();
+        Action::Return(0)
+    }
+
+    fn sync_descriptor(&mut self, call: &Call, fd: RawFd, is_data_only: bool) -> Result<Action, Errno> {
+        self.shared.charge_work();
+        let (file, metadata) = self.file_of(call, fd)?;
+        if !metadata.is_file() && !metadata.is_dir() || file.flags() & libc::O_PATH != 0 {
+            return Ok(Action::Pass);
         }
+        let Some(inode) = self.inode_of(&file) else { return Ok(Action::Return(0)) };
+        self.wait_for_sync(0, &Scope::File { inode, range: WHOLE, is_data_only }, Some(fd))
     }
 
     /// Starts a sync through the caller's descriptor `number`. Returns what it makes durable when it ends,
@@ -248,10 +269,15 @@ impl Stepper {
     }
 
     /// `msync` makes a range durable if it has the flag `MS_SYNC`.
-    fn sync_mapping(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [start, length, flags, ..] = call.arguments();
-        if flags as i32 & !libc::MS_INVALIDATE != libc::MS_SYNC || !start.is_multiple_of(PAGE) || length == 0
-        {
+    pub(super) fn sync_mapping(
+        &mut self,
+        call: &Call,
+        start: u64,
+        length: u64,
+        flags: i32,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_work();
+        if flags & !libc::MS_INVALIDATE != libc::MS_SYNC || !start.is_multiple_of(PAGE) || length == 0 {
             return Ok(Action::Pass);
         }
         let (end, mut scopes) = (start.saturating_add(length), Vec::new());
@@ -318,10 +344,6 @@ pub(super) fn allowed_length(call: &Call, length: u64) -> Result<u64, Errno> {
     } else {
         Ok(length)
     }
-}
-
-fn write_flags(call: &Call) -> i32 {
-    if call.number() == libc::SYS_pwritev2 { call.arguments()[5] as i32 } else { 0 }
 }
 
 const RWF_NOAPPEND: i32 = 0x20;

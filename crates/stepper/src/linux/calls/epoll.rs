@@ -32,9 +32,15 @@ impl Stepper {
         Ok(Action::Resume)
     }
 
-    pub(super) fn control_epoll(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn control_epoll(
+        &mut self,
+        call: &Call,
+        set: RawFd,
+        operation: i32,
+        number: RawFd,
+        event: u64,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [set, operation, number, _, ..] = call.arguments().map(|argument| argument as i32);
         let Some(File::Epoll(epoll)) = self.descriptors.emulated(call.process, set).cloned() else {
             return Ok(Action::Pass);
         };
@@ -46,8 +52,7 @@ impl Stepper {
             }
             return Ok(Action::Pass);
         };
-        let read =
-            || call.tracee.read(call.arguments()[3], EpollEvent::BYTES).map(|it| EpollEvent::decode(&it));
+        let read = || call.tracee.read(event, EpollEvent::BYTES).map(|it| EpollEvent::decode(&it));
         let control = Control::decode(operation, read)?;
         self.stack.deliver_wakes();
         self.stack.note_news();

@@ -1,18 +1,20 @@
-//! Duplicating and closing descriptors.
+//! Duplicating, configuring and closing descriptors.
 
 use std::fs::{self, Metadata};
 use std::ops::RangeBounds;
 use std::rc::Rc;
 
-use super::{Action, Call};
+use super::{Action, Call, channels};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
-use crate::linux::Stepper;
-use crate::linux::arch::libc;
 use crate::linux::open_files::File;
-use crate::linux::table::commands;
+use crate::linux::table::commands::{
+    self, FICLONE, FICLONERANGE, FIOASYNC, FIOGETOWN, FIONBIO, FIONREAD, FIOSETOWN, FS_IOC_FSSETXATTR,
+    FS_IOC_SETFLAGS, SIOCATMARK, SIOCGPGRP, SIOCSPGRP,
+};
 use crate::linux::threads::{Interest, Until};
-use crate::net::DRAINED;
+use crate::linux::{Stepper, interfaces};
+use crate::net::{DRAINED, State};
 use crate::shared::clock::SECOND_NS;
 use crate::sys::Descriptor;
 
@@ -53,58 +55,55 @@ impl Stepper {
         })
     }
 
-    pub(super) fn file_of(&mut self, call: &Call) -> Result<(Descriptor, Metadata), Errno> {
-        let file =
-            self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.shared.charge_poll())?;
+    pub(super) fn file_of(&mut self, call: &Call, fd: i32) -> Result<(Descriptor, Metadata), Errno> {
+        let file = self.descriptor(call, fd).inspect_err(|_| self.shared.charge_poll())?;
         let metadata = file.metadata().map_err(|_| Errno(libc::EIO))?;
         Ok((file, metadata))
     }
 
     /// With `SO_LINGER`, the last `close` of a socket waits until its data has been acknowledged.
-    pub(super) fn close(&mut self, call: &Call) -> Action {
+    pub(super) fn close(&mut self, call: &Call, fd: i32) -> Action {
         self.shared.charge_file_call();
-        if call.number() == libc::SYS_close
-            && let Some(socket) = self.socket_of(call).filter(|socket| Rc::strong_count(socket) == 2)
+        if let Some(socket) = self.socket_of(call, fd).filter(|socket| Rc::strong_count(socket) == 2)
             && let Some(seconds @ 1..) = socket.linger_seconds()
         {
             let deadline_ns = self.deadline_after(u64::from(seconds) * SECOND_NS);
             let interest = Interest { file: File::Socket(socket), events: DRAINED };
             return call.wait(Until::Socket { interest, done: 0, unread_min: 0 }, deadline_ns);
         }
-        self.close_now(call)
+        self.close_now(call, fd)
     }
 
-    pub(super) fn close_now(&mut self, call: &Call) -> Action {
-        let [first, second, flags, ..] = call.arguments().map(|argument| argument as u32);
-        let is_range = call.number() == libc::SYS_close_range;
-        if is_range && flags & libc::CLOSE_RANGE_CLOEXEC != 0 {
-            return Action::Pass;
-        } else if is_range {
-            // An older kernel lacks the call.
-            if self.complete(call) != Some(0) {
-                return Action::Resume;
-            }
-            self.descriptors.close(call.process, first..=second);
-        } else {
-            self.descriptors.set(call.process, first as i32, None);
-        }
-        self.forget_files(call.process, first..=if is_range { second } else { first });
+    pub(super) fn close_now(&mut self, call: &Call, fd: i32) -> Action {
+        self.descriptors.set(call.process, fd, None);
+        self.forget_files(call.process, fd as u32..=fd as u32);
         Action::Resume
     }
 
-    /// Handles `dup` and its variants.
-    pub(super) fn duplicate_descriptor(&mut self, call: &Call) -> Action {
+    pub(super) fn close_range(&mut self, call: &Call, first: u32, last: u32, flags: u32) -> Action {
         self.shared.charge_file_call();
-        let [old, new, ..] = call.arguments().map(|argument| argument as i32);
-        let replaces = matches!(call.number(), libc::SYS_dup2 | libc::SYS_dup3);
-        if replaces {
+        if flags & libc::CLOSE_RANGE_CLOEXEC != 0 {
+            return Action::Pass;
+        }
+        // An older kernel lacks the call.
+        if self.complete(call) == Some(0) {
+            self.descriptors.close(call.process, first..=last);
+            self.forget_files(call.process, first..=last);
+        }
+        Action::Resume
+    }
+
+    /// Handles `dup` and its variants. Some of them choose the `new` number.
+    pub(super) fn duplicate_descriptor(&mut self, call: &Call, old: i32, new: Option<i32>) -> Action {
+        self.shared.charge_file_call();
+        if let Some(new) = new {
             self.forget_files(call.process, new as u32..=new as u32);
         }
         let file = self.descriptors.emulated(call.process, old).cloned();
         let awaited = self.process_behind(old).ok();
         if (file.is_some()
             || awaited.is_some()
-            || replaces && self.descriptors.emulated(call.process, new).is_some())
+            || new.is_some_and(|new| self.descriptors.emulated(call.process, new).is_some()))
             && let Some(number @ 0..) = self.complete(call)
         {
             self.descriptors.set(call.process, number as i32, file);
@@ -116,15 +115,21 @@ impl Stepper {
     }
 
     /// Handles the commands of `fcntl` at which a thread stops.
-    pub(super) fn control_file(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [_, command, flags, ..] = call.arguments().map(|argument| argument as i32);
-        match (command, self.channel_of(call)) {
-            (libc::F_DUPFD | libc::F_DUPFD_CLOEXEC, _) => Ok(self.duplicate_descriptor(call)),
-            _ if commands::OF_LOCKS.contains(&command) => self.lock(call),
-            (_, Some(channel)) => self.control_channel(call, &channel),
+    pub(super) fn control_file(
+        &mut self,
+        call: &Call,
+        fd: i32,
+        command: i32,
+        argument: u64,
+    ) -> Result<Action, Errno> {
+        match (command, self.channel_of(call, fd)) {
+            (libc::F_DUPFD | libc::F_DUPFD_CLOEXEC, _) => Ok(self.duplicate_descriptor(call, fd, None)),
+            _ if commands::OF_LOCKS.contains(&command) => self.lock_range(call, fd, command, argument),
+            (_, Some(channel)) => self.control_channel(call, fd, &channel, command, argument),
             (libc::F_SETFL, None) => {
                 self.shared.charge_file_call();
-                let Some(socket) = self.socket_of(call) else { return Ok(Action::Pass) };
+                let Some(socket) = self.socket_of(call, fd) else { return Ok(Action::Pass) };
+                let flags = argument as i32;
                 if flags & libc::O_ASYNC != 0 {
                     return self.refuse("asks for SIGIO on a network socket", libc::EINVAL);
                 }
@@ -135,7 +140,59 @@ impl Stepper {
                 self.shared.charge_file_call();
                 Ok(Action::Pass)
             }
-            _ => self.control_owner(call),
+            _ => self.control_owner(call, command, argument),
         }
+    }
+
+    /// Handles the requests of `ioctl` at which a thread stops.
+    pub(super) fn control_device(
+        &mut self,
+        call: &Call,
+        fd: i32,
+        request: i32,
+        address: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        if let Some(end) = self.terminal_of(call, fd) {
+            return self.control_terminal(call, &end, request, address);
+        }
+        if interfaces::REQUESTS.contains(&request) {
+            return interfaces::answer_request(&self.interfaces, call.tracee, request, address)
+                .map(|()| Action::Return(0));
+        }
+        if !commands::REQUESTS.contains(&request) {
+            // The filter for terminals stops at every request.
+            return Ok(Action::Pass);
+        }
+        if matches!(request, FICLONE | FICLONERANGE | FS_IOC_SETFLAGS | FS_IOC_FSSETXATTR) {
+            // The table would not see these changes, and other hosts may share the real file.
+            return Err(Errno::OPNOTSUPP);
+        }
+        if matches!(request, FIOSETOWN | SIOCSPGRP | FIOGETOWN | SIOCGPGRP) {
+            return self.control_socket_owner(call, fd, address, matches!(request, FIOSETOWN | SIOCSPGRP));
+        }
+        if let Some(channel) = self.channel_of(call, fd) {
+            return channels::answer_request(call, fd, &channel, request, address);
+        }
+        let Some(socket) = self.socket_of(call, fd) else {
+            return if request == FIONREAD {
+                self.count_event_bytes(call, fd, address)
+            } else {
+                Ok(Action::Pass)
+            };
+        };
+        let status = socket.status();
+        let count = match request {
+            FIONBIO => {
+                socket.is_blocking.set(call.tracee.read_u32(address)? == 0);
+                return Ok(Action::Pass);
+            }
+            FIOASYNC => return Ok(Action::Pass),
+            SIOCATMARK => 0,
+            _ if status.state == State::Listen => return Err(Errno::INVAL),
+            FIONREAD => status.unread_bytes,
+            _ => status.unacknowledged_bytes,
+        };
+        call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
     }
 }

@@ -1,8 +1,16 @@
-//! The handlers that the rows of the [`table`](crate::linux::table) name.
+//! The handlers that the rows of the [`table`](crate::linux::table) name, and the decoding of their
+//! arguments.
 
+use super::listings::Dirent;
+use super::priorities::Priority;
+use super::signals::Receiver;
+use super::sockets::SocketOperation;
+use super::timers::TimerName;
+use super::users::IdKind;
 use super::{Action, Call};
 use crate::errno::Errno;
 use crate::linux::Stepper;
+use crate::linux::credentials::IdChange;
 use crate::linux::table::{NUMBERS, number, with_rows};
 
 pub(super) type Handler = fn(&mut Stepper, &Call) -> Result<Action, Errno>;
@@ -19,9 +27,59 @@ impl From<Action> for Result<Action, Errno> {
     }
 }
 
+/// A type that a handler's parameter can have. As in the kernel, a narrow one takes the low bits.
+trait Argument {
+    fn decode(register: u64) -> Self;
+}
+
+impl Argument for u64 {
+    fn decode(register: u64) -> Self {
+        register
+    }
+}
+
+impl Argument for u32 {
+    fn decode(register: u64) -> Self {
+        register as Self
+    }
+}
+
+impl Argument for i32 {
+    fn decode(register: u64) -> Self {
+        register as Self
+    }
+}
+
+impl Argument for u16 {
+    fn decode(register: u64) -> Self {
+        register as Self
+    }
+}
+
+/// The id of a user or a group, where -1 stands for none.
+impl Argument for Option<u32> {
+    fn decode(register: u64) -> Self {
+        Some(register as u32).filter(|&id| id != u32::MAX)
+    }
+}
+
+macro_rules! decode {
+    (_) => {};
+    ($name:ident) => {
+        let $name = Argument::decode($name);
+    };
+}
+
 macro_rules! handler {
-    (Handled($method:ident)) => {
-        Some(|stepper, call| stepper.$method(call).into())
+    (Handled($method:ident($($name:ident),*))) => {
+        handler!(Handled(($($name),*) => $method($($name),*)))
+    };
+    (Handled(($($name:tt),*) => $method:ident($($value:expr),*))) => {
+        Some(|stepper, call| {
+            let [$($name,)* ..] = call.arguments();
+            $(decode!($name);)*
+            stepper.$method(call, $($value),*).into()
+        })
     };
     (Handled) => {
         compile_error!("a handled call needs a handler")
@@ -32,7 +90,10 @@ macro_rules! handler {
 }
 
 macro_rules! handlers {
-    ($($name:ident $x86_64:tt $aarch64:tt $signature:literal $policy:ident $(($($handler:tt)*))? $($flag:ident)*;)*) => {
+    ($(
+        $name:ident $x86_64:tt $aarch64:tt $signature:literal
+        $policy:ident $(($($handler:tt)*))? $($flag:ident)*;
+    )*) => {
         &[$((number!($x86_64 $aarch64), handler!($policy $(($($handler)*))?))),*]
     };
 }

@@ -7,28 +7,19 @@ use crate::linux::Stepper;
 use crate::linux::table::commands::{F_GETOWN_EX, F_SETOWN, F_SETOWN_EX};
 
 impl Stepper {
-    /// Outside a container, the kernel decides whether a change of credentials succeeds.
-    pub(super) fn change_credentials(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        if call.number() == libc::SYS_umask {
-            self.storage.set_umask(self.task().process, call.arguments()[0] as u32);
-        } else if self.has_root() {
-            return self.change_virtual_credentials(call);
-        } else {
-            self.storage.note_new_credentials(self.task().process);
-        }
-        Ok(Action::Pass)
-    }
-
     /// Runs a command of `fcntl` that sets or gets the receiver of SIGIO.
-    pub(super) fn control_owner(&mut self, call: &Call) -> Result<Action, Errno> {
-        let mut arguments = call.arguments();
+    pub(super) fn control_owner(
+        &mut self,
+        call: &Call,
+        command: i32,
+        argument: u64,
+    ) -> Result<Action, Errno> {
         // The extended commands take a struct whose second field is the id.
-        let command = arguments[1] as i32;
-        let field = arguments[2].wrapping_add(4);
+        let field = argument.wrapping_add(4);
         let real = |id| self.ids.real_argument(id);
+        let mut real_argument = argument;
         match command {
-            F_SETOWN => arguments[2] = real(arguments[2])?,
+            F_SETOWN => real_argument = real(argument)?,
             F_SETOWN_EX => {
                 call.tracee
                     .write(field, &(real(call.tracee.read_u32(field)?.into())? as i32).to_ne_bytes())?;
@@ -38,7 +29,7 @@ impl Stepper {
         if matches!(command, F_SETOWN | F_SETOWN_EX) {
             self.signals.expect_sigio();
         }
-        call.replace(call.number(), arguments);
+        call.replace(call.number(), call.arguments_with(2, real_argument));
         let Some(result) = self.complete(call) else { return Ok(Action::Yield) };
         if command == F_SETOWN_EX || command == F_GETOWN_EX && result == 0 {
             self.translate_stored_id(call, field);
@@ -55,15 +46,10 @@ impl Stepper {
         }
     }
 
-    /// Handles `capget` and `capset`, whose header has an id in its second field.
-    pub(super) fn access_capabilities(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        if self.has_root() {
-            return self.access_virtual_capabilities(call);
-        } else if call.number() == libc::SYS_capset {
-            self.storage.note_new_credentials(self.task().process);
-        }
-        let field = call.arguments()[0].wrapping_add(4);
+    /// Runs `capget` or `capset`, whose header has an id in its second field.
+    pub(super) fn pass_capabilities(&mut self, call: &Call, header: u64) -> Result<Action, Errno> {
+        assert!(!self.has_root(), "the capabilities in a container are virtual");
+        let field = header.wrapping_add(4);
         let id = call.tracee.read_u32(field)? as i32;
         if id <= 0 {
             return Ok(Action::Pass);

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use super::transfers::buffers;
+use super::transfers::Transfer;
 use super::{Action, Call};
 use crate::Notice;
 use crate::files::Ino;
@@ -11,14 +11,12 @@ use crate::files::names::Entry;
 use crate::host::tracee::Errno;
 use crate::host::view::Resolved;
 use crate::linux::Stepper;
-use crate::linux::arch::libc;
 use crate::linux::open_files::File;
 use crate::sys::Descriptor;
 
 impl Stepper {
-    pub(super) fn create_watcher(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn create_watcher(&mut self, call: &Call, flags: i32) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let flags = if call.number() == libc::SYS_inotify_init1 { call.arguments()[0] as i32 } else { 0 };
         if flags & !(libc::IN_CLOEXEC | libc::IN_NONBLOCK) != 0 {
             return Err(Errno::INVAL);
         }
@@ -59,34 +57,32 @@ impl Stepper {
         self.storage.files.table().add_watch(watcher, target, mask).map(i64::from)
     }
 
-    pub(super) fn remove_watch(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn remove_watch(&mut self, call: &Call, number: i32, watch: i32) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [number, watch, ..] = call.arguments().map(|argument| argument as i32);
         let watcher = self.watcher(call, number)?;
         self.storage.files.table().remove_watch(watcher, watch).map(|()| Action::Return(0))
     }
 
     pub(super) fn read_events(
         &mut self,
-        call: &Call,
+        transfer: &Transfer<'_>,
         file: Descriptor,
         watcher: Ino,
     ) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        let &(buffer, capacity) = buffers(call)?.first().ok_or(Errno::INVAL)?;
+        let &(buffer, capacity) = transfer.buffers()?.first().ok_or(Errno::INVAL)?;
         let events = self.storage.files.table().read_events(watcher, capacity as usize);
         if events == Err(Errno::AGAIN) {
             let may_wait = file.is_blocking();
-            return self.retry_when(call, File::Kernel(file), libc::POLLIN, may_wait);
+            return self.retry_when(transfer.call, File::Kernel(file), libc::POLLIN, may_wait);
         }
         let events = events?;
-        call.tracee.write(buffer, &events).map(|()| Action::Return(events.len() as i64))
+        transfer.call.tracee.write(buffer, &events).map(|()| Action::Return(events.len() as i64))
     }
 
     /// Handles `FIONREAD`, which the kernel answers for all its own files.
-    pub(super) fn count_event_bytes(&self, call: &Call) -> Result<Action, Errno> {
-        let [number, _, address, ..] = call.arguments();
-        let watcher = self.inode_at(call.tracee, number as i32);
+    pub(super) fn count_event_bytes(&self, call: &Call, fd: i32, address: u64) -> Result<Action, Errno> {
+        let watcher = self.inode_at(call.tracee, fd);
         let Some(count) = watcher.and_then(|it| self.storage.files.table().unread_event_bytes(it)) else {
             return Ok(Action::Pass);
         };

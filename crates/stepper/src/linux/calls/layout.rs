@@ -52,14 +52,27 @@ impl Stepper {
     }
 
     /// Handles an `mmap` that stops a thread on every machine.
-    pub(super) fn map_memory(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.note_mapping(call)?;
-        if self.map_code(call) {
-            return Ok(Action::Resume);
-        }
+    pub(super) fn map_memory(
+        &mut self,
+        call: &Call,
+        access: i32,
+        flags: i32,
+        fd: i32,
+    ) -> Result<Action, Errno> {
+        self.note_mapping(call, access, flags, fd)?;
+        Ok(if self.map_code(call) { Action::Resume } else { self.place_memory(call) })
+    }
+
+    /// Handles `mremap` and `brk`.
+    pub(super) fn resize_memory(&mut self, call: &Call) -> Action {
+        self.shared_words.forget(call.process);
+        self.place_memory(call)
+    }
+
+    fn place_memory(&mut self, call: &Call) -> Action {
         let arguments = self.placed(call.number(), call.arguments());
         self.host.change(call, arguments, After::Nothing);
-        Ok(Action::Pass)
+        Action::Pass
     }
 
     /// Maps new memory in place of a call, which gets the result.

@@ -10,15 +10,15 @@ use crate::shared::STATE;
 
 impl Stepper {
     /// Handles `prlimit64`, `getrlimit` and `setrlimit`.
-    pub(super) fn access_limit(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [first, second, third, fourth, ..] = call.arguments();
-        let (id, resource, new, old) = match call.number() {
-            GETRLIMIT => (0, first, 0, second),
-            SETRLIMIT => (0, first, second, 0),
-            _ => (first as i32, second, third, fourth),
-        };
+    pub(super) fn access_limit(
+        &mut self,
+        call: &Call,
+        id: i32,
+        resource: u32,
+        new: u64,
+        old: u64,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let resource = resource as u32;
         let target = if id == 0 { call.process } else { self.ids.real(id).ok_or(Errno(libc::ESRCH))? };
         let own = if new != 0 || target != call.process {
             self.task().credentials()
@@ -87,7 +87,3 @@ impl Stepper {
         Ok(())
     }
 }
-
-/// The `libc` crate lacks these numbers on aarch64.
-const GETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 97 } else { 163 };
-const SETRLIMIT: i64 = if cfg!(target_arch = "x86_64") { 160 } else { 164 };

@@ -11,26 +11,46 @@ use crate::host::procfs;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
 
+/// The layout of an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dirent {
+    /// The kind is at the end.
+    Old,
+    /// The kind is before the name.
+    New,
+}
+
 impl Stepper {
     /// The position is that of the kernel's descriptor, so `lseek`, `dup` and snapshots need no help.
-    pub(super) fn list_folder(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn list_folder(
+        &mut self,
+        call: &Call,
+        fd: i32,
+        buffer: u64,
+        capacity: u32,
+        format: Dirent,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [number, buffer, ..] = call.arguments();
-        let folder = self.host.target_of(call, number as i32, &self.ids)?.file;
+        let folder = self.host.target_of(call, fd, &self.ids)?.file;
         let inode = folder.entry.and_then(|entry| entry.inode);
         let generated = self.proc_entries(&folder.real).or_else(|| self.terminal_entries(&folder.shown));
         if inode.is_none() && generated.is_none() {
             return Ok(Action::Pass);
         }
-        let file = self.descriptor(call, number as i32)?;
+        let file = self.descriptor(call, fd)?;
         let position = (&*file.file).stream_position()?;
         let (bytes, next) = if let Some(inode) = inode {
             let mut table = self.storage.files.table();
             table.note_access(inode, self.host.caller.now_ns);
-            encode(call, table.list(inode, position)?)?
+            encode(format, capacity, table.list(inode, position)?)?
         } else {
-            encode(call, generated.into_iter().flatten().filter(|entry| entry.position >= position))?
+            encode(
+                format,
+                capacity,
+                generated.into_iter().flatten().filter(|entry| entry.position >= position),
+            )?
         };
+        assert!(bytes.len() <= capacity as usize);
         call.tracee.write(buffer, &bytes)?;
         (&*file.file).seek(SeekFrom::Start(next.max(position)))?;
         Ok(Action::Return(bytes.len() as i64))
@@ -90,8 +110,12 @@ impl Stepper {
     }
 }
 
-/// As many entries as fit into the call's buffer, and the position after them.
-fn encode(call: &Call, entries: impl Iterator<Item = Listed>) -> Result<(Vec<u8>, u64), Errno> {
+/// As many entries as fit into `capacity` bytes, and the position after them.
+fn encode(
+    format: Dirent,
+    capacity: u32,
+    entries: impl Iterator<Item = Listed>,
+) -> Result<(Vec<u8>, u64), Errno> {
     let (mut bytes, mut next) = (Vec::new(), 0);
     // Entries with the same position cannot be split between two calls.
     let mut group_start = 0;
@@ -100,7 +124,7 @@ fn encode(call: &Call, entries: impl Iterator<Item = Listed>) -> Result<(Vec<u8>
         if position >= next {
             group_start = start;
         }
-        if start + length > call.arguments()[2] as u32 as usize {
+        if start + length > capacity as usize {
             bytes.truncate(group_start);
             return if bytes.is_empty() { Err(Errno::INVAL) } else { Ok((bytes, position)) };
         }
@@ -109,8 +133,7 @@ fn encode(call: &Call, entries: impl Iterator<Item = Listed>) -> Result<(Vec<u8>
         bytes.extend((length as u16).to_ne_bytes());
         bytes.extend(name);
         bytes.resize(start + length - 1, 0);
-        // The older call has the kind at the end, and the newer one before the name.
-        bytes.insert(if call.number() == libc::SYS_getdents64 { start + 18 } else { bytes.len() }, kind);
+        bytes.insert(if format == Dirent::New { start + 18 } else { bytes.len() }, kind);
     }
     Ok((bytes, next))
 }

@@ -9,62 +9,70 @@ use crate::linux::Stepper;
 use crate::shared::clock::{BOOT_NS, Layout, SECOND_NS};
 
 impl Stepper {
-    pub(super) fn describe_machine(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn read_random(&mut self, call: &Call, buffer: u64, length: u64) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let tracee = call.tracee;
-        let [first, second, third, ..] = call.arguments();
+        self.fill_randomly(call, &[(buffer, length)])
+    }
+
+    /// The kernel checks the range of `mincore`. Which pages are resident depends on the machine, so all are.
+    pub(super) fn show_residence(&mut self, call: &Call, length: u64, vector: u64) -> Action {
+        self.shared.charge_file_call();
+        if self.complete(call) == Some(0) {
+            let _ = call.tracee.write(vector, &vec![1; length.div_ceil(crate::files::PAGE) as usize]);
+        }
+        Action::Resume
+    }
+
+    pub(super) fn show_cpu(&self, call: &Call, cpu: u64, node: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let cpu_and_node = [(cpu, self.task().priorities.cpu()), (node, 0)];
+        let mut wanted = cpu_and_node.into_iter().filter(|&(address, _)| address != 0);
+        wanted
+            .try_for_each(|(address, it)| call.tracee.write(address, &it.to_ne_bytes()))
+            .map(|()| Action::Return(0))
+    }
+
+    pub(super) fn show_system(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
         let uptime_ns = BOOT_NS + self.shared.clock.now();
-        let result = match call.number() {
-            libc::SYS_getrandom => return self.fill_randomly(call, &[(first, second)]),
-            libc::SYS_mincore => {
-                // The kernel checks the range. Which pages are resident depends on the machine, so all are.
-                if self.complete(call) == Some(0) {
-                    let _ = tracee.write(third, &vec![1; second.div_ceil(crate::files::PAGE) as usize]);
-                }
-                return Ok(Action::Resume);
-            }
-            libc::SYS_getcpu => {
-                let cpu_and_node = [(first, self.task().priorities.cpu()), (second, 0)];
-                let mut wanted = cpu_and_node.into_iter().filter(|&(address, _)| address != 0);
-                wanted.try_for_each(|(address, it)| tracee.write(address, &it.to_ne_bytes())).map(|()| 0)
-            }
-            libc::SYS_sysinfo => {
-                // The fields of `struct sysinfo`: uptime, 3 load averages, total and free memory, 4 more
-                // sizes, the process count, 2 high memory sizes, and the memory unit.
-                let info =
-                    [uptime_ns / SECOND_NS, 0, 0, 0, MEMORY_BYTES, MEMORY_BYTES, 0, 0, 0, 0, 1, 0, 0, 1];
-                tracee.write_words(first, &info).map(|()| 0)
-            }
-            libc::SYS_getrusage => {
-                self.shared.charge_poll();
-                let mut usage = [0; RUSAGE_WORDS];
-                usage[..2].copy_from_slice(&Layout::Timeval.encode(self.shared.clock.cpu_time()));
-                tracee.write_words(second, &usage).map(|()| 0)
-            }
-            libc::SYS_times => {
-                self.shared.charge_poll();
-                let times = [self.shared.clock.cpu_time() / JIFFY_NS, 0, 0, 0];
-                tracee.write_words(first, &times).map(|()| uptime_ns / JIFFY_NS)
-            }
-            libc::SYS_clock_getres => {
-                self.shared.clock.read(first as i32)?;
-                tracee.write_words(second, &Layout::Timespec.encode(1)).map(|()| 0)
-            }
-            libc::SYS_adjtimex | libc::SYS_clock_adjtime => {
-                let address = if call.number() == libc::SYS_adjtimex { first } else { second };
-                if tracee.read_u32(address)? != 0 {
-                    return Err(Errno(libc::EPERM));
-                }
-                // A synchronised clock: `struct timex` has only the time and the length of a tick.
-                let mut state = [0; 26];
-                state[9..11]
-                    .copy_from_slice(&Layout::Timeval.encode(self.shared.clock.read(libc::CLOCK_REALTIME)?));
-                state[11] = 10_000;
-                tracee.write_words(address, &state).map(|()| 0)
-            }
-            number => unreachable!("system call {number} does not describe the machine"),
-        };
-        result.map(|value| Action::Return(value as i64))
+        // The fields of `struct sysinfo`: uptime, 3 load averages, total and free memory, 4 more sizes, the
+        // process count, 2 high memory sizes, and the memory unit.
+        let info = [uptime_ns / SECOND_NS, 0, 0, 0, MEMORY_BYTES, MEMORY_BYTES, 0, 0, 0, 0, 1, 0, 0, 1];
+        call.tracee.write_words(address, &info).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn show_usage(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        self.shared.charge_poll();
+        let mut usage = [0; RUSAGE_WORDS];
+        usage[..2].copy_from_slice(&Layout::Timeval.encode(self.shared.clock.cpu_time()));
+        call.tracee.write_words(address, &usage).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn show_times(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let uptime_ns = BOOT_NS + self.shared.clock.now();
+        self.shared.charge_poll();
+        let times = [self.shared.clock.cpu_time() / JIFFY_NS, 0, 0, 0];
+        call.tracee.write_words(address, &times).map(|()| Action::Return((uptime_ns / JIFFY_NS) as i64))
+    }
+
+    pub(super) fn show_resolution(&self, call: &Call, clock: i32, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        self.shared.clock.read(clock)?;
+        call.tracee.write_words(address, &Layout::Timespec.encode(1)).map(|()| Action::Return(0))
+    }
+
+    pub(super) fn adjust_clock(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        if call.tracee.read_u32(address)? != 0 {
+            return Err(Errno(libc::EPERM));
+        }
+        // A synchronised clock: `struct timex` has only the time and the length of a tick.
+        let mut state = [0; 26];
+        state[9..11].copy_from_slice(&Layout::Timeval.encode(self.shared.clock.read(libc::CLOCK_REALTIME)?));
+        state[11] = 10_000;
+        call.tracee.write_words(address, &state).map(|()| Action::Return(0))
     }
 
     /// Fills buffers, given as address and length, with bytes derived from the seed.

@@ -56,7 +56,7 @@ impl Stepper {
     /// The files that a call names.
     pub(super) fn targets(&self, call: &Call) -> Result<Vec<Target>, Errno> {
         if table::row(call.number()).has(Flag::OnDescriptor) {
-            return Ok(vec![self.host.target_of(call, call.arguments()[0] as i32, &self.ids)?]);
+            return Ok(vec![self.host.target_of(call, call.fd(), &self.ids)?]);
         }
         let targets = self.host.targets(call, self)?;
         if targets.iter().any(|target| proc::is_hidden(&target.file.shown)) {
@@ -214,7 +214,7 @@ fn describe_change(call: &Call, request: &Request) -> DiskUse {
 
 /// Whether the call's descriptor has `O_PATH`. Its link in /proc then permits nothing.
 fn is_only_path(call: &Call) -> bool {
-    let link = call.tracee.proc_path(&format!("fd/{}", call.arguments()[0] as i32));
+    let link = call.tracee.proc_path(&format!("fd/{}", call.fd()));
     link.symlink_metadata().is_ok_and(|it| it.mode() & libc::S_IRWXU == 0)
 }
 

@@ -1,4 +1,4 @@
-//! The options and the `ioctl` requests of emulated sockets.
+//! The options of emulated sockets.
 //!
 //! Options that do not affect the network are only remembered, and [`ignored`] finds those that deserve a
 //! note. An unconnected socket of the kernel checks the options and knows their defaults.
@@ -17,12 +17,7 @@ use super::{Action, Call};
 use crate::Notice;
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::interfaces;
 use crate::linux::open_files::Socket;
-use crate::linux::table::commands::{
-    FICLONE, FICLONERANGE, FIOASYNC, FIOGETOWN, FIONBIO, FIONREAD, FIOSETOWN, FS_IOC_FSSETXATTR,
-    FS_IOC_SETFLAGS, REQUESTS, SIOCATMARK, SIOCGPGRP, SIOCSPGRP,
-};
 use crate::net::{self, Protocol, Setting, State};
 use crate::shared::clock::Layout;
 use crate::sys::Descriptor;
@@ -97,10 +92,30 @@ impl Socket {
 }
 
 impl Stepper {
-    pub(super) fn set_socket_option(&mut self, call: &Call, socket: &Socket) -> Result<Action, Errno> {
-        let [_, level, name, address, length, _] = call.arguments();
-        let key @ (_, name) = (level as c_int, name as c_int);
-        let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
+    pub(super) fn set_option(
+        &mut self,
+        call: &Call,
+        fd: c_int,
+        level: c_int,
+        name: c_int,
+        address: u64,
+        length: u32,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        if let Some(socket) = self.socket_of(call, fd) {
+            let value = call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
+            return self.set_network_option(&socket, (level, name), &value);
+        }
+        let socket = self.unix_socket_of(call, fd)?;
+        self.set_unix_option(call, &socket, (level, name), address, length).map(|()| Action::Return(0))
+    }
+
+    fn set_network_option(
+        &mut self,
+        socket: &Socket,
+        key @ (_, name): (c_int, c_int),
+        value: &[u8],
+    ) -> Result<Action, Errno> {
         match key {
             (IPPROTO_IP, libc::IP_ADD_MEMBERSHIP | libc::MCAST_JOIN_GROUP)
             | (IPPROTO_IPV6, libc::IPV6_ADD_MEMBERSHIP | libc::MCAST_JOIN_GROUP) => {
@@ -110,19 +125,19 @@ impl Stepper {
             (libc::SOL_NETLINK, _)
             | (SOL_SOCKET, libc::SO_BINDTODEVICE)
             | (IPPROTO_IP, libc::IP_MULTICAST_IF) => {}
-            (IPPROTO_IPV6, _) if socket.family == libc::AF_INET6 => check_v6_option(name, &value)?,
+            (IPPROTO_IPV6, _) if socket.family == libc::AF_INET6 => check_v6_option(name, value)?,
             (SOL_SOCKET, _) if FILTERS.contains(&name) => {
                 return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
             }
             _ if self.has_root() && PRIVILEGED.contains(&key) => return Err(Errno::PERM),
-            _ => socket.check_option(key, &value)?,
+            _ => socket.check_option(key, value)?,
         }
-        let first = number(&value, 0);
+        let first = number(value, 0);
         let is_timestamp = |key| TIMESTAMPS.iter().any(|&(name, _)| key == (SOL_SOCKET, name));
         if is_timestamp(key) {
             socket.options.borrow_mut().retain(|&other, _| !is_timestamp(other));
         }
-        socket.options.borrow_mut().insert(key, value.clone());
+        socket.options.borrow_mut().insert(key, value.to_vec());
         let setting = match key {
             (SOL_SOCKET, libc::SO_REUSEADDR) => Setting::ReuseAddress(first != 0),
             (SOL_SOCKET, libc::SO_REUSEPORT) => Setting::ReusePort(first != 0),
@@ -149,7 +164,7 @@ impl Stepper {
             }
             _ => {
                 if socket.family != libc::AF_NETLINK
-                    && let Some(name) = ignored::name_if_ignored(socket.protocol, key, &value)
+                    && let Some(name) = ignored::name_if_ignored(socket.protocol, key, value)
                 {
                     self.notice(Notice::Ignored(format!("sets the socket option {name}")));
                 }
@@ -160,10 +175,24 @@ impl Stepper {
         Ok(Action::Return(0))
     }
 
-    #[expect(clippy::unused_self, reason = "all handlers of calls are methods")]
-    pub(super) fn socket_option(&mut self, call: &Call, socket: &Socket) -> Result<Action, Errno> {
-        let [_, level, name, address, length, _] = call.arguments();
-        let key @ (level, name) = (level as c_int, name as c_int);
+    /// `length` is the address of the buffer's capacity.
+    pub(super) fn show_option(
+        &self,
+        call: &Call,
+        fd: c_int,
+        level: c_int,
+        name: c_int,
+        address: u64,
+        length: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let key = (level, name);
+        let Some(socket) = self.socket_of(call, fd) else {
+            return self
+                .unix_socket_of(call, fd)?
+                .show_option(call, key, address, length)
+                .map(|()| Action::Return(0));
+        };
         let capacity = call.tracee.read_u32(length)?.min(OPTION_BYTES_MAX) as usize;
         let given = socket.option(level, name);
         let state = socket.status().state;
@@ -202,49 +231,6 @@ impl Stepper {
         value.truncate(capacity);
         call.tracee.write(address, &value)?;
         call.tracee.write(length, &(value.len() as u32).to_ne_bytes()).map(|()| Action::Return(0))
-    }
-
-    pub(super) fn control_device(&mut self, call: &Call) -> Result<Action, Errno> {
-        self.shared.charge_file_call();
-        let request = call.arguments()[1] as c_int;
-        let address = call.arguments()[2];
-        if let Some(end) = self.terminal_of(call, call.arguments()[0] as c_int) {
-            return self.control_terminal(call, &end);
-        }
-        if interfaces::REQUESTS.contains(&request) {
-            return interfaces::answer_request(&self.interfaces, call.tracee, request, address)
-                .map(|()| Action::Return(0));
-        }
-        if !REQUESTS.contains(&request) {
-            // The filter for terminals stops at every request.
-            return Ok(Action::Pass);
-        }
-        if matches!(request, FICLONE | FICLONERANGE | FS_IOC_SETFLAGS | FS_IOC_FSSETXATTR) {
-            // The table would not see these changes, and other hosts may share the real file.
-            return Err(Errno::OPNOTSUPP);
-        }
-        if matches!(request, FIOSETOWN | SIOCSPGRP | FIOGETOWN | SIOCGPGRP) {
-            return self.control_socket_owner(call, matches!(request, FIOSETOWN | SIOCSPGRP));
-        }
-        if let Some(channel) = self.channel_of(call) {
-            return super::channels::answer_request(call, &channel);
-        }
-        let Some(socket) = self.socket_of(call) else {
-            return if request == FIONREAD { self.count_event_bytes(call) } else { Ok(Action::Pass) };
-        };
-        let status = socket.status();
-        let count = match request {
-            FIONBIO => {
-                socket.is_blocking.set(call.tracee.read_u32(address)? == 0);
-                return Ok(Action::Pass);
-            }
-            FIOASYNC => return Ok(Action::Pass),
-            SIOCATMARK => 0,
-            _ if status.state == State::Listen => return Err(Errno::INVAL),
-            FIONREAD => status.unread_bytes,
-            _ => status.unacknowledged_bytes,
-        };
-        call.tracee.write(address, &(count as u32).to_ne_bytes()).map(|()| Action::Return(0))
     }
 
     /// The deadline for a value of `SO_RCVTIMEO` or `SO_SNDTIMEO`.

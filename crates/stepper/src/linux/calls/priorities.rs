@@ -2,7 +2,7 @@
 
 #[cfg_attr(
     not(test),
-    expect(clippy::wildcard_imports, reason = "the file names all calls on scheduling")
+    expect(clippy::wildcard_imports, reason = "the file names the constants of scheduling")
 )]
 use libc::*;
 
@@ -13,19 +13,59 @@ use crate::linux::priorities::Priorities;
 use crate::linux::threads::Task;
 use crate::shared::clock::Layout;
 
-#[expect(non_upper_case_globals, reason = "the constants have their C names")]
+/// What a call reads or sets in each of the threads that it selects.
+#[derive(Clone, Copy)]
+pub(super) enum Priority {
+    Nice,
+    SetNice(c_int),
+    Io,
+    SetIo(u16),
+    Cpus { size: u32, mask: u64 },
+    SetCpus { size: u32, mask: u64 },
+    Scheduler,
+    SetScheduler { policy: c_int, address: u64 },
+    Parameter { address: u64 },
+    SetParameter { address: u64 },
+    Attributes { address: u64, size: u32, flags: u32 },
+    SetAttributes { address: u64, flags: u32 },
+    Slice { address: u64 },
+}
+
 impl Stepper {
-    pub(super) fn priority_call(&mut self, call: &Call) -> Result<Action, Errno> {
+    /// These calls number the kinds of targets from 1.
+    pub(super) fn access_io_priority(
+        &mut self,
+        call: &Call,
+        kind: u32,
+        id: c_int,
+        priority: Priority,
+    ) -> Result<Action, Errno> {
+        self.access_priority(call, kind.wrapping_sub(1), id, priority)
+    }
+
+    /// These calls concern one thread, and reject a negative id.
+    pub(super) fn access_scheduling(
+        &mut self,
+        call: &Call,
+        id: c_int,
+        priority: Priority,
+    ) -> Result<Action, Errno> {
+        if id < 0 {
+            self.shared.charge_file_call();
+            return Err(Errno::INVAL);
+        }
+        self.access_priority(call, PRIO_PROCESS, id, priority)
+    }
+
+    /// `kind` says whether `id` names a thread, a process group or a user.
+    pub(super) fn access_priority(
+        &mut self,
+        call: &Call,
+        kind: u32,
+        id: c_int,
+        priority: Priority,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [first, second, ..] = call.arguments().map(|argument| argument as c_int);
-        let (kind, id) = match call.number() {
-            SYS_getpriority | SYS_setpriority => (first as u32, second),
-            // Their kinds of targets are numbered from 1.
-            SYS_ioprio_get | SYS_ioprio_set => (first.wrapping_sub(1) as u32, second),
-            SYS_sched_getaffinity | SYS_sched_setaffinity => (PRIO_PROCESS, first),
-            _ if first < 0 => return Err(Errno::INVAL),
-            _ => (PRIO_PROCESS, first),
-        };
         if kind > PRIO_USER {
             return Err(Errno::INVAL);
         }
@@ -48,57 +88,63 @@ impl Stepper {
         }
         // Of several threads, the one with the highest priority is reported.
         targets.sort_by_key(|it| it.nice);
-        let results =
-            targets.into_iter().map(|it| access(call, it, caller.may(crate::capabilities::SYS_NICE)));
+        let results = targets
+            .into_iter()
+            .map(|it| access(call, priority, it, caller.may(crate::capabilities::SYS_NICE)));
         results.reduce(|first, next| next.and(first)).ok_or(Errno(ESRCH))?.map(|it| Action::Return(it.into()))
     }
 }
 
-#[expect(non_upper_case_globals, reason = "the constants have their C names")]
-fn access(call: &Call, own: &mut Priorities, is_privileged: bool) -> Result<c_int, Errno> {
+fn access(
+    call: &Call,
+    priority: Priority,
+    own: &mut Priorities,
+    is_privileged: bool,
+) -> Result<c_int, Errno> {
     let tracee = call.tracee;
-    let [_, second, third, fourth, ..] = call.arguments();
     let given = |address| if address == 0 { Err(Errno::INVAL) } else { Ok(address) };
     let parameter = |address| tracee.read_u32(given(address)?).map(|it| it as c_int);
-    match call.number() {
-        SYS_getpriority => return Ok(20 - own.nice),
-        SYS_setpriority => *own = own.with_nice(third as c_int, is_privileged)?,
-        SYS_ioprio_get => return Ok(own.io.into()),
-        SYS_ioprio_set => *own = own.with_io(third as u16, is_privileged)?,
-        SYS_sched_getaffinity | SYS_sched_setaffinity if second as u32 == 0 => return Err(Errno::INVAL),
-        SYS_sched_getaffinity if !second.is_multiple_of(8) => return Err(Errno::INVAL),
-        SYS_sched_getaffinity => return tracee.write(third, &u64::from(own.cpus).to_ne_bytes()).map(|()| 8),
-        SYS_sched_setaffinity => {
-            *own = own.with_cpus(&tracee.read(third, (second as u32).min(32) as usize)?)?;
+    match priority {
+        Priority::Nice => return Ok(20 - own.nice),
+        Priority::SetNice(nice) => *own = own.with_nice(nice, is_privileged)?,
+        Priority::Io => return Ok(own.io.into()),
+        Priority::SetIo(value) => *own = own.with_io(value, is_privileged)?,
+        Priority::Cpus { size: 0, .. } | Priority::SetCpus { size: 0, .. } => return Err(Errno::INVAL),
+        Priority::Cpus { size, .. } if !size.is_multiple_of(8) => return Err(Errno::INVAL),
+        Priority::Cpus { mask, .. } => {
+            return tracee.write(mask, &u64::from(own.cpus).to_ne_bytes()).map(|()| 8);
         }
-        SYS_sched_getscheduler => return Ok(own.scheduler()),
-        SYS_sched_setscheduler => {
-            *own = own.with_scheduler(second as c_int, parameter(third)?, is_privileged)?;
+        Priority::SetCpus { size, mask } => {
+            *own = own.with_cpus(&tracee.read(mask, size.min(32) as usize)?)?;
         }
-        SYS_sched_getparam => tracee.write(given(second)?, &own.real_time.to_ne_bytes())?,
-        SYS_sched_setparam => {
-            *own = own.with_scheduler(own.scheduler(), parameter(second)?, is_privileged)?;
+        Priority::Scheduler => return Ok(own.scheduler()),
+        Priority::SetScheduler { policy, address } => {
+            *own = own.with_scheduler(policy, parameter(address)?, is_privileged)?;
         }
-        SYS_sched_getattr if fourth as u32 == 0 && (ATTRIBUTE_BYTES_MIN..=4096).contains(&(third as u32)) => {
-            let size = (third as c_int).min(56);
+        Priority::Parameter { address } => tracee.write(given(address)?, &own.real_time.to_ne_bytes())?,
+        Priority::SetParameter { address } => {
+            *own = own.with_scheduler(own.scheduler(), parameter(address)?, is_privileged)?;
+        }
+        Priority::Attributes { address, size: size @ ATTRIBUTE_BYTES_MIN..=4096, flags: 0 } => {
+            let size = (size as c_int).min(56);
             let nice = if own.real_time == 0 { own.nice } else { 0 };
             let fields = [size, own.policy, own.resets_on_fork.into(), 0, nice, own.real_time];
             let mut bytes = fields.map(c_int::to_ne_bytes).concat();
             bytes.resize(size as usize, 0);
-            tracee.write(given(second)?, &bytes)?;
+            tracee.write(given(address)?, &bytes)?;
         }
-        SYS_sched_setattr if third as u32 == 0 => {
-            *own = with_attributes(*own, tracee.read_words(given(second)?)?, is_privileged)?;
+        Priority::SetAttributes { address, flags: 0 } => {
+            *own = with_attributes(*own, tracee.read_words(given(address)?)?, is_privileged)?;
         }
-        SYS_sched_rr_get_interval => {
+        Priority::Slice { address } => {
             let slice_ns = match own.policy {
                 SCHED_FIFO => 0,
                 SCHED_RR => 100_000_000,
                 _ => 4_000_000,
             };
-            tracee.write_words(second, &Layout::Timespec.encode(slice_ns))?;
+            tracee.write_words(address, &Layout::Timespec.encode(slice_ns))?;
         }
-        _ => return Err(Errno::INVAL),
+        Priority::Attributes { .. } | Priority::SetAttributes { .. } => return Err(Errno::INVAL),
     }
     Ok(0)
 }

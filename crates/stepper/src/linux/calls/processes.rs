@@ -8,7 +8,7 @@ use crate::host::ProcessIds as _;
 use crate::host::call;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::arch::{self, libc};
+use crate::linux::arch;
 use crate::linux::threads::{State, Task, Until};
 use crate::linux::{credentials, robust};
 use crate::shared::clock::TICK_NS;
@@ -16,15 +16,47 @@ use crate::shared::costs::Price;
 use crate::shared::{NEVER, Phase};
 use crate::sys;
 
+/// The arguments of `wait4` and `waitid`.
+struct ChildWait {
+    /// What `id` names. `wait4` has none, and encodes that in the id.
+    kind: Option<u32>,
+    id: i32,
+    options: i32,
+    /// The address of the status for `wait4`, and of the `siginfo_t` for `waitid`.
+    result: u64,
+    usage: u64,
+}
+
+impl ChildWait {
+    fn of(call: &Call) -> Self {
+        match (call.number(), call.arguments()) {
+            (libc::SYS_wait4, [id, result, options, usage, ..]) => {
+                Self { kind: None, id: id as i32, options: options as i32 | libc::WEXITED, result, usage }
+            }
+            (libc::SYS_waitid, [kind, id, result, options, usage, _]) => {
+                Self { kind: Some(kind as u32), id: id as i32, options: options as i32, result, usage }
+            }
+            (number, _) => unreachable!("system call {number} awaits no child"),
+        }
+    }
+}
+
 impl Stepper {
-    /// Handles `clone`, `fork` and `vfork`.
-    pub(super) fn create(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn clone_task(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.create(call, arch::clone_arguments(call.arguments()))
+    }
+
+    /// Handles `fork` and `vfork`, which are like a `clone` with these flags.
+    pub(super) fn fork_task(&mut self, call: &Call, flags: c_int) -> Result<Action, Errno> {
+        self.create(call, [(SIGCHLD | flags) as u64, 0, 0, 0, 0])
+    }
+
+    fn create(
+        &mut self,
+        call: &Call,
+        [flags, stack, in_parent, in_child, storage]: [u64; 5],
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [flags, stack, in_parent, in_child, storage] = match call.number() {
-            libc::SYS_fork => [SIGCHLD as u64, 0, 0, 0, 0],
-            libc::SYS_vfork => [(SIGCHLD | CLONE_VM | CLONE_VFORK) as u64, 0, 0, 0, 0],
-            _ => arch::clone_arguments(call.arguments()),
-        };
         let has = |flag: c_int| flags as c_int & flag != 0;
         if has(NAMESPACES) {
             return self.refuse("creates a namespace", EPERM);
@@ -144,17 +176,24 @@ impl Stepper {
         Action::Pass
     }
 
-    pub(super) fn set_robust_list(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn set_robust_list(&mut self, _: &Call, head: u64, length: u64) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [head, robust::HEAD_BYTES, ..] = call.arguments() else { return Err(Errno::INVAL) };
+        if length != robust::HEAD_BYTES {
+            return Err(Errno::INVAL);
+        }
         self.task_mut().robust_list = head;
         Ok(Action::Return(0))
     }
 
-    pub(super) fn show_robust_list(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn show_robust_list(
+        &mut self,
+        call: &Call,
+        id: i32,
+        head: u64,
+        length: u64,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [id, head, length, ..] = call.arguments();
-        let task = match id as i32 {
+        let task = match id {
             0 => self.task(),
             id => self.tasks.values().find(|task| task.id == id).ok_or(Errno(ESRCH))?,
         };
@@ -166,66 +205,89 @@ impl Stepper {
     /// Handles `wait4` and `waitid`.
     pub(super) fn wait_for_child(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        let is_wait4 = call.number() == libc::SYS_wait4;
-        let [first, second, third, fourth, ..] = call.arguments().map(|argument| argument as i32);
-        let (target, options) = match first as u32 {
-            _ if is_wait4 => (first, third | libc::WEXITED),
-            libc::P_ALL => (-1, fourth),
-            libc::P_PID if second > 0 => (second, fourth),
-            libc::P_PGID if second >= 0 => (-second, fourth),
-            libc::P_PIDFD => (self.process_behind(second)?, fourth),
-            _ => return Err(Errno::INVAL),
+        let ChildWait { kind, id, options, result, usage } = ChildWait::of(call);
+        let is_wait4 = kind.is_none();
+        let target = match kind {
+            None => id,
+            Some(libc::P_ALL) => -1,
+            Some(libc::P_PID) if id > 0 => id,
+            Some(libc::P_PGID) if id >= 0 => -id,
+            Some(libc::P_PIDFD) => self.process_behind(id)?,
+            Some(_) => return Err(Errno::INVAL),
         };
         let zombie = self.processes.reap(self.task().process, target, options)?;
         if zombie.is_none() && options & libc::WNOHANG == 0 {
             return Ok(call.wait(Until::Exit(self.processes.exits()), None));
         }
-        let [_, status, info, usage, last, _] = call.arguments();
         if !is_wait4 {
-            call.tracee.write_words(info, &zombie.map_or([0; 16], |it| it.info(SIGCHLD).words())[..4])?;
-        } else if let Some(zombie) = zombie.filter(|_| status != 0) {
-            call.tracee.write(status, &zombie.status.to_ne_bytes())?;
+            call.tracee.write_words(result, &zombie.map_or([0; 16], |it| it.info(SIGCHLD).words())[..4])?;
+        } else if let Some(zombie) = zombie.filter(|_| result != 0) {
+            call.tracee.write(result, &zombie.status.to_ne_bytes())?;
         }
         // A child's real use of resources differs between runs.
-        call.tracee.write_words(if is_wait4 { usage } else { last }, &[0; RUSAGE_WORDS])?;
+        call.tracee.write_words(usage, &[0; RUSAGE_WORDS])?;
         Ok(Action::Return(zombie.filter(|_| is_wait4).map_or(0, |zombie| zombie.id.into())))
     }
 
-    /// Handles the calls that concern parents, groups and sessions.
-    pub(super) fn relate(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn show_parent(&self, _: &Call) -> Action {
         self.shared.charge_file_call();
-        let own = self.task().process;
-        let [id, group, ..] = call.arguments().map(|argument| argument as i32);
-        // The id of a thread stands for its process.
-        let id = if id == 0 { own } else { self.ids.real(id).map_or(id, |it| self.ids.shown(it)) };
-        let result = match call.number() {
-            libc::SYS_getppid => self.process().relations().parent,
-            libc::SYS_getpgid => self.processes.relations(id)?.group,
-            libc::SYS_getsid => self.processes.relations(id)?.session,
-            libc::SYS_setsid => {
-                self.processes.start_session(own)?;
-                own
-            }
-            libc::SYS_setpgid => {
-                self.processes.set_group(own, id, if group == 0 { id } else { group })?;
-                0
-            }
-            _ => self.process().relations().group,
-        };
-        Ok(Action::Return(result.into()))
+        Action::Return(self.process().relations().parent.into())
     }
 
-    /// Handles `set_tid_address`, and the [`OPTIONS`](crate::linux::table::commands::OPTIONS) of `prctl`.
-    pub(super) fn configure(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn show_own_group(&self, _: &Call) -> Action {
         self.shared.charge_file_call();
-        let [option, value, ..] = call.arguments();
-        if call.number() == libc::SYS_set_tid_address {
-            self.task_mut().cleared_at_exit = option;
-            return Ok(Action::Return(self.task().id.into()));
-        }
+        Action::Return(self.process().relations().group.into())
+    }
+
+    pub(super) fn show_group(&self, _: &Call, id: i32) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        Ok(Action::Return(self.processes.relations(self.named_process(id))?.group.into()))
+    }
+
+    pub(super) fn set_group(&mut self, _: &Call, id: i32, group: i32) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let (own, id) = (self.task().process, self.named_process(id));
+        self.processes.set_group(own, id, if group == 0 { id } else { group })?;
+        Ok(Action::Return(0))
+    }
+
+    pub(super) fn show_session(&self, _: &Call, id: i32) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        Ok(Action::Return(self.processes.relations(self.named_process(id))?.session.into()))
+    }
+
+    pub(super) fn start_session(&mut self, _: &Call) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let own = self.task().process;
+        self.processes.start_session(own)?;
+        Ok(Action::Return(own.into()))
+    }
+
+    /// 0 stands for the caller, and the id of a thread for its process.
+    fn named_process(&self, id: i32) -> i32 {
+        if id == 0 { self.task().process } else { self.ids.real(id).map_or(id, |it| self.ids.shown(it)) }
+    }
+
+    /// Handles `set_tid_address`.
+    pub(super) fn set_cleared_word(&mut self, _: &Call, address: u64) -> Action {
+        self.shared.charge_file_call();
+        self.task_mut().cleared_at_exit = address;
+        Action::Return(self.task().id.into())
+    }
+
+    /// Handles the [`OPTIONS`](crate::linux::table::commands::OPTIONS) of `prctl`.
+    pub(super) fn configure(
+        &mut self,
+        call: &Call,
+        option: c_int,
+        arguments @ [value, ..]: [u64; 4],
+    ) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
         let store = |number: i32| call.tracee.write(value, &number.to_ne_bytes());
-        match option as c_int {
-            option if credentials::OPTIONS.contains(&option) => return self.change_virtual_credentials(call),
+        match option {
+            _ if credentials::OPTIONS.contains(&option) => {
+                return self.control_credentials(option, arguments);
+            }
             // The kernel has the name of the first thread, which is that of the process.
             libc::PR_SET_NAME | libc::PR_GET_NAME if self.task().id == self.task().process => {
                 return Ok(Action::Pass);
@@ -259,17 +321,16 @@ impl Stepper {
     }
 
     /// A pidfd is readable once its process has died. That of a zombie is a readable eventfd.
-    pub(super) fn open_pidfd(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn open_pidfd(&mut self, call: &Call, id: i32, flags: u64) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [id, flags, ..] = call.arguments();
-        let (number, arguments) = match self.processes.get(id as i32) {
+        let (number, arguments) = match self.processes.get(id) {
             Some(process) => (call.number(), [process.tracee.0 as u64, flags, 0, 0, 0, 0]),
-            None if id as i32 <= 0 => return Err(Errno::INVAL),
-            None if self.processes.relations(id as i32).is_err() => return Err(Errno(ESRCH)),
+            None if id <= 0 => return Err(Errno::INVAL),
+            None if self.processes.relations(id).is_err() => return Err(Errno(ESRCH)),
             None => (libc::SYS_eventfd2, [1, libc::EFD_CLOEXEC as u64, 0, 0, 0, 0]),
         };
         if let Some(number @ 0..) = self.run_instead(call, number, arguments) {
-            self.descriptors.add_pidfd(call.process, number as i32, id as i32);
+            self.descriptors.add_pidfd(call.process, number as i32, id);
         }
         Ok(Action::Resume)
     }

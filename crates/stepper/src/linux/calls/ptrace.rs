@@ -10,17 +10,23 @@ use crate::linux::{Stepper, arch};
 use crate::shared::{NEVER, Phase};
 
 impl Stepper {
-    pub(super) fn trace_parent(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [request, id, kind, data, ..] = call.arguments();
-        let found = self.tasks.iter().find(|(_, task)| task.id == id as i32);
+    pub(super) fn trace_parent(
+        &mut self,
+        call: &Call,
+        request: u32,
+        id: i32,
+        kind: u64,
+        data: u64,
+    ) -> Result<Action, Errno> {
+        let found = self.tasks.iter().find(|(_, task)| task.id == id);
         let (tracer, parent) = (self.task().process, self.process().relations().parent);
-        if !REQUESTS.contains(&(request as u32)) || found.is_some_and(|(_, task)| task.process != parent) {
+        if !REQUESTS.contains(&request) || found.is_some_and(|(_, task)| task.process != parent) {
             return self.reject(call.number());
         }
         self.shared.charge_file_call();
         let (&slot, task) = found.ok_or(Errno(libc::ESRCH))?;
         let is_attached = matches!(task.state, State::Attached(it, _) if it.tracer == tracer);
-        match request as u32 {
+        match request {
             libc::PTRACE_ATTACH if matches!(task.state, State::Attached(..)) => return Err(Errno::PERM),
             libc::PTRACE_ATTACH => self.attach(slot, tracer),
             _ if !is_attached => return Err(Errno(libc::ESRCH)),
@@ -38,9 +44,14 @@ impl Stepper {
     }
 
     /// Handles `wait4`, which reports once that such a thread has stopped.
-    pub(super) fn wait_for_stop_or_child(&mut self, call: &Call) -> Result<Action, Errno> {
-        let ([id, status, ..], caller) = (call.arguments(), self.task().process);
-        let task = self.tasks.values_mut().find(|task| task.id == id as i32);
+    pub(super) fn wait_for_stop_or_child(
+        &mut self,
+        call: &Call,
+        id: i32,
+        status: u64,
+    ) -> Result<Action, Errno> {
+        let caller = self.task().process;
+        let task = self.tasks.values_mut().find(|task| task.id == id);
         match task.map(|task| &mut task.state) {
             Some(State::Attached(it, _)) if it.tracer == caller && !it.is_reported => it.is_reported = true,
             _ => return self.wait_for_child(call),
@@ -49,7 +60,7 @@ impl Stepper {
         if status != 0 {
             call.tracee.write(status, &libc::W_STOPCODE(libc::SIGSTOP).to_ne_bytes())?;
         }
-        Ok(Action::Return((id as i32).into()))
+        Ok(Action::Return(id.into()))
     }
 
     /// Releases the threads of a tracer that has died.
@@ -62,6 +73,7 @@ impl Stepper {
 
     fn attach(&mut self, slot: usize, tracer: i32) {
         let (thread, task) = (self.shared.slot(slot), self.tasks.get_mut(&slot).expect("the thread exists"));
+        assert!(!matches!(task.state, State::Attached(..)), "a thread has one tracer");
         // Not even a signal wakes a thread in this phase.
         let (phase, due_ns) = (thread.phase.replace(Phase::RETURNING), thread.due_ns.replace(NEVER));
         let before = Box::new(std::mem::take(&mut task.state));

@@ -7,7 +7,6 @@ use crate::files::PAGE;
 use crate::host::ProcessIds as _;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::arch::libc;
 use crate::linux::ids::Ids;
 use crate::linux::shared_words::SharedWords;
 use crate::linux::signals::RESTART;
@@ -49,14 +48,25 @@ impl Memory for Remote<'_> {
 }
 
 impl Stepper {
-    pub(super) fn answer_quickly(&mut self, call: &Call) -> Result<Action, Errno> {
-        let arguments @ [address, operation, value, ..] = call.arguments();
-        if !quick::is_quick(call.number(), arguments) {
+    pub(super) fn use_futex(
+        &mut self,
+        call: &Call,
+        address: u64,
+        operation: u64,
+        value: u32,
+    ) -> Result<Action, Errno> {
+        if !quick::is_quick(call.number(), call.arguments()) {
             let command = operation as i32 & libc::FUTEX_CMD_MASK;
             return self.refuse(&format!("uses futex operation {command}"), libc::ENOSYS);
-        } else if call.number() == libc::SYS_futex {
-            self.release_if_orphaned(call.tracee, Futex { address, value: value as u32, bits: 0, operation });
         }
+        self.release_if_orphaned(call.tracee, Futex { address, value, bits: 0, operation });
+        self.answer_quickly(call)
+    }
+
+    /// The code that the guest shares decodes the arguments.
+    pub(super) fn answer_quickly(&self, call: &Call) -> Result<Action, Errno> {
+        let arguments = call.arguments();
+        assert!(quick::is_quick(call.number(), arguments));
         let memory =
             Remote { tracee: call.tracee, ids: &self.ids, words: &self.shared_words, word: OnceCell::new() };
         Ok(self.shared.answer(call.number(), arguments, &memory)?.map_or(Action::Yield, Action::Return))
@@ -75,17 +85,18 @@ impl Stepper {
         call.tracee.write_words(remainder, &time).err().unwrap_or(Errno::INTR)
     }
 
-    /// Handles `gettimeofday` and `time`, which programs rarely call without the vDSO.
-    pub(super) fn read_calendar(&self, call: &Call) -> Result<Action, Errno> {
+    /// Handles `gettimeofday`, which programs rarely call without the vDSO.
+    pub(super) fn read_calendar(&self, call: &Call, time: u64, zone: u64) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        let [first, second, ..] = call.arguments();
-        let now_ns = self.shared.clock.read(REALTIME)?;
-        if call.number() == libc::SYS_time {
-            let seconds = now_ns / SECOND_NS;
-            return call.tracee.write_words(first, &[seconds]).map(|()| Action::Return(seconds as i64));
-        }
-        call.tracee.write_words(first, &Layout::Timeval.encode(now_ns))?;
-        call.tracee.write_words(second, &[0]).map(|()| Action::Return(0))
+        call.tracee.write_words(time, &Layout::Timeval.encode(self.shared.clock.read(REALTIME)?))?;
+        call.tracee.write_words(zone, &[0]).map(|()| Action::Return(0))
+    }
+
+    /// The same for `time`.
+    pub(super) fn read_seconds(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_poll();
+        let seconds = self.shared.clock.read(REALTIME)? / SECOND_NS;
+        call.tracee.write_words(address, &[seconds]).map(|()| Action::Return(seconds as i64))
     }
 
     /// Wakes the waiters whose word has changed at the death of one of a process's threads.

@@ -67,7 +67,7 @@ pub(in crate::linux) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
         SYS_mkdirat => (Request::Create(Kind::Folder, third as u32), 0),
         SYS_mknod => (node(second as u32)?, 0),
         SYS_mknodat => (node(third as u32)?, 0),
-        SYS_symlink | SYS_symlinkat => (Request::CreateLink(link_target(call)?), 0),
+        SYS_symlink | SYS_symlinkat => (Request::CreateLink(link_target(call, first)?), 0),
         SYS_link => (Request::Link, 0),
         SYS_linkat => (Request::Link, flags(fifth, AT_EMPTY_PATH | AT_SYMLINK_FOLLOW)?),
         SYS_unlinkat if flags(third, AT_REMOVEDIR)? == 0 => (Request::Unlink, 0),
@@ -85,16 +85,16 @@ pub(in crate::linux) fn decode(call: &Call) -> Result<(Request, i32), Errno> {
         SYS_futimesat => (times(call, third)?, without_path),
         SYS_utimensat => (times(call, third)?, flags(fourth, OF_PATH)? | without_path),
         SYS_getxattr | SYS_lgetxattr | SYS_fgetxattr => {
-            (Request::Attribute(name(call)?, third, fourth), plain)
+            (Request::Attribute(name(call, second)?, third, fourth), plain)
         }
         SYS_listxattr | SYS_llistxattr | SYS_flistxattr => (Request::ListAttributes(second, third), plain),
         SYS_setxattr | SYS_lsetxattr | SYS_fsetxattr => {
             let how = flags(fifth, XATTR_CREATE | XATTR_REPLACE)?;
             let length = Some(fourth as usize).filter(|&it| it <= VALUE_BYTES_MAX).ok_or(Errno(E2BIG))?;
-            (Request::SetAttribute(name(call)?, Some(call.tracee.read(third, length)?), how), plain)
+            (Request::SetAttribute(name(call, second)?, Some(call.tracee.read(third, length)?), how), plain)
         }
         SYS_removexattr | SYS_lremovexattr | SYS_fremovexattr => {
-            (Request::SetAttribute(name(call)?, None, 0), plain)
+            (Request::SetAttribute(name(call, second)?, None, 0), plain)
         }
         SYS_inotify_add_watch => (Request::Watch(first as i32, third as u32), 0),
         SYS_execve | SYS_chdir => (Request::Use, 0),
@@ -130,8 +130,8 @@ fn rename(flags: u32) -> Result<Request, Errno> {
     }
 }
 
-fn link_target(call: &Call) -> Result<Vec<u8>, Errno> {
-    match call.tracee.read_string(call.arguments()[0])? {
+fn link_target(call: &Call, address: u64) -> Result<Vec<u8>, Errno> {
+    match call.tracee.read_string(address)? {
         target if target.is_empty() => Err(Errno::NOENT),
         target if target.len() >= PATH_MAX as usize => Err(Errno(ENAMETOOLONG)),
         target => Ok(target),
@@ -139,8 +139,8 @@ fn link_target(call: &Call) -> Result<Vec<u8>, Errno> {
 }
 
 /// The name of an extended attribute.
-fn name(call: &Call) -> Result<Vec<u8>, Errno> {
-    let name = call.tracee.read_string(call.arguments()[1])?;
+fn name(call: &Call, address: u64) -> Result<Vec<u8>, Errno> {
+    let name = call.tracee.read_string(address)?;
     if (1..=255).contains(&name.len()) { Ok(name) } else { Err(Errno(ERANGE)) }
 }
 

@@ -24,48 +24,56 @@ pub(in crate::linux) struct Segment {
 }
 
 impl Stepper {
-    pub(super) fn segment_call(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn attach_segment(
+        &mut self,
+        call: &Call,
+        id: u32,
+        address: u64,
+        flags: u64,
+    ) -> Result<Action, Errno> {
         self.shared.clock.spend(TICK_NS);
-        let [first, second, third, ..] = call.arguments();
-        let id = first as u32 as usize;
-        let caller = self.ipc_caller();
-        let segment = self.segments.get_mut(id).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL));
-        match call.number() {
-            libc::SYS_shmget => self.get_segment(first as i32, second, third as i32),
-            libc::SYS_shmdt => {
-                let Some((inode, 0)) = self.shared_words.locate(call.process, first) else {
-                    return Err(Errno(EINVAL));
-                };
-                let segment = self.segments.iter().rfind(|segment| segment.inode == Some(inode));
-                let arguments = [first, segment.ok_or(Errno(EINVAL))?.bytes, 0, 0, 0, 0];
-                Ok(self
-                    .run_instead(call, libc::SYS_munmap, arguments)
-                    .map_or(Action::Yield, |_| Action::Resume))
-            }
-            libc::SYS_shmctl if second as i32 == libc::IPC_RMID => {
-                let segment = segment?;
-                segment.permissions.check_control(&caller)?;
-                segment.key = None;
-                Ok(Action::Return(0))
-            }
-            libc::SYS_shmat if segment.as_ref().is_ok_and(|it| it.inode.is_none()) && second | third == 0 => {
-                let Segment { bytes, permissions, .. } = *segment?;
-                permissions.check(&caller, READ | WRITE)?;
-                let result = self.map_instead(call, bytes, libc::MAP_SHARED);
-                self.shared_words.forget(call.process);
-                let mapping =
-                    result.and_then(|address| self.shared_words.locate(call.process, address as u64));
-                self.segments[id].inode = mapping.map(|(inode, _)| inode);
-                Ok(result.map_or(Action::Yield, |_| Action::Resume))
-            }
-            _ => {
-                segment?;
-                self.refuse("uses System V shared memory other than by inheriting it", libc::ENOSYS)
-            }
+        let Segment { bytes, permissions, inode, .. } = *self.segment(id)?;
+        if inode.is_some() || address | flags != 0 {
+            return self.refuse(UNSUPPORTED, libc::ENOSYS);
         }
+        permissions.check(&self.ipc_caller(), READ | WRITE)?;
+        let result = self.map_instead(call, bytes, libc::MAP_SHARED);
+        self.shared_words.forget(call.process);
+        let mapping = result.and_then(|address| self.shared_words.locate(call.process, address as u64));
+        self.segments[id as usize].inode = mapping.map(|(inode, _)| inode);
+        Ok(result.map_or(Action::Yield, |_| Action::Resume))
     }
 
-    fn get_segment(&mut self, key: i32, bytes: u64, flags: i32) -> Result<Action, Errno> {
+    pub(super) fn detach_segment(&mut self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let Some((inode, 0)) = self.shared_words.locate(call.process, address) else {
+            return Err(Errno(EINVAL));
+        };
+        let segment = self.segments.iter().rfind(|segment| segment.inode == Some(inode));
+        let arguments = [address, segment.ok_or(Errno(EINVAL))?.bytes, 0, 0, 0, 0];
+        Ok(self.run_instead(call, libc::SYS_munmap, arguments).map_or(Action::Yield, |_| Action::Resume))
+    }
+
+    pub(super) fn control_segment(&mut self, _: &Call, id: u32, command: i32) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let caller = self.ipc_caller();
+        let segment = self.segment(id)?;
+        if command != libc::IPC_RMID {
+            return self.refuse(UNSUPPORTED, libc::ENOSYS);
+        }
+        segment.permissions.check_control(&caller)?;
+        segment.key = None;
+        Ok(Action::Return(0))
+    }
+
+    pub(super) fn get_segment(
+        &mut self,
+        _: &Call,
+        key: i32,
+        bytes: u64,
+        flags: i32,
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
         let caller = self.ipc_caller();
         match self.segments.iter().position(|segment| key != IPC_PRIVATE && segment.key == Some(key)) {
             Some(_) if flags & (IPC_CREAT | IPC_EXCL) == IPC_CREAT | IPC_EXCL => Err(Errno(EEXIST)),
@@ -82,7 +90,12 @@ impl Stepper {
             _ => Err(Errno(EINVAL)),
         }
     }
+
+    fn segment(&mut self, id: u32) -> Result<&mut Segment, Errno> {
+        self.segments.get_mut(id as usize).filter(|segment| segment.key.is_some()).ok_or(Errno(EINVAL))
+    }
 }
 
+const UNSUPPORTED: &str = "uses System V shared memory other than by inheriting it";
 /// Ids are not reused, so this also counts the segments that have been removed.
 const SEGMENTS_MAX: usize = 4096;

@@ -60,6 +60,7 @@ impl Semaphores {
             None if key != IPC_PRIVATE && flags & IPC_CREAT == 0 => Err(Errno(libc::ENOENT)),
             None if self.sets.len() >= SETS_MAX => Err(Errno(libc::ENOSPC)),
             None if (1..=COUNT_MAX).contains(&count) => {
+                assert!(!self.sets.contains_key(&self.next_id), "ids are not reused");
                 let values = vec![0; count];
                 self.sets.insert(
                     self.next_id,
@@ -74,30 +75,51 @@ impl Semaphores {
 }
 
 impl Stepper {
-    pub(super) fn semaphore_call(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn get_semaphores(
+        &mut self,
+        _: &Call,
+        key: i32,
+        count: i32,
+        flags: i32,
+    ) -> Result<Action, Errno> {
         self.shared.clock.spend(TICK_NS);
-        let [first, second, third, ..] = call.arguments().map(|argument| argument as i32);
-        let result = match call.number() {
-            libc::SYS_semget => self.semaphores.get(
-                &self.ipc_caller(),
-                self.new_permissions(third),
-                first,
-                second as usize,
-                third,
-            )?,
-            libc::SYS_semctl => self.control_semaphores(call)?,
-            _ => return self.change_semaphores(call),
-        };
+        let id = self.semaphores.get(
+            &self.ipc_caller(),
+            self.new_permissions(flags),
+            key,
+            count as usize,
+            flags,
+        )?;
+        Ok(Action::Return(id.into()))
+    }
+
+    pub(super) fn control_semaphores(
+        &mut self,
+        call: &Call,
+        id: i32,
+        index: u32,
+        command: i32,
+        argument: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let result = self.run_semaphore_command(call, id, index as usize, command & !IPC_64, argument)?;
         Ok(Action::Return(result.into()))
     }
 
     /// Applies all operations of a `semop`, or none.
-    fn change_semaphores(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [id, address, count, timeout, ..] = call.arguments();
-        let was_removed = (0..self.semaphores.next_id).contains(&(id as i32));
+    pub(super) fn change_semaphores(
+        &mut self,
+        call: &Call,
+        id: i32,
+        address: u64,
+        count: u64,
+        timeout: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let was_removed = (0..self.semaphores.next_id).contains(&id);
         let missing = Errno(if was_removed { libc::EIDRM } else { libc::EINVAL });
         let caller = self.ipc_caller();
-        let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(missing)?;
+        let set = self.semaphores.sets.get_mut(&id).ok_or(missing)?;
         if !(1..=OPERATIONS_MAX).contains(&count) {
             return Err(Errno(if count == 0 { libc::EINVAL } else { libc::E2BIG }));
         }
@@ -117,14 +139,14 @@ impl Stepper {
                 self.shared.charge_poll();
                 return Err(Errno::AGAIN);
             } else {
-                let has_timeout = call.number() == libc::SYS_semtimedop && timeout != 0;
                 let timeout_ns =
-                    has_timeout.then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+                    (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
                 let deadline_ns = timeout_ns.transpose()?.and_then(|it| self.deadline_after(it));
                 return Ok(call.wait(Until::Change(self.progress.changes), deadline_ns));
             }
         }
         for (index, value) in changed {
+            assert!((0..=VALUE_MAX).contains(&value));
             set.values[index] = value;
             set.changers[index] = self.ids.shown(call.process);
         }
@@ -135,18 +157,24 @@ impl Stepper {
         Ok(Action::Return(0))
     }
 
-    fn control_semaphores(&mut self, call: &Call) -> Result<i32, Errno> {
-        let [id, index, command, argument, ..] = call.arguments();
+    fn run_semaphore_command(
+        &mut self,
+        call: &Call,
+        id: i32,
+        index: usize,
+        command: i32,
+        argument: u64,
+    ) -> Result<i32, Errno> {
         let caller = self.ipc_caller();
-        let set = self.semaphores.sets.get_mut(&(id as i32)).ok_or(Errno::INVAL)?;
-        let index = index as u32 as usize;
+        let set = self.semaphores.sets.get_mut(&id).ok_or(Errno::INVAL)?;
         let count = set.values.len();
-        match command as i32 & !IPC_64 {
+        assert_eq!(set.changers.len(), count);
+        match command {
             libc::IPC_SET | libc::IPC_RMID => set.permissions.check_control(&caller)?,
             libc::SETVAL | libc::SETALL => set.permissions.check(&caller, WRITE)?,
             _ => set.permissions.check(&caller, READ)?,
         }
-        let values = match command as i32 & !IPC_64 {
+        let values = match command {
             libc::GETVAL => return set.values.get(index).copied().ok_or(Errno::INVAL),
             libc::GETPID => return set.changers.get(index).copied().ok_or(Errno::INVAL),
             libc::GETALL => {
@@ -168,7 +196,7 @@ impl Stepper {
                 return Ok(0);
             }
             libc::IPC_RMID => {
-                self.semaphores.sets.remove(&(id as i32));
+                self.semaphores.sets.remove(&id);
                 self.progress.changes += 1;
                 return Ok(0);
             }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use libc::POLLIN;
 
-use super::transfers::buffers;
+use super::transfers::Transfer;
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
@@ -14,9 +14,9 @@ use crate::linux::open_files::{File, SignalFile};
 use crate::linux::signals::Info;
 
 impl Stepper {
-    pub(super) fn open_signal_file(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn open_signal_file(&mut self, call: &Call, mask_address: u64) -> Result<Action, Errno> {
         self.shared.charge_work();
-        let [mask] = call.tracee.read_words(call.arguments()[1])?;
+        let [mask] = call.tracee.read_words(mask_address)?;
         let Some(number @ 0..) = self.complete(call) else { return Ok(Action::Resume) };
         if let Some(File::Signals(signals)) = self.descriptors.emulated(call.process, number as i32) {
             signals.mask.set(mask);
@@ -49,13 +49,19 @@ impl Stepper {
     }
 
     /// Takes one signal, and converts its `siginfo_t` to a `signalfd_siginfo`.
-    pub(super) fn read_signal(&mut self, call: &Call, signals: Rc<SignalFile>) -> Result<Action, Errno> {
+    pub(super) fn read_signal(
+        &mut self,
+        transfer: &Transfer<'_>,
+        signals: Rc<SignalFile>,
+    ) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        let Some(&(buffer, INFO_BYTES..)) = buffers(call)?.first() else { return Err(Errno(libc::EINVAL)) };
+        let Some(&(buffer, INFO_BYTES..)) = transfer.buffers()?.first() else {
+            return Err(Errno(libc::EINVAL));
+        };
         let Some(Info(fields)) = self.signals.take(self.current, signals.mask.get()) else {
-            signals.readers.borrow_mut().remove(&call.process);
-            let may_wait = self.descriptor(call, call.arguments()[0] as i32)?.is_blocking();
-            return self.retry_when(call, File::Signals(signals), POLLIN, may_wait);
+            signals.readers.borrow_mut().remove(&transfer.call.process);
+            let may_wait = self.descriptor(transfer.call, transfer.fd)?.is_blocking();
+            return self.retry_when(transfer.call, File::Signals(signals), POLLIN, may_wait);
         };
         let mut info = [0; INFO_BYTES as usize / 4];
         // The number, errno and code; then the sender and its user, or a timer and its overrun.
@@ -68,7 +74,7 @@ impl Stepper {
         } else {
             info[11..14].copy_from_slice(&[fields[6], fields[6], fields[7]]);
         }
-        call.tracee.write(buffer, info.map(i32::to_ne_bytes).as_flattened())?;
+        transfer.call.tracee.write(buffer, info.map(i32::to_ne_bytes).as_flattened())?;
         Ok(Action::Return(INFO_BYTES as i64))
     }
 }

@@ -12,6 +12,32 @@ use crate::shared::Phase;
 use crate::shared::clock::{Layout, TICK_NS};
 use crate::shared::quick::UNBLOCKABLE;
 
+/// How a call names the receivers of a signal.
+#[derive(Clone, Copy)]
+pub(super) enum Receiver {
+    /// A process, a group or all processes, as in `kill(2)`.
+    Processes(i32),
+    /// The thread's process, or 0 for any, and the thread.
+    Thread(i32, i32),
+    /// The process behind a descriptor.
+    Behind(i32),
+}
+
+/// The arguments of `rt_sigtimedwait`, which are addresses.
+struct SignalWait {
+    set: u64,
+    info: u64,
+    timeout: u64,
+}
+
+impl SignalWait {
+    fn of(call: &Call) -> Self {
+        assert_eq!(call.number(), libc::SYS_rt_sigtimedwait, "no other call accepts a signal");
+        let [set, info, timeout, ..] = call.arguments();
+        Self { set, info, timeout }
+    }
+}
+
 impl Stepper {
     /// Sends SIGTERM to the program's main processes, which are left to stop their children. A shell without
     /// a trap would not do that, so its children get the signal too. In a container, only the first process
@@ -36,30 +62,34 @@ impl Stepper {
         }
     }
 
-    pub(super) fn send_signal(&mut self, call: &Call) -> Result<Action, Errno> {
+    /// `given` is the address of a `siginfo_t`, or 0.
+    pub(super) fn send_signal(
+        &mut self,
+        call: &Call,
+        receiver: Receiver,
+        signal: i32,
+        given: u64,
+    ) -> Result<Action, Errno> {
         self.shared.clock.spend(TICK_NS);
-        let arguments = call.arguments();
         let own = self.task().process;
-        let [first, second, ..] = arguments.map(|argument| argument as i32);
-        let (target, thread, rest) = match call.number() {
-            libc::SYS_tkill => (0, Some(first), 1),
-            libc::SYS_tgkill | libc::SYS_rt_tgsigqueueinfo => (first, Some(second), 2),
-            libc::SYS_pidfd_send_signal => (self.receiver_behind(first)?, None, 1),
-            _ => (first, None, 1),
+        let (target, thread) = match receiver {
+            Receiver::Processes(id) => (id, None),
+            Receiver::Thread(process, id) => (process, Some(id)),
+            Receiver::Behind(fd) => (self.receiver_behind(fd)?, None),
         };
-        let signal = Some(arguments[rest] as i32).filter(|it| (0..=64).contains(it)).ok_or(Errno::INVAL)?;
+        if !(0..=64).contains(&signal) {
+            return Err(Errno::INVAL);
+        }
         let mut info = Info::of_process(
             signal,
             if thread.is_some() { SI_TKILL } else { SI_USER },
             (own, self.process().user),
             0,
         );
-        if !matches!(call.number(), libc::SYS_kill | libc::SYS_tkill | libc::SYS_tgkill)
-            && arguments[rest + 1] != 0
-        {
-            let bytes = call.tracee.read(arguments[rest + 1], size_of::<Info>())?;
-            for (field, &given) in info.0.iter_mut().zip(bytes.as_chunks().0).skip(1) {
-                *field = i32::from_ne_bytes(given);
+        if given != 0 {
+            let bytes = call.tracee.read(given, size_of::<Info>())?;
+            for (field, &word) in info.0.iter_mut().zip(bytes.as_chunks().0).skip(1) {
+                *field = i32::from_ne_bytes(word);
             }
         }
         let mut receivers: Vec<_> = if let Some(thread) = thread {
@@ -90,10 +120,15 @@ impl Stepper {
             || signal == libc::SIGCONT && target.relations().session == self.process().relations().session
     }
 
-    pub(super) fn set_handler(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn set_handler(
+        &mut self,
+        call: &Call,
+        signal: i32,
+        new: u64,
+        old: u64,
+        size: u64,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [signal, new, old, size, ..] = call.arguments();
-        let signal = signal as i32;
         let id = self.task().process;
         if !(1..=64).contains(&signal)
             || size != 8
@@ -112,9 +147,8 @@ impl Stepper {
         Ok(Action::Return(0))
     }
 
-    pub(super) fn set_signal_stack(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn set_signal_stack(&mut self, call: &Call, new: u64, old: u64) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [new, old, ..] = call.arguments();
         let before = self.task().stack;
         let pointer = *call::sp(&mut { call.registers });
         if new != 0 {
@@ -131,10 +165,10 @@ impl Stepper {
         call.tracee.write_words(old, &before.words(pointer)).map(|()| Action::Return(0))
     }
 
-    pub(super) fn list_pending_signals(&self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn list_pending_signals(&self, call: &Call, address: u64) -> Result<Action, Errno> {
         self.shared.charge_poll();
         let set = self.signals.pending(self.current) & self.shared.thread().mask.get();
-        call.tracee.write_words(call.arguments()[0], &[set]).map(|()| Action::Return(0))
+        call.tracee.write_words(address, &[set]).map(|()| Action::Return(0))
     }
 
     pub(super) fn leave_handler(&mut self, call: &Call) -> Action {
@@ -151,27 +185,32 @@ impl Stepper {
         Action::Jump(Box::new(registers))
     }
 
-    pub(super) fn wait_for_signal(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn pause(&self, call: &Call) -> Action {
         self.shared.clock.spend(TICK_NS);
-        let [set, _, timeout, ..] = call.arguments();
-        let mut wait = Wait::new(call, Until::Signal(0), None);
-        if call.number() == libc::SYS_rt_sigsuspend {
-            wait.mask = Some(call.tracee.read_words::<1>(set)?[0] & !UNBLOCKABLE);
-        } else if call.number() == libc::SYS_rt_sigtimedwait {
-            wait.until = Until::Signal(call.tracee.read_words::<1>(set)?[0]);
-            if timeout != 0 {
-                let timeout_ns = Layout::Timespec.decode(call.tracee.read_words(timeout)?)?;
-                wait.deadline_ns = self.deadline_after(timeout_ns);
-            }
-        }
+        call.wait(Until::Signal(0), None)
+    }
+
+    /// Handles `rt_sigsuspend`.
+    pub(super) fn pause_with_mask(&self, call: &Call, address: u64) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let [mask] = call.tracee.read_words(address)?;
+        let wait = Wait { mask: Some(mask & !UNBLOCKABLE), ..Wait::new(call, Until::Signal(0), None) };
         Ok(Action::Wait(Box::new(wait)))
+    }
+
+    pub(super) fn wait_for_signal(&self, call: &Call) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let SignalWait { set, timeout, .. } = SignalWait::of(call);
+        let [set] = call.tracee.read_words(set)?;
+        let timeout_ns = (timeout != 0).then(|| Layout::Timespec.decode(call.tracee.read_words(timeout)?));
+        Ok(call.wait(Until::Signal(set), timeout_ns.transpose()?.and_then(|it| self.deadline_after(it))))
     }
 
     /// Ends an `rt_sigtimedwait` that no handler has interrupted.
     pub(super) fn accept_signal(&mut self, call: &Call, set: u64) -> Result<Action, Errno> {
         let info = self.signals.take(self.current, set).ok_or(Errno::AGAIN)?;
         call.tracee
-            .write_words(call.arguments()[1], &info.words())
+            .write_words(SignalWait::of(call).info, &info.words())
             .map(|()| Action::Return(info.signal().into()))
     }
 }

@@ -21,9 +21,25 @@ use crate::net::{FAILED, Protocol, State, Status};
 use crate::shared::Phase;
 use crate::shared::clock::TICK_NS;
 
+/// A call on a socket that transfers no data, creates no descriptor, and concerns no option.
+#[derive(Clone, Copy)]
+pub(super) enum SocketOperation {
+    Bind,
+    Listen(u32),
+    Connect,
+    ShutDown(c_int),
+    ShowName,
+    ShowPeer,
+}
+
 impl Stepper {
-    pub(super) fn socket(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [family, kind, protocol, ..] = call.arguments().map(|argument| argument as i32);
+    pub(super) fn socket(
+        &mut self,
+        call: &Call,
+        family: c_int,
+        kind: c_int,
+        protocol: c_int,
+    ) -> Result<Action, Errno> {
         if !self.is_server && (family == AF_UNIX || !self.observers.need_sockets()) {
             if family == AF_UNIX {
                 // The C library tries to reach a name service daemon over a Unix socket. If that fails, it
@@ -35,7 +51,7 @@ impl Stepper {
         }
         self.shared.clock.spend(TICK_NS);
         let protocol = match (family, kind & !FLAGS, protocol) {
-            (AF_UNIX, ..) => return Ok(self.create_unix_socket(call)),
+            (AF_UNIX, ..) => return Ok(self.create_unix_socket(call, kind)),
             (AF_INET | AF_INET6, libc::SOCK_STREAM, 0 | libc::IPPROTO_TCP) => Protocol::Tcp,
             (AF_INET | AF_INET6, libc::SOCK_DGRAM, 0 | libc::IPPROTO_UDP)
             | (AF_NETLINK, libc::SOCK_DGRAM | libc::SOCK_RAW, libc::NETLINK_ROUTE) => Protocol::Udp,
@@ -57,47 +73,49 @@ impl Stepper {
         Ok(Action::Resume)
     }
 
-    /// Handles the calls that transfer no data and create no descriptor.
-    pub(super) fn control_socket(&mut self, call: &Call) -> Result<Action, Errno> {
-        match call.number() {
-            libc::SYS_bind | libc::SYS_listen => self.shared.clock.spend(TICK_NS),
-            libc::SYS_connect if self.socket_of(call).is_some() => self.shared.charge_work(),
-            libc::SYS_connect => self.shared.charge_poll(),
+    pub(super) fn control_socket(
+        &mut self,
+        call: &Call,
+        fd: c_int,
+        operation: SocketOperation,
+    ) -> Result<Action, Errno> {
+        match operation {
+            SocketOperation::Bind | SocketOperation::Listen(_) => self.shared.clock.spend(TICK_NS),
+            SocketOperation::Connect if self.socket_of(call, fd).is_some() => self.shared.charge_work(),
+            SocketOperation::Connect => self.shared.charge_poll(),
             _ => self.shared.charge_file_call(),
         }
-        let Some(socket) = self.socket_of(call) else { return self.control_unix_socket(call) };
+        let Some(socket) = self.socket_of(call, fd) else {
+            return self.control_unix_socket(call, fd, operation);
+        };
         let network = socket.network();
         let id = socket.id;
-        let [_, second, third, ..] = call.arguments();
-        let address = || Address::read(call.tracee, second, third)?.ok_or(Errno(libc::EFAULT));
         let store = |address: &Address| {
             AddressBuffer::of(call)?.pop().ok_or(Errno(libc::EFAULT))?.store(call.tracee, address)
         };
         let is_netlink = socket.family == AF_NETLINK;
-        match call.number() {
-            libc::SYS_getsockopt => return self.socket_option(call, &socket),
-            libc::SYS_setsockopt => return self.set_socket_option(call, &socket),
-            libc::SYS_getsockname if is_netlink => store(&netlink_address(self.ids.shown(call.process)))?,
+        match operation {
+            SocketOperation::ShowName if is_netlink => store(&netlink_address(self.ids.shown(call.process)))?,
             _ if is_netlink => {}
-            libc::SYS_bind => {
-                let address = socket.decode(&address()?, false)?;
+            SocketOperation::Bind => {
+                let address = socket.decode(&given_address(call)?, false)?;
                 if self.interfaces.iter().all(Interface::is_loopback) {
                     check_privilege(address)?;
                 }
                 network.bind(id, address)?;
             }
-            libc::SYS_listen => network.listen(id, second as u32)?,
-            libc::SYS_connect => return self.dial(call, &socket, &address()?),
-            libc::SYS_getsockname => store(&socket.encode(Some(socket.status().local)))?,
-            libc::SYS_getpeername => match socket.status() {
+            SocketOperation::Listen(backlog) => network.listen(id, backlog)?,
+            SocketOperation::Connect => return self.dial(call, &socket, &given_address(call)?),
+            SocketOperation::ShowName => store(&socket.encode(Some(socket.status().local)))?,
+            SocketOperation::ShowPeer => match socket.status() {
                 Status { state: State::SynSent | State::Closed | State::TimeWait, .. }
                 | Status { peer: None, .. } => return Err(Errno(libc::ENOTCONN)),
                 Status { peer, .. } => store(&socket.encode(peer))?,
             },
-            _ => match second as c_int {
-                how @ 0..=2 => network.shut_down(id, how != libc::SHUT_WR, how != libc::SHUT_RD)?,
-                _ => return Err(Errno(libc::EINVAL)),
-            },
+            SocketOperation::ShutDown(how @ 0..=2) => {
+                network.shut_down(id, how != libc::SHUT_WR, how != libc::SHUT_RD)?;
+            }
+            SocketOperation::ShutDown(_) => return Err(Errno(libc::EINVAL)),
         }
         Ok(Action::Return(0))
     }
@@ -122,8 +140,7 @@ impl Stepper {
 
     /// A blocking `connect` is repeated when the handshake has ended, and then reports its result.
     pub(super) fn connect(&mut self, call: &Call, socket: Rc<Socket>) -> Result<Action, Errno> {
-        let [_, address, length, ..] = call.arguments();
-        let given = Address::read(call.tracee, address, length)?.ok_or(Errno(libc::EFAULT))?;
+        let given = given_address(call)?;
         let dissolves = given.family() == Some(libc::AF_UNSPEC);
         let address = (!dissolves).then(|| socket.decode(&given, true)).transpose()?;
         match socket.network().connect(socket.id, address) {
@@ -134,16 +151,16 @@ impl Stepper {
         }
     }
 
-    pub(super) fn accept(&mut self, call: &Call) -> Result<Action, Errno> {
-        if let Some(listener) = self.socket_of(call) {
+    pub(super) fn accept(&mut self, call: &Call, fd: c_int) -> Result<Action, Errno> {
+        if let Some(listener) = self.socket_of(call, fd) {
             return self.accept_connection(call, listener);
         }
-        let listener = self.unix_socket_of(call).inspect_err(|_| self.shared.charge_poll())?;
+        let listener = self.unix_socket_of(call, fd).inspect_err(|_| self.shared.charge_poll())?;
         self.accept_unix(call, listener)
     }
 
     pub(super) fn accept_connection(&mut self, call: &Call, listener: Rc<Socket>) -> Result<Action, Errno> {
-        let flags = if call.number() == libc::SYS_accept4 { call.arguments()[3] as c_int } else { 0 };
+        let flags = accept_flags(call);
         let is_listening = listener.status().state == State::Listen;
         if flags & !FLAGS != 0 || !is_listening || listener.events() & POLLIN == 0 {
             if is_listening && listener.is_blocking.get() && flags & !FLAGS == 0 {
@@ -176,9 +193,9 @@ impl Stepper {
         Ok(Action::Resume)
     }
 
-    /// The network socket in a call's first argument.
-    pub(super) fn socket_of(&self, call: &Call) -> Option<Rc<Socket>> {
-        self.descriptors.socket(call.process, call.arguments()[0] as c_int)
+    /// The network socket behind one of the caller's descriptors.
+    pub(super) fn socket_of(&self, call: &Call, fd: c_int) -> Option<Rc<Socket>> {
+        self.descriptors.socket(call.process, fd)
     }
 
     /// Holds a call until the socket has one of the events, or its timeout for them has passed. The call has
@@ -202,6 +219,22 @@ impl Stepper {
         let kind = (libc::SOCK_STREAM | flags & FLAGS) as u64;
         let number = self.run_instead(call, libc::SYS_socket, [AF_UNIX as u64, kind, 0, 0, 0, 0])?;
         (number >= 0).then_some(number as c_int)
+    }
+}
+
+/// Decodes the address of a `bind` or a `connect`.
+pub(super) fn given_address(call: &Call) -> Result<Address, Errno> {
+    assert!(matches!(call.number(), libc::SYS_bind | libc::SYS_connect));
+    let [_, address, length, ..] = call.arguments();
+    Address::read(call.tracee, address, length)?.ok_or(Errno::FAULT)
+}
+
+/// Decodes the flags of an `accept` or an `accept4`.
+pub(super) fn accept_flags(call: &Call) -> c_int {
+    match (call.number(), call.arguments()) {
+        (libc::SYS_accept, _) => 0,
+        (libc::SYS_accept4, [_, _, _, flags, ..]) => flags as c_int,
+        (number, _) => unreachable!("system call {number} accepts no connection"),
     }
 }
 

@@ -10,7 +10,8 @@ use std::rc::Rc;
 use libc::*;
 
 use super::requests::Request;
-use super::{Action, Call, names, proc, status, transfers};
+use super::transfers::{self, Transfer};
+use super::{Action, Call, names, proc, status};
 use crate::EPOCH_NS;
 use crate::files::attributes::Status;
 use crate::files::inode::{Attributes, Caller, Kind};
@@ -101,7 +102,7 @@ impl Stepper {
         target: &Target,
     ) -> Option<Result<i64, Errno>> {
         let device = if target.name.is_empty() && flags & AT_EMPTY_PATH != 0 {
-            Device::of(&*self.terminal_of(call, call.arguments()[0] as c_int)?)
+            Device::of(&*self.terminal_of(call, call.fd())?)
         } else {
             self.terminal_at(call, &target.file)?
         };
@@ -147,15 +148,15 @@ impl Stepper {
         })
     }
 
-    pub(super) fn read_terminal(&mut self, call: &Call, end: Rc<End>) -> Result<Action, Errno> {
+    pub(super) fn read_terminal(&mut self, transfer: &Transfer<'_>, end: Rc<End>) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        check_transfer(call, end.access != O_WRONLY)?;
-        let buffers = transfers::buffers(call)?;
+        check_transfer(transfer, end.access != O_WRONLY)?;
+        let buffers = transfer.buffers()?;
         let capacity = transfers::total(&buffers);
         if capacity == 0 || end.is_hung_up() {
             return Ok(Action::Return(0));
         }
-        let is_blocking = self.file_of(call)?.0.is_blocking();
+        let is_blocking = self.file_of(transfer.call, transfer.fd)?.0.is_blocking();
         let settings = end.terminal().discipline.settings();
         let awaited = if is_blocking && capacity >= settings.read_bytes_min() { POLLIN } else { HAS_INPUT };
         if end.events() & awaited != 0 {
@@ -164,7 +165,7 @@ impl Stepper {
             let mut rest = &bytes[..];
             for (address, length) in buffers {
                 let (part, later) = rest.split_at(rest.len().min(length as usize));
-                call.tracee.write(address, part)?;
+                transfer.call.tracee.write(address, part)?;
                 rest = later;
             }
             return Ok(Action::Return(bytes.len() as i64));
@@ -175,24 +176,26 @@ impl Stepper {
             _ if !is_blocking => Err(Errno::AGAIN),
             timeout_ns => {
                 let interest = Interest { file: File::Terminal(end), events: awaited | POLLHUP };
-                Ok(call.wait(Until::Retry(interest), timeout_ns.and_then(|it| self.deadline_after(it))))
+                Ok(transfer
+                    .call
+                    .wait(Until::Retry(interest), timeout_ns.and_then(|it| self.deadline_after(it))))
             }
         }
     }
 
     /// A blocking write waits until there is some room, and then writes everything.
-    pub(super) fn write_terminal(&mut self, call: &Call, end: Rc<End>) -> Result<Action, Errno> {
+    pub(super) fn write_terminal(&mut self, transfer: &Transfer<'_>, end: Rc<End>) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        check_transfer(call, end.access != O_RDONLY)?;
-        let is_blocking = self.file_of(call)?.0.is_blocking();
+        check_transfer(transfer, end.access != O_RDONLY)?;
+        let is_blocking = self.file_of(transfer.call, transfer.fd)?.0.is_blocking();
         let room = end.room_bytes();
         if end.is_hung_up() || room == 0 && end.events() & POLLHUP != 0 {
             return Err(Errno(EIO));
         } else if room == 0 {
-            return self.retry_when(call, File::Terminal(end), POLLOUT, is_blocking);
+            return self.retry_when(transfer.call, File::Terminal(end), POLLOUT, is_blocking);
         }
         self.shared.note_progress();
-        let bytes = transfers::gather(call, if is_blocking { usize::MAX } else { room })?;
+        let bytes = transfer.gather(if is_blocking { usize::MAX } else { room })?;
         for signal in end.write(&bytes) {
             self.signal_foreground(&end, signal);
         }
@@ -200,8 +203,13 @@ impl Stepper {
     }
 
     /// Handles `ioctl`.
-    pub(super) fn control_terminal(&mut self, call: &Call, end: &End) -> Result<Action, Errno> {
-        let [_, request, argument, ..] = call.arguments();
+    pub(super) fn control_terminal(
+        &mut self,
+        call: &Call,
+        end: &End,
+        request: c_int,
+        argument: u64,
+    ) -> Result<Action, Errno> {
         let request = Ioctl::from(request as u32);
         let store = |value: u32| call.tracee.write(argument, &value.to_ne_bytes());
         let mut settings = end.terminal().discipline.settings();
@@ -249,7 +257,9 @@ impl Stepper {
                 return self.open_terminal(call, Device::Slave(end.number), argument as c_int);
             }
             TIOCSCTTY => self.take_control(end)?,
-            TIOCGPGRP | TIOCSPGRP | TIOCGSID | TIOCNOTTY => self.control_jobs(call, end, request)?,
+            TIOCGPGRP | TIOCSPGRP | TIOCGSID | TIOCNOTTY => {
+                self.control_jobs(call, end, request, argument)?;
+            }
             TIOCPKT | TIOCSIG | TIOCSTI | TIOCSETD | TIOCEXCL | FIOASYNC => {
                 return self.refuse(&format!("uses the ioctl {request:#x} on a terminal"), ENOTTY);
             }
@@ -288,8 +298,7 @@ impl Stepper {
         Ok(())
     }
 
-    fn control_jobs(&mut self, call: &Call, end: &End, request: Ioctl) -> Result<(), Errno> {
-        let address = call.arguments()[2];
+    fn control_jobs(&mut self, call: &Call, end: &End, request: Ioctl, address: u64) -> Result<(), Errno> {
         let store = |id: i32| call.tracee.write(address, &id.to_ne_bytes());
         let session = self.process().relations().session;
         let control = end.terminal().control;
@@ -344,8 +353,8 @@ impl Device {
     }
 }
 
-fn check_transfer(call: &Call, is_permitted: bool) -> Result<(), Errno> {
-    if transfers::offset(call).is_some() {
+fn check_transfer(transfer: &Transfer<'_>, is_permitted: bool) -> Result<(), Errno> {
+    if transfer.offset.is_some() {
         Err(Errno(ESPIPE))
     } else if is_permitted {
         Ok(())

@@ -6,11 +6,19 @@ use std::rc::Rc;
 use super::{Action, Call};
 use crate::host::tracee::Errno;
 use crate::linux::Stepper;
-use crate::linux::arch::libc;
 use crate::linux::open_files::File;
 use crate::linux::signals::bit;
 use crate::linux::timers::{Event, Expiry, Now, Timer};
 use crate::shared::clock::{Layout, SECOND_NS, TICK_NS};
+
+/// How a call names a timer.
+#[derive(Clone, Copy)]
+pub(super) enum TimerName {
+    /// One of the three timers of `setitimer`.
+    Interval(i32),
+    Posix(i32),
+    File(RawFd),
+}
 
 impl Stepper {
     pub(in crate::linux) fn next_timer(&self, stays_busy: bool) -> Option<u64> {
@@ -43,44 +51,37 @@ impl Stepper {
         }
     }
 
-    pub(super) fn update_unread_timer(&mut self, call: &Call) {
+    pub(super) fn update_unread_timer(&mut self, call: &Call, fd: RawFd) {
         let now_ns = self.shared.clock.now();
-        if let Ok(timer) = self.timer_of(call) {
+        if let Ok(timer) = self.timer_of(call, TimerName::File(fd)) {
             timer.catch_up(now_ns);
         }
     }
 
-    pub(super) fn timer_call(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn show_overrun(&mut self, call: &Call, id: i32) -> Result<Action, Errno> {
         self.shared.clock.spend(TICK_NS);
-        let [first, second, third, fourth, ..] = call.arguments();
-        match call.number() {
-            libc::SYS_alarm => return self.alarm(call),
-            libc::SYS_timerfd_create => return self.create_file_timer(call),
-            libc::SYS_timer_getoverrun => return Ok(Action::Return(self.timer_of(call)?.overrun() as i64)),
-            libc::SYS_timer_create => self.create_timer(call)?,
-            libc::SYS_timer_delete => self.timers.remove_posix(self.task().process, first as i32)?,
-            libc::SYS_setitimer => self.swap_setting(call, Layout::Timeval, 0, second, third)?,
-            libc::SYS_getitimer => self.swap_setting(call, Layout::Timeval, 0, 0, second)?,
-            libc::SYS_timer_settime | libc::SYS_timerfd_settime => {
-                self.swap_setting(call, Layout::Timespec, second, third, fourth)?;
-            }
-            _ => self.swap_setting(call, Layout::Timespec, 0, 0, second)?,
-        }
-        Ok(Action::Return(0))
+        Ok(Action::Return(self.timer_of(call, TimerName::Posix(id))?.overrun() as i64))
+    }
+
+    pub(super) fn delete_timer(&mut self, _: &Call, id: i32) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        self.timers.remove_posix(self.task().process, id).map(|()| Action::Return(0))
     }
 
     /// Takes a timer's setting from the address `new`, and stores the previous one at `old`. Either may be
     /// null.
-    fn swap_setting(
+    pub(super) fn swap_setting(
         &mut self,
         call: &Call,
-        layout: Layout,
+        name: TimerName,
         flags: u64,
         new: u64,
         old: u64,
-    ) -> Result<(), Errno> {
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        let layout = if let TimerName::Interval(_) = name { Layout::Timeval } else { Layout::Timespec };
         let now = self.now();
-        let timer = self.timer_of(call)?;
+        let timer = self.timer_of(call, name)?;
         let now_ns = timer.read_clock(now);
         let previous = [layout.encode(timer.interval_ns()), layout.encode(timer.remaining(now_ns))];
         if new != 0 {
@@ -91,24 +92,31 @@ impl Stepper {
                 Some(clock) => value_ns.saturating_sub(self.shared.clock.origin(clock)?),
                 None => value_ns,
             };
-            self.timer_of(call)?.set((value_ns > 0).then_some(due_ns), interval_ns);
+            self.timer_of(call, name)?.set((value_ns > 0).then_some(due_ns), interval_ns);
         }
-        call.tracee.write_words(old, previous.as_flattened())
+        call.tracee.write_words(old, previous.as_flattened()).map(|()| Action::Return(0))
     }
 
-    fn alarm(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn alarm(&mut self, _: &Call, seconds: u32) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
         let now_ns = self.shared.clock.now();
-        let seconds = u64::from(call.arguments()[0] as u32);
+        let seconds = u64::from(seconds);
         let timer = self.timers.alarm(self.task().process, libc::ITIMER_REAL)?;
         let remaining = timer.remaining(now_ns).div_ceil(SECOND_NS);
         timer.set((seconds > 0).then(|| now_ns + seconds * SECOND_NS), 0);
         Ok(Action::Return(remaining as i64))
     }
 
-    fn create_timer(&mut self, call: &Call) -> Result<(), Errno> {
-        let [clock, event, id_address, ..] = call.arguments();
-        self.shared.clock.read(clock as i32)?;
-        let clock = self.shared.clock.origin(clock as i32).ok().map(|_| clock as i32);
+    pub(super) fn create_timer(
+        &mut self,
+        call: &Call,
+        clock: i32,
+        event: u64,
+        id_address: u64,
+    ) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
+        self.shared.clock.read(clock)?;
+        let clock = self.shared.clock.origin(clock).ok().map(|_| clock);
         let process = self.task().process;
         let id = self.timers.free_id(process)?;
         let event = match event {
@@ -117,7 +125,7 @@ impl Stepper {
         };
         call.tracee.write(id_address, &id.to_le_bytes())?;
         self.timers.add_posix(process, id, clock, event);
-        Ok(())
+        Ok(Action::Return(0))
     }
 
     /// `struct sigevent` holds the value, then the signal and the method, then the thread.
@@ -134,8 +142,8 @@ impl Stepper {
         Ok(Some(Event { signal, thread, value }))
     }
 
-    fn create_file_timer(&mut self, call: &Call) -> Result<Action, Errno> {
-        let clock = call.arguments()[0] as i32;
+    pub(super) fn create_file_timer(&mut self, call: &Call, clock: i32) -> Result<Action, Errno> {
+        self.shared.clock.spend(TICK_NS);
         self.shared.clock.origin(clock)?;
         let number = self.host.attempt(call, call.arguments())? as RawFd;
         let file = Rc::new(self.descriptor(call, number)?);
@@ -144,16 +152,12 @@ impl Stepper {
         Ok(Action::Return(number.into()))
     }
 
-    /// The timer that a call's first argument names.
-    fn timer_of(&mut self, call: &Call) -> Result<&mut Timer, Errno> {
+    fn timer_of(&mut self, call: &Call, name: TimerName) -> Result<&mut Timer, Errno> {
         let process = self.task().process;
-        let name = call.arguments()[0] as i32;
-        match call.number() {
-            libc::SYS_setitimer | libc::SYS_getitimer => self.timers.alarm(process, name),
-            libc::SYS_timer_settime | libc::SYS_timer_gettime | libc::SYS_timer_getoverrun => {
-                self.timers.posix(process, name)
-            }
-            _ => match self.descriptors.emulated(call.process, name) {
+        match name {
+            TimerName::Interval(which) => self.timers.alarm(process, which),
+            TimerName::Posix(id) => self.timers.posix(process, id),
+            TimerName::File(fd) => match self.descriptors.emulated(call.process, fd) {
                 Some(File::Timer(file)) => self.timers.of_file(file).ok_or(Errno::INVAL),
                 _ => Err(Errno::INVAL),
             },

@@ -1,11 +1,13 @@
 //! Reading and writing. Emulated files have their own modules, and the kernel's are handled here.
 
+mod arguments;
+
 use std::io::Read as _;
-use std::mem::offset_of;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
 use libc::{POLLERR, POLLHUP, POLLOUT, POLLRDHUP};
 
+pub(super) use self::arguments::{Data, Transfer};
 use super::{Action, Call};
 use crate::channels::Side;
 use crate::files::Ino;
@@ -21,47 +23,47 @@ use crate::sys::Descriptor;
 
 impl Stepper {
     pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {
-        match self.descriptors.emulated(call.process, call.arguments()[0] as i32).cloned() {
+        let transfer = &Transfer::of(call);
+        assert!(!transfer.writes);
+        match self.descriptors.emulated(call.process, transfer.fd).cloned() {
             Some(File::Socket(socket)) => {
-                return self.receive(call, socket, 0);
+                return self.receive(transfer, socket, 0);
             }
-            Some(File::Channel(channel)) => return self.read_channel(call, channel, 0),
-            _ if needs_socket(call) => return self.reject_socket_call(call),
-            Some(File::Terminal(end)) => return self.read_terminal(call, end),
-            Some(File::Signals(signals)) => return self.read_signal(call, signals),
+            Some(File::Channel(channel)) => return self.read_channel(transfer, channel, 0),
+            _ if transfer.needs_socket => return self.reject_socket_call(transfer),
+            Some(File::Terminal(end)) => return self.read_terminal(transfer, end),
+            Some(File::Signals(signals)) => return self.read_signal(transfer, signals),
             _ => {}
         }
-        self.on_descriptor_use(call.arguments()[0] as i32, FileUse::Read)?;
-        if self.descriptors.is_untracked_file(call.process, call.arguments()[0] as i32) {
-            self.note_read(self.inode_at(call.tracee, call.arguments()[0] as i32));
+        self.on_descriptor_use(transfer.fd, FileUse::Read)?;
+        if self.descriptors.is_untracked_file(call.process, transfer.fd) {
+            self.note_read(self.inode_at(call.tracee, transfer.fd));
             self.shared.charge_file_call();
             return Ok(Action::Pass);
         }
-        let (file, metadata) = self.file_of(call)?;
+        let (file, metadata) = self.file_of(call, transfer.fd)?;
         let kind = metadata.file_type();
         let inode = self.inode_of(&file);
         if let Some(watcher) = inode.filter(|&it| self.storage.files.table().unread_event_bytes(it).is_some())
         {
-            return self.read_events(call, file, watcher);
+            return self.read_events(transfer, file, watcher);
         }
         if kind.is_file() || kind.is_dir() || kind.is_char_device() {
             self.note_read(inode);
             self.shared.charge_file_call();
             let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
-            return if is_random { self.fill_randomly(call, &buffers(call)?) } else { Ok(Action::Pass) };
+            return if is_random { self.fill_randomly(call, &transfer.buffers()?) } else { Ok(Action::Pass) };
         }
         if !kind.is_fifo() {
-            self.update_unread_timer(call);
+            self.update_unread_timer(call, transfer.fd);
         }
-        let never_blocks = match call.number() {
-            _ if offset(call).is_some() || has_file_flag(call, libc::RWF_NOWAIT) => true,
-            libc::SYS_read | libc::SYS_readv | libc::SYS_preadv2 => call.arguments()[2] == 0,
-            _ => true,
-        };
+        let is_empty =
+            matches!(transfer.data, Data::Buffer { length: 0, .. } | Data::Vector { count: 0, .. });
+        let never_blocks = is_empty || transfer.offset.is_some() || transfer.has_file_flag(libc::RWF_NOWAIT);
         let blocks = !never_blocks && can_block(&file);
         // A loop that keeps reading nothing is polling, even if it reads the end of a pipe.
         if file.unread_bytes() > 0 {
-            self.shared.charge_transfer(length(call).unwrap_or(0) as usize);
+            self.shared.charge_transfer(transfer.length().unwrap_or(0) as usize);
         } else if !blocks || file.ready(POLLRDHUP) != 0 {
             self.shared.charge_poll();
         } else {
@@ -71,9 +73,9 @@ impl Stepper {
     }
 
     /// Every socket is emulated. In the kernel, the call could reach the machine through a placeholder.
-    fn reject_socket_call(&self, call: &Call) -> Result<Action, Errno> {
+    fn reject_socket_call(&self, transfer: &Transfer<'_>) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        Err(not_a_socket(call))
+        Err(not_a_socket(transfer.call, transfer.fd))
     }
 
     fn note_read(&self, inode: Option<Ino>) {
@@ -83,26 +85,25 @@ impl Stepper {
     }
 
     pub(super) fn write(&mut self, call: &Call) -> Result<Action, Errno> {
-        if let Some(socket) = self.socket_of(call) {
-            return self.send(call, socket, 0);
-        } else if let Some(channel) = self.channel_of(call) {
-            return self.write_channel(call, channel, 0);
-        } else if needs_socket(call) {
-            return self.reject_socket_call(call);
-        } else if let Some(end) = self.terminal_of(call, call.arguments()[0] as i32) {
-            return self.write_terminal(call, end);
+        let transfer = &Transfer::of(call);
+        assert!(transfer.writes);
+        if let Some(socket) = self.socket_of(call, transfer.fd) {
+            return self.send(transfer, socket, 0);
+        } else if let Some(channel) = self.channel_of(call, transfer.fd) {
+            return self.write_channel(transfer, channel, 0);
+        } else if transfer.needs_socket {
+            return self.reject_socket_call(transfer);
+        } else if let Some(end) = self.terminal_of(call, transfer.fd) {
+            return self.write_terminal(transfer, end);
         }
-        let (file, metadata) = self.file_of(call)?;
-        let is_plain = matches!(call.number(), libc::SYS_write | libc::SYS_writev | libc::SYS_pwritev2);
-        if let Some(stream) =
-            self.streams.output_stream(&metadata).filter(|_| is_plain && offset(call).is_none())
-        {
-            return Ok(self.print(stream, gather(call, usize::MAX)?));
+        let (file, metadata) = self.file_of(call, transfer.fd)?;
+        if let Some(stream) = self.streams.output_stream(&metadata).filter(|_| transfer.offset.is_none()) {
+            return Ok(self.print(stream, transfer.gather(usize::MAX)?));
         } else if self.streams.is_report_file(&metadata) {
-            return Ok(self.report(call, gather(call, usize::MAX)?));
+            return Ok(self.report(call, transfer.gather(usize::MAX)?));
         }
         self.shared.clock.spend(TICK_NS);
-        if metadata.is_file() { self.write_file(call, &file, &metadata) } else { Ok(Action::Pass) }
+        if metadata.is_file() { self.write_file(transfer, &file, &metadata) } else { Ok(Action::Pass) }
     }
 
     pub(super) fn record_output(&mut self, bytes: &[u8]) {
@@ -154,15 +155,15 @@ impl Stepper {
     /// even if the descriptor is closed or reused. Passing the call to the kernel now would look up the
     /// descriptor again, and might find a different file.
     pub(super) fn finish_transfer(&mut self, call: &Call, file: &Descriptor) -> Result<Action, Errno> {
+        let transfer = Transfer::of(call);
+        assert!(!transfer.writes && transfer.offset.is_none(), "only a plain read waits for input");
         let identity = |file: &Descriptor| file.metadata().map(|it| (it.dev(), it.ino())).ok();
-        if self.descriptor(call, call.arguments()[0] as i32).is_ok_and(|now| identity(&now) == identity(file))
-        {
+        if self.descriptor(call, transfer.fd).is_ok_and(|now| identity(&now) == identity(file)) {
             return Ok(Action::Pass);
         }
-        let [_, buffer, capacity, ..] = call.arguments();
-        if call.number() != libc::SYS_read {
+        let Data::Buffer { address: buffer, length: capacity } = transfer.data else {
             return Err(Errno(libc::EBADF));
-        }
+        };
         let mut bytes = vec![0; (capacity as usize).min(INPUT_BYTES_MAX)];
         let count = (&*file.file).read(&mut bytes)?;
         call.tracee.write(buffer, &bytes[..count])?;
@@ -176,55 +177,10 @@ fn can_block(file: &Descriptor) -> bool {
     flags & libc::O_NONBLOCK == 0 && flags & libc::O_ACCMODE != libc::O_WRONLY
 }
 
-pub(super) fn needs_socket(call: &Call) -> bool {
-    matches!(call.number(), libc::SYS_sendto | libc::SYS_sendmsg | libc::SYS_sendmmsg)
-        || matches!(call.number(), libc::SYS_recvfrom | libc::SYS_recvmsg | libc::SYS_recvmmsg)
-}
-
-/// The error for a call whose first argument should have been a socket.
-pub(super) fn not_a_socket(call: &Call) -> Errno {
-    let is_open = call.tracee.inode(call.arguments()[0] as i32).is_some();
+/// The error for a descriptor that should have been a socket.
+pub(super) fn not_a_socket(call: &Call, fd: i32) -> Errno {
+    let is_open = call.tracee.inode(fd).is_some();
     Errno(if is_open { libc::ENOTSOCK } else { libc::EBADF })
-}
-
-pub(super) fn has_flag(call: &Call, flag: i32) -> bool {
-    let flags = match call.number() {
-        libc::SYS_recvfrom | libc::SYS_sendto | libc::SYS_recvmmsg | libc::SYS_sendmmsg => {
-            call.arguments()[3]
-        }
-        libc::SYS_recvmsg | libc::SYS_sendmsg => call.arguments()[2],
-        _ => 0,
-    };
-    flags as i32 & flag != 0
-}
-
-/// Whether a `preadv2` or `pwritev2` has one of these flags.
-pub(super) fn has_file_flag(call: &Call, flags: i32) -> bool {
-    matches!(call.number(), libc::SYS_preadv2 | libc::SYS_pwritev2) && call.arguments()[5] as i32 & flags != 0
-}
-
-/// Where in the file a read or write begins, unless it uses the file's position.
-pub(super) fn offset(call: &Call) -> Option<u64> {
-    match (call.number(), call.arguments()[3]) {
-        (libc::SYS_preadv2 | libc::SYS_pwritev2, u64::MAX) => None,
-        (libc::SYS_pread64 | libc::SYS_pwrite64, offset) => Some(offset),
-        (number, offset) => WITH_VECTOR_AND_OFFSET.contains(&number).then_some(offset),
-    }
-}
-
-/// The address and length of each buffer of a read or write. For `recvmmsg` and `sendmmsg`, only the first
-/// message counts.
-pub(super) fn buffers(call: &Call) -> Result<Vec<(u64, u64)>, Errno> {
-    let [_, address, count, ..] = call.arguments();
-    let [address, count] = match call.number() {
-        libc::SYS_readv | libc::SYS_writev => [address, count],
-        number if WITH_VECTOR_AND_OFFSET.contains(&number) => [address, count],
-        libc::SYS_recvmsg | libc::SYS_sendmsg | libc::SYS_recvmmsg | libc::SYS_sendmmsg => {
-            call.tracee.read_words(address.wrapping_add(offset_of!(libc::msghdr, msg_iov) as u64))?
-        }
-        _ => return Ok(vec![(address, count)]),
-    };
-    vector(call.tracee, address, count)
 }
 
 /// Reads an array of `iovec`.
@@ -244,15 +200,6 @@ pub(super) fn vector(tracee: Tracee, address: u64, count: u64) -> Result<Vec<(u6
 
 pub(super) fn total(buffers: &[(u64, u64)]) -> usize {
     buffers.iter().fold(0, |sum, &(_, length)| sum.saturating_add(length as usize))
-}
-
-pub(super) fn length(call: &Call) -> Result<u64, Errno> {
-    Ok(total(&buffers(call)?) as u64)
-}
-
-/// The first bytes of a write.
-pub(super) fn gather(call: &Call, length_max: usize) -> Result<Vec<u8>, Errno> {
-    gather_from(call.tracee, &buffers(call)?, 0, length_max)
 }
 
 /// The bytes in `buffers` after the first `skipped` ones.
@@ -275,8 +222,6 @@ pub(super) fn gather_from(
     Ok(bytes)
 }
 
-const WITH_VECTOR_AND_OFFSET: [i64; 4] =
-    [libc::SYS_preadv, libc::SYS_preadv2, libc::SYS_pwritev, libc::SYS_pwritev2];
 /// The device numbers of /dev/random and /dev/urandom.
 const RANDOM_DEVICES: [u64; 2] = [libc::makedev(1, 8), libc::makedev(1, 9)];
 const WRITE_BYTES_MAX: usize = 128 << 20;

@@ -1,4 +1,5 @@
-//! The calls that read and change the [`credentials`] of a container's thread.
+//! The calls that read and change the [`credentials`] of a container's thread. Outside a container,
+//! the kernel has them, and a thread does not stop to read its ids.
 
 use std::rc::Rc;
 
@@ -7,7 +8,13 @@ use crate::capabilities::SETGID;
 use crate::files::inode::Caller;
 use crate::host::tracee::{Errno, Tracee};
 use crate::linux::Stepper;
-use crate::linux::credentials::{self, Credentials, IdChange};
+use crate::linux::credentials::{self, Credentials, IdChange, IdSet};
+
+#[derive(Clone, Copy)]
+pub(super) enum IdKind {
+    User,
+    Group,
+}
 
 impl Stepper {
     /// Those of a process's oldest thread.
@@ -36,107 +43,151 @@ impl Stepper {
         self.task_mut().credentials = Some(Rc::new(new));
     }
 
-    /// Only a container's threads stop at the calls that read their ids.
-    pub(super) fn show_credentials(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(super) fn show_real_id(&self, _: &Call, kind: IdKind) -> Action {
         self.shared.charge_file_call();
-        let (own, arguments) = (self.task().credentials(), call.arguments());
-        let result = match call.number() {
-            libc::SYS_getuid => own.user.real,
-            libc::SYS_geteuid => own.user.effective,
-            libc::SYS_getgid => own.group.real,
-            libc::SYS_getegid => own.group.effective,
-            libc::SYS_getgroups => {
-                match arguments[0] as i32 {
-                    0 => {}
-                    room if room < own.other_groups.len() as i32 => return Err(Errno::INVAL),
-                    _ => write_numbers(call, arguments[1], &own.other_groups)?,
-                }
-                own.other_groups.len() as u32
-            }
-            number => {
-                let ids = if number == libc::SYS_getresuid { own.user } else { own.group };
-                for (address, id) in arguments.into_iter().zip(ids.three()) {
-                    write_numbers(call, address, &[id])?;
-                }
-                0
-            }
-        };
+        Action::Return(self.own_ids(kind).real.into())
+    }
+
+    pub(super) fn show_effective_id(&self, _: &Call, kind: IdKind) -> Action {
+        self.shared.charge_file_call();
+        Action::Return(self.own_ids(kind).effective.into())
+    }
+
+    /// Stores the real, the effective and the saved id.
+    pub(super) fn show_ids(&self, call: &Call, kind: IdKind, addresses: [u64; 3]) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        for (address, id) in addresses.into_iter().zip(self.own_ids(kind).three()) {
+            write_numbers(call, address, &[id])?;
+        }
+        Ok(Action::Return(0))
+    }
+
+    pub(super) fn show_groups(&self, call: &Call, capacity: i32, address: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        let groups = &self.task().credentials().other_groups;
+        match capacity {
+            0 => {}
+            _ if capacity < groups.len() as i32 => return Err(Errno::INVAL),
+            _ => write_numbers(call, address, groups)?,
+        }
+        Ok(Action::Return(groups.len() as i64))
+    }
+
+    pub(super) fn set_umask(&mut self, _: &Call, mask: u32) -> Action {
+        self.shared.charge_file_call();
+        self.storage.set_umask(self.task().process, mask);
+        Action::Pass
+    }
+
+    pub(super) fn change_ids(&mut self, _: &Call, kind: IdKind, change: IdChange) -> Result<Action, Errno> {
+        let Some(mut new) = self.begin_credentials() else { return Ok(Action::Pass) };
+        let result = if let IdChange::ForFiles(_) = change { self.own_ids(kind).for_files } else { 0 };
+        match kind {
+            IdKind::User => new.change_user(change)?,
+            IdKind::Group => new.change_group(change)?,
+        }
+        self.commit_credentials(new);
         Ok(Action::Return(result.into()))
     }
 
-    /// Handles the calls that set ids, and the [`credentials::OPTIONS`] of `prctl`.
-    pub(super) fn change_virtual_credentials(&mut self, call: &Call) -> Result<Action, Errno> {
-        let mut new = Credentials::clone(&self.task().credentials());
-        let [first, second, third, ..] =
-            call.arguments().map(|id| Some(id as u32).filter(|&id| id != u32::MAX));
-        let mut result = 0;
-        match call.number() {
-            libc::SYS_setuid => new.change_user(IdChange::One(first))?,
-            libc::SYS_setgid => new.change_group(IdChange::One(first))?,
-            libc::SYS_setreuid => new.change_user(IdChange::Two([first, second]))?,
-            libc::SYS_setregid => new.change_group(IdChange::Two([first, second]))?,
-            libc::SYS_setresuid => new.change_user(IdChange::Three([first, second, third]))?,
-            libc::SYS_setresgid => new.change_group(IdChange::Three([first, second, third]))?,
-            libc::SYS_setfsuid => {
-                result = new.user.for_files.into();
-                new.change_user(IdChange::ForFiles(first))?;
-            }
-            libc::SYS_setfsgid => {
-                result = new.group.for_files.into();
-                new.change_group(IdChange::ForFiles(first))?;
-            }
-            libc::SYS_setgroups if !new.may(SETGID) => return Err(Errno::PERM),
-            libc::SYS_setgroups => {
-                let count = first.filter(|&count| count <= GROUPS_MAX).ok_or(Errno::INVAL)?;
-                let mut groups = read_numbers(call, call.arguments()[1], count as usize)?;
-                if groups.contains(&u32::MAX) {
-                    return Err(Errno::INVAL);
-                }
-                groups.sort_unstable();
-                new.other_groups = groups.into();
-            }
-            _ => {
-                let [option, arguments @ .., _] = call.arguments();
-                assert!(credentials::OPTIONS.contains(&(option as i32)));
-                result = new.control(option as i32, arguments)?;
-            }
+    pub(super) fn change_groups(&mut self, call: &Call, count: u32, address: u64) -> Result<Action, Errno> {
+        let Some(mut new) = self.begin_credentials() else { return Ok(Action::Pass) };
+        if !new.may(SETGID) {
+            return Err(Errno::PERM);
+        } else if count > GROUPS_MAX {
+            return Err(Errno::INVAL);
         }
+        let mut groups = read_numbers(call, address, count as usize)?;
+        if groups.contains(&u32::MAX) {
+            return Err(Errno::INVAL);
+        }
+        groups.sort_unstable();
+        new.other_groups = groups.into();
+        self.commit_credentials(new);
+        Ok(Action::Return(0))
+    }
+
+    /// Handles the [`credentials::OPTIONS`] of `prctl`.
+    pub(super) fn control_credentials(&mut self, option: i32, arguments: [u64; 4]) -> Result<Action, Errno> {
+        assert!(credentials::OPTIONS.contains(&option));
+        let mut new = Credentials::clone(&self.task().credentials());
+        let result = new.control(option, arguments)?;
         self.commit_credentials(new);
         Ok(Action::Return(result as i64))
     }
 
-    /// Handles `capget` and `capset`. Their data has the lower halves of the three sets, and then the upper.
-    pub(super) fn access_virtual_capabilities(&mut self, call: &Call) -> Result<Action, Errno> {
-        let [header, data, ..] = call.arguments();
-        let is_probe = call.number() == libc::SYS_capget && data == 0;
-        let version = VERSIONS.iter().position(|&it| Ok(it) == call.tracee.read_u32(header));
-        if version.is_none() {
-            write_numbers(call, header, &VERSIONS[2..])?;
+    /// Handles `capget`. Its data has the lower halves of the three sets, and then the upper.
+    pub(super) fn show_capabilities(&mut self, call: &Call, header: u64, data: u64) -> Result<Action, Errno> {
+        self.shared.charge_file_call();
+        if !self.has_root() {
+            return self.pass_capabilities(call, header);
         }
-        if is_probe {
+        let count = count_halves(call, header)?;
+        // Without data, the call only probes the version.
+        if data == 0 {
             return Ok(Action::Return(0));
         }
-        let count = if version.ok_or(Errno::INVAL)? == 0 { 3 } else { 6 };
-        let id = match call.tracee.read_u32(header + 4)? as i32 {
-            0 => self.task().id,
-            id => id,
-        };
-        if call.number() == libc::SYS_capget {
-            let missing = if id < 0 { Errno::INVAL } else { Errno(libc::ESRCH) };
-            let target = self.tasks.values().find(|task| task.id == id).ok_or(missing)?.credentials();
-            let sets = [target.effective, target.permitted, target.inheritable];
-            let halves = [0, 32].map(|shift| sets.map(|set| (set >> shift) as u32));
-            write_numbers(call, data, &halves.as_flattened()[..count])?;
-        } else if id == self.task().id {
-            let halves = read_numbers(call, data, count)?;
-            let half = |index: usize| halves.get(index).map_or(0, |&it| u64::from(it));
-            let mut new = Credentials::clone(&self.task().credentials());
-            new.set_capabilities([0, 1, 2].map(|index| half(index) | half(index + 3) << 32))?;
-            self.commit_credentials(new);
-        } else {
+        let (count, id) = (count.ok_or(Errno::INVAL)?, self.thread_in_header(call, header)?);
+        let missing = if id < 0 { Errno::INVAL } else { Errno(libc::ESRCH) };
+        let target = self.tasks.values().find(|task| task.id == id).ok_or(missing)?.credentials();
+        let sets = [target.effective, target.permitted, target.inheritable];
+        let halves = [0, 32].map(|shift| sets.map(|set| (set >> shift) as u32));
+        write_numbers(call, data, &halves.as_flattened()[..count]).map(|()| Action::Return(0))
+    }
+
+    /// Handles `capset`, whose data is like that of `capget`.
+    pub(super) fn change_capabilities(
+        &mut self,
+        call: &Call,
+        header: u64,
+        data: u64,
+    ) -> Result<Action, Errno> {
+        let Some(mut new) = self.begin_credentials() else { return self.pass_capabilities(call, header) };
+        let count = count_halves(call, header)?.ok_or(Errno::INVAL)?;
+        if self.thread_in_header(call, header)? != self.task().id {
             return Err(Errno::PERM);
         }
+        let halves = read_numbers(call, data, count)?;
+        let half = |index: usize| halves.get(index).map_or(0, |&it| u64::from(it));
+        new.set_capabilities([0, 1, 2].map(|index| half(index) | half(index + 3) << 32))?;
+        self.commit_credentials(new);
         Ok(Action::Return(0))
+    }
+
+    /// Charges a call that changes credentials, and returns a copy to change. Returns `None` outside a
+    /// container, where the kernel decides whether the call succeeds.
+    fn begin_credentials(&mut self) -> Option<Credentials> {
+        self.shared.charge_file_call();
+        if !self.has_root() {
+            self.storage.note_new_credentials(self.task().process);
+            return None;
+        }
+        Some(Credentials::clone(&self.task().credentials()))
+    }
+
+    fn own_ids(&self, kind: IdKind) -> IdSet {
+        let own = self.task().credentials();
+        match kind {
+            IdKind::User => own.user,
+            IdKind::Group => own.group,
+        }
+    }
+
+    fn thread_in_header(&self, call: &Call, header: u64) -> Result<i32, Errno> {
+        Ok(match call.tracee.read_u32(header + 4)? as i32 {
+            0 => self.task().id,
+            id => id,
+        })
+    }
+}
+
+/// How many halves of sets the data of `capget` or `capset` has. An unknown version in the header gives
+/// `None`, and is replaced by the latest.
+fn count_halves(call: &Call, header: u64) -> Result<Option<usize>, Errno> {
+    match VERSIONS.iter().position(|&it| Ok(it) == call.tracee.read_u32(header)) {
+        Some(0) => Ok(Some(3)),
+        Some(_) => Ok(Some(6)),
+        None => write_numbers(call, header, &VERSIONS[2..]).map(|()| None),
     }
 }
 

@@ -16,7 +16,7 @@ use crate::host::tracee::Errno;
 use crate::linux::Stepper;
 use crate::linux::calls::control::{Control, TIMESTAMPS};
 use crate::linux::calls::messages::Message;
-use crate::linux::calls::transfers::has_flag;
+use crate::linux::calls::transfers::Transfer;
 use crate::linux::open_files::{Channel, File};
 use crate::linux::trace_error::TraceError;
 use crate::shared::STATE;
@@ -25,12 +25,13 @@ impl Stepper {
     /// Descriptors travel only with the first part of a write.
     pub(super) fn envelope_of(
         &mut self,
-        call: &Call,
+        transfer: &Transfer<'_>,
         socket: &Channel,
         message: &Message,
         is_first_part: bool,
     ) -> Result<Envelope, Errno> {
-        let controls = message.header.map_or(Ok(Vec::new()), |it| Control::read_all(call.tracee, it))?;
+        let controls =
+            message.header.map_or(Ok(Vec::new()), |it| Control::read_all(transfer.call.tracee, it))?;
         let mut numbers = Vec::new();
         let mut credentials = None;
         for Control { kind, data, .. } in controls.into_iter().filter(|it| it.level == SOL_SOCKET) {
@@ -45,7 +46,7 @@ impl Stepper {
         if socket.table().socket(socket.id).sends_datagrams() {
             self.bind_for_credentials(socket)?;
         }
-        let to = message.destination(call)?.map(|given| self.name_at(call, socket, &given));
+        let to = message.destination(transfer)?.map(|given| self.name_at(transfer.call, socket, &given));
         let name = to
             .as_ref()
             .and_then(|it| it.as_ref().ok())
@@ -54,8 +55,11 @@ impl Stepper {
             let own = self.task().credentials();
             credentials = Some([self.task().process as u32, own.user.real, own.group.real]);
         }
-        let parcels =
-            if is_first_part && !numbers.is_empty() { self.pack(call, &numbers)? } else { Vec::new() };
+        let parcels = if is_first_part && !numbers.is_empty() {
+            self.pack(transfer.call, &numbers)?
+        } else {
+            Vec::new()
+        };
         let sent_ns = self.shared.clock.epoch_ns.get().saturating_add(self.shared.clock.now());
         Ok(Envelope { to, parcels, credentials, sent_ns })
     }
@@ -63,7 +67,7 @@ impl Stepper {
     /// Fills in the control messages and the flags of the `msghdr` at `header`.
     pub(super) fn store_controls(
         &mut self,
-        call: &Call,
+        transfer: &Transfer<'_>,
         socket: &Channel,
         header: u64,
         received: &Received,
@@ -84,13 +88,14 @@ impl Stepper {
             controls.push(control(SCM_CREDENTIALS, credentials.map(u32::to_ne_bytes).concat()));
         }
         let mut flags = if received.lost_bytes > 0 { libc::MSG_TRUNC } else { 0 };
-        if has_flag(call, MSG_CMSG_CLOEXEC) {
+        if transfer.has_flag(MSG_CMSG_CLOEXEC) {
             flags |= MSG_CMSG_CLOEXEC;
         }
         if !parcels.is_empty() {
-            let count_max = Control::room_after(call.tracee, header, &controls)? / size_of::<c_int>();
+            let count_max =
+                Control::room_after(transfer.call.tracee, header, &controls)? / size_of::<c_int>();
             let numbers: Vec<_> =
-                parcels.iter().take(count_max).map_while(|&it| self.unpack(call, it)).collect();
+                parcels.iter().take(count_max).map_while(|&it| self.unpack(transfer, it)).collect();
             if numbers.len() < parcels.len() {
                 flags |= libc::MSG_CTRUNC;
             }
@@ -99,7 +104,7 @@ impl Stepper {
                     .push(control(SCM_RIGHTS, numbers.into_iter().flat_map(c_int::to_ne_bytes).collect()));
             }
         }
-        Control::write_all(call.tracee, header, &controls, flags)
+        Control::write_all(transfer.call.tracee, header, &controls, flags)
     }
 
     fn check_claim(&self, claim @ [id, user, group]: [u32; 3]) -> Result<[u32; 3], Errno> {
@@ -145,7 +150,8 @@ impl Stepper {
     }
 
     /// Gives the caller a descriptor. If that fails, the message counts as truncated.
-    fn unpack(&mut self, call: &Call, id: Id) -> Option<c_int> {
+    fn unpack(&mut self, transfer: &Transfer<'_>, id: Id) -> Option<c_int> {
+        let call = transfer.call;
         let parcel = self.stack.channels().parcel(id).expect("its message is being read").clone();
         let file = match (parcel.contents, self.descriptors.in_flight(id)) {
             (Contents::Kernel, _) => None,
@@ -156,7 +162,7 @@ impl Stepper {
                 return None;
             }
         };
-        let given = self.give_lowest(call, parcel.real.file.as_raw_fd(), has_flag(call, MSG_CMSG_CLOEXEC));
+        let given = self.give_lowest(call, parcel.real.file.as_raw_fd(), transfer.has_flag(MSG_CMSG_CLOEXEC));
         let number =
             given.inspect_err(|error| log::debug!("stepper: descriptor not received: {error}")).ok()?;
         if matches!(file, Some(File::Terminal(_))) {

@@ -19,15 +19,14 @@ use crate::host::tracee::Errno;
 use crate::host::view::Last;
 use crate::linux::Stepper;
 use crate::linux::calls::refused_options::{FILTERS, PRIVILEGED};
-use crate::linux::calls::sockets::FLAGS;
+use crate::linux::calls::sockets::{FLAGS, SocketOperation, accept_flags, given_address};
 use crate::linux::calls::transfers::not_a_socket;
 use crate::linux::open_files::Channel;
 use crate::shared::clock::TICK_NS;
 use crate::sys::Descriptor;
 
 impl Stepper {
-    pub(in crate::linux::calls) fn create_unix_socket(&mut self, call: &Call) -> Action {
-        let kind = call.arguments()[1] as c_int;
+    pub(in crate::linux::calls) fn create_unix_socket(&mut self, call: &Call, kind: c_int) -> Action {
         if let Some(number @ 0..) = self.complete(call) {
             let id = self.stack.channels().create_socket(kind & !FLAGS);
             self.install(call, number as c_int, id, kind);
@@ -35,12 +34,17 @@ impl Stepper {
         Action::Resume
     }
 
-    pub(in crate::linux::calls) fn create_socket_pair(&mut self, call: &Call) -> Result<Action, Errno> {
+    pub(in crate::linux::calls) fn create_socket_pair(
+        &mut self,
+        call: &Call,
+        family: c_int,
+        kind: c_int,
+        address: u64,
+    ) -> Result<Action, Errno> {
         self.shared.charge_file_call();
-        let [family, kind, ..] = call.arguments().map(|argument| argument as c_int);
         if family != AF_UNIX {
             return Err(Errno::OPNOTSUPP);
-        } else if let Some(numbers) = self.complete_pair(call, call.arguments()[3])? {
+        } else if let Some(numbers) = self.complete_pair(call, address)? {
             let [one, other] = self.stack.channels().create_pair(kind & !FLAGS, &self.identity());
             self.install(call, numbers[0], one, kind);
             self.install(call, numbers[1], other, kind);
@@ -48,32 +52,39 @@ impl Stepper {
         Ok(Action::Resume)
     }
 
-    /// Handles the calls that transfer no data and create no descriptor.
-    pub(in crate::linux::calls) fn control_unix_socket(&mut self, call: &Call) -> Result<Action, Errno> {
-        let socket = self.unix_socket_of(call)?;
+    pub(in crate::linux::calls) fn control_unix_socket(
+        &mut self,
+        call: &Call,
+        fd: c_int,
+        operation: SocketOperation,
+    ) -> Result<Action, Errno> {
+        let socket = self.unix_socket_of(call, fd)?;
         let id = socket.id;
-        let second = call.arguments()[1] as c_int;
         let store = |path: &[u8]| {
             AddressBuffer::of(call)?.pop().ok_or(Errno::FAULT)?.store(call.tracee, &Address::unix(path))
         };
-        match call.number() {
-            libc::SYS_connect => return self.connect_unix(call, socket),
-            libc::SYS_bind => self.bind_unix(call, &socket)?,
-            libc::SYS_listen => socket.table().listen(id, second as u32, self.identity())?,
-            libc::SYS_getsockname => store(&socket.table().socket(id).address)?,
-            libc::SYS_getpeername => store(socket.table().peer_address(id)?)?,
-            libc::SYS_getsockopt => show_option(call, &socket)?,
-            libc::SYS_setsockopt => self.set_unix_option(call, &socket)?,
-            _ if !(libc::SHUT_RD..=libc::SHUT_RDWR).contains(&second) => return Err(Errno::INVAL),
-            _ => socket.table().shut_down(id, second != libc::SHUT_WR, second != libc::SHUT_RD),
+        match operation {
+            SocketOperation::Connect => return self.connect_unix(call, socket),
+            SocketOperation::Bind => self.bind_unix(call, &socket)?,
+            SocketOperation::Listen(backlog) => socket.table().listen(id, backlog, self.identity())?,
+            SocketOperation::ShowName => store(&socket.table().socket(id).address)?,
+            SocketOperation::ShowPeer => store(socket.table().peer_address(id)?)?,
+            SocketOperation::ShutDown(how @ libc::SHUT_RD..=libc::SHUT_RDWR) => {
+                socket.table().shut_down(id, how != libc::SHUT_WR, how != libc::SHUT_RD);
+            }
+            SocketOperation::ShutDown(_) => return Err(Errno::INVAL),
         }
         Ok(Action::Return(0))
     }
 
-    pub(in crate::linux::calls) fn unix_socket_of(&self, call: &Call) -> Result<Rc<Channel>, Errno> {
-        self.channel_of(call)
+    pub(in crate::linux::calls) fn unix_socket_of(
+        &self,
+        call: &Call,
+        fd: c_int,
+    ) -> Result<Rc<Channel>, Errno> {
+        self.channel_of(call, fd)
             .filter(|it| matches!(it.kind, Kind::Socket(_)))
-            .ok_or_else(|| not_a_socket(call))
+            .ok_or_else(|| not_a_socket(call, fd))
     }
 
     pub(in crate::linux::calls) fn accept_unix(
@@ -81,7 +92,8 @@ impl Stepper {
         call: &Call,
         listener: Rc<Channel>,
     ) -> Result<Action, Errno> {
-        let flags = if call.number() == libc::SYS_accept4 { call.arguments()[3] as c_int } else { 0 };
+        assert!(matches!(listener.kind, Kind::Socket(_)));
+        let flags = accept_flags(call);
         let checked = if flags & !FLAGS == 0 {
             listener.table().check_acceptance(listener.id)
         } else {
@@ -105,6 +117,7 @@ impl Stepper {
     }
 
     pub(super) fn connect_unix(&mut self, call: &Call, socket: Rc<Channel>) -> Result<Action, Errno> {
+        assert!(matches!(socket.kind, Kind::Socket(_)));
         let given = given_address(call)?;
         if given.family() == Some(libc::AF_UNSPEC) && socket.kind == Kind::Socket(libc::SOCK_DGRAM) {
             socket.table().disconnect(socket.id);
@@ -209,21 +222,23 @@ impl Stepper {
         bind(name)
     }
 
-    fn set_unix_option(&mut self, call: &Call, socket: &Channel) -> Result<(), Errno> {
-        let [_, level, name, address, length, _] = call.arguments();
-        let value = call.tracee.read(address, (length as u32).min(OPTION_BYTES_MAX) as usize)?;
-        if level as c_int == SOL_SOCKET && FILTERS.contains(&(name as c_int)) {
+    pub(in crate::linux::calls) fn set_unix_option(
+        &mut self,
+        call: &Call,
+        socket: &Channel,
+        (level, name): (c_int, c_int),
+        address: u64,
+        length: u32,
+    ) -> Result<(), Errno> {
+        let value = call.tracee.read(address, length.min(OPTION_BYTES_MAX) as usize)?;
+        if level == SOL_SOCKET && FILTERS.contains(&name) {
             return self.refuse("attaches a filter to a socket", libc::ENOPROTOOPT);
-        } else if self.has_root() && PRIVILEGED.contains(&(level as c_int, name as c_int)) {
+        } else if self.has_root() && PRIVILEGED.contains(&(level, name)) {
             return Err(Errno::PERM);
         }
         let mut table = socket.table();
-        model(table.socket(socket.id).kind, name as c_int)?.set_option(
-            level as c_int,
-            name as c_int,
-            &value,
-        )?;
-        table.set_option(socket.id, name as c_int, value);
+        model(table.socket(socket.id).kind, name)?.set_option(level, name, &value)?;
+        table.set_option(socket.id, name, value);
         Ok(())
     }
 
@@ -239,37 +254,48 @@ impl Stepper {
     }
 }
 
-fn show_option(call: &Call, channel: &Channel) -> Result<(), Errno> {
-    let [_, level, name, address, length, _] = call.arguments();
-    let capacity = usize::try_from(call.tracee.read_u32(length)? as c_int).or(Err(Errno::INVAL))?;
-    let store_length = |bytes: usize| call.tracee.write(length, &(bytes as u32).to_ne_bytes());
-    let words = |words: &[u32]| words.iter().flat_map(|it| it.to_ne_bytes()).collect::<Vec<_>>();
-    let mut table = channel.table();
-    let socket = table.socket(channel.id);
-    let peer = socket.peer_identity.as_ref();
-    let mut value = match name as c_int {
-        _ if level as c_int != SOL_SOCKET => return Err(Errno::OPNOTSUPP),
-        libc::SO_ERROR => words(&[table.take_error(channel.id).err().map_or(0, |it| it.0 as u32)]),
-        libc::SO_ACCEPTCONN => words(&[socket.is_listening().into()]),
-        libc::SO_SNDBUF => words(&[socket.send_buffer_bytes() as u32]),
-        libc::SO_RCVBUF => words(&[socket.receive_buffer_bytes() as u32]),
-        libc::SO_PEEK_OFF => words(&[socket.peek_offset.map_or(u32::MAX, |it| it as u32)]),
-        libc::SO_PEERCRED => words(&peer.map_or([0, u32::MAX, u32::MAX], |it| it.credentials)),
-        SO_PEERGROUPS => match words(&peer.ok_or(Errno(libc::ENODATA))?.groups) {
-            groups if groups.len() > capacity => {
-                return store_length(groups.len()).and(Err(Errno(libc::ERANGE)));
+impl Channel {
+    /// `length` is the address of the buffer's capacity.
+    pub(in crate::linux::calls) fn show_option(
+        &self,
+        call: &Call,
+        (level, name): (c_int, c_int),
+        address: u64,
+        length: u64,
+    ) -> Result<(), Errno> {
+        let capacity = usize::try_from(call.tracee.read_u32(length)? as c_int).or(Err(Errno::INVAL))?;
+        let store_length = |bytes: usize| call.tracee.write(length, &(bytes as u32).to_ne_bytes());
+        let words = |words: &[u32]| words.iter().flat_map(|it| it.to_ne_bytes()).collect::<Vec<_>>();
+        let mut table = self.table();
+        let socket = table.socket(self.id);
+        let peer = socket.peer_identity.as_ref();
+        let mut value = match name {
+            _ if level != SOL_SOCKET => return Err(Errno::OPNOTSUPP),
+            libc::SO_ERROR => words(&[table.take_error(self.id).err().map_or(0, |it| it.0 as u32)]),
+            libc::SO_ACCEPTCONN => words(&[socket.is_listening().into()]),
+            libc::SO_SNDBUF => words(&[socket.send_buffer_bytes() as u32]),
+            libc::SO_RCVBUF => words(&[socket.receive_buffer_bytes() as u32]),
+            libc::SO_PEEK_OFF => words(&[socket.peek_offset.map_or(u32::MAX, |it| it as u32)]),
+            libc::SO_PEERCRED => words(&peer.map_or([0, u32::MAX, u32::MAX], |it| it.credentials)),
+            SO_PEERGROUPS => match words(&peer.ok_or(Errno(libc::ENODATA))?.groups) {
+                groups if groups.len() > capacity => {
+                    return store_length(groups.len()).and(Err(Errno(libc::ERANGE)));
+                }
+                groups => groups,
+            },
+            name => {
+                let model = model(socket.kind, name)?;
+                socket
+                    .options
+                    .get(&name)
+                    .map_or(Ok(()), |value| model.set_option(SOL_SOCKET, name, value))?;
+                model.option(SOL_SOCKET, name, capacity.min(OPTION_BYTES_MAX as usize))?
             }
-            groups => groups,
-        },
-        name => {
-            let model = model(socket.kind, name)?;
-            socket.options.get(&name).map_or(Ok(()), |value| model.set_option(SOL_SOCKET, name, value))?;
-            model.option(SOL_SOCKET, name, capacity.min(OPTION_BYTES_MAX as usize))?
-        }
-    };
-    value.truncate(capacity);
-    call.tracee.write(address, &value)?;
-    store_length(value.len())
+        };
+        value.truncate(capacity);
+        call.tracee.write(address, &value)?;
+        store_length(value.len())
+    }
 }
 
 /// An unconnected socket of the kernel, which checks an option and knows its default.
@@ -279,11 +305,6 @@ fn model(kind: c_int, option: c_int) -> Result<Descriptor, Errno> {
     } else {
         Err(Errno(libc::ENOPROTOOPT))
     }
-}
-
-fn given_address(call: &Call) -> Result<Address, Errno> {
-    let [_, address, length, ..] = call.arguments();
-    Address::read(call.tracee, address, length)?.ok_or(Errno::FAULT)
 }
 
 /// An abstract name with its leading zero, or a path without its final one. It is never empty.

@@ -24,7 +24,8 @@ inputs = $(code)
 code = . -docs -README.md -ARCHITECTURE.md -CHANGELOG.md -.github -.ci .ci/clippy .ci/environment .ci/tools
 program = $(code) -tests tests/chatroom
 tester = $(program) $(addprefix -crates/,chat gossip grid herd irc kvs labs service sim store testbed) -clients
-services = $(program) $(addprefix -crates/,course engine maelstrom stepper systems) -grading -labs -master
+services = $(program) $(addprefix -crates/,cluster course engine images maelstrom search shell stepper suites systems) \
+	-grading -labs -master
 
 python = target/ci-python/bin/python
 # A variable also reaches the Cargo that a test starts, which would otherwise compile every crate again.
@@ -61,7 +62,7 @@ build/release: build/release-libraries
 
 # Each commit
 
-cheap-lints = lint/format $(addprefix lint/,python shell javascript starters)
+cheap-lints = lint/format $(addprefix lint/,python shell javascript starters cycles)
 lint/% documentation site: private inputs = .
 lint/format:
 	.ci/lints format
@@ -115,7 +116,7 @@ $(python-tests) $(addprefix python/,$(sweep-files)): python/%: $(build)
 python/ports: $(build)
 	$(with-ovid)
 	python3 tests/python/run.py $(port-files)
-python/test_docs: private inputs = .
+python/test_docs python/test_cycles: private inputs = .
 python/client: $(build)
 	$(with-ovid)
 	cd clients/python && PYTHONPATH=src ../../$(python) -m unittest discover -v -s tests
@@ -235,7 +236,7 @@ ext4: build/tests
 	target/debug/examples/ext4 $(call size,10,100)
 
 seeded-crates = $(addprefix seeds/,herd gossip service chat overlay log kvs labs store testbed sim server maelstrom \
-	systems trace agent sorted checkers grid irc engine stepper)
+	systems trace agent sorted checkers cluster search grid irc engine stepper)
 seeds/%: private inputs = $(code) -tests/python
 all-seeds = OVID_ALL_SEEDS=1 RUST_TEST_THREADS=1 PROPTEST_CASES= PROPTEST_RNG_SEED=$(seed) $(call size,,OVID_SERVICE_RUNS=200)
 # With the root's features, the crates need no second build.

@@ -615,7 +615,7 @@ pub mod grid {
 #[cfg(feature = "full")]
 pub mod maelstrom {
     pub mod checkers {
-        pub use ovid_maelstrom::checkers::{
+        pub use ovid_checkers::workloads::{
             counter, echo, kafka, quantiles, registers, set, transactions, unique_ids,
         };
     }
@@ -623,7 +623,7 @@ pub mod maelstrom {
         pub use ovid_maelstrom::codes::{Code, meaning};
     }
     pub mod history {
-        pub use ovid_maelstrom::history::{
+        pub use ovid_checkers::history::{
             CounterCall, Finding, KafkaAnswer, KafkaCall, Model, Operation, Outcome, RegisterAnswer,
             RegisterCall, SetCall, Step, TransactionKind, Validity, Verdict,
         };

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Peer, Session};
+use ovid_checkers::history::{Validity, Verdict};
 use ovid_maelstrom::codes::Code;
-use ovid_maelstrom::history::{Validity, Verdict};
 use ovid_maelstrom::message::{Body, Message, Party, body};
 use ovid_maelstrom::network::Conditions;
 use ovid_maelstrom::run::{Input, Output, Phase, Run, Settings};

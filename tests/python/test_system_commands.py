@@ -79,7 +79,7 @@ class Commands(Bank):
         check = "[ -e ran ] && echo broken >&2 || echo nothing ran >&2; exit 1"
         self.write(f'run = "./audit; touch ran"\ncheck = "{check}"', "[]")
         shown = self.report("--seed", 1, "--shrink-limit", 600, status=1)["shown"]
-        self.assertRegex(shown["text"], r"(?s)\| broken.*to 1 request and 0 faults")
+        self.assertRegex(shown["text"], r"(?s)\| broken.*to 1 request in ")
 
     def test_the_seed_waits_for_a_suite(self):
         self.write('once = "./audit; sleep 50; echo 1 failed; exit 1"')

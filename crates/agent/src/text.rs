@@ -22,6 +22,12 @@ pub fn listed(entries: impl IntoIterator<Item: ToString>) -> String {
     let entries: Vec<String> = entries.into_iter().map(|entry| entry.to_string()).collect();
     if entries.is_empty() { "none".to_owned() } else { entries.join(", ") }
 }
+
+/// A count and its noun, such as `1 seed` or `2 seeds`.
+pub fn plural(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// The error for a capability that this build lacks because the Cargo feature `feature` of ovid is off.
 pub fn needs_feature(capability: &str, feature: &str) -> String {
     format!("this build lacks {capability}; add the feature `{feature}` to ovid in Cargo.toml")

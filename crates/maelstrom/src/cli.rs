@@ -13,6 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
 use clap::Subcommand;
+use ovid_checkers::history::Validity;
+use ovid_checkers::sanitizers::Reports;
+use ovid_search::{NEEDS_ONE_RUN, exit_code, stop_on_signals};
 
 use self::args::TestArgs;
 use self::check::CheckArgs;
@@ -20,15 +23,9 @@ use self::host::Host;
 use self::process::Launch;
 use self::serve::ServeArgs;
 pub use self::serve::ServePages;
-use crate::history::Validity;
-use crate::results::report::Report;
-use crate::results::sanitizers::Reports;
 use crate::results::store::Store;
-use crate::results::{exit_code, processor_time};
+use crate::results::{processor_time, report};
 use crate::run::Run;
-use crate::session::debugging::NEEDS_ONE_RUN;
-use crate::session::recording::Evidence as _;
-use crate::session::stop_on_signals;
 
 #[derive(Debug, Subcommand)]
 pub enum MaelstromCommand {
@@ -57,7 +54,7 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
         return virtual_time::test(args, &stop).map(exit_code);
     }
     if args.for_grader.is_some() {
-        crate::session::hide_from_programs()?;
+        ovid_search::hide_from_programs()?;
     }
     let mut worst = Validity::Valid;
     for (number, seed) in (1..).zip(args.seeds()) {
@@ -93,16 +90,16 @@ fn test(args: &TestArgs, seed: u64, is_last: bool, stop: &AtomicBool) -> anyhow:
     if stop.load(Ordering::Relaxed) {
         run.interrupt();
     }
-    let mut report = Report::of(&run, &options, work);
+    let mut report = report::of(&run, &options, work);
     if args.for_grader.is_none() {
         let reports =
             Reports::in_logs(store.logs(), args.sanitizers).context("cannot read the nodes' logs")?;
-        reports.assign_blame(&mut report);
+        report.add_sanitizers(&reports);
         store.write(&run, &report)?;
-        report.print(&run, store.folder())?;
+        report::print(&report, &run, store.folder())?;
     } else if is_last || report.validity != Validity::Valid {
         store.end_trace()?;
-        report.print_for_grader(&run, None)?;
+        report::print_for_grader(&report, &run, None)?;
     }
     Ok(report.validity)
 }

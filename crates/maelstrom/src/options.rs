@@ -1,17 +1,17 @@
 //! The settings of a test. `ovid maelstrom test` takes them from its flags, and `ovid test` from a file.
 
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
 use ovid_agent::rng::Rng;
+use ovid_checkers::history::{Model, TransactionKind};
+use ovid_checkers::workloads::SEARCH_LIMIT;
+use ovid_search::Case;
 
-use crate::checkers::SEARCH_LIMIT;
-use crate::history::{Model, TransactionKind};
-use crate::run::{Selection, Settings};
+use crate::run::{Run, Settings};
 use crate::workload::{
-    Counter, Echo, Idle, Kafka, Limits, LinKv, Load, Recorder, Sets, Topology, Transactions, UniqueIds,
+    Counter, Echo, Kafka, Limits, LinKv, Load, Recorder, Sets, Topology, Transactions, UniqueIds,
 };
 
 #[derive(Clone, Debug)]
@@ -19,15 +19,14 @@ pub struct Options {
     /// Each run replaces the seed.
     pub run: Settings,
     pub workload: Workload,
-    pub search: Search,
+    pub has_several_seeds: bool,
     pub output: Output,
 }
 
 /// Which requests are sent, and how their history is judged.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// `None` for a system without clients.
-    pub name: Option<WorkloadName>,
+    pub name: WorkloadName,
     pub topology: TopologyName,
     pub model: Model,
     pub key_count: u16,
@@ -38,19 +37,6 @@ pub struct Workload {
     pub availability: Option<f64>,
     /// Whether the nodes are only the clients of a system, whose messages the run does not see.
     pub is_system: bool,
-}
-
-/// How a session runs its cases.
-#[derive(Clone, Debug, Default)]
-pub struct Search {
-    /// By default, the number of CPUs.
-    pub jobs: Option<NonZeroUsize>,
-    pub has_several_seeds: bool,
-    /// In real time.
-    pub shrink_limit: Duration,
-    pub selection: Selection,
-    /// The most holds of threads.
-    pub holds: Option<u64>,
 }
 
 /// What is written and printed.
@@ -64,7 +50,6 @@ pub struct Output {
     pub has_trace: bool,
     /// Another place for the trace.
     pub trace_file: Option<PathBuf>,
-    pub logs_calls: bool,
     pub shows_errors: bool,
     pub shows_sends: bool,
     pub shows_receives: bool,
@@ -102,15 +87,23 @@ impl Options {
         Settings { seed, ..self.run.clone() }
     }
 
-    pub fn time_limit_s(&self) -> u64 {
-        self.run.time_limit.as_secs()
+    /// The run of a case, before its first input.
+    pub fn new_run(&self, case: &Case, traces_messages: bool) -> Run {
+        let mut settings = self.settings(case.seed);
+        settings.time_limit = Duration::from_secs(case.time_limit_s);
+        settings.traces_messages &= traces_messages;
+        let load = self.workload.load(&settings);
+        let mut run = Run::new(settings, load);
+        run.select(case.selection.clone());
+        run
     }
 }
 
-impl Default for Workload {
-    fn default() -> Self {
+impl Workload {
+    /// A workload with the default settings.
+    pub fn new(name: WorkloadName) -> Self {
         Self {
-            name: None,
+            name,
             topology: TopologyName::Grid,
             model: Model::StrictSerializable,
             key_count: 10,
@@ -121,20 +114,16 @@ impl Default for Workload {
             is_system: false,
         }
     }
-}
 
-impl Workload {
     pub fn title(&self) -> String {
-        let value = self.name.and_then(|name| name.to_possible_value());
-        value.as_ref().map_or("test", |value| value.get_name()).to_owned()
+        self.name.to_possible_value().expect("no workload is hidden").get_name().to_owned()
     }
 
     pub fn load(&self, settings: &Settings) -> Box<dyn Load> {
         let (keys, is_thorough) = (usize::from(self.key_count), self.is_system);
         // The run and the faults have the streams of the seed and of its complement.
         let rng = is_thorough.then(|| Rng::new(settings.seed ^ (1 << 63)));
-        let Some(name) = self.name else { return Box::new(Recorder::new(Idle)) };
-        match name {
+        match self.name {
             WorkloadName::Echo => Box::new(Recorder::new(Echo)),
             WorkloadName::UniqueIds => Box::new(Recorder::new(UniqueIds)),
             WorkloadName::Broadcast => Box::new(Recorder::new(Sets::broadcast(self.topology()))),

@@ -1,32 +1,21 @@
-//! Presents a run: its [`report`], with the findings of [`sanitizers`], and its files in the [`store`].
+//! Presents a run: its [`report`], and its [`files`].
 
+pub mod files;
 pub mod html;
 mod plot;
 pub mod report;
 mod results_edn;
-pub mod sanitizers;
-pub mod store;
+pub(crate) mod store;
 mod timeline;
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::history::Validity;
-
-pub fn exit_code(validity: Validity) -> ExitCode {
-    ExitCode::from(match validity {
-        Validity::Valid => 0,
-        Validity::Invalid => 1,
-        Validity::Unknown => 2,
-    })
-}
-
 /// The CPU time used by this process, excluding the nodes.
-pub(crate) fn processor_time() -> Duration {
+pub fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 

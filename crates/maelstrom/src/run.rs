@@ -9,6 +9,7 @@ mod delivery;
 mod faults;
 mod nodes;
 mod outages;
+mod replay;
 mod selection;
 mod thorough;
 
@@ -24,7 +25,6 @@ use self::clients::Clients;
 use self::nodes::Nodes;
 use self::outages::Outages;
 use self::selection::Numbering;
-pub use self::selection::{Happened, Numbers, Selection};
 pub use self::thorough::FinalReads;
 use self::thorough::Thorough;
 use super::message::{Body, Message, Party};

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
+use ovid_checkers::history::{JepsenCall, JepsenOperation, Operation, Outcome, Verdict, describe};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -29,11 +30,9 @@ pub use self::broadcast::{Sets, Topology};
 pub use self::counter::Counter;
 pub use self::kafka::Kafka;
 pub use self::lin_kv::LinKv;
-pub(crate) use self::simple::Idle;
 pub use self::simple::{Echo, UniqueIds};
 pub use self::transactions::{Limits, Transactions};
 use super::codes::{self, Code};
-use super::history::{JepsenCall, JepsenOperation, Operation, Outcome, Verdict};
 use super::message::Body;
 
 /// A client of one node. It has at most one request in flight.
@@ -412,32 +411,6 @@ impl<W: Workload> Load for Recorder<W> {
             .unwrap_or_default()
     }
 }
-
-/// Describes an operation in one line: its times, its client and node, the request and the reply.
-pub(crate) fn describe<C: Serialize, R: Serialize>(operation: &Operation<C, R>) -> String {
-    let text = |value: serde_json::Result<String>| shorten(&value.unwrap_or_default());
-    let call = text(serde_json::to_string(&operation.call));
-    let outcome = match &operation.outcome {
-        Outcome::Ok(answer) => text(serde_json::to_string(answer)),
-        Outcome::Failed(why) => format!("failed: {why}"),
-        Outcome::Unsure(why) => format!("unsure: {why}"),
-    };
-    format!("{}: {call} → {outcome}", operation.heading())
-}
-
-/// Shortens a long text by omitting its middle.
-pub(crate) fn shorten(text: &str) -> String {
-    let letters = text.chars().count();
-    if letters <= TEXT_CHARS_MAX {
-        return text.to_owned();
-    }
-    let half = TEXT_CHARS_MAX / 2;
-    let start: String = text.chars().take(half).collect();
-    let end: String = text.chars().skip(letters - half).collect();
-    format!("{start} … {end}")
-}
-
-const TEXT_CHARS_MAX: usize = 160;
 
 /// One of `count` places: that of the current burst, or else a random one.
 fn place_of(burst: Option<u64>, count: usize, rng: &mut Rng) -> usize {

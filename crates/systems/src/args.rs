@@ -1,22 +1,20 @@
 //! The command line of `ovid test`.
 
+pub(crate) mod saved;
+
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use clap::Args;
 use clap::builder::ArgPredicate;
-use ovid_maelstrom::options::{Options, Search};
-use ovid_maelstrom::run::{Numbers, Selection};
-use ovid_maelstrom::session::debugging::DebugArgs;
-use ovid_maelstrom::session::replay::{RunHash, quoted};
-use serde::{Deserialize, Serialize};
+use ovid_cluster::{NodeFiles, Room, SECONDS_MAX};
+use ovid_search::{DebugArgs, Numbers, RunHash, Seeds, Selection, Settings, Shard};
+use ovid_shell::{self as shell, quoted};
 
-use crate::file::{self, NodeFiles, Permissions, System};
-use crate::saved::SavedArgs;
-use crate::shell;
+use self::saved::SavedArgs;
+use crate::file::{Permissions, System};
 
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -87,7 +85,7 @@ pub struct SystemArgs {
     #[arg(long, value_name = "SECONDS")]
     pub(crate) shrink_limit: Option<u32>,
     /// How long faults are injected, in virtual seconds [default: as in the file]
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=file::SECONDS_MAX))]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
     pub(crate) time_limit: Option<u64>,
     /// Until the faults end, send only the requests with these numbers. Shrinking prints this flag
     #[arg(long, value_name = "NUMBERS")]
@@ -132,13 +130,6 @@ pub struct SystemArgs {
     pub(crate) only_outline: bool,
     #[command(flatten)]
     pub(crate) debugging: DebugArgs,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Shard {
-    /// From 0.
-    pub(crate) index: u32,
-    pub(crate) count: u32,
 }
 
 impl SystemArgs {
@@ -194,7 +185,7 @@ impl SystemArgs {
         system.test.build.take_if(|_| self.no_build);
         // A grade must not depend on the machine, and the results must not get a copy of hidden tests.
         if !self.for_grader {
-            system.limits.room = file::Room::of_machine(&self.store);
+            system.limits.room = Room::of_machine(&self.store);
             let is_plain = self.command.is_empty() && self.server_folder.is_none();
             system.node_files =
                 self.node_files.unwrap_or(if is_plain { NodeFiles::Auto } else { NodeFiles::Changed });
@@ -207,34 +198,31 @@ impl SystemArgs {
         Ok(system)
     }
 
-    /// The file's options, with those of the command line.
-    pub(crate) fn options(&self, system: &System) -> Options {
-        let mut options = system.options.clone();
-        options.output.store.clone_from(&self.store);
-        options.output.logs_calls = self.syscall_log;
-        options.run.time_limit = self.time_limit.map_or(options.run.time_limit, Duration::from_secs);
-        let has_several_seeds = self.seed_count() > 1;
-        let shrink_limit_s = self.shrink_limit.unwrap_or(if has_several_seeds { 60 } else { 0 });
-        options.search = Search {
+    pub(crate) fn settings(&self, system: &System) -> Settings {
+        let shrink_limit_s = self.shrink_limit.unwrap_or(if self.seed_count() > 1 { 60 } else { 0 });
+        Settings {
+            store: self.store.clone(),
             jobs: self.jobs,
-            has_several_seeds,
-            shrink_limit: Duration::from_secs(shrink_limit_s.into()),
+            time_limit_s: self.time_limit.unwrap_or(system.time_limit_s),
             selection: Selection { requests: self.only_requests.clone(), faults: self.only_faults.clone() },
             holds: self.holds,
-        };
-        options
+            shrink_limit: Duration::from_secs(shrink_limit_s.into()),
+            logs_calls: self.syscall_log,
+            logs_progress: true,
+        }
     }
-}
 
-impl FromStr for Shard {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let numbers = text.split_once('/').and_then(|(k, n)| Some((k.parse::<u32>().ok()?, n.parse().ok()?)));
-        let numbers = numbers.filter(|(k, n)| (1..=*n).contains(k));
-        numbers
-            .map(|(k, count)| Self { index: k - 1, count })
-            .ok_or("expected K/N with K from 1 to N, such as 2/4")
+    pub(crate) fn search(&self) -> Seeds {
+        Seeds {
+            first: self.seed.unwrap_or(1),
+            count: self.seed_count(),
+            shard: self.shard,
+            budget: self.budget.map(|seconds| Duration::from_secs(seconds.into())),
+            crash_points_max: self.crash_points,
+            repeats_failure: !self.for_grader,
+            // With a log of system calls, even a valid run is shown.
+            repeats_last: self.syscall_log,
+        }
     }
 }
 

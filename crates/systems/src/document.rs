@@ -5,7 +5,8 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
-use ovid_agent::text::{listed, printable};
+use ovid_agent::text::printable;
+use ovid_shell::unknown;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -177,15 +178,6 @@ impl<'a> Table<'a> {
     /// The entries of the table under `key`, if there is one.
     pub(crate) fn entries(&self, key: &str) -> Result<Vec<Item<'a>>, Mistake> {
         self.get(key).map_or(Ok(Vec::new()), Item::entries)
-    }
-}
-
-/// Says that `name` is not one of the `known` names, and which one was probably meant.
-pub(crate) fn unknown(noun: &str, name: &str, known: &[impl AsRef<str>]) -> String {
-    let known = known.iter().map(AsRef::as_ref);
-    match known.clone().map(|known| (strsim::damerau_levenshtein(known, name), known)).min() {
-        Some((..=2, nearest)) => format!("unknown {noun} `{name}`; did you mean `{nearest}`?"),
-        _ => format!("unknown {noun} `{name}`; expected one of {}", listed(known)),
     }
 }
 

@@ -9,56 +9,34 @@ use std::sync::Arc;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
-use ovid_maelstrom::history::{Finding, Validity};
-use ovid_maelstrom::results::report::Report;
-use ovid_maelstrom::results::sanitizers::Reports;
-use ovid_maelstrom::session::recording;
+use ovid_checkers::history::{Finding, Validity};
+use ovid_checkers::sanitizers::Reports;
+use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
+use ovid_cluster::properties::{self, Properties};
+use ovid_cluster::{Crashes, Observations, Signs};
+use ovid_search::Report;
+use ovid_suites::{Progress, TestResult};
 use serde::{Deserialize, Serialize};
 
-use crate::file::{Kind, Role, System};
-use crate::hosts::{self, CHECKER, CLIENTS};
-use crate::properties::{self, Properties};
-use crate::saved::Trail;
-use crate::signs::Signs;
-use crate::suite::TestResult;
-use crate::suite::execution::Progress;
+use crate::file::{Role, System};
+use crate::watchers::trail::Trail;
 
-/// What the cluster collects during a run.
+/// What the test's commands have done so far.
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(crate) struct Observations {
-    /// The numbers and times of the faults that have begun, and of the test's requests.
-    pub(crate) faults: Vec<(u64, Time)>,
+pub(crate) struct TestLog {
+    /// The numbers and times of their requests.
     pub(crate) requests: Vec<(u64, Time)>,
-    /// The faults that have hit a running program.
-    pub(crate) hits: Vec<(u64, Kind)>,
-    /// See the fields of [`Evidence`] with these names.
-    pub(crate) controls: SortedMap<String, usize>,
-    pub(crate) obstruction: Option<String>,
-    pub(crate) date_hint: Option<String>,
-    /// The test's finished requests, as lines of JSON.
+    /// The finished ones, as lines of JSON.
     pub(crate) commands: String,
-    pub(crate) properties: Properties,
-    pub(crate) has_false_assertion: bool,
-    pub(crate) has_asserting_server: bool,
-    /// Whether the test has heard from a container through `docker`, and so without the network.
-    pub(crate) has_container_output: bool,
     pub(crate) suite: Progress,
+    /// The host and the place of the part of the suite that runs, if it counts.
+    pub(crate) running_part: Option<(u32, usize)>,
     /// Whether the suite has begun its phase before the faults.
     pub(crate) has_run_suite: bool,
+    /// See the fields of [`Evidence`] with these names.
     pub(crate) isolation: Option<String>,
     pub(crate) unavailable: usize,
     pub(crate) failed_tries: Vec<FailedTries>,
-    /// The host of the first record that could not be read, and what was wrong.
-    pub(crate) malformed: Option<(String, String)>,
-    pub(crate) signs: Signs,
-    pub(crate) restarts: usize,
-    pub(crate) crashes: SortedMap<String, Crashes>,
-    /// Whether a program has sent Antithesis's `setup_complete`.
-    pub(crate) is_set_up: bool,
-    pub(crate) sanitizers: Reports,
-    /// See [`Evidence::failed_calls`].
-    pub(crate) failed_calls: Option<String>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -104,9 +82,6 @@ pub(crate) struct Evidence {
     /// The number of crash points that were tried and gave a verdict.
     #[serde(default)]
     pub(crate) crash_points_tried: usize,
-    /// The crash points that a search may try, the most deserving first.
-    #[serde(skip)]
-    pub(crate) crash_points: Vec<u64>,
     #[serde(skip)]
     pub(crate) trail: Arc<Trail>,
     #[serde(skip)]
@@ -131,14 +106,6 @@ pub(crate) struct Evidence {
     /// In a run that logs its system calls, a paragraph with the last failed ones of the program that failed.
     #[serde(skip)]
     pub(crate) failed_calls: Option<String>,
-}
-
-/// The exits with an error after which a service was restarted.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Crashes {
-    pub(crate) count: usize,
-    /// The status and the last output of the first.
-    pub(crate) first: String,
 }
 
 /// The tries of a check before the one that has passed.
@@ -195,12 +162,18 @@ impl Evidence {
     }
 
     /// Call this after [`Self::count_traffic`], with the same marks.
-    pub(crate) fn add(&mut self, system: &System, seen: &mut Observations, marks: &[Traffic]) {
+    pub(crate) fn add(
+        &mut self,
+        system: &System,
+        seen: &mut Observations,
+        log: &mut TestLog,
+        marks: &[Traffic],
+    ) {
         for &(_, kind) in &seen.hits {
             *self.faults_hit.entry(system.fault_name(kind)).or_default() += 1;
         }
         (self.restarts, self.has_false_assertion) = (seen.restarts, seen.has_false_assertion);
-        (self.commands, self.properties) = (seen.requests.len(), std::mem::take(&mut seen.properties));
+        (self.commands, self.properties) = (log.requests.len(), std::mem::take(&mut seen.properties));
         self.sanitizers = std::mem::take(&mut seen.sanitizers);
         self.signs = std::mem::take(&mut seen.signs);
         self.crashes = std::mem::take(&mut seen.crashes);
@@ -208,20 +181,23 @@ impl Evidence {
         (self.obstruction, self.date_hint) = (seen.obstruction.take(), seen.date_hint.take());
         self.failed_calls = seen.failed_calls.take();
         let is_first_command =
-            !system.has_workload() && seen.faults.is_empty() && seen.commands.lines().nth(1).is_none();
+            !system.has_workload() && seen.faults.is_empty() && log.commands.lines().nth(1).is_none();
         self.suspects_addresses = (!self.has_started || is_first_command)
             && system.servers.iter().any(|server| system.address(server.id).is_loopback());
         let malformed = seen.malformed.take().map(|(host, what)| Gap::MalformedRecord { host, what });
         self.gap = self.gap.take().or(malformed);
-        self.add_tests(system, seen);
+        self.add_tests(system, log);
         let Some(last) = marks.last().filter(|_| system.has_test() && !system.servers.is_empty()) else {
             return;
         };
-        let [sent, received] = exchanged(last, |host| host >= CHECKER || system.test.runs_in(host));
+        let [sent, received] = exchanged(last, |host| host >= CHECKER || system.test_hosts.runs_in(host));
         (self.bytes_to_servers, self.bytes_from_servers) =
             (self.bytes_to_servers + sent, self.bytes_from_servers + received);
         // Inside a running service, a command needs no network to reach that.
-        if system.servers.iter().any(|it| system.test.runs_in(it.id) && system.layout.starts_by_itself(it.id))
+        if system
+            .servers
+            .iter()
+            .any(|it| system.test_hosts.runs_in(it.id) && system.layout.starts_by_itself(it.id))
         {
             return;
         }
@@ -248,35 +224,30 @@ impl Evidence {
         );
     }
 
-    fn add_tests(&mut self, system: &System, seen: &mut Observations) {
-        self.has_started |= seen.has_run_suite;
-        self.isolation = seen.isolation.take();
-        self.unavailable = seen.unavailable;
-        self.allowed_failures = seen.suite.allowed_failures;
-        self.failed_tries = std::mem::take(&mut seen.failed_tries);
+    fn add_tests(&mut self, system: &System, log: &mut TestLog) {
+        self.has_started |= log.has_run_suite;
+        self.isolation = log.isolation.take();
+        self.unavailable = log.unavailable;
+        self.allowed_failures = log.suite.allowed_failures;
+        self.failed_tries = std::mem::take(&mut log.failed_tries);
         let Some(suite) = &system.test.suite else { return };
-        self.suspects_addresses &= !seen.suite.has_results();
-        let (tests, gap) = std::mem::take(&mut seen.suite).finish(suite);
+        self.suspects_addresses &= !log.suite.has_results();
+        let (tests, gap) = std::mem::take(&mut log.suite).finish(suite);
         self.tests = tests;
         self.gap = self.gap.take().or(gap.map(Gap::MissingTests));
     }
 }
 
-impl recording::Evidence for Evidence {
-    fn assign_blame(&self, report: &mut Report) {
+impl Evidence {
+    /// Adds its own findings to a report, and corrects a failure that may not be the program's fault.
+    pub(crate) fn assign_blame(&self, report: &mut Report) {
         report.remarks.extend(self.date_hint.clone().filter(|_| report.validity != Validity::Valid));
         if !self.sanitizers.is_failure() {
             self.excuse(report);
         }
-        self.sanitizers.assign_blame(report);
+        report.add_sanitizers(&self.sanitizers);
     }
 
-    fn has_sanitizer_failure(&self) -> bool {
-        self.sanitizers.is_failure()
-    }
-}
-
-impl Evidence {
     /// A violation in the history and a false assertion always count. Any other failure is inconclusive if
     /// the test never began, or if a refused call may have caused it.
     fn excuse(&self, report: &mut Report) {

@@ -10,43 +10,15 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
+use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
+use ovid_cluster::{Fault, Kind, log_uniform, micros};
 use ovid_engine::links;
 use ovid_maelstrom::nemesis;
 use ovid_maelstrom::network::Cut;
+use ovid_search::CHOSEN_CRASH;
 
-use crate::file::{Driver, Kind, System};
-use crate::hosts::{self, CHECKER, CLIENTS};
-
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Fault {
-    pub(crate) number: u64,
-    pub(crate) kind: Kind,
-    /// From the start of the load. Clocks are skewed before the servers start.
-    pub(crate) at_us: u64,
-    /// It may begin up to this much earlier, at a [rare moment](crate::aim). Only then can one that is
-    /// due after the time limit begin at all.
-    pub(crate) gap_us: u64,
-    pub(crate) duration_us: u64,
-    /// Whether it lasts for its whole duration even after the time limit.
-    pub(crate) is_long: bool,
-    /// The hosts that it hits.
-    pub(crate) victims: Vec<u32>,
-    /// The sender and the receiver of each link that a partition cuts.
-    pub(crate) cuts: Vec<(u32, u32)>,
-    pub(crate) cut: links::Cut,
-    /// For each server, the delay of its messages or the offset of its clock.
-    pub(crate) amounts_ms: Vec<i64>,
-    /// The share of the datagrams that it drops or duplicates.
-    pub(crate) percent: u8,
-    /// A crash waits until its first victim has sent messages or used its disk this many times.
-    pub(crate) after: u64,
-    /// If set, only uses of the disk count, and the crash follows this much later. It then falls between the
-    /// steps of rare work, such as taking a snapshot.
-    pub(crate) after_disk_us: Option<u64>,
-    /// For the choices that depend on the state of the victim.
-    pub(crate) seed: u64,
-    pub(crate) text: String,
-}
+use crate::file::{Driver, System};
+use crate::watchers::crash_points;
 
 pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Fault> {
     // The run uses the seed itself.
@@ -62,9 +34,8 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
     // In one seed of three, one of the first faults is long enough for leases and sessions to expire.
     // Such a seed has few crash points, so it is none of those whose points are tried.
     let lasting = kinds.iter().copied().find(|kind| !matches!(kind, Kind::Reset | Kind::ClockSkew));
-    let long = lasting
-        .zip(Some(rng.index(2)))
-        .filter(|_| rng.below(2) == 0 && !crate::crash_points::are_tried(seed));
+    let long =
+        lasting.zip(Some(rng.index(2))).filter(|_| rng.below(2) == 0 && !crash_points::are_tried(seed));
     let (mut faults, mean_us) = (Vec::new(), micros(system.fault_interval));
     // A command inside a running service uses the links of that service.
     let has_links =
@@ -83,7 +54,7 @@ pub(crate) fn plan(system: &System, seed: u64, time_limit: Duration) -> Vec<Faul
             // A custom fault takes the servers in turn, as a rolling upgrade does.
             let turn = place % targets.len();
             let targets = if matches!(kind, Kind::Custom(_)) { &targets[turn..=turn] } else { &targets };
-            let fault = Fault::new(kind, long == Some((kind, place)), system, [targets, &drivers], &mut rng);
+            let fault = draw(kind, long == Some((kind, place)), system, [targets, &drivers], &mut rng);
             free_us = at_us + fault.duration_us + 1;
             faults.push(Fault { at_us, gap_us, ..fault });
             at_us = free_us + rng.below(2 * mean_us);
@@ -106,128 +77,65 @@ pub(crate) fn targets(system: &System, seed: u64, kind: Kind) -> Vec<u32> {
     servers.filter(|it| it.client.is_some()).map(|it| CLIENTS + it.id).chain(drivers).collect()
 }
 
-impl Fault {
-    pub(crate) fn at_crash_point(kind: Kind, victims: Vec<u32>, system: &System, rng: &mut Rng) -> Self {
-        let names = listed(victims.iter().map(|&host| system.name(host)));
-        let text = format!("{} {names} at a crash point", system.fault_name(kind));
-        let drawn = Self::new(kind, false, system, [&victims, &[]], rng);
-        Self { number: CHOSEN_CRASH, duration_us: 0, victims, text, ..drawn }
-    }
-
-    fn new(
-        kind: Kind,
-        is_long: bool,
-        system: &System,
-        [targets, drivers]: [&[u32]; 2],
-        rng: &mut Rng,
-    ) -> Self {
-        let mut victims = targets.to_vec();
-        rng.shuffle(&mut victims);
-        victims.truncate(match rng.below(3) {
-            _ if kind == Kind::ClockSkew => targets.len(),
-            _ if kind.destroys_data() => 1,
-            0 => 1,
-            1 => ((targets.len() - 1) / 2).clamp(1, system.victims_max),
-            _ => system.victims_max,
-        });
-        let (usual_us, longest_us) = (2 * micros(system.fault_interval), micros(system.longest_fault));
-        let duration_us = match rng.below(12) {
-            _ if is_long => log_uniform(usual_us.min(longest_us), longest_us, rng),
-            _ if kind == Kind::Reset => 0,
-            0..4 if kind.restarts() => 0,
-            4..6 => log_uniform(1000, usual_us, rng),
-            _ => rng.below(usual_us),
-        };
-        let duration_us = duration_us.min(longest_us);
-        let draw_ms = |rng: &mut Rng| {
-            let (least, most) = match kind {
-                Kind::Delay => (4, 1 << 10),
-                Kind::ClockSkew => (4, 1 << 13),
-                _ => (32, 1 << 18),
-            };
-            let size = log_uniform(least, most, rng).cast_signed();
-            if kind != Kind::Delay && rng.below(2) == 0 { -size } else { size }
-        };
-        let amounts_ms: Vec<_> = victims.iter().map(|_| draw_ms(rng)).collect();
-        let percent = if kind.hits_datagrams() { PERCENTAGES[rng.index(PERCENTAGES.len())] } else { 0 };
-        let (cuts, sides) = match kind {
-            Kind::Partition => partition(system, targets, drivers, rng),
-            Kind::OneWayPartition => one_way_partition(system, targets, drivers, rng),
-            _ => Default::default(),
-        };
-        // Most real partitions drop packets silently.
-        let cut =
-            if kind == Kind::Partition && rng.below(4) == 0 { links::Cut::Reject } else { links::Cut::Drop };
-        let fault = Self {
-            duration_us,
-            is_long,
-            victims,
-            cuts,
-            cut,
-            amounts_ms,
-            percent,
-            after: rng.below(AFTER_MAX),
-            after_disk_us: (rng.below(3) == 0).then(|| 1 << rng.between(8..=15)),
-            seed: rng.number(),
-            ..Self::empty(kind)
-        };
-        Self { text: fault.describe(system, &sides), ..fault }
-    }
-
-    /// A fault that hits nothing.
-    pub(crate) fn empty(kind: Kind) -> Self {
-        Self {
-            number: 0,
-            kind,
-            at_us: 0,
-            gap_us: 0,
-            duration_us: 0,
-            is_long: false,
-            victims: Vec::new(),
-            cuts: Vec::new(),
-            cut: links::Cut::Drop,
-            amounts_ms: Vec::new(),
-            percent: 0,
-            after: 0,
-            after_disk_us: None,
-            seed: 0,
-            text: String::new(),
-        }
-    }
-
-    /// `sides` says what a partition separates.
-    pub(crate) fn describe(&self, system: &System, sides: &str) -> String {
-        let &Self { kind, duration_us, percent, .. } = self;
-        let names = listed(self.victims.iter().map(|&host| system.name(host)));
-        let subject = match kind {
-            _ if self.cut == links::Cut::Reject => format!("{sides}, refusing connections"),
-            _ if kind.cuts_links() => sides.to_owned(),
-            _ if kind.has_amounts() => {
-                let each = self.victims.iter().zip(&self.amounts_ms);
-                listed(each.map(|(&id, amount)| format!("{} by {amount} ms", system.name(id))))
-            }
-            Kind::Drop | Kind::Duplicate => format!("{percent} % of the datagrams of {names}"),
-            _ => names,
-        };
-        let (name, seconds) = (system.fault_name(kind), Duration::from_micros(duration_us).as_secs_f64());
-        match duration_us {
-            _ if matches!(kind, Kind::Reset | Kind::ClockSkew) => format!("{name} {subject}"),
-            0 if kind.restarts() => format!("{name} {subject}, restarting at once"),
-            ..100_000 => format!("{name} {subject}, for up to {seconds:.3} s"),
-            _ => format!("{name} {subject}, for up to {seconds:.1} s"),
-        }
-    }
-
-    /// The links that it cuts. Those of a symmetric partition appear once.
-    pub(crate) fn links(&self) -> impl Iterator<Item = (u32, u32)> {
-        self.cuts.iter().copied().filter(|(from, to)| self.kind != Kind::Partition || from < to)
-    }
+pub(crate) fn at_crash_point(kind: Kind, victims: Vec<u32>, system: &System, rng: &mut Rng) -> Fault {
+    let names = listed(victims.iter().map(|&host| system.name(host)));
+    let text = format!("{} {names} at a crash point", system.fault_name(kind));
+    let drawn = draw(kind, false, system, [&victims, &[]], rng);
+    Fault { number: CHOSEN_CRASH, duration_us: 0, victims, text, ..drawn }
 }
 
-/// Each order of magnitude is about equally likely. `least` must be positive.
-pub(crate) fn log_uniform(least: u64, most: u64, rng: &mut Rng) -> u64 {
-    let low = least << rng.below((most.saturating_sub(1) / least).max(1).ilog2().saturating_add(1).into());
-    rng.between(low..=most.clamp(low, 2 * low))
+fn draw(kind: Kind, is_long: bool, system: &System, [targets, drivers]: [&[u32]; 2], rng: &mut Rng) -> Fault {
+    let mut victims = targets.to_vec();
+    rng.shuffle(&mut victims);
+    victims.truncate(match rng.below(3) {
+        _ if kind == Kind::ClockSkew => targets.len(),
+        _ if kind.destroys_data() => 1,
+        0 => 1,
+        1 => ((targets.len() - 1) / 2).clamp(1, system.victims_max),
+        _ => system.victims_max,
+    });
+    let (usual_us, longest_us) = (2 * micros(system.fault_interval), micros(system.longest_fault));
+    let duration_us = match rng.below(12) {
+        _ if is_long => log_uniform(usual_us.min(longest_us), longest_us, rng),
+        _ if kind == Kind::Reset => 0,
+        0..4 if kind.restarts() => 0,
+        4..6 => log_uniform(1000, usual_us, rng),
+        _ => rng.below(usual_us),
+    };
+    let duration_us = duration_us.min(longest_us);
+    let draw_ms = |rng: &mut Rng| {
+        let (least, most) = match kind {
+            Kind::Delay => (4, 1 << 10),
+            Kind::ClockSkew => (4, 1 << 13),
+            _ => (32, 1 << 18),
+        };
+        let size = log_uniform(least, most, rng).cast_signed();
+        if kind != Kind::Delay && rng.below(2) == 0 { -size } else { size }
+    };
+    let amounts_ms: Vec<_> = victims.iter().map(|_| draw_ms(rng)).collect();
+    let percent = if kind.hits_datagrams() { PERCENTAGES[rng.index(PERCENTAGES.len())] } else { 0 };
+    let (cuts, sides) = match kind {
+        Kind::Partition => partition(system, targets, drivers, rng),
+        Kind::OneWayPartition => one_way_partition(system, targets, drivers, rng),
+        _ => Default::default(),
+    };
+    // Most real partitions drop packets silently.
+    let cut =
+        if kind == Kind::Partition && rng.below(4) == 0 { links::Cut::Reject } else { links::Cut::Drop };
+    let fault = Fault {
+        duration_us,
+        is_long,
+        victims,
+        cuts,
+        cut,
+        amounts_ms,
+        percent,
+        after: rng.below(AFTER_MAX),
+        after_disk_us: (rng.below(3) == 0).then(|| 1 << rng.between(8..=15)),
+        seed: rng.number(),
+        ..Fault::empty(kind)
+    };
+    Fault { text: fault.describe(system, &sides), ..fault }
 }
 
 /// The hosts of the clients and of the test's drivers, each with the server beside it.
@@ -302,12 +210,6 @@ fn one_way_partition(
     (cuts.collect(), format!("from {} to {}", names(system, from), names(system, to)))
 }
 
-pub(crate) fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
-}
-
-/// The number of the fault at a [crash point](crate::crash_points). Planned faults count from 1.
-pub(crate) const CHOSEN_CRASH: u64 = 0;
 const AFTER_MAX: u64 = 12;
 const PERCENTAGES: [u8; 5] = [3, 10, 25, 50, 80];
 

@@ -5,109 +5,78 @@ mod containers;
 mod fault_kinds;
 mod fleet;
 mod layout;
-mod limits;
-mod node_files;
+mod lines;
 mod released;
-mod room;
+mod server;
 mod services;
 mod suite;
-mod templates;
 mod test;
 mod workload;
 
 use std::hash::{Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
-use std::ops::RangeInclusive;
-use std::path::{Component, Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::ops::{Deref, DerefMut, RangeInclusive};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::ensure;
 use clap::ValueEnum as _;
-use ovid_agent::sorted::{SortedMap, SortedSet};
-use ovid_engine::{FixedHasher, Image};
+use ovid_agent::sorted::SortedSet;
+use ovid_checkers::sanitizers::Policy;
+use ovid_cluster::{
+    Blueprint, CONTROL_PROGRAM, Kind, Limit, Limits, MACHINE_SOCKETS, NodeFiles, Room, SECONDS_MAX,
+};
+use ovid_engine::FixedHasher;
 use ovid_maelstrom::options::Options;
-use ovid_maelstrom::results::sanitizers::Policy;
-use ovid_maelstrom::session::threads::LONGEST_HOLD;
+use ovid_search::{Choices, LONGEST_HOLD};
+use ovid_shell::Command;
 
-pub(crate) use self::command::Command;
-use self::command::{Scope, expand};
-use self::containers::Containers;
-pub(crate) use self::fault_kinds::{Custom, Kind};
-use self::fleet::{Fleet, Group};
-pub(crate) use self::layout::Layout;
-pub(crate) use self::limits::{Limit, Limits};
-pub(crate) use self::node_files::NodeFiles;
-pub(crate) use self::room::Room;
-pub(crate) use self::services::{Permissions, main_command};
-pub(crate) use self::suite::{Phase, Suite};
-use self::templates::Finder;
+use self::fleet::Fleet;
+pub(crate) use self::services::Permissions;
+use self::test::Finder;
 pub(crate) use self::test::{CHECKS, Driver, Role, Test};
-use crate::compose::{Project, Service};
-use crate::container::Container;
-use crate::container::binds::Binds;
-use crate::control;
 use crate::document::{self, Item, Mistake, Table};
-use crate::image::Images;
-use crate::server_folder::ServerFolder;
 
-/// A system, with all placeholders filled in.
+/// A cluster with its load and its faults, with all placeholders filled in.
 #[derive(Debug)]
 pub(crate) struct System {
-    pub(crate) servers: Vec<Server>,
-    pub(crate) layout: Layout,
-    pub(crate) images: Images,
-    pub(crate) compose: Option<Project>,
-    pub(crate) containers: Containers,
-    pub(crate) binds: OnceLock<Binds>,
-    pub(crate) server_folder: OnceLock<ServerFolder>,
-    /// See [`control::is_mentioned`].
-    pub(crate) mentions_control: OnceLock<bool>,
+    cluster: Blueprint,
     /// Runs once on a host of its own, when all servers are ready.
     pub(crate) setup: Option<Command>,
     pub(crate) test: Test,
     /// Those of the general faults that hit the test's commands.
     pub(crate) test_faults: Vec<Kind>,
-    /// How long the servers may take to get ready, and to serve requests again after the faults.
-    pub(crate) progress_timeout: Duration,
+    /// The settings of a Maelstrom run whose nodes are the system's clients, if it has clients.
+    pub(crate) workload: Option<Options>,
     pub(crate) request_timeout: Option<Duration>,
-    /// Those of a Maelstrom test whose nodes are the system's clients.
-    pub(crate) options: Options,
+    /// How long faults are injected, unless a flag says otherwise.
+    pub(crate) time_limit_s: u64,
     /// The usual duration of a fault, and the mean time until the next one of its kind.
     pub(crate) fault_interval: Duration,
-    pub(crate) longest_fault: Duration,
     longest_hold: Option<Duration>,
-    /// The most servers that one fault hits.
-    pub(crate) victims_max: usize,
-    pub(crate) limits: Limits,
-    /// The Unix sockets of the machine that the hosts can reach.
-    pub(crate) machine_sockets: Vec<PathBuf>,
-    pub(crate) node_files: NodeFiles,
-    pub(crate) sanitizers: Policy,
-    /// The folder of the file and its image, once the session has a place for that.
-    pub(crate) project: OnceLock<(PathBuf, Image)>,
     /// A hash of the file.
     pub(crate) digest: u64,
 }
 
-#[derive(Debug)]
-pub(crate) struct Server {
-    pub(crate) id: u32,
-    pub(crate) container: Option<Arc<Container>>,
-    pub(crate) service: Option<Arc<Service>>,
-    pub(crate) files: SortedMap<String, String>,
-    pub(crate) setup: Option<Command>,
-    pub(crate) run: Vec<Command>,
-    pub(crate) ready: Option<Command>,
-    pub(crate) client: Option<Command>,
-    pub(crate) faults: Vec<Kind>,
-    /// All custom faults of the file.
-    pub(crate) custom: Vec<Custom>,
-    /// Whether it may exit at any time.
-    pub(crate) restarts: bool,
-    pub(crate) ready_timeout: Duration,
-    /// The time between SIGTERM and SIGKILL.
-    pub(crate) stop_timeout: Duration,
+/// The servers of one `[servers]` table.
+struct Group<'a> {
+    table: Table<'a>,
+    ids: Vec<u32>,
+}
+
+impl Deref for System {
+    type Target = Blueprint;
+
+    fn deref(&self) -> &Blueprint {
+        &self.cluster
+    }
+}
+
+impl DerefMut for System {
+    fn deref_mut(&mut self) -> &mut Blueprint {
+        &mut self.cluster
+    }
 }
 
 impl System {
@@ -132,22 +101,15 @@ impl System {
         for command in own.chain(system.test.commands.iter_mut().map(|(_, command)| command)) {
             line.clone_into(&mut command.text);
         }
+        system.cluster.test_hosts = system.test.hosts(None);
         let mut digest = FixedHasher::default();
         digest.write(line.as_bytes());
         Self { digest: digest.finish(), ..system }
     }
 
-    pub(crate) fn server(&self, id: u32) -> &Server {
-        &self.servers[id as usize - 1]
-    }
-
-    pub(crate) fn address(&self, host: u32) -> Ipv4Addr {
-        self.layout.address(host)
-    }
-
     /// Whether one of Maelstrom's workloads runs through clients.
     pub(crate) fn has_workload(&self) -> bool {
-        self.servers.iter().any(|server| server.client.is_some())
+        self.workload.is_some()
     }
 
     /// How long a thread may be held between two system calls.
@@ -160,6 +122,15 @@ impl System {
 
     pub(crate) fn has_test(&self) -> bool {
         !self.test.commands.is_empty()
+    }
+
+    /// Without servers and checks, a single suite is the whole test, so a search cannot leave it out.
+    pub(crate) fn choices(&self) -> Choices {
+        let is_plain_suite = self.servers.is_empty()
+            && !self.test.has_checks()
+            && self.test.drivers_max() == 1
+            && self.test.drivers(0).iter().all(Driver::is_suite);
+        Choices { requests: !is_plain_suite, faults: !self.faults().is_empty() }
     }
 
     /// Whether a run is judged at its end too, and not only by its commands as they run.
@@ -180,40 +151,6 @@ impl System {
         self.servers.iter().flat_map(|server| &server.faults).chain(&self.test_faults).copied().collect()
     }
 
-    pub(crate) fn fault_name(&self, kind: Kind) -> String {
-        kind.name(self.custom_faults())
-    }
-
-    pub(crate) fn custom_faults(&self) -> &[Custom] {
-        self.servers.first().map_or(&[], |server| &server.custom)
-    }
-
-    /// The ids of the servers' images.
-    pub(crate) fn image_ids(&self) -> Vec<&str> {
-        self.servers.iter().flat_map(|it| &it.container).map(|it| it.image.digests.id.as_str()).collect()
-    }
-
-    /// All commands, files and variables.
-    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
-        let own = self.servers.iter().flat_map(|it| {
-            let optional = [&it.setup, &it.ready, &it.client].into_iter().flatten();
-            it.run
-                .iter()
-                .filter(|_| it.container.is_none())
-                .chain(optional)
-                .chain(it.custom.iter().flat_map(Custom::commands))
-        });
-        let commands = own.chain(&self.setup).chain(self.test.commands.iter().map(|(_, command)| command));
-        let cases = self.test.suite.iter().flat_map(|suite| &suite.cases).map(|(_, command)| command);
-        let files = self.servers.iter().flat_map(|server| server.files.values());
-        commands
-            .chain(cases)
-            .chain(self.containers.commands.values())
-            .flat_map(|command| command.env.values().chain([&command.text]))
-            .chain(files)
-            .map(String::as_str)
-    }
-
     /// `base` is the folder of the file.
     pub(crate) fn parse(source: &str, base: &Path) -> Result<Self, Mistake> {
         Self::load(source, base, Permissions::default())
@@ -226,7 +163,7 @@ impl System {
             .table(&keys, |key| role_keys().contains(&key).then_some("belongs under [servers]"))?;
         let Fleet { mut servers, mut layout, images, compose, scope, is_built } =
             Fleet::new(&top, base, permissions)?;
-        let containers = Containers::new(&top, &scope, &mut servers, &mut layout)?;
+        let containers = containers::read(&top, &scope, &mut servers, &mut layout)?;
         if top.get("date").is_none() {
             layout.epoch_ns = services::epoch_ns(&servers);
         }
@@ -236,7 +173,8 @@ impl System {
         let clients: Vec<_> = servers.iter().filter(|it| it.client.is_some()).map(|it| it.id).collect();
         let fault_interval =
             seconds(&top, "fault-interval", 0.05..=3600.0)?.unwrap_or(Duration::from_secs(3));
-        let mut test_faults = Kind::list(top.get("faults"), servers.first().map_or(&[], |it| &it.custom))?;
+        let mut test_faults =
+            fault_kinds::list(top.get("faults"), servers.first().map_or(&[], |it| &it.custom))?;
         if servers.is_empty() && !test_faults.iter().all(|kind| kind.hits_clients()) {
             top.require("servers", "[servers], or list only client-pause and client-kill")?;
         }
@@ -248,36 +186,39 @@ impl System {
         }
         let default_progress_s = 60 + compose.as_ref().map_or(0, |it| it.health_delay().as_secs());
         let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
-        let system = Self {
-            setup: top.get("setup").map(|item| scope.script(item)).transpose()?,
-            options: workload::options(&top, clients, !test.commands.is_empty())?,
-            test,
-            test_faults,
-            progress_timeout: Duration::from_secs(number(
-                "progress-timeout",
-                1..=SECONDS_MAX,
-                default_progress_s,
-            )?),
-            request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
-            fault_interval,
-            longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
-            longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
-            victims_max: usize::try_from(number("victims", 1..=SERVERS_MAX, SERVERS_MAX)?)
-                .expect("a small number"),
-            project: OnceLock::new(),
-            limits: Limits::new(&top)?,
-            machine_sockets: absolute_paths(&top, MACHINE_SOCKETS)?,
-            node_files: NodeFiles::Changed,
-            sanitizers: top.get("sanitizers").map_or(Ok(Policy::Fail), policy)?,
-            digest: digest.finish(),
+        let setup = top.get("setup").map(|item| scope.script(item)).transpose()?;
+        let time_limit_s = number("time-limit", 1..=SECONDS_MAX, 20)?;
+        let workload = workload::options(&top, clients, !test.commands.is_empty())?;
+        let progress_timeout_s = number("progress-timeout", 1..=SECONDS_MAX, default_progress_s)?;
+        let cluster = Blueprint {
             servers,
             layout,
             images,
             compose,
             containers,
-            binds: OnceLock::new(),
-            server_folder: OnceLock::new(),
-            mentions_control: if source.contains(control::NAME) { true.into() } else { OnceLock::new() },
+            test_hosts: test.hosts(setup.as_ref()),
+            progress_timeout: Duration::from_secs(progress_timeout_s),
+            longest_fault: seconds(&top, "longest-fault", TIMEOUTS)?.unwrap_or(20 * fault_interval),
+            victims_max: usize::try_from(number("victims", 1..=SERVERS_MAX, SERVERS_MAX)?)
+                .expect("a small number"),
+            limits: limits(&top)?,
+            machine_sockets: absolute_paths(&top, MACHINE_SOCKETS)?,
+            node_files: NodeFiles::Changed,
+            sanitizers: top.get("sanitizers").map_or(Ok(Policy::Fail), policy)?,
+            attached: None,
+            mentions_control: if source.contains(CONTROL_PROGRAM) { true.into() } else { OnceLock::new() },
+        };
+        let system = Self {
+            cluster,
+            setup,
+            test,
+            test_faults,
+            workload,
+            request_timeout: seconds(&top, "request-timeout", TIMEOUTS)?,
+            time_limit_s,
+            fault_interval,
+            longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
+            digest: digest.finish(),
         };
         system.check_faults_of_services(&top)?;
         let is_unused = |&(place, _): &(u32, _)| !system.faults().contains(&Kind::Custom(place));
@@ -285,78 +226,6 @@ impl System {
             Some((_, item)) => Err(item.mistake(format!("add \"{}\" to `faults`, or remove it", item.key))),
             None => Ok(system),
         }
-    }
-}
-
-impl Server {
-    /// Its faults that crash it without destroying synced data.
-    pub(crate) fn crashes(&self) -> impl Iterator<Item = Kind> {
-        self.faults.iter().copied().filter(|kind| matches!(kind, Kind::Kill | Kind::PowerLoss))
-    }
-
-    /// Whether the run must keep track of what the server has not synced.
-    pub(crate) fn can_lose_writes(&self) -> bool {
-        self.faults.iter().any(|kind| matches!(kind, Kind::PowerLoss | Kind::SyncError))
-    }
-
-    fn new(
-        id: u32,
-        role: &Table<'_>,
-        top: &Table<'_>,
-        scope: &Scope,
-        container: Option<Arc<Container>>,
-    ) -> Result<Self, Mistake> {
-        let run = match &container {
-            Some(container) => {
-                vec![main_command(container, role.get("run").unwrap_or(role.whole).line())]
-            }
-            None => scope.lines(role.require("run", "run = \"./server --listen {address}:8000\"")?)?,
-        };
-        Ok(Self { container, run, ..Self::without_command(id, role, top, scope)? })
-    }
-
-    fn without_command(id: u32, role: &Table<'_>, top: &Table<'_>, scope: &Scope) -> Result<Self, Mistake> {
-        let inherited = |key| role.get(key).or(top.get(key));
-        let file = |item: Item<'_>| {
-            let mut parts = Path::new(item.key).components().peekable();
-            if parts.peek().is_none()
-                || !parts.all(|part| matches!(part, Component::Normal(_)))
-                || item.key.contains('\0')
-            {
-                return Err(
-                    item.mistake("the name of a file must be a relative path inside the server's folder")
-                );
-            }
-            if item.entries().is_ok() {
-                return Err(item.mistake("a file name with a dot needs quotes, as in files.\"server.conf\""));
-            }
-            Ok((item.key.to_owned(), expand(item, &scope.variables)?))
-        };
-        let custom = top.entries("custom-faults")?;
-        if let Some(item) = custom.get(CUSTOM_FAULTS_MAX) {
-            return Err(item.mistake(format!("a system can have at most {CUSTOM_FAULTS_MAX} custom faults")));
-        }
-        let custom =
-            custom.into_iter().map(|item| Custom::new(item, scope)).collect::<Result<Vec<_>, _>>()?;
-        let timeout = |key| Ok(seconds(role, key, TIMEOUTS)?.unwrap_or(Duration::from_secs(10)));
-        Ok(Self {
-            id,
-            run: Vec::new(),
-            container: None,
-            service: None,
-            files: role.entries("files")?.into_iter().map(file).collect::<Result<_, _>>()?,
-            setup: role.get("setup").map(|item| scope.script(item)).transpose()?,
-            ready: role.get("ready").map(|item| scope.line(item)).transpose()?,
-            client: inherited("client")
-                .map(|item| scope.line(item))
-                .transpose()?
-                .filter(|it| !it.text.is_empty()),
-            faults: Kind::list(inherited("faults"), &custom)?,
-            custom,
-            restarts: role.get("restart").map_or(Ok(false), Item::boolean)?,
-            ready_timeout: timeout("ready-timeout")?,
-            stop_timeout: timeout("stop-timeout")?,
-        })
     }
 }
 
@@ -370,6 +239,16 @@ fn is_general(key: &str) -> bool {
 
 fn seconds(table: &Table<'_>, key: &str, range: RangeInclusive<f64>) -> Result<Option<Duration>, Mistake> {
     table.get(key).map(|item| item.number(range).map(Duration::from_secs_f64)).transpose()
+}
+
+fn limits(top: &Table<'_>) -> Result<Limits, Mistake> {
+    let read = |limit: Limit| top.get(limit.key()).map(|item| item.integer(1..=Limits::MIB_MAX)).transpose();
+    Ok(Limits {
+        output: read(Limit::Output)?,
+        memory: read(Limit::Memory)?,
+        disk: read(Limit::Disk)?,
+        room: Room::default(),
+    })
 }
 
 fn absolute_paths(table: &Table<'_>, key: &str) -> Result<Vec<PathBuf>, Mistake> {
@@ -444,14 +323,13 @@ const ROLE_KEYS: [&str; 14] = [
     "ready-timeout",
     "stop-timeout",
 ];
-pub(crate) const MACHINE_SOCKETS: &str = "machine-sockets";
 const TIMEOUTS: RangeInclusive<f64> = 0.001..=86_400.0;
-const CUSTOM_FAULTS_MAX: usize = 16;
 const SERVERS_MAX: u64 = 32;
-pub(crate) const SECONDS_MAX: u64 = 86_400;
 
 #[cfg(test)]
 mod tests {
+    use ovid_cluster::Server;
+
     use super::*;
 
     const TOP: &str = "workload = 'lin-kv'\nclient = 'client {name}'\n";
@@ -470,13 +348,14 @@ mod tests {
             each.all = '{index}'
             others.lines = '{address} '
             run = ['b {lines}', 'c {n1.address} {count}']";
-        let System { servers, options, .. } = System::parse(&format!("{TOP}{roles}"), Path::new("")).unwrap();
+        let System { cluster: Blueprint { servers, .. }, workload, .. } =
+            System::parse(&format!("{TOP}{roles}"), Path::new("")).unwrap();
         let words = |command: &Command| command.text.split_whitespace().collect::<Vec<_>>().join(" ");
         let commands: Vec<_> = servers.iter().flat_map(|server| &server.run).map(words).collect();
         let last = "c 127.0.10.1 3";
         assert_eq!(commands, ["a n1,1,2 127.0.10.2 127.0.10.3", "b 127.0.10.3", last, "b 127.0.10.2", last]);
         assert_eq!((&servers[0].faults[..], &servers[2].faults[..]), (&[][..], &[Kind::Kill][..]));
-        assert_eq!(options.run.nodes, [2, 3]);
+        assert_eq!(workload.unwrap().run.nodes, [2, 3]);
     }
 
     #[test]
@@ -490,6 +369,20 @@ mod tests {
         let system = System::parse(&format!("{TOP}{text}"), Path::new("")).unwrap();
         let values = |server: &Server| server.run[0].env.values().cloned().collect::<Vec<_>>().join(" ");
         assert_eq!(system.servers.iter().map(values).collect::<Vec<_>>(), ["n1 1 {old}1", "n2 12 {old}2"]);
+    }
+
+    #[test]
+    fn a_plain_suite_has_no_workload_and_no_choices() {
+        let suite = System::of_suite("pytest");
+        assert!(suite.workload.is_none());
+        assert_eq!(suite.choices(), Choices { requests: false, faults: false });
+        let choices = |text: &str| System::parse(text, Path::new("")).unwrap().choices();
+        assert_eq!(choices("test.run = 'a'"), Choices { requests: true, faults: false });
+        assert_eq!(
+            choices("faults = ['client-pause']\ntest.once = 'a'"),
+            Choices { requests: false, faults: true }
+        );
+        assert_eq!(choices("faults = ['kill']\nservers.run = 'a'\ntest.once = 'b'"), Choices::ALL);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use ovid_agent::text::printable;
-use ovid_maelstrom::history::Validity;
+use ovid_checkers::history::Validity;
 use ovid_maelstrom::results::html::escape;
 
 pub(crate) struct Report<'a> {

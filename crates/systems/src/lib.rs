@@ -1,66 +1,41 @@
-//! `ovid test`: runs a workload against unmodified servers that a TOML [`file`] describes.
+//! `ovid test`: tests the unmodified servers that a TOML [`file`] describes, or a plain suite.
 //!
-//! The user's clients are the nodes of a Maelstrom run, so seeds, shrinking and checkers are those of the
-//! crate `maelstrom`. A [`run`] passes lines between them and the [`cluster`], whose hosts are each a
-//! [`machine`] in the engine. Its [`tasks`] [`boot`] the servers, and carry out the [`injection`] of the
-//! planned [`faults`]. Beside or instead of a workload, they run the user's own [`commands`], and programs
-//! state [`properties`]. [`results`] and [`reports`] present the outcome, with its [`evidence`]. The runs
-//! of a [`search`] [`reuse`] the snapshots of earlier ones, which makes it cheap to try [`crash_points`].
-//! The tests of a [`suite`] are judged one by one. A server may be a [`container`] with an [`image`], and
-//! the services of a [`compose`] project are such servers. So are those that a test creates with [`docker`].
-//! A failure is [`saved`] as a test that outlasts edits of the program.
+//! This crate is a subject of [`ovid_search`]. It turns a file, its [`args`] and its [`folders`] into a
+//! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`], and [`watchers`] find their
+//! moments. A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that outlasts edits
+//! of the program, and is looked for again in one [`attempt`] after another. [`results`] and [`reports`]
+//! present the outcome, with the command for its [`replay`].
 
-mod aim;
 mod args;
-mod boot;
-mod certificates;
-mod cluster;
-mod commands;
-mod compose;
-mod container;
-mod control;
-mod crash_points;
-mod damage;
+mod attempt;
 mod debugging;
-mod docker;
 mod document;
 mod evidence;
+mod example;
 mod faults;
 mod file;
-mod folder;
-mod hosts;
-mod image;
-mod injection;
+mod folders;
 mod junit;
-mod machine;
 mod outline;
-mod properties;
-mod recovery;
 mod replay;
 mod reports;
 mod results;
-mod reuse;
 mod run;
 mod saved;
-mod search;
-mod server_folder;
-mod shell;
-mod signs;
-mod suite;
-mod tasks;
 mod template;
-mod tools;
+mod watchers;
 
 use std::hash::{Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::ensure;
+use ovid_checkers::history::Validity;
 use ovid_engine::FixedHasher;
-use ovid_maelstrom::history::Validity;
-use ovid_maelstrom::session::replay::digest_of_files;
+use ovid_images::image;
+use ovid_search::{Scratch, Shard, digest_of_files};
+use ovid_shell::parent;
 
-use self::args::Shard;
 pub use self::args::SystemArgs;
 use self::evidence::Gap;
 use self::reports::{Outcome, Plan, Summary};
@@ -73,14 +48,14 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
     let result = if let Some(flag) = args.debugging.flag() {
         debugging::test(args, flag).map(|()| Validity::Unknown)
     } else if args.init {
-        folder::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
+        example::init(files, args.example.as_deref(), &args.file).map(|()| Validity::Valid)
     } else if args.only_unpack {
         image::unpack_all(&args.images).map(|()| Validity::Valid)
     } else if args.only_outline {
         outline::print().map(|()| Validity::Valid)
     } else if args.only_build {
         let build = |system: file::System| {
-            suite::build(system.test.build.as_ref(), &folder::parent(&args.file).canonicalize()?)
+            ovid_suites::build(system.test.build.as_ref(), &parent(&args.file).canonicalize()?)
         };
         args.system().and_then(build).map(|()| Validity::Valid)
     } else {
@@ -93,7 +68,7 @@ pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCo
         })
     };
     // Status 1 must mean that the system is wrong.
-    Ok(ovid_maelstrom::results::exit_code(result.unwrap_or_else(|error| {
+    Ok(ovid_search::exit_code(result.unwrap_or_else(|error| {
         reports::tell_grader(args, &error);
         ovid_agent::text::print_note(&ovid_agent::text::printable(&format!("ovid: {error:#}"), "\n\t"));
         Validity::Unknown
@@ -106,37 +81,37 @@ fn with_session<T>(
     work: fn(&SystemArgs, &Session<'_>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     if args.for_grader {
-        ovid_maelstrom::session::hide_from_programs()?;
+        ovid_search::hide_from_programs()?;
     }
-    let system = args.system()?;
-    let (options, stop) = (args.options(&system), ovid_maelstrom::session::stop_on_signals()?);
-    let session = Session::new(&options, &system, &stop)?;
-    suite::prepare(&system.test, &folder::parent(&args.file).canonicalize()?, &session.scratch)?;
-    system.project.set(folder::image(args, &session.scratch)?).expect("a system has one session");
-    server_folder::attach(&system, args, &session.scratch)?;
-    container::binds::attach(&system, args, &session.scratch)?;
-    work(args, &session)
+    let (mut system, stop) = (args.system()?, ovid_search::stop_on_signals()?);
+    let (scratch, base) = (Scratch::new(&args.store)?, parent(&args.file).canonicalize()?);
+    ovid_suites::build(system.test.build.as_ref(), &base)?;
+    if let Some(suite) = &mut system.test.suite {
+        suite.prepare(&base, scratch.path())?;
+    }
+    let folders = folders::of(args, &system, scratch.path())?;
+    system.attach(folders)?;
+    work(args, &Session::new(args.settings(&system), &system, scratch, &stop)?)
 }
 
 /// Also publishes the outcome.
 fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validity> {
     let system = session.subject;
-    let Shard { index, count } = args.shard;
-    let seed_count = args.seed_count().saturating_sub(index).div_ceil(count) as usize;
-    ensure!(seed_count > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
-    let seed =
-        |place| args.seed.unwrap_or(1).wrapping_add(u64::from(index) + place as u64 * u64::from(count));
+    let (seeds, Shard { index, count }) = (args.search(), args.shard);
+    ensure!(seeds.own_count() > 0, "--shard {}/{count} has no seeds; raise --seeds", index + 1);
+    let summarise = |run: &Recording, crash_points| Summary::of(args, system, run, crash_points);
 
     let (checks, recurrence) = saved::check_all(args, session)?;
     let (mut summaries, mut runs, mut remarks) = (Vec::new(), None, Vec::new());
     if !args.saved.replaces_seeds()
-        && recurrence.as_ref().is_none_or(|it| search::continues_after(session, args, &it.run))
+        && recurrence.as_ref().is_none_or(|it| continues_after(session, args, &it.run))
     {
         let (all, recording, repeated) = if args.seed_count() == 1 {
             let (recording, repeated) = run_one(args, session, &mut remarks)?;
-            (vec![Summary::of(args, system, &recording)], recording, repeated)
+            (vec![summarise(&recording, recording.crash_points_tried)], recording, repeated)
         } else {
-            search::search(session, args, seed_count, seed)?
+            let found = session.search(&seeds, summarise, |run| continues_after(session, args, run))?;
+            (found.summaries, found.shown, found.repeated)
         };
         summaries = all;
         runs = Some((recording, repeated));
@@ -149,12 +124,11 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     if let Some((recording, repeated)) = runs.as_mut().filter(|(it, _)| it.validity == Validity::Invalid) {
         remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), &checks)?);
     } else if let Some(saved::Recurrence { run, repeated, remark }) = recurrence {
-        summaries.push(Summary::of(args, system, &run));
+        summaries.push(summarise(&run, run.crash_points_tried));
         remarks.push(remark);
         runs = Some((run, repeated));
     }
-    let mut outcome = Outcome::new(args, plan(args, session), summaries, checks);
-    outcome.images = system.images.digests();
+    let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks);
     if let Some((recording, repeated)) = &runs
         && (args.seed_count() == 1 || args.syscall_log || recording.validity != Validity::Valid)
     {
@@ -166,6 +140,13 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     Ok(outcome.validity())
 }
 
+/// Whether more seeds follow a failure. Only they can show how often a test fails, and whether others do.
+fn continues_after(session: &Session<'_>, args: &SystemArgs, run: &Recording) -> bool {
+    let has_tests = !run.evidence.tests.is_empty()
+        || session.subject.test.suite.as_ref().is_some_and(|it| !it.is_implied);
+    run.validity == Validity::Invalid && has_tests && !args.fail_fast && !session.is_stopped()
+}
+
 /// Returns the run that the flags name, and its rerun.
 fn run_one(
     args: &SystemArgs,
@@ -175,8 +156,9 @@ fn run_one(
     let case = saved::chosen_case(args, session)?;
     let (mut recording, repeated) =
         if args.for_grader { (session.run_once(&case)?, None) } else { session.run_twice(&case)? };
-    let mut difference = replay::difference(args, session.subject, &recording);
-    if recording.evidence.crash_points_tried == 0 && args.crash_point.is_some() {
+    let mut difference = replay::difference(args, session.subject, &recording)
+        .map(|why| why + &saved::advice(args, session.subject).unwrap_or_default());
+    if recording.crash_points_tried == 0 && args.crash_point.is_some() {
         difference.get_or_insert_with(|| "The run has not reached the point of --crash-point.".to_owned());
     }
     // A violation counts in any run.
@@ -195,7 +177,7 @@ fn plan(args: &SystemArgs, session: &Session<'_>) -> Plan {
     (system.digest, case.time_limit_s, format!("{:?}", case.selection)).hash(&mut hasher);
     case.holds.inspect(|count| count.hash(&mut hasher));
     system.image_ids().iter().for_each(|id| id.hash(&mut hasher));
-    if let Some(servers) = system.server_folder.get() {
+    if let Some(servers) = &system.folders().server_folder {
         digest_of_files(servers.image.first_files().iter().map(PathBuf::as_path)).hash(&mut hasher);
     }
     Plan {

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use ovid_agent::sorted::SortedSet;
-use ovid_maelstrom::session::recording::{Case, earlier_transcript};
-use ovid_maelstrom::session::replay::{RunHash, digest_of_files, quoted};
+use ovid_cluster::inherited_variables;
+use ovid_search::{Case, RunHash, digest_of_files, earlier_transcript};
+use ovid_shell::quoted;
 
 use crate::args::SystemArgs;
+use crate::attempt::Attempt;
 use crate::file::System;
-use crate::machine::inherited_variables;
 use crate::run::Recording;
-use crate::saved::{self, Attempt};
 
 /// The whole command.
 pub(crate) fn of(args: &SystemArgs, system: &System, recording: &Recording) -> String {
@@ -44,11 +44,10 @@ pub(crate) fn flags(system: &System, case: &Case) -> Vec<String> {
 
 /// How a case differs from the plain run of its seed, as flags with their values.
 fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str, String)> {
-    let time_limit_s = Some(case.time_limit_s).filter(|it| *it != system.options.time_limit_s());
-    let point = case.crash_point.filter(|_| case.selection.keeps_fault(crate::faults::CHOSEN_CRASH));
+    let time_limit_s = Some(case.time_limit_s).filter(|it| *it != system.time_limit_s);
     let flags = [
         ("--time-limit", time_limit_s.map(|it| it.to_string())),
-        ("--crash-point", point.map(|it| it.to_string())),
+        ("--crash-point", case.kept_crash_point().map(|it| it.to_string())),
         ("--only-faults", case.selection.faults.as_ref().map(ToString::to_string)),
         ("--holds", case.holds.map(|it| it.to_string())),
         ("--only-requests", case.selection.requests.as_ref().map(ToString::to_string)),
@@ -57,11 +56,11 @@ fn variation(system: &System, case: &Case) -> impl Iterator<Item = (&'static str
 }
 
 pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
-    let mut files = system.project.get().expect("the session has begun").1.first_files();
-    files.extend(system.server_folder.get().into_iter().flat_map(|it| it.image.first_files()));
+    let mut files = system.folders().image.first_files();
+    files.extend(system.folders().server_folder.iter().flat_map(|it| it.image.first_files()));
     let words: SortedSet<_> =
         system.texts().flat_map(|text| text.split([' ', '\n', '\'', '"', ';'])).collect();
-    let programs: Vec<_> = words.into_iter().filter_map(crate::shell::in_path).collect();
+    let programs: Vec<_> = words.into_iter().filter_map(ovid_shell::in_path).collect();
     let files = digest_of_files(files.iter().map(PathBuf::as_path)) ^ system.digest;
     let (hash, images) =
         (RunHash::new(recording.hash, files, &programs, &inherited_variables()), system.images.digests());
@@ -71,8 +70,7 @@ pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
 /// Says why a run is not that of `--hash`, unless it is.
 pub(crate) fn difference(args: &SystemArgs, system: &System, recording: &Recording) -> Option<String> {
     let expected = args.hash.as_ref().filter(|_| recording.is_complete)?;
-    let difference = hash_of(system, recording).difference_from(expected)?;
-    Some(difference + &saved::advice(args, system).unwrap_or_default())
+    hash_of(system, recording).difference_from(expected)
 }
 
 /// The first line of a transcript, by which a replay finds it.

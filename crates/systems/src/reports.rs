@@ -7,36 +7,38 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use ovid_agent::sorted::{SortedMap, SortedSet};
-use ovid_agent::text::{listed, print_result, printable};
-use ovid_maelstrom::history::Validity;
-use ovid_maelstrom::results::report::{plural, table, verdict_word};
-use ovid_maelstrom::session::recording::leak_notes;
+use ovid_agent::text::{listed, plural, print_result, printable};
+use ovid_checkers::history::Validity;
+use ovid_cluster::properties::{self, Total};
+use ovid_images::image::Digests;
+use ovid_search::{Choices, Shard, leak_notes, table, verdict_word};
+use ovid_suites::totals::{self, Sample, Verdict};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::args::{Shard, SystemArgs};
+use crate::args::SystemArgs;
 use crate::evidence::{Evidence, Gap};
 use crate::file::System;
-use crate::image::Digests;
 use crate::junit::{self, Status};
-use crate::properties::{self, Total};
 use crate::results::Shown;
 use crate::run::Recording;
 use crate::saved::Check;
-use crate::suite::totals::{self, Sample, Verdict};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Outcome {
     file: String,
     plan: Plan,
     shard: Shard,
+    /// What the system lets a search vary. Older reports speak of everything.
+    #[serde(default = "all_choices")]
+    choices: Choices,
     #[serde(rename = "seeds")]
     summaries: Vec<Summary>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     saved: Vec<Check>,
     pub(crate) shown: Option<Shown>,
     #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
-    pub(crate) images: SortedMap<String, Digests>,
+    images: SortedMap<String, Digests>,
 }
 
 /// What all shards of one test have in common.
@@ -79,9 +81,9 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn of(args: &SystemArgs, system: &System, run: &Recording) -> Self {
+    pub(crate) fn of(args: &SystemArgs, system: &System, run: &Recording, crash_points_tried: usize) -> Self {
         let mut evidence = run.evidence.clone();
-        evidence.crash_points = Vec::new();
+        evidence.crash_points_tried = crash_points_tried;
         evidence.gap.take_if(|_| run.validity != Validity::Valid);
         let has_passed = run.validity == Validity::Valid;
         Self {
@@ -125,7 +127,7 @@ pub(crate) fn tell_grader(args: &SystemArgs, error: &anyhow::Error) {
     if let Some(path) = args.json.as_ref().filter(|_| args.for_grader) {
         let report = json!({
             "error": format!("{error:#}"),
-            "build_failed": error.is::<crate::suite::BuildFailure>(),
+            "build_failed": error.is::<ovid_suites::BuildFailure>(),
             "start_failed": matches!(error.downcast_ref(), Some(ovid_engine::Error::Start(_))),
         });
         let _ = fs::write(path, report.to_string());
@@ -134,7 +136,13 @@ pub(crate) fn tell_grader(args: &SystemArgs, error: &anyhow::Error) {
 
 impl Outcome {
     /// A seed stays valid only if its evidence has no gap. One seed may miss the faults, but not all.
-    pub(crate) fn new(args: &SystemArgs, plan: Plan, mut summaries: Vec<Summary>, saved: Vec<Check>) -> Self {
+    pub(crate) fn new(
+        args: &SystemArgs,
+        system: &System,
+        plan: Plan,
+        mut summaries: Vec<Summary>,
+        saved: Vec<Check>,
+    ) -> Self {
         let lacks_faults =
             !plan.faults.is_empty() && summaries.iter().all(|it| it.evidence.faults_hit.is_empty());
         for summary in summaries.iter_mut().filter(|summary| summary.valid == Validity::Valid) {
@@ -148,10 +156,11 @@ impl Outcome {
             file: args.title(),
             plan,
             shard: args.shard,
+            choices: system.choices(),
             summaries,
             saved,
             shown: None,
-            images: SortedMap::new(),
+            images: system.images.digests(),
         }
     }
 
@@ -198,7 +207,7 @@ impl Outcome {
             }
         }
         all.summaries.sort_by_key(|summary| summary.seed);
-        Ok(Self { shard: Shard { index: 0, count: 1 }, ..all })
+        Ok(Self { shard: Shard::ONLY, ..all })
     }
 
     pub(crate) fn validity(&self) -> Validity {
@@ -344,15 +353,7 @@ impl Outcome {
             }
             Some(shown) if self.validity() != Validity::Valid => return vec![shown.text.clone()],
             Some(shown) => vec![shown.text.clone()],
-            None => vec![format!(
-                "{}: {} of {}, with {} and {} in {:.0} virtual seconds",
-                verdict_word(self.validity()),
-                plural(count, "seed"),
-                self.file,
-                plural(self.summaries.iter().map(|summary| summary.requests).sum(), "request"),
-                plural(self.summaries.iter().flat_map(|it| it.evidence.faults_hit.values()).sum(), "fault"),
-                self.summaries.iter().map(|summary| summary.virtual_seconds).sum::<f64>()
-            )],
+            None => vec![self.headline()],
         };
         lines.extend(self.gaps().iter().map(|gap| format!("- {gap}")));
         lines.extend(self.evidence_table());
@@ -364,6 +365,21 @@ impl Outcome {
         let first = first.filter(|(_, text)| !lines[0].contains(*text));
         lines.extend(first.map(|(seed, text)| format!("Note on seed {seed}: {text}")));
         [lines, notes, self.leaks()].concat()
+    }
+
+    fn headline(&self) -> String {
+        let all = || self.summaries.iter();
+        let requests = all().map(|summary| summary.requests).sum();
+        let faults = all().flat_map(|summary| summary.evidence.faults_hit.values()).sum();
+        let choices = self.choices.describe(requests, faults).map(|it| format!(" with {it}"));
+        format!(
+            "{}: {} of {},{} in {:.0} virtual seconds",
+            verdict_word(self.validity()),
+            plural(self.summaries.len(), "seed"),
+            self.file,
+            choices.unwrap_or_default(),
+            all().map(|summary| summary.virtual_seconds).sum::<f64>()
+        )
     }
 
     /// The report of a single run has its own notes.
@@ -378,13 +394,14 @@ impl Outcome {
         let faults = self.plan.faults.iter().map(|kind| format!("{} {kind}", hits(kind))).collect::<Vec<_>>();
         let sum = |bytes: fn(&Evidence) -> u64| all().map(bytes).sum::<u64>();
         let (sent, received) = (sum(|it| it.bytes_to_servers), sum(|it| it.bytes_from_servers));
-        let mut rows = vec![
-            (
-                "faults that hit a running server",
-                if faults.is_empty() { "none".to_owned() } else { faults.join(", ") },
-            ),
-            ("the clients' traffic", format!("{sent} bytes to the servers, {received} from them")),
-        ];
+        let mut rows = Vec::new();
+        if self.choices.faults {
+            let faults = if faults.is_empty() { "none".to_owned() } else { faults.join(", ") };
+            rows.push(("faults that hit a running server", faults));
+        }
+        if self.choices.requests {
+            rows.push(("the clients' traffic", format!("{sent} bytes to the servers, {received} from them")));
+        }
         let actions: SortedSet<_> = all().flat_map(|it| it.controls.keys()).collect();
         let uses = |action| all().filter_map(|it| it.controls.get(action)).sum::<usize>();
         for (title, is_docker) in [("actions of ovid-control", false), ("actions of docker", true)] {
@@ -439,6 +456,10 @@ impl Outcome {
         };
         junit::Case { name: format!("seed {seed}"), status: (*valid).into(), message, details }
     }
+}
+
+fn all_choices() -> Choices {
+    Choices::ALL
 }
 
 fn junit_of_test(test: &totals::Total<'_>) -> junit::Case {

@@ -1,25 +1,27 @@
 //! Writes the results folder of the run that is shown, with the page that opens on its failure.
 
+mod scene;
+
 use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
+use ovid_agent::text::plural;
 use ovid_agent::time::Time;
+use ovid_checkers::history::Validity;
+use ovid_maelstrom::results::files::{self, Faults};
+use ovid_maelstrom::results::report::total;
+use ovid_maelstrom::run::{FinalReads, Run};
+use ovid_maelstrom::workload::Tally;
+use ovid_search::{Report, Results, repeatability};
 use ovid_trace::{Event, Trace};
 use serde::{Deserialize, Serialize};
 
+use self::scene::Scene;
 use crate::args::SystemArgs;
-use crate::commands::COMMANDS;
+use crate::file::System;
 use crate::replay;
-use crate::run::{Recording, Session};
-use crate::signs::Scene;
-use ovid_maelstrom::history::Validity;
-use ovid_maelstrom::results::report::{Report, plural, total};
-use ovid_maelstrom::results::store::Observer as _;
-use ovid_maelstrom::results::store::Store;
-use ovid_maelstrom::run::{FinalReads, Run};
-use ovid_maelstrom::session::recording::repeatability;
-use ovid_maelstrom::workload::Tally;
+use crate::run::{COMMANDS, Recording, Session, review};
 
 /// The run that is shown: the failure, or the only seed.
 #[derive(Serialize, Deserialize)]
@@ -48,19 +50,20 @@ pub(crate) fn write(
     remarks: impl Iterator<Item = String>,
     gaps: &[String],
 ) -> anyhow::Result<Shown> {
-    let mut run = session.new_run(&recording.case, false);
     let describe = |(at, text): (Time, &str)| {
         Some(format!("{:7.3} s  {}", at.since(Time::ZERO).as_secs_f64(), text.strip_prefix("fault ")?))
     };
-    let faults: Vec<_> = recording.replay(&mut run).into_iter().filter_map(describe).collect();
-    let report = report(args, session, &run, recording, gaps);
-    let mut lines = vec![report.verdict(&run)];
+    let faults: Vec<_> = recording.tape.observations().filter_map(describe).collect();
+    let (mut report, run) = review(session.subject, recording);
+    reword(&mut report, args, session.subject, recording, gaps);
+    let mut lines = vec![report.verdict()];
     lines.extend((!faults.is_empty()).then(|| format!("\nFaults:\n  {}", faults.join("\n  "))));
     lines.extend(failed_calls(session, recording)?.map(|calls| format!("\n{calls}")));
     let different_call = session.first_different_call(recording, repeated)?;
     let explanation = lines.join("\n");
 
-    let mut store = Store::create(session.options)?;
+    let title = session.subject.workload.as_ref().map_or("test".to_owned(), |it| it.workload.title());
+    let mut store = Results::create(&args.store, &title)?;
     let (results, command) =
         (store.folder().to_owned(), replay::command(args, session.subject, &recording.case));
     let replay = replay::of(args, session.subject, recording);
@@ -68,26 +71,28 @@ pub(crate) fn write(
         store.set_replay_command(&replay);
     }
     let mut events = collect_files(&recording.folder, &results)?;
-    for event in &events {
-        store.event(event);
-    }
-    store.write(&run, &report)?;
+
+    store.finish(&report)?;
+    files::write(&results, run.as_ref(), &report, &Faults::of(&events))?;
     write_digests(session, &results).context("cannot write images.json")?;
     recording.write_transcript(&results, &replay::header(&command, recording.hash))?;
-    Scene { system: session.subject, run: &run, signs: &recording.evidence.signs, events: &mut events }
-        .mark(&report, &explanation);
+    Scene {
+        system: session.subject,
+        workload: run.as_ref(),
+        signs: &recording.evidence.signs,
+        events: &mut events,
+    }
+    .mark(&report, &explanation);
     let name = if report.validity == Validity::Valid { "messages.html" } else { "failure.html" };
     let page = store.write_page(name, Trace::new(events), &report)?;
 
     lines.extend(report.remarks.iter().map(|remark| format!("\nNote: {remark}")));
-    let (Tally { ok, asked, .. }, seconds) = (total(&run), recording.seconds());
-    let counts = [
-        session.subject.has_workload().then(|| format!("{ok} of {asked} requests succeeded")),
-        session.subject.has_test().then(|| format!("{} ran", plural(recording.evidence.commands, "command"))),
-    ];
-    let counts: Vec<_> = counts.into_iter().flatten().collect();
-    lines.push(format!("\n{} in {seconds:.1} virtual seconds.", counts.join(" and ")));
-    lines.extend(run.final_reads().and_then(|reads| describe_final_reads(reads, report.validity)));
+    lines.push(describe_load(session.subject, recording, run.as_ref()));
+    lines.extend(
+        run.as_ref()
+            .and_then(Run::final_reads)
+            .and_then(|reads| describe_final_reads(reads, report.validity)),
+    );
     lines.extend(remarks);
     lines.push(format!("Messages and logs: {}", page.display()));
     if args.syscall_log {
@@ -121,15 +126,9 @@ fn write_digests(session: &Session<'_>, results: &Path) -> std::io::Result<()> {
     fs::write(results.join("images.json"), format!("{:#}\n", serde_json::json!(images)))
 }
 
-fn report(
-    args: &SystemArgs,
-    session: &Session<'_>,
-    run: &Run,
-    recording: &Recording,
-    gaps: &[String],
-) -> Report {
-    let mut report = session.report(run, recording);
-    if !recording.is_complete && report.validity != Validity::Invalid && run.trouble().is_none() {
+/// Puts a report into the terms of the system.
+fn reword(report: &mut Report, args: &SystemArgs, system: &System, recording: &Recording, gaps: &[String]) {
+    if !recording.is_complete && report.validity != Validity::Invalid && report.trouble.is_none() {
         // They would only say that the run has not reached its end.
         report.findings.clear();
     }
@@ -138,15 +137,16 @@ fn report(
             report.doubt(gap.clone());
         }
     }
-    let count = session.subject.servers.len() - session.subject.containers.spares.len();
+    let count = system.servers.len() - system.containers.spares.len();
     let servers = plural(count, "server");
-    let subject =
-        if session.subject.has_workload() { session.options.workload.title() } else { "the test".to_owned() };
+    let subject = system.workload.as_ref().map_or("the test".to_owned(), |it| it.workload.title());
     let place = if count == 0 { String::new() } else { format!(" on {servers}") };
     report.title = format!("{subject}{place} of {}", args.title());
     // The run names a client after its server.
-    for finding in
-        report.findings.iter_mut().filter(|it| it.what.starts_with('n') && Some(&*it.what) == run.trouble())
+    for finding in report
+        .findings
+        .iter_mut()
+        .filter(|it| it.what.starts_with('n') && Some(&it.what) == report.trouble.as_ref())
     {
         finding.what.insert_str(0, "The client of ");
     }
@@ -155,7 +155,6 @@ fn report(
     {
         first.what += "\nA client must answer requests. To run a script under faults, name it under [test].";
     }
-    report
 }
 
 /// The last failed system calls of the program that has kept the system from starting, if one has.
@@ -163,11 +162,21 @@ fn failed_calls(session: &Session<'_>, recording: &Recording) -> anyhow::Result<
     if recording.evidence.has_started || !recording.is_complete {
         return Ok(None);
     }
-    if session.options.output.logs_calls {
+    if session.settings.logs_calls {
         return Ok(recording.evidence.failed_calls.clone());
     }
     let logged = session.repeat_with_log(&recording.case)?;
     Ok(logged.and_then(|logged| logged.evidence.failed_calls.clone()))
+}
+
+fn describe_load(system: &System, recording: &Recording, run: Option<&Run>) -> String {
+    let (seconds, commands) = (recording.seconds(), plural(recording.evidence.commands, "command"));
+    let counts = [
+        run.map(total).map(|Tally { ok, asked, .. }| format!("{ok} of {asked} requests succeeded")),
+        system.has_test().then(|| format!("{commands} ran")),
+    ];
+    let counts: Vec<_> = counts.into_iter().flatten().collect();
+    format!("\n{} in {seconds:.1} virtual seconds.", counts.join(" and "))
 }
 
 fn describe_final_reads(reads: FinalReads, validity: Validity) -> Option<String> {

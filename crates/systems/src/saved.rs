@@ -1,10 +1,10 @@
 //! Keeps a failure as a test. docs/build/regressions.md is the manual.
 //!
-//! A seed names a run of one program only. So a run leaves a [`trail`] of its hosts' steps, and a [`failure`]
-//! describes each of its faults by a [`trigger`]: the steps that the fault has followed. A hold is described
-//! by its line in the [`source`]. [`saving`] writes it in a [`format`](mod@format) for people, into a
-//! [`folder`] of the user's. Later commands [`search`] around it: each [`attempt`] injects the faults after
-//! similar steps, in another way. The result is a [`check`].
+//! A seed names a run of one program only. So a run leaves a [trail](crate::watchers::trail) of its hosts'
+//! steps, and a [`failure`] describes each of its faults by a [trigger](crate::watchers::trigger): the steps
+//! that the fault has followed. A hold is described by its line in the [`source`]. [`saving`] writes it in a
+//! [`format`](mod@format) for people, into a [`folder`] of the user's. Later commands [`search`] around it:
+//! each [`attempt`] injects the faults after similar steps, in another way. The result is a [`check`].
 //!
 //! **Invariants.**
 //! - An attempt depends only on the files and on its number, so one command repeats it.
@@ -20,74 +20,30 @@ mod format;
 mod saving;
 mod search;
 mod source;
-mod trail;
-mod trigger;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use clap::{Args, ValueEnum};
 use ovid_agent::text::print_note;
-use ovid_maelstrom::session::recording::Case;
-use ovid_maelstrom::session::replay::quoted;
+use ovid_search::Case;
+use ovid_shell::quoted;
 
-pub(crate) use self::attempt::{Attempt, Start};
 pub(crate) use self::check::Check;
-pub(crate) use self::failure::{Failure, SavedFault};
+pub(crate) use self::failure::Failure;
 pub(crate) use self::folder::FOLDER;
 pub(crate) use self::saving::shrink_and_save;
 pub(crate) use self::search::search_around;
-pub(crate) use self::trail::Trail;
 use crate::args::SystemArgs;
+use crate::args::saved::{ALL_ATTEMPTS, Mode};
 use crate::file::System;
 use crate::replay;
 use crate::run::{Recording, Session};
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct SavedArgs {
-    /// What a search does with the folder ovid-regressions beside FILE [default: on, but a failure that is
-    /// saved without this flag is provisional]
-    #[arg(long = "saved-failures", value_name = "MODE", env = "OVID_SAVED_FAILURES", hide_env_values = true)]
-    #[arg(value_enum)]
-    mode: Option<Mode>,
-    /// Instead of seeds, run only this saved failure, or those in this folder
-    #[arg(id = "saved", long, value_name = "PATH", conflicts_with_all = OTHER_RUNS)]
-    pub(crate) path: Option<PathBuf>,
-    /// The number of runs around a saved failure whose seed no longer fails [default: as in its file]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=ATTEMPTS_MAX))]
-    attempts: Option<u64>,
-    /// Repeat only this run around the failure of --saved. A search prints this flag
-    #[arg(long, value_name = "NUMBER", group = "one_run", requires = "saved", conflicts_with = "attempts")]
-    #[arg(conflicts_with_all = OTHER_RUNS, value_parser = clap::value_parser!(u64).range(..=ATTEMPTS_MAX))]
-    attempt: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Mode {
-    /// Run the saved failures first, and save a new one
-    On,
-    /// Run them, but save none
-    ReadOnly,
-    /// Neither run nor save any
-    Off,
-}
 
 /// A run in which a saved failure has failed again.
 pub(crate) struct Recurrence {
     pub(crate) run: Recording,
     pub(crate) repeated: Option<Recording>,
     pub(crate) remark: String,
-}
-
-impl SavedArgs {
-    pub(crate) fn replaces_seeds(&self) -> bool {
-        self.path.is_some() && self.attempt.is_none()
-    }
-
-    /// Why a single run proves nothing although it has passed.
-    pub(crate) fn doubt(&self) -> Option<String> {
-        self.attempt.map(|_| format!("One attempt cannot show that a failure is fixed.{ALL_ATTEMPTS}"))
-    }
 }
 
 /// Runs the saved failures that the flags ask for. Also returns the first that has failed.
@@ -214,19 +170,3 @@ fn check_one(
         }
     }
 }
-
-/// The flags that cannot go with `--saved`.
-const OTHER_RUNS: [&str; 10] = [
-    "init",
-    "merge",
-    "seed",
-    "seeds",
-    "shard",
-    "shrink_limit",
-    "only_requests",
-    "only_faults",
-    "crash_point",
-    "for_grader",
-];
-const ATTEMPTS_MAX: u64 = 100_000;
-const ALL_ATTEMPTS: &str = " Without --attempt and --hash, the command searches around the saved failure.";

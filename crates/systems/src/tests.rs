@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
+use ovid_checkers::history::Validity;
+use ovid_maelstrom::results::report;
+use ovid_maelstrom::run::{Input, Output, Phase, Run, Settings};
+use ovid_search::{Entry, Report, Selection};
 use serde_json::{Map, Value, json};
 
 use crate::file::System;
-use ovid_maelstrom::history::Validity;
-use ovid_maelstrom::results::report::Report;
-use ovid_maelstrom::run::{Input, Output, Phase, Run, Selection};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Bug {
@@ -142,8 +143,10 @@ fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
         System::parse(&format!("client = 'c'\n{settings}\n[servers]\nrun = 's'\ncount = 2"), "".as_ref())
             .unwrap();
     let has_registers = settings.contains("rw-register");
-    let settings = system.options.settings(seed);
-    let mut run = Run::new(settings.clone(), system.options.workload.load(&settings));
+    let options = system.workload.as_ref().unwrap();
+    let settings =
+        Settings { time_limit: Duration::from_secs(system.time_limit_s), ..options.settings(seed) };
+    let mut run = Run::new(settings.clone(), options.workload.load(&settings));
     run.select(Selection::default());
     run.make_thorough(system.progress_timeout, None);
     let (lists, writes) = (Lists::new(), Vec::new());
@@ -153,7 +156,7 @@ fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
     while run.phase() != Phase::Over {
         if let Some((_, has_ended)) = faults.front().copied().filter(|&(due, _)| due <= now) {
             faults.pop_front();
-            run.note_fault(has_ended);
+            run.apply(now, &Entry::Fault { has_ended });
             if has_ended {
                 store.restart(now);
             }
@@ -184,7 +187,7 @@ fn test(settings: &str, bug: Bug, seed: u64) -> (Report, u32) {
         let due = [run.deadline(), requests.front().map(|it| it.0), faults.front().map(|it| it.0)];
         now = due.into_iter().flatten().fold(now + Duration::from_secs(1), Time::min).max(now);
     }
-    (Report::of(&run, &system.options, Duration::ZERO), run.final_reads().map_or(0, |reads| reads.rounds))
+    (report::of(&run, options, Duration::ZERO), run.final_reads().map_or(0, |reads| reads.rounds))
 }
 
 /// Checks that at least `count` of five seeds give this result.

@@ -11,14 +11,15 @@ use anyhow::{anyhow, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::rng::Probability;
 use ovid_agent::sorted::SortedSet;
+use ovid_checkers::history::Model;
+use ovid_checkers::workloads::SEARCH_LIMIT;
+use ovid_search::{Numbers, Selection};
 
-use crate::checkers::SEARCH_LIMIT;
-use crate::history::Model;
 use crate::message::Party;
 use crate::nemesis::Fault;
 use crate::network::{Conditions, Distribution, Latency};
-use crate::options::{self, Options, Output, Search, TopologyName, Workload, WorkloadName};
-use crate::run::{Numbers, Selection, Settings};
+use crate::options::{self, Options, Output, TopologyName, Workload, WorkloadName};
+use crate::run::Settings;
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
@@ -81,15 +82,15 @@ pub struct TestArgs {
     #[arg(long, alias = "consistency-model", value_name = "MODEL", default_value = "strict-serializable")]
     pub(super) consistency_models: Model,
     /// The number of keys in use at a time, for transactions and kafka
-    #[arg(long, value_name = "COUNT", default_value_t = Workload::default().key_count)]
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).key_count)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) key_count: u16,
     /// The maximum number of steps per transaction
-    #[arg(long, value_name = "COUNT", default_value_t = Workload::default().max_txn_length)]
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).max_txn_length)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub(super) max_txn_length: u64,
     /// The number of writes to a key before a new key replaces it, for transactions and kafka
-    #[arg(long, value_name = "COUNT", default_value_t = Workload::default().max_writes_per_key)]
+    #[arg(long, value_name = "COUNT", default_value_t = Workload::new(WorkloadName::LinKv).max_writes_per_key)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) max_writes_per_key: u64,
     /// The number of steps after which the search for a valid order gives up, for lin-kv (per key) and
@@ -98,7 +99,7 @@ pub struct TestArgs {
     pub(super) search_limit: u64,
     /// Whether a report of Go's race detector or of a sanitizer fails the run, or is only noted
     #[arg(long, value_name = "EFFECT", default_value = "fail")]
-    pub(super) sanitizers: crate::results::sanitizers::Policy,
+    pub(super) sanitizers: ovid_checkers::sanitizers::Policy,
     /// Print the standard error of the nodes
     #[arg(long)]
     pub(super) log_stderr: bool,
@@ -131,7 +132,7 @@ pub struct TestArgs {
     #[command(flatten)]
     pub(super) stepping: VirtualTimeArgs,
     #[command(flatten)]
-    pub(super) debugging: crate::session::debugging::DebugArgs,
+    pub(super) debugging: ovid_search::DebugArgs,
 }
 
 #[derive(Debug, Args)]
@@ -159,7 +160,7 @@ pub(super) struct VirtualTimeArgs {
     pub(super) holds: Option<u64>,
     /// The hash of the run to repeat. A run with another hash says why, and is not valid
     #[arg(long, requires = "virtual_time", requires = "seed", conflicts_with = "test_count")]
-    pub(super) hash: Option<crate::session::replay::RunHash>,
+    pub(super) hash: Option<ovid_search::RunHash>,
     /// Preempt a thread by the real clock when it has computed for this many seconds without a system call
     #[arg(long, value_name = "SECONDS", default_value_t = 10, requires = "virtual_time")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -190,13 +191,10 @@ impl TestArgs {
             .availability
             .as_ref()
             .map(|text| options::availability(text).map_err(|why| anyhow!("--availability {text}: {why}")));
-        let stepping = &self.stepping;
-        let is_replay = self.seed.is_some() && self.test_count == 1;
-        let shrink_limit_s = stepping.shrink_limit.unwrap_or(if is_replay { 0 } else { 30 });
         Ok(Options {
             run: self.settings(0)?,
             workload: Workload {
-                name: Some(self.workload),
+                name: self.workload,
                 topology: self.topology,
                 model: self.consistency_models,
                 key_count: self.key_count,
@@ -206,28 +204,37 @@ impl TestArgs {
                 availability: availability.transpose()?,
                 is_system: false,
             },
-            search: Search {
-                jobs: stepping.jobs,
-                has_several_seeds: self.test_count > 1,
-                shrink_limit: Duration::from_secs(shrink_limit_s.into()),
-                selection: Selection {
-                    requests: stepping.only_requests.clone(),
-                    faults: stepping.only_faults.clone(),
-                },
-                holds: stepping.holds,
-            },
+            has_several_seeds: self.test_count > 1,
             output: Output {
                 store: self.store.clone(),
                 logs: self.for_grader.clone(),
                 has_trace: !self.no_trace,
                 trace_file: self.trace_file.clone(),
-                logs_calls: stepping.syscall_log,
                 shows_errors: self.log_stderr,
                 shows_sends: self.log_net_send,
                 shows_receives: self.log_net_recv,
                 remarks: self.typographic_dash_warnings().collect(),
             },
         })
+    }
+
+    pub(super) fn search(&self) -> ovid_search::Settings {
+        let stepping = &self.stepping;
+        let is_replay = self.seed.is_some() && self.test_count == 1;
+        let shrink_limit_s = stepping.shrink_limit.unwrap_or(if is_replay { 0 } else { 30 });
+        ovid_search::Settings {
+            store: self.store.clone(),
+            jobs: stepping.jobs,
+            time_limit_s: self.time_limit,
+            selection: Selection {
+                requests: stepping.only_requests.clone(),
+                faults: stepping.only_faults.clone(),
+            },
+            holds: stepping.holds,
+            shrink_limit: Duration::from_secs(shrink_limit_s.into()),
+            logs_calls: stepping.syscall_log,
+            logs_progress: false,
+        }
     }
 
     pub(super) fn settings(&self, seed: u64) -> anyhow::Result<Settings> {

@@ -6,15 +6,15 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, ValueEnum};
-use ovid_agent::text::{print_result, printable};
+use ovid_agent::text::{plural, print_result, printable};
+use ovid_checkers::history::{Finding, Model, TransactionKind, Validity, Verdict};
+use ovid_checkers::jepsen::check::{Check, Checker, NO_KAFKA};
+use ovid_checkers::jepsen::events::{self, History};
+use ovid_checkers::workloads::SEARCH_LIMIT;
+use ovid_search::{describe_findings, figure_rows, table, verdict_word};
 use serde_json::{Value, json};
 
-use crate::checkers::SEARCH_LIMIT;
-use crate::history::{Finding, Model, TransactionKind, Validity, Verdict};
-use crate::jepsen::check::{Check, Checker, NO_KAFKA};
-use crate::jepsen::events::{self, History};
 use crate::options::WorkloadName;
-use crate::results::report::{describe_findings, figure_rows, plural, table, verdict_word};
 
 #[derive(Debug, Args)]
 pub struct CheckArgs {

@@ -3,10 +3,9 @@
 
 use clojure_reader::edn::Edn;
 use ovid_agent::sorted::SortedMap;
+use ovid_checkers::history::{JepsenOperation, Outcome};
+use ovid_checkers::jepsen::edn;
 use serde_json::{Value, json};
-
-use crate::history::{JepsenOperation, Outcome};
-use crate::jepsen::edn;
 
 /// `results` is the content of `results.json`.
 pub(super) fn text(results: &Value, operations: &[JepsenOperation]) -> String {

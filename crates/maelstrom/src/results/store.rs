@@ -1,39 +1,37 @@
 //! Writes the results folder of a run: verdict, history, message trace, logs and pages. [`Store`] also
 //! draws the progress bar, since it already receives all events of the run.
 
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write as _};
+use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
-use ovid_trace::{Event, History, Trace, What, Writer, page};
+use ovid_search::{Entry, Recording, Report, Results};
+use ovid_trace::{Event, Trace, What, Writer};
 
-use super::report::Report;
-use super::{plot, results_edn, timeline};
-use crate::jepsen;
+use super::files::{self, Faults};
+use super::last_lines;
 use crate::options::Options;
-use crate::run::{Phase, Run};
+use crate::run::{Output, Phase, Run};
 
 /// Receives events and progress reports from the host.
-pub trait Observer {
+pub(crate) trait Observer {
     fn event(&mut self, event: &Event);
     /// Called a few times per second.
     fn progress(&mut self, now: Time, run: &Run);
 }
 
-pub struct Store {
-    folder: PathBuf,
+pub(crate) struct Store {
+    pub(crate) results: Results,
     logs: PathBuf,
     trace: Option<Writer<File>>,
     /// The first events of the trace, for `messages.html`.
     drawn: Vec<Event>,
-    /// Empty unless the run can be repeated.
-    replay_command: String,
     shows_sends: bool,
     shows_receives: bool,
     bar: ProgressBar,
@@ -41,35 +39,10 @@ pub struct Store {
     faults: Faults,
 }
 
-/// Tracks the periods in which faults were active.
-#[derive(Default)]
-struct Faults {
-    /// The active faults: partitions, and killed or paused nodes.
-    now: SortedSet<String>,
-    since: Time,
-    former: Vec<(Time, Time)>,
-}
-
 impl Store {
-    pub fn create(options: &Options) -> anyhow::Result<Self> {
-        let runs = options.output.store.join(options.workload.title());
-        let folder = new_folder(&runs)?;
-        fs::create_dir(folder.join("node-logs"))?;
-        let latest = options.output.store.join("latest");
-        // Replace the `latest` symlink of a previous run. If `latest` is not a symlink, it is left alone and
-        // this run gets no link.
-        // Another shard may have just removed it.
-        if latest.is_symlink()
-            && let Err(error) = fs::remove_file(&latest)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(error).with_context(|| format!("cannot replace {}", latest.display()));
-        }
-        if let Ok(target) = folder.strip_prefix(&options.output.store) {
-            let _ = std::os::unix::fs::symlink(target, &latest);
-        }
-        // The path must be absolute, because nodes run in their own working directories.
-        let folder = fs::canonicalize(folder)?;
+    pub(crate) fn create(options: &Options) -> anyhow::Result<Self> {
+        let results = Results::create(&options.output.store, &options.workload.title())?;
+        let folder = results.folder();
         let trace_path = options.output.trace_file.clone().unwrap_or_else(|| folder.join("trace.jsonl"));
         if let Some(parent) = trace_path.parent() {
             fs::create_dir_all(parent)?;
@@ -79,35 +52,15 @@ impl Store {
         bar.set_style(ProgressStyle::with_template("{spinner} {msg}").context("a progress bar")?);
         Ok(Self {
             logs: options.output.logs.clone().unwrap_or_else(|| folder.join("node-logs")),
-            folder,
+            results,
             trace: trace.map(|file| Writer::new(file, TRACE_BYTES_MAX)),
             drawn: Vec::new(),
-            replay_command: String::new(),
             shows_sends: options.output.shows_sends,
             shows_receives: options.output.shows_receives,
             bar,
             time_limit: options.run.time_limit,
             faults: Faults::default(),
         })
-    }
-
-    pub fn folder(&self) -> &Path {
-        &self.folder
-    }
-
-    /// Lets each event of the pages offer this command with its `--stop-at`.
-    pub fn set_replay_command(&mut self, command: &str) {
-        command.clone_into(&mut self.replay_command);
-    }
-
-    /// Draws a trace into the results folder, and returns the path of the page.
-    pub fn write_page(&self, name: &str, trace: Trace, report: &Report) -> anyhow::Result<PathBuf> {
-        let (path, history) = (self.folder.join(name), History::of(trace));
-        File::create(&path)
-            .map(BufWriter::new)
-            .and_then(|file| page::write_replayable(&history, &report.title, &self.replay_command, file))
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(path)
     }
 
     /// The folder for the nodes' standard error.
@@ -127,29 +80,82 @@ impl Store {
     }
 
     /// Writes the result files at the end of the run.
-    pub fn write(&mut self, run: &Run, report: &Report) -> anyhow::Result<()> {
+    pub(crate) fn write(&mut self, run: &Run, report: &Report) -> anyhow::Result<()> {
         if self.end_trace()? {
             self.write_message_diagram(report)?;
         }
-        fs::write(self.folder.join("results.json"), format!("{:#}\n", report.json()))?;
-        let requests = run.load().times();
-        let faults = self.faults.all();
-        write_history(&self.folder, run, &faults)?;
-        fs::write(self.folder.join("latencies.svg"), plot::latencies(&report.title, &requests, &faults))?;
-        self.write_maelstrom_files(run, report, &faults)?;
-        // Remove the nodes' working directories if they are empty, as most are.
-        for node in fs::read_dir(self.folder.join("nodes")).into_iter().flatten().flatten() {
-            let _ = fs::remove_dir(node.path());
-        }
-        let _ = fs::remove_dir(self.folder.join("nodes"));
-        Ok(())
+        self.results.finish(report)?;
+        Ok(files::write(self.folder(), Some(run), report, &self.faults)?)
     }
 
-    /// Writes the files that Maelstrom's documentation refers to.
-    fn write_maelstrom_files(&self, run: &Run, report: &Report, faults: &[(Time, Time)]) -> io::Result<()> {
-        let operations: Vec<_> = (0..).map_while(|index| run.load().to_jepsen(index)).collect();
-        fs::write(self.folder.join("results.edn"), results_edn::text(&report.json(), &operations))?;
-        fs::write(self.folder.join("timeline.html"), timeline::page(report, &operations, faults))
+    pub(crate) fn folder(&self) -> &Path {
+        self.results.folder()
+    }
+
+    /// Replays the inputs into a new run, and writes its events, the nodes' logs and their files to the
+    /// store. Returns the end of the trace, which is where a shrunk run fails.
+    pub(crate) fn play<E>(
+        &mut self,
+        recording: &Recording<E>,
+        run: &mut Run,
+        options: &Options,
+    ) -> anyhow::Result<Trace> {
+        let logs = self.logs().to_owned();
+        let path = |node: u32| logs.join(format!("n{node}.log"));
+        let mut files: BTreeMap<u32, BufWriter<File>> = BTreeMap::new();
+        let mut last = VecDeque::new();
+        let mut observe = |event: Event| {
+            self.event(&event);
+            if last.len() == EVENTS_DRAWN {
+                last.pop_front();
+            }
+            last.push_back(event);
+        };
+        for &(at, ref entry) in recording.tape.entries() {
+            let mut entry_with_log = None;
+            if let Entry::Log { node, ref line } = *entry {
+                let file = match files.entry(node) {
+                    btree_map::Entry::Occupied(file) => file.into_mut(),
+                    btree_map::Entry::Vacant(slot) => slot.insert(BufWriter::new(File::create(path(node))?)),
+                };
+                file.write_all(line).and_then(|()| file.write_all(b"\n"))?;
+                let text = String::from_utf8_lossy(line).into_owned();
+                if options.output.shows_errors {
+                    print_note(&format!("n{node}: {text}"));
+                }
+                observe(Event {
+                    at_ns: at.as_nanos(),
+                    server: format!("n{node}"),
+                    what: What::Note { text },
+                });
+            } else if let Entry::Exit { node, ref how } = *entry
+                && let Some(file) = files.get_mut(&node)
+            {
+                file.flush()?;
+                let lines = last_lines(&mut File::open(path(node))?)?;
+                let how = format!("{how}. The end of {}:\n{lines}", path(node).display());
+                entry_with_log = Some(Entry::Exit { node, how });
+            }
+            for output in run.apply(at, entry_with_log.as_ref().unwrap_or(entry)) {
+                if let Output::Event(event) = output {
+                    observe(event);
+                }
+            }
+        }
+        files.values_mut().try_for_each(BufWriter::flush)?;
+        for node in run.present().into_iter().filter(|node| !files.contains_key(node)) {
+            File::create(path(node))?;
+        }
+        recording.notes().for_each(|note| run.remark(note.to_owned()));
+        fs::rename(&recording.folder, self.folder().join("nodes"))
+            .context("cannot move the nodes' files to the results folder")?;
+        let mut trace = Trace::new(last.into());
+        if trace.events.len() == EVENTS_DRAWN {
+            trace
+                .remarks
+                .push(format!("These are the last {EVENTS_DRAWN} events. trace.jsonl has them all."));
+        }
+        Ok(trace)
     }
 
     fn write_message_diagram(&mut self, report: &Report) -> anyhow::Result<()> {
@@ -159,7 +165,7 @@ impl Store {
                 "These are the first {DRAWN_MAX} events. `ovid trace html trace.jsonl -o all.html` draws them all."
             ));
         }
-        self.write_page("messages.html", trace, report)?;
+        self.results.write_page("messages.html", trace, report)?;
         Ok(())
     }
 }
@@ -190,7 +196,7 @@ impl Observer for Store {
             Phase::Starting => "starting the nodes".to_owned(),
             Phase::Loading { until } => {
                 let limit = self.time_limit.as_secs();
-                let faults = if self.faults.now.is_empty() { "" } else { ", with faults" };
+                let faults = if self.faults.is_active() { ", with faults" } else { "" };
                 format!("{} of {limit} s{faults}", limit.saturating_sub(seconds_until(until)))
             }
             Phase::Draining => "the faults have ended".to_owned(),
@@ -205,61 +211,9 @@ impl Observer for Store {
     }
 }
 
-impl Faults {
-    fn note(&mut self, event: &Event) {
-        let was_broken = !self.now.is_empty();
-        match &event.what {
-            What::Partition { id, .. } => drop(self.now.insert(format!("partition {id}"))),
-            What::Heal { id } => drop(self.now.remove(&format!("partition {id}"))),
-            What::Crash => drop(self.now.insert(event.server.clone())),
-            What::Start => drop(self.now.remove(&event.server)),
-            What::Pause => drop(self.now.insert(format!("pause of {}", event.server))),
-            What::Resume => drop(self.now.remove(&format!("pause of {}", event.server))),
-            _ => return,
-        }
-        let at = Time::from_nanos(event.at_ns);
-        match (was_broken, self.now.is_empty()) {
-            (false, false) => self.since = at,
-            (true, true) => self.former.push((self.since, at)),
-            _ => {}
-        }
-    }
-
-    fn all(&self) -> Vec<(Time, Time)> {
-        let last = (!self.now.is_empty()).then_some((self.since, Time::from_nanos(u64::MAX)));
-        self.former.iter().copied().chain(last).collect()
-    }
-}
-
-/// Writes `history.jsonl`, and Jepsen's `history.edn` and `history.txt`.
-pub fn write_history(folder: &Path, run: &Run, faults: &[(Time, Time)]) -> io::Result<()> {
-    let create = |ending| File::create(folder.join("history").with_extension(ending)).map(BufWriter::new);
-    let mut files = [create("jsonl")?, create("edn")?, create("txt")?];
-    let [lines, edn, text] = &mut files;
-    run.load().write(lines)?;
-    let operations: Vec<_> = (0..).map_while(|index| run.load().to_jepsen(index)).collect();
-    jepsen::write::history(&operations, faults, edn, text)?;
-    files.iter_mut().try_for_each(BufWriter::flush)
-}
-
-/// Creates a folder named after the current time, with a numeric suffix if several runs start in one second.
-fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
-    fs::create_dir_all(runs).with_context(|| format!("cannot create {}", runs.display()))?;
-    let now = jiff::Zoned::now().strftime("%Y%m%dT%H%M%S").to_string();
-    for number in 1.. {
-        let name = if number == 1 { now.clone() } else { format!("{now}-{number}") };
-        match fs::create_dir(runs.join(&name)) {
-            Ok(()) => return Ok(runs.join(name)),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => {
-                return Err(error).with_context(|| format!("cannot create {}", runs.join(name).display()));
-            }
-        }
-    }
-    unreachable!("some number is free")
-}
-
 /// The maximum number of events in `messages.html`. Every run writes that page, so it has to be cheap.
 const DRAWN_MAX: usize = 20_000;
+/// The number of events on the page of a failure.
+const EVENTS_DRAWN: usize = 50_000;
 /// The size limit of the trace file. A larger trace would overwhelm the browser that displays it.
 const TRACE_BYTES_MAX: u64 = 512 << 20;

@@ -4,13 +4,12 @@
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
+use ovid_checkers::history::{JepsenOperation, Outcome, shorten};
+use ovid_checkers::jepsen::write::{self, Event};
+use ovid_checkers::workloads::seconds;
+use ovid_search::{Report, verdict_word};
 
 use super::html::{self, escape};
-use super::report::{Report, verdict_word};
-use crate::checkers::seconds;
-use crate::history::{JepsenOperation, Outcome};
-use crate::jepsen::write::{self, Event};
-use crate::workload::shorten;
 
 pub(super) fn page(report: &Report, operations: &[JepsenOperation], faults: &[(Time, Time)]) -> String {
     let finding = report.findings.first();

@@ -3,8 +3,8 @@
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
+use ovid_checkers::workloads::seconds;
 
-use crate::checkers::seconds;
 use crate::codes::Code;
 use crate::workload::Reply;
 

@@ -4,34 +4,14 @@
 //! out one request therefore changes the others as little as possible. In exchange, a request that is due
 //! while all clients are busy is dropped instead of delayed.
 
-use std::fmt;
-use std::ops::RangeInclusive;
-use std::str::FromStr;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
+use ovid_search::{Happened, Selection};
 
 use super::Run;
 use crate::nemesis::Step;
-
-/// The requests and faults to keep. `None` keeps all.
-#[derive(Clone, Debug, Default)]
-pub struct Selection {
-    pub requests: Option<Numbers>,
-    pub faults: Option<Numbers>,
-}
-
-/// A set of numbers, written as `3,7-9` or `none`. The ranges are sorted and disjoint.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Numbers(Vec<RangeInclusive<u64>>);
-
-/// The numbers and times of the requests that were sent and of the faults that began.
-#[derive(Clone, Debug, Default)]
-pub struct Happened {
-    pub requests: Vec<(u64, Time)>,
-    pub faults: Vec<(u64, Time)>,
-}
 
 pub(super) struct Numbering {
     selection: Selection,
@@ -69,7 +49,8 @@ impl Run {
         self.numbering.iter_mut().for_each(|numbering| numbering.is_lifted = true);
     }
 
-    pub(crate) fn happened(&self) -> Happened {
+    #[doc(hidden)]
+    pub fn happened(&self) -> Happened {
         self.numbering.as_ref().map(|numbering| numbering.happened.clone()).unwrap_or_default()
     }
 
@@ -92,7 +73,7 @@ impl Run {
         let has_twins =
             self.thorough.is_none() && self.settings.concurrency as usize > self.nodes.present().len();
         numbering.twin = (has_twins && !is_twin && numbering.rng.below(TWIN_EVERY) == 0).then(|| rng.clone());
-        let is_kept = numbering.is_lifted || keeps(numbering.selection.requests.as_ref(), number);
+        let is_kept = numbering.is_lifted || numbering.selection.keeps_request(number);
         if now.since(due) < LATE_MAX && is_kept {
             let shared = std::mem::replace(&mut self.rng, rng);
             if self.send_from_any_client(now, is_twin) && !numbering.is_lifted {
@@ -126,90 +107,6 @@ impl Run {
     }
 }
 
-impl Selection {
-    pub fn omits_all_faults(&self) -> bool {
-        self.faults.as_ref().is_some_and(|Numbers(ranges)| ranges.is_empty())
-    }
-
-    #[doc(hidden)]
-    pub fn keeps_request(&self, number: u64) -> bool {
-        keeps(self.requests.as_ref(), number)
-    }
-
-    pub fn keeps_fault(&self, number: u64) -> bool {
-        keeps(self.faults.as_ref(), number)
-    }
-}
-
-fn keeps(numbers: Option<&Numbers>, number: u64) -> bool {
-    numbers.is_none_or(|Numbers(ranges)| {
-        let place = ranges.partition_point(|range| *range.end() < number);
-        ranges.get(place).is_some_and(|range| range.contains(&number))
-    })
-}
-
-impl Numbers {
-    pub(crate) fn of(numbers: &[u64]) -> Self {
-        Self::merged(numbers.iter().map(|&number| number..=number).collect())
-    }
-
-    fn merged(mut ranges: Vec<RangeInclusive<u64>>) -> Self {
-        ranges.sort_by_key(|range| *range.start());
-        ranges.dedup_by(|next, kept| {
-            let touches = *next.start() <= kept.end().saturating_add(1);
-            if touches {
-                *kept = *kept.start()..=*kept.end().max(next.end());
-            }
-            touches
-        });
-        Self(ranges)
-    }
-}
-
-impl FromStr for Numbers {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text == "none" {
-            return Ok(Self(Vec::new()));
-        }
-        let range = |part: &str| {
-            let (first, last) = part.split_once('-').unwrap_or((part, part));
-            Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
-        };
-        let ranges: Option<_> = text.split(',').map(range).collect();
-        ranges.map(Self::merged).ok_or("expected numbers and ranges such as 3,7-9, or none")
-    }
-}
-
-impl fmt::Display for Numbers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let part = |range: &RangeInclusive<u64>| match (range.start(), range.end()) {
-            (first, last) if first == last => first.to_string(),
-            (first, last) => format!("{first}-{last}"),
-        };
-        let parts: Vec<String> = self.0.iter().map(part).collect();
-        f.write_str(&if parts.is_empty() { "none".to_owned() } else { parts.join(",") })
-    }
-}
-
 /// A request that is this late is dropped, because no client was free when it was due.
 const LATE_MAX: Duration = Duration::from_micros(100);
 const TWIN_EVERY: u64 = 4;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_are_merged_into_ranges() {
-        let numbers: Numbers = "9,3,7-8,20-30,22".parse().unwrap();
-        assert_eq!(numbers.to_string(), "3,7-9,20-30");
-        let kept: Vec<u64> = (0..21).filter(|&number| keeps(Some(&numbers), number)).collect();
-        assert_eq!(kept, [3, 7, 8, 9, 20]);
-        assert_eq!("none".parse(), Ok(Numbers::of(&[])));
-        for wrong in ["", "1,", "5-3", "x", "-1"] {
-            assert!(wrong.parse::<Numbers>().is_err(), "{wrong}");
-        }
-    }
-}

@@ -5,10 +5,10 @@ mod verdicts;
 use std::collections::BTreeMap;
 
 use ovid_agent::rng::Probability;
+use ovid_checkers::history::Validity;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::history::Validity;
 use crate::message::body;
 use crate::network::{Distribution, Latency};
 use crate::workload::{Counter, Echo, LinKv, Recorder, Sets, Topology};

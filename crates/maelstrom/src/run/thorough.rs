@@ -52,8 +52,7 @@ impl Run {
     }
 
     /// Tells the workload that a fault of the host has begun or ended.
-    #[doc(hidden)]
-    pub fn note_fault(&mut self, has_ended: bool) {
+    pub(super) fn note_fault(&mut self, has_ended: bool) {
         self.load.note_fault(has_ended);
     }
 

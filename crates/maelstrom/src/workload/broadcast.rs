@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
+use ovid_checkers::history::{JepsenCall, Operation, Outcome, SetCall, Validity, Verdict};
+use ovid_checkers::workloads as checkers;
 use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, array, field};
-use crate::checkers;
-use crate::history::{JepsenCall, Operation, Outcome, SetCall, Validity, Verdict};
 use crate::message::{Body, Party, body};
 
 /// The topology that is suggested to the nodes. They are free to ignore it.

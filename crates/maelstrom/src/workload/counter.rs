@@ -2,11 +2,11 @@
 
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedSet;
+use ovid_checkers::history::{CounterCall, Finding, JepsenCall, Operation, Outcome, Validity, Verdict};
+use ovid_checkers::workloads as checkers;
 use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, field};
-use crate::checkers;
-use crate::history::{CounterCall, Finding, JepsenCall, Operation, Outcome, Validity, Verdict};
 use crate::message::{Body, body};
 
 pub struct Counter {

@@ -5,11 +5,11 @@ mod durability;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::rng::Rng;
+use ovid_checkers::history::{JepsenCall, KafkaAnswer, KafkaCall, Operation, Outcome, Verdict};
+use ovid_checkers::workloads as checkers;
 use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, array, field};
-use crate::checkers;
-use crate::history::{JepsenCall, KafkaAnswer, KafkaCall, Operation, Outcome, Verdict};
 use crate::message::{Body, body};
 
 pub struct Kafka {

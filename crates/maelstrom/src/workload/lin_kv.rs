@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_checkers::history::{JepsenCall, Operation, Outcome, RegisterAnswer, RegisterCall, Verdict};
+use ovid_checkers::workloads as checkers;
 use serde_json::{Value, json};
 
 use self::contended::Contended;
 use super::{Answered, Client, Workload, field};
-use crate::checkers;
 use crate::codes::Code;
-use crate::history::{JepsenCall, Operation, Outcome, RegisterAnswer, RegisterCall, Verdict};
 use crate::message::{Body, body};
 
 /// The clients are divided into groups, each of which has two clients per node and uses its own key. Half of
@@ -237,8 +237,8 @@ mod tests {
     use ovid_agent::time::Time;
 
     use super::*;
-    use crate::history::Validity;
     use crate::workload::{Asking, Load, Recorder, Reply};
+    use ovid_checkers::history::Validity;
 
     /// Sends requests as fast as one node answers them. If the node `lags`, its reads miss the previous
     /// request.

@@ -4,9 +4,9 @@
 use std::collections::VecDeque;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_checkers::history::{Finding, Validity, Verdict};
 
 use super::Client;
-use crate::history::{Finding, Validity, Verdict};
 
 #[derive(Default)]
 pub(super) struct Rereads {

@@ -1,12 +1,12 @@
 //! The `echo` and `unique-ids` workloads.
 
 use ovid_agent::rng::Rng;
+use ovid_checkers::history::{Operation, Verdict};
+use ovid_checkers::workloads as checkers;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, field};
-use crate::checkers;
-use crate::history::{Operation, Validity, Verdict};
 use crate::message::{Body, body};
 
 pub struct Echo;
@@ -33,34 +33,6 @@ impl Workload for Echo {
 
     fn check(&self, history: &[Operation<Value, Value>], _present: &[u32]) -> Verdict {
         checkers::echo(history)
-    }
-}
-
-/// No requests, for a system whose test consists of commands.
-pub(crate) struct Idle;
-
-impl Workload for Idle {
-    type Call = ();
-    type Answer = ();
-
-    fn call(&mut self, _client: Client, _rng: &mut Rng) -> Option<()> {
-        None
-    }
-
-    fn body(&self, (): &()) -> Body {
-        Body::new()
-    }
-
-    fn answer(&self, (): &(), _reply: &Answered<'_>) -> Result<(), String> {
-        Ok(())
-    }
-
-    fn is_read(&self, (): &()) -> bool {
-        true
-    }
-
-    fn check(&self, _history: &[Operation<(), ()>], _present: &[u32]) -> Verdict {
-        Verdict { validity: Validity::Valid, findings: Vec::new(), figures: serde_json::Map::new() }
     }
 }
 

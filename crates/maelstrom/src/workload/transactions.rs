@@ -3,13 +3,15 @@
 mod durability;
 
 use ovid_agent::rng::Rng;
+use ovid_checkers::history::{
+    JepsenCall, Model, Operation, Outcome, Step, TransactionKind, Validity, Verdict,
+};
+use ovid_checkers::workloads as checkers;
 use serde_json::{Value, json};
 
 use super::rereads::Rereads;
 use super::visibility::Visibility;
 use super::{Answered, Client, Workload, field};
-use crate::checkers;
-use crate::history::{JepsenCall, Model, Operation, Outcome, Step, TransactionKind, Validity, Verdict};
 use crate::message::{Body, body};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,10 +7,10 @@
 //! value for a key, so at least one of them returns a value that was written on another node.
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_checkers::history::{Finding, Operation, Outcome, Step, Validity, Verdict};
 use serde_json::Value;
 
 use super::Client;
-use crate::history::{Finding, Operation, Outcome, Step, Validity, Verdict};
 
 #[derive(Default)]
 pub(super) struct Visibility {

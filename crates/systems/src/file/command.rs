@@ -1,23 +1,11 @@
 //! The commands in a system file.
 
-use std::path::Path;
-
 use ovid_agent::sorted::SortedMap;
-use ovid_agent::text::{print_note, printable};
+use ovid_cluster::Server;
+use ovid_shell::{Command, unknown};
 
-use crate::container::Container;
-use crate::document::{Item, Mistake, Table, unknown};
+use crate::document::{Item, Mistake};
 use crate::template::{self, Variables};
-
-/// A script for `sh -c`.
-#[derive(Clone, Debug)]
-pub(crate) struct Command {
-    pub(crate) text: String,
-    pub(crate) line: usize,
-    pub(crate) env: SortedMap<String, String>,
-    /// The server in whose container it runs.
-    pub(crate) service: Option<u32>,
-}
 
 /// The placeholders and the environment of one server's commands.
 #[derive(Clone)]
@@ -29,7 +17,7 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Makes the commands run in a server's container, on top of its variables.
-    pub(super) fn inside(self, server: &super::Server) -> Self {
+    pub(super) fn inside(self, server: &Server) -> Self {
         let mut env = server.container.as_ref().map(|it| it.env.clone()).unwrap_or_default();
         env.extend(self.env);
         Self { variables: self.variables, env, service: Some(server.id) }
@@ -88,31 +76,6 @@ impl Scope {
         }
         Ok(commands)
     }
-}
-
-/// Refuses a command whose result seems to ignore one of its lines, or warns if 0.4.0 accepted the file.
-/// `base` is the folder of the file.
-pub(super) fn check_lines<'a>(
-    top: &Table<'_>,
-    items: impl IntoIterator<Item = Item<'a>>,
-    base: &Path,
-    container: Option<&Container>,
-) -> Result<(), Mistake> {
-    for item in items.into_iter().flat_map(Item::list) {
-        if let Some(line) = crate::shell::second_command(item.text()?, base, container) {
-            let what = format!(
-                "`{line}` looks like a second command, but the lines of `{}` are joined, so it would become \
-                 arguments. Put && between two commands, or indent a line that continues one",
-                item.key
-            );
-            let mistake = item.mistake_at(line, what);
-            if !super::released::has_only_old_keys(top) {
-                return Err(mistake);
-            }
-            print_note(&printable(&format!("Warning: line {}: {}.", mistake.line, mistake.what), ""));
-        }
-    }
-    Ok(())
 }
 
 pub(super) fn expand(item: Item<'_>, variables: &Variables) -> Result<String, Mistake> {

@@ -3,19 +3,15 @@
 use std::path::Path;
 
 use ovid_agent::sorted::SortedMap;
+use ovid_cluster::{Layout, Server};
+use ovid_images::compose::Project;
+use ovid_images::image::Images;
 
-use super::command::{self, Scope, expand};
-use super::{Layout, Permissions, SERVERS_MAX, Server, is_general, layout, role_keys, services};
-use crate::compose::Project;
+use super::command::{Scope, expand};
+use super::lines::check_lines;
+use super::{Group, Permissions, SERVERS_MAX, is_general, layout, role_keys, server, services};
 use crate::document::{Item, Mistake, Table};
-use crate::image::Images;
 use crate::template::{self, Variables};
-
-/// The servers of one `[servers]` table.
-pub(super) struct Group<'a> {
-    pub(super) table: Table<'a>,
-    pub(super) ids: Vec<u32>,
-}
 
 /// The servers of a file, from its roles and from its Compose project.
 pub(super) struct Fleet {
@@ -41,7 +37,7 @@ impl Fleet {
         let images = services::images(top, base, permissions)?;
         let compose = services::project(top, base, &images, last_id, permissions)?;
         let members = services::members(top, compose.as_ref(), last_id + 1)?;
-        let layout = Layout::new(top, &roles, &members)?;
+        let layout = layout::read(top, &roles, &members)?;
         // Files of 0.3.0 may have other braces in these variables.
         let scope = |id| {
             Scope { variables: variables(id, &roles, &layout)?, env: SortedMap::new(), service: None }
@@ -49,15 +45,15 @@ impl Fleet {
         };
         let mut servers = Vec::new();
         for role in &roles {
-            command::check_lines(top, role.table.get("ready"), base, None)?;
+            check_lines(top, role.table.get("ready"), base, None)?;
             for &id in &role.ids {
                 let scope = scope(id)?.with_env(role.table.entries("env")?, true)?;
                 let container = services::container(&role.table, &scope, &images)?;
-                servers.push(Server::new(id, &role.table, top, &scope, container)?);
+                servers.push(server::read(id, &role.table, top, &scope, container)?);
             }
         }
         for member in &members {
-            command::check_lines(top, member.table.get("ready"), base, None)?;
+            check_lines(top, member.table.get("ready"), base, None)?;
             servers.push(member.server(top, &scope(member.id)?)?);
         }
         Ok(Self { scope: scope(1)?, servers, layout, images, compose, is_built })
@@ -88,7 +84,7 @@ fn variables(id: u32, roles: &[Group<'_>], layout: &Layout) -> Result<Variables,
     let own = |id: u32| -> Variables {
         let own = [("name", layout.name(id)), ("id", id.to_string()), ("index", (id - 1).to_string())];
         let own = own.into_iter().chain([("address", address(id)), ("count", all().count().to_string())]);
-        own.map(|(name, value)| (name.to_owned(), value)).chain(layout.address_variables()).collect()
+        own.map(|(name, value)| (name.to_owned(), value)).chain(layout::address_variables(layout)).collect()
     };
     let mut lists = Variables::new();
     for role in roles {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::text::listed;
-use ovid_maelstrom::session::replay::quoted;
+use ovid_cluster::{Kind, Server};
+use ovid_images::compose::{Project, Service, Settings};
+use ovid_images::container::Container;
+use ovid_images::image::Images;
+use ovid_shell::{Command, unknown};
 
-use super::command::{Command, Scope};
-use super::{Group, Kind, SERVERS_MAX, Server, System};
-use crate::compose::{Project, Service, Settings};
-use crate::container::Container;
-use crate::document::{Item, Mistake, Table, unknown};
-use crate::image::Images;
+use super::command::{Scope, expand};
+use super::test::LOAD_KEYS;
+use super::{Group, SERVERS_MAX, System, fault_kinds, server};
+use crate::document::{Item, Mistake, Table};
 
 /// What reading a file may do beyond that.
 #[derive(Clone, Copy, Default)]
@@ -47,12 +49,13 @@ pub(super) fn build(top: &Table<'_>, base: &Path) -> Result<(), Mistake> {
     let own = test_key(top, "env")?.map_or(Ok(Vec::new()), Item::entries)?;
     let scope = Scope { variables: SortedMap::new(), env: SortedMap::new(), service: None };
     let command = scope.with_env([top.entries("env")?, own].concat(), false)?.script(item)?;
-    crate::suite::build(Some(&command), &Path::new(".").join(base)).map_err(|error| item.failure(&error))
+    ovid_suites::build(Some(&command), &Path::new(".").join(base)).map_err(|error| item.failure(&error))
 }
 
 pub(super) fn images(top: &Table<'_>, base: &Path, permissions: Permissions<'_>) -> Result<Images, Mistake> {
     let paths = texts(top, "images")?.or((!permissions.asks_docker).then(Vec::new));
-    let mib = top.get("image-limit").map_or(Ok(crate::image::MIB_MAX), |item| item.integer(1..=1 << 24))?;
+    let mib =
+        top.get("image-limit").map_or(Ok(ovid_images::image::MIB_MAX), |item| item.integer(1..=1 << 24))?;
     if !permissions.images.is_empty() {
         return Ok(Images::given(permissions.images, mib << 20));
     }
@@ -97,7 +100,7 @@ pub(super) fn members<'a>(
         return Err(item.mistake(unknown("service", item.key, &names)));
     }
     let tester = test_key(top, "service")?.map(Item::text).transpose()?;
-    let has_commands = top.entries("test")?.iter().any(|item| super::test::LOAD_KEYS.contains(&item.key));
+    let has_commands = top.entries("test")?.iter().any(|item| LOAD_KEYS.contains(&item.key));
     let mut members = Vec::new();
     for (id, service) in (first_id..).zip(&project.services) {
         let table = match tables.iter().find(|item| item.key == service.name) {
@@ -131,7 +134,7 @@ pub(super) fn container(
     images: &Images,
 ) -> Result<Option<Arc<Container>>, Mistake> {
     let Some(item) = role.get("image") else { return Ok(None) };
-    let image = images.require(&super::expand(item, &scope.variables)?);
+    let image = images.require(&expand(item, &scope.variables)?);
     let container = image.and_then(|image| Container::new(image, &scope.variables["name"]));
     let mut container = container.map_err(|error| item.failure(&error))?;
     container.restart = None;
@@ -159,16 +162,10 @@ pub(super) fn epoch_ns(servers: &[Server]) -> u64 {
     times.map(|ns| (ns / DAY_NS + 1) * DAY_NS).fold(ovid_engine::EPOCH_NS, u64::max)
 }
 
-/// What messages show as the command of a container.
-pub(crate) fn main_command(container: &Container, line: usize) -> Command {
-    let words: Vec<_> = container.arguments.iter().map(|word| quoted(word)).collect();
-    Command { text: words.join(" "), line, env: SortedMap::new(), service: None }
-}
-
 impl Member<'_> {
     pub(super) fn server(&self, top: &Table<'_>, scope: &Scope) -> Result<Server, Mistake> {
         let mut server =
-            Server::new(self.id, &self.table, top, scope, Some(Arc::clone(&self.service.container)))?;
+            server::read(self.id, &self.table, top, scope, Some(Arc::clone(&self.service.container)))?;
         server.stop_timeout = self.service.stop_timeout;
         server.service = Some(Arc::clone(&self.service));
         if self.table.get("faults").is_none() {
@@ -200,7 +197,7 @@ impl System {
                 "client-pause cannot hit a command inside a service; list `pause` for that service",
             ));
         }
-        let mut unused = Kind::list(Some(item), self.custom_faults())?;
+        let mut unused = fault_kinds::list(Some(item), self.custom_faults())?;
         unused.retain(|kind| self.compose.is_some() && !self.faults().contains(kind));
         if unused.is_empty() {
             return Ok(());

@@ -1,14 +1,19 @@
 //! The table `[test]`, whose commands may also come from [`templates`].
 
+mod templates;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::command::{Command, Scope, check_lines};
-use super::suite::{Phase, Suite};
-use super::templates::{self, Finder};
-use super::{Layout, SECONDS_MAX, Server};
+use ovid_cluster::{Layout, SECONDS_MAX, Server, TestHosts};
+use ovid_shell::Command;
+use ovid_suites::{Phase, Suite, ends_with_runner};
+
+pub(super) use self::templates::Finder;
+use super::command::Scope;
+use super::lines::check_lines;
+use super::suite;
 use crate::document::{Item, Mistake, Table};
-use crate::suite::runner::ends_with_runner;
 
 #[derive(Debug, Default)]
 pub(crate) struct Test {
@@ -97,7 +102,7 @@ impl Test {
         } else if let Some(server) = tester.filter(|it| is_implied && it.service.is_some()) {
             commands.push((Role::Once, scope.command(server.run[0].text.clone(), item.line())));
         }
-        let mut suite = Suite::new(&table, &scope)?;
+        let mut suite = suite::read(&table, &scope)?;
         if let Some(suite) = &suite {
             let cases = || scope.command("[test.cases]".to_owned(), item.line());
             commands.push((Role::Suite, suite.command.clone().unwrap_or_else(cases)));
@@ -127,13 +132,21 @@ impl Test {
         })
     }
 
-    pub(crate) fn is_inside(&self) -> bool {
-        self.service.is_some() || self.has_template
+    /// `setup` is that of the system, which runs on one of these hosts too.
+    pub(super) fn hosts(&self, setup: Option<&Command>) -> TestHosts {
+        let cases = self.suite.iter().flat_map(|suite| &suite.cases).map(|(_, command)| command);
+        let own = self.commands.iter().map(|(_, command)| command);
+        TestHosts {
+            count: self.drivers_max() + usize::from(!self.commands.is_empty()),
+            commands: own.chain(cases).chain(setup).cloned().collect(),
+            folder: self.folder.clone(),
+            service: self.service,
+            volume: self.suite.as_ref().map(|_| ovid_suites::FOLDER),
+        }
     }
 
-    /// Whether some of its commands run inside this server.
-    pub(crate) fn runs_in(&self, id: u32) -> bool {
-        self.commands.iter().any(|(_, command)| command.service == Some(id))
+    pub(crate) fn is_inside(&self) -> bool {
+        self.service.is_some() || self.has_template
     }
 
     pub(crate) fn with(&self, roles: &[Role]) -> Vec<&(Role, Command)> {

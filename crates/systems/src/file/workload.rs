@@ -4,24 +4,31 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use ovid_cluster::SECONDS_MAX;
 use ovid_maelstrom::network::Conditions;
-use ovid_maelstrom::options::{self, Options, Output, Search, Workload, WorkloadName};
+use ovid_maelstrom::options::{self, Options, Output, Workload, WorkloadName};
 use ovid_maelstrom::run::Settings;
+use ovid_shell::unknown;
 
-use super::{SECONDS_MAX, WORKLOAD_KEYS};
-use crate::document::{Item, Mistake, Table, unknown};
+use super::WORKLOAD_KEYS;
+use crate::document::{Item, Mistake, Table};
 
-/// `clients` are the ids of the servers that have one.
-pub(super) fn options(top: &Table<'_>, clients: Vec<u32>, has_test: bool) -> Result<Options, Mistake> {
+/// `clients` are the ids of the servers that have one. Without any, there is no workload.
+pub(super) fn options(
+    top: &Table<'_>,
+    clients: Vec<u32>,
+    has_test: bool,
+) -> Result<Option<Options>, Mistake> {
     let number = |key, range, default| top.get(key).map_or(Ok(default), |item| item.integer(range));
-    let name = name(top, &clients, has_test)?;
+    let Some(name) = name(top, &clients, has_test)? else { return Ok(None) };
     // A linearizable store has nothing left to converge once it serves requests again.
-    let recovery_s = if name == Some(WorkloadName::LinKv) { 1 } else { 5 };
+    let recovery_s = if name == WorkloadName::LinKv { 1 } else { 5 };
     let run = Settings {
-        concurrency: name.map_or(Ok(0), |name| concurrency(top, name, clients.len()))?,
+        concurrency: concurrency(top, name, clients.len())?,
         nodes: clients,
-        rate: top.get("rate").map_or(Ok(if name.is_some() { 10.0 } else { 0.0 }), rate)?,
-        time_limit: Duration::from_secs(number("time-limit", 1..=SECONDS_MAX, 20)?),
+        rate: top.get("rate").map_or(Ok(10.0), rate)?,
+        // The load lasts until the system has recovered from the faults, or has failed to.
+        time_limit: Duration::from_secs(u32::MAX.into()),
         quiet: Duration::from_secs(number("recovery", 0..=SECONDS_MAX, recovery_s)?),
         // The engine has the network and the faults.
         conditions: Conditions::default(),
@@ -30,7 +37,7 @@ pub(super) fn options(top: &Table<'_>, clients: Vec<u32>, has_test: bool) -> Res
         traces_messages: false,
         seed: 0,
     };
-    let usual = Workload::default();
+    let usual = Workload::new(name);
     let limit = |key, most, default| top.get(key).map_or(Ok(default), |item| count(item, most));
     let key_count = limit("key-count", u16::MAX.into(), usual.key_count.into())?;
     let workload = Workload {
@@ -46,7 +53,7 @@ pub(super) fn options(top: &Table<'_>, clients: Vec<u32>, has_test: bool) -> Res
         availability: top.get("availability").map(|item| parsed(item, options::availability)).transpose()?,
         is_system: true,
     };
-    Ok(Options { run, workload, search: Search::default(), output: Output::default() })
+    Ok(Some(Options { run, workload, has_several_seeds: false, output: Output::default() }))
 }
 
 /// `None` if `[test]` is the only load.

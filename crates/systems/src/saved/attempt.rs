@@ -3,57 +3,21 @@
 //! Nobody knows which of a failure's circumstances matter, or which an edit has changed. So four styles take
 //! turns, and the attempt's number decides the details. Attempt 0 is the saved seed itself.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
+use ovid_cluster::{Kind, SECONDS_MAX};
 use ovid_engine::Focus;
-use ovid_maelstrom::run::Selection;
-use ovid_maelstrom::session::recording::Case;
-use ovid_maelstrom::session::replay::quoted;
+use ovid_search::{Case, Selection};
 
-use super::failure::{Failure, SavedFault};
+use super::failure::Failure;
 use super::source::SavedHold;
-use super::trail::Trail;
-use super::trigger::{Tolerance, Watch};
-use crate::faults::{self, Fault};
-use crate::file::{Kind, SECONDS_MAX, Server, System};
-use crate::hosts;
-use crate::reuse::SEEDS_PER_START;
-use crate::run::Session;
-
-pub(crate) struct Attempt {
-    path: PathBuf,
-    pub(super) number: u64,
-    /// What the command's flags have asked for.
-    pub(crate) base: Case,
-    /// For the choices during the run.
-    pub(crate) seed: u64,
-    pub(crate) skews: Vec<Fault>,
-    /// A *round* injects each of these once.
-    pub(crate) faults: Vec<SavedFault>,
-    pub(crate) rounds: u64,
-    pub(crate) start: Start,
-    /// How long a fault waits for its trigger after its time. It then begins anyway.
-    pub(crate) trigger_timeout: Duration,
-    /// Whether the load ends after the rounds.
-    pub(crate) ends_early: bool,
-    /// Whether each fault keeps its saved hosts, although another server may have their role by now.
-    keeps_hosts: bool,
-    tolerance: Tolerance,
-    pub(crate) focus: Option<Focus>,
-}
-
-/// When the triggers of the first round may fire.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Start {
-    /// From this long before their saved times.
-    Time(Duration),
-    /// After as many such steps as in the saved run.
-    Ordinal,
-    Anywhere,
-}
+use crate::attempt::{Attempt, SavedFault, Start};
+use crate::faults;
+use crate::file::System;
+use crate::run::{SEEDS_PER_START, Session};
+use crate::watchers::trigger::Tolerance;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Style {
@@ -142,40 +106,6 @@ pub(super) fn case(session: &Session<'_>, failure: &Failure, number: u64) -> Cas
         holds: saved.holds.filter(|&count| count == 0 && failure.hold.is_none()).or(base.holds),
         crash_point: None,
         steering: Some(Arc::new(attempt)),
-    }
-}
-
-impl Attempt {
-    pub(crate) fn of(case: &Case) -> Option<Arc<Self>> {
-        case.steering.clone().map(|it| it.downcast().expect("only attempts steer a system"))
-    }
-
-    pub(crate) fn flags(&self) -> String {
-        format!("--saved {} --attempt {}", quoted(&self.path.to_string_lossy()), self.number)
-    }
-
-    /// A trail that watches for its triggers.
-    pub(crate) fn trail(&self, system: &System) -> Trail {
-        let watches = self.faults.iter().filter_map(|SavedFault { fault, trigger, .. }| {
-            let trigger = trigger.as_ref()?;
-            Some((fault.number, Watch::new(trigger, &self.peers(system, trigger.host), self.tolerance)))
-        });
-        let mut trail = Trail::watching(watches.collect());
-        trail.fired.extend(self.skews.iter().map(|it| it.number));
-        trail
-    }
-
-    /// The hosts that may take the place of one, such as the replica that leads in this run.
-    pub(crate) fn peers(&self, system: &System, host: u32) -> Vec<u32> {
-        if self.keeps_hosts || !hosts::is_server(host) {
-            return vec![host];
-        }
-        let role = |it: &Server| {
-            let image = it.container.as_ref().map(|it| it.image.digests.id.clone());
-            let program = it.run.first().and_then(|it| it.text.split_whitespace().next().map(str::to_owned));
-            (it.faults.clone(), it.client.is_some(), image, program)
-        };
-        system.servers.iter().filter(|it| role(it) == role(system.server(host))).map(|it| it.id).collect()
     }
 }
 

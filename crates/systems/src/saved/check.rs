@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use ovid_maelstrom::history::Validity;
-use ovid_maelstrom::results::report::plural;
+use ovid_agent::text::plural;
+use ovid_checkers::history::Validity;
 use serde::{Deserialize, Serialize};
 
-use super::attempt::Attempt;
-use super::failure::{Failure, SavedFault};
+use super::failure::Failure;
 use super::search::{Found, Verdict};
+use crate::attempt::{Attempt, SavedFault};
 use crate::file::System;
 use crate::junit;
 use crate::run::Session;

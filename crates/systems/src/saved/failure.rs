@@ -2,20 +2,21 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ovid_agent::text::printable;
+use ovid_cluster::{Fault, Kind, micros};
 use ovid_engine::SourceLine;
-use ovid_maelstrom::session::recording::{Case, Symptom};
-use ovid_maelstrom::session::replay::RunHash;
+use ovid_search::{CHOSEN_CRASH, Case, RunHash, Subject as _, Symptom};
+use ovid_suites::Outcome;
 
 use super::source::SavedHold;
-use super::trail::{Onset, Sighting, Trail};
-use super::trigger::{Trigger, real};
 use crate::args::SystemArgs;
-use crate::faults::{self, CHOSEN_CRASH, Fault, micros};
-use crate::file::Kind;
+use crate::attempt::SavedFault;
+use crate::faults;
 use crate::run::{Recording, Session};
-use crate::suite::Outcome;
+use crate::watchers::trail::{Onset, Sighting, Trail};
+use crate::watchers::trigger::{Trigger, real};
 
 #[derive(Clone)]
 pub(crate) struct Failure {
@@ -47,16 +48,6 @@ pub(super) enum Owner {
     Command(String),
 }
 
-#[derive(Clone)]
-pub(crate) struct SavedFault {
-    /// With the time and the duration that it really had.
-    pub(crate) fault: Fault,
-    /// Whether it was at a crash point, after which a minority restarts late.
-    pub(crate) is_staggered: bool,
-    /// `None` if its hosts had done nothing yet.
-    pub(crate) trigger: Option<Trigger>,
-}
-
 impl Owner {
     pub(super) fn of(args: &SystemArgs) -> Self {
         let name = || Self::System(args.file.file_name().unwrap_or_default().to_string_lossy().into_owned());
@@ -68,7 +59,8 @@ impl Failure {
     /// `run` must not be one of many. `unshrunk` shows which steps are rare under the whole load.
     pub(crate) fn of(args: &SystemArgs, session: &Session<'_>, run: &Recording, unshrunk: &Trail) -> Self {
         let (system, onsets) = (session.subject, &run.evidence.trail.faults);
-        let mut skews = faults::plan(system, run.case.seed, session.options.run.time_limit);
+        let mut skews =
+            faults::plan(system, run.case.seed, Duration::from_secs(session.settings.time_limit_s));
         skews.retain(|it| it.kind == Kind::ClockSkew && run.case.selection.keeps_fault(it.number));
         let skews = skews.into_iter().map(|fault| SavedFault { fault, is_staggered: false, trigger: None });
         // A crash point ends the other faults.
@@ -136,9 +128,7 @@ pub(super) fn symptom_of(run: &Recording) -> Option<String> {
 
 /// The first line of the first finding, and the last line of the output that it quotes.
 fn finding(session: &Session<'_>, recording: &Recording) -> String {
-    let mut run = session.new_run(&recording.case, false);
-    recording.replay(&mut run);
-    let findings = session.report(&run, recording).findings;
+    let findings = session.subject.report(recording).findings;
     let mut lines = findings.first().map_or("", |it| &it.what).lines().map(str::trim);
     let ends = [lines.next(), lines.rfind(|line| line.starts_with('|'))].into_iter().flatten();
     let ends: Vec<String> = ends.map(|line| line.chars().take(LINE_CHARS_MAX).collect()).collect();

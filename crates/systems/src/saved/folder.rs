@@ -80,7 +80,7 @@ pub(super) fn provisional(paths: &[PathBuf]) -> Vec<PathBuf> {
     let is_in_git = |path: &Path| {
         let mut git = Command::new("git");
         git.args(["--literal-pathspecs", "ls-files", "--error-unmatch", "--"]).args(path.file_name());
-        git.current_dir(crate::folder::parent(path)).output().is_ok_and(|it| it.status.success())
+        git.current_dir(ovid_shell::parent(path)).output().is_ok_and(|it| it.status.success())
     };
     paths.iter().filter(|path| is_marked(path) && !is_in_git(path)).cloned().collect()
 }
@@ -99,7 +99,7 @@ pub(super) fn name(failure: &Failure, rank: usize) -> String {
 /// Another shard sees either the whole file or nothing.
 pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     let draft = path.with_extension(format!("{:x}", ovid_engine::hash(&(text, std::process::id()))));
-    let result = fs::create_dir_all(crate::folder::parent(path))
+    let result = fs::create_dir_all(ovid_shell::parent(path))
         .and_then(|()| fs::write(&draft, text))
         .and_then(|()| fs::rename(&draft, path));
     let _ = fs::remove_file(draft);

@@ -8,19 +8,22 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use ovid_agent::sorted::SortedSet;
+use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
+use ovid_cluster::{Fault, Kind, SECONDS_MAX, micros};
 use ovid_engine::links::Cut;
-use ovid_maelstrom::run::Selection;
-use ovid_maelstrom::session::recording::Case;
+use ovid_search::{Case, Selection};
+use ovid_shell::unknown;
 
-use super::ATTEMPTS_MAX;
-use super::failure::{Failure, Owner, SavedFault, numbered};
+use super::failure::{Failure, Owner, numbered};
 use super::source::SavedHold;
-use super::trail::{FAULTS_MAX, STEPS_MAX, Step, VERBS};
-use super::trigger::Trigger;
-use crate::document::{self, Item, Mistake, Table, unknown};
-use crate::faults::{self, Fault, micros};
-use crate::file::{Kind, SECONDS_MAX, System};
-use crate::hosts::{self, CHECKER, CLIENTS};
+use crate::args::saved::ATTEMPTS_MAX;
+use crate::attempt::SavedFault;
+use crate::document::{self, Item, Mistake, Table};
+use crate::faults;
+use crate::file::System;
+use crate::watchers::label::{Label, VERBS};
+use crate::watchers::trail::{FAULTS_MAX, STEPS_MAX};
+use crate::watchers::trigger::Trigger;
 
 pub(super) fn write(system: &System, failure: &Failure, is_provisional: bool) -> String {
     let mut lines = vec![HEADER.to_owned(), format!("version = {VERSION}")];
@@ -140,7 +143,7 @@ fn write_fault(system: &System, SavedFault { fault, is_staggered, trigger }: &Sa
     lines.push(format!("at = {}\nduration = {}", seconds(fault.at_us), seconds(fault.duration_us)));
     if let Some(Trigger { host, steps, ordinal, delay }) = trigger {
         lines.push(format!("host = {}\nafter = [", name(*host)));
-        for (Step { text, bytes }, rarity) in steps {
+        for (Label { text, bytes }, rarity) in steps {
             let bytes = if *bytes == 0 { String::new() } else { format!(", bytes = {bytes}") };
             lines.push(format!("  {{ step = {}{bytes}, one-in = {rarity} }},", string(text)));
         }
@@ -231,7 +234,7 @@ fn read_trigger(system: &System, table: &Table<'_>) -> Result<Trigger, Mistake> 
     let step = |item: Item<'_>| {
         let table = item.table(&["step", "bytes", "one-in"], |_| None)?;
         let words: Vec<_> = required(&table, "step")?.text()?.split_whitespace().collect();
-        let step = Step::rounded(words.join(" "), optional(&table, "bytes")?.unwrap_or(0));
+        let step = Label::rounded(words.join(" "), optional(&table, "bytes")?.unwrap_or(0));
         if !VERBS.contains(&step.verb()) {
             return Err(item.mistake(unknown("step", step.verb(), &VERBS)));
         }

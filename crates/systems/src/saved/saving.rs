@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ovid_maelstrom::history::Validity;
+use ovid_checkers::history::Validity;
 
 use super::check::WEAK;
 use super::search::{may_lack_data, refine};
@@ -18,7 +18,7 @@ pub(crate) fn shrink_and_save(
     (recording, repeated): (&mut Recording, &mut Option<Recording>),
     checks: &[Check],
 ) -> anyhow::Result<Vec<String>> {
-    if mode(args) != Mode::On || !is_search(args) && session.options.search.shrink_limit.is_zero() {
+    if mode(args) != Mode::On || !is_search(args) && session.settings.shrink_limit.is_zero() {
         return Ok(Vec::from_iter(session.shrink(recording, repeated)?));
     }
     let trail = Arc::clone(&repeated.as_ref().unwrap_or(recording).evidence.trail);

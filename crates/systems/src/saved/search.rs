@@ -5,14 +5,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
-use ovid_maelstrom::history::Validity;
-use ovid_maelstrom::session::recording::Symptom;
-use ovid_maelstrom::session::{progress_bar, real_now};
+use ovid_checkers::history::Validity;
+use ovid_search::{Symptom, progress_bar, real_now};
+use ovid_suites::Outcome;
 
 use super::attempt::{self, is_near_replay};
 use super::failure::{ATTEMPTS, Failure, numbered, symptom_of};
 use crate::run::{Recording, Session};
-use crate::suite::Outcome;
 
 pub(crate) struct Found {
     /// The first run with the saved symptom, or else the first that has failed in another way.
@@ -62,7 +61,7 @@ pub(crate) fn search_around(
 ///
 /// Shrinking cannot drop a fault that has only shifted the timing, but a trigger finds its moment without it.
 pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Result<Failure> {
-    let limit = session.options.search.shrink_limit;
+    let limit = session.settings.shrink_limit;
     let numbers: Vec<_> = (1..).filter(|&it| !is_near_replay(&failure, it)).take(SAMPLES_MAX).collect();
     let deadline = real_now() + limit;
     for smaller in reductions(&failure) {
@@ -88,7 +87,7 @@ pub(super) fn refine(session: &Session<'_>, mut failure: Failure) -> anyhow::Res
 
 /// Whether one of the user's commands may have failed only because a part of the load is missing.
 pub(super) fn may_lack_data(session: &Session<'_>, run: &Recording) -> bool {
-    let is_short = run.case.time_limit_s < session.options.time_limit_s();
+    let is_short = run.case.time_limit_s < session.settings.time_limit_s;
     matches!(run.symptom, Some(Symptom::Trouble(_)))
         && session.subject.has_test()
         && (run.case.selection.requests.is_some() || is_short && session.subject.test.has_checks())
@@ -140,7 +139,7 @@ fn run(
     deadline: Option<Instant>,
 ) -> anyhow::Result<Found> {
     let task = if deadline.is_some() { "saving the failure" } else { "running a saved failure" };
-    let bar = progress_bar(task, numbers.len(), session.options.time_limit_s());
+    let bar = progress_bar(task, numbers.len(), session.settings.time_limit_s);
     let verdicts = Mutex::new(SortedMap::new());
     let ends_search = |place: usize, run: &Recording| {
         let verdict = judge(session, failure, run);

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use ovid_engine::{Focus, SourceLine};
+use ovid_search::Results;
 
 use crate::document;
 use crate::file::System;
@@ -64,7 +65,7 @@ fn excerpts(source: &[String]) -> impl Iterator<Item = (u64, &[String])> {
 
 /// The project's files with a name, each as its trimmed lines between two empty ones.
 fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
-    let (project, _) = system.project.get().expect("the session has begun");
+    let project = &system.folders().source;
     let (mut folders, mut found) = (VecDeque::from([project.clone()]), Vec::new());
     for _ in 0..FOLDERS_MAX {
         let Some(folder) = folders.pop_front().filter(|_| !name.is_empty()) else { break };
@@ -78,7 +79,7 @@ fn sources(system: &System, name: &str) -> Vec<Vec<String>> {
         let visible = entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
         let mut inner: Vec<PathBuf> =
             visible.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()).collect();
-        inner.retain(|it| !crate::folder::is_store(it));
+        inner.retain(|it| !Results::is_store(it));
         inner.sort();
         folders.extend(inner);
     }

@@ -2,9 +2,10 @@
 
 use std::ffi::OsString;
 
+use ovid_search::{Case, RunHash};
+use ovid_shell::quoted;
+
 use crate::cli::args::TestArgs;
-use crate::session::recording::Case;
-use crate::session::replay::{RunHash, quoted};
 
 /// Rewrites the user's command line, `words`, so that it runs only `case`.
 pub(super) fn repeating(

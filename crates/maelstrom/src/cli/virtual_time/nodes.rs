@@ -12,25 +12,27 @@ use std::time::Duration;
 use anyhow::Context;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::time::Time;
+use ovid_checkers::history::Validity;
+use ovid_checkers::sanitizers::{Reports, Scanner};
 use ovid_engine::{CallLog, Engine, Error, Event, Notice, Program, Settings, Stream};
+use ovid_search::{Choices, Entry, LONGEST_HOLD, Recording, Report, Subject, Tape, Threads, Trial};
 
 use crate::cli::args::TestArgs;
-use crate::history::Validity;
-use crate::results::sanitizers::{Reports, Scanner};
-use crate::run::{Output, Phase};
-use crate::session::recording::{Entry, Recording, Tape};
-use crate::session::subject::{Subject, Trial};
-use crate::session::threads::{LONGEST_HOLD, Threads};
+use crate::options::Options;
+use crate::results::{processor_time, report};
+use crate::run::{Output, Phase, Run};
 
 /// The program of a node.
 pub(super) struct Nodes<'a> {
     pub(super) path: PathBuf,
     pub(super) args: &'a TestArgs,
+    pub(super) options: Options,
 }
 
 struct Host<'a> {
     program: &'a Nodes<'a>,
     trial: Trial<'a>,
+    run: Run,
     engine: Engine,
     /// The time of the last input. It may be a little ahead of the engine.
     now: Time,
@@ -52,8 +54,28 @@ struct Node {
     scanner: Scanner,
 }
 
+impl Nodes<'_> {
+    /// `run` has replayed the recording.
+    pub(super) fn report_on(&self, run: &Run, recording: &Recording<Reports>) -> Report {
+        let mut report = report::of(run, &self.options, processor_time());
+        report.add_sanitizers(&recording.evidence);
+        recording.annotate(&mut report);
+        report
+    }
+}
+
 impl Subject for Nodes<'_> {
     type Evidence = Reports;
+
+    fn choices(&self) -> Choices {
+        Choices { requests: true, faults: !self.options.run.faults.is_empty() }
+    }
+
+    fn report(&self, recording: &Recording<Reports>) -> Report {
+        let mut run = self.options.new_run(&recording.case, false);
+        run.replay(recording);
+        self.report_on(&run, recording)
+    }
 
     fn record(
         &self,
@@ -74,10 +96,21 @@ impl Subject for Nodes<'_> {
         engine.set_preemption(0..u32::MAX, trial.case.preemption(LONGEST_HOLD));
         let (nodes, folders, tape, notices) = Default::default();
         let reports = Reports::new(self.args.sanitizers);
-        let mut host =
-            Host { program: self, trial, engine, now: Time::ZERO, nodes, folders, tape, reports, notices };
+        let run = self.options.new_run(&trial.case, false);
+        let mut host = Host {
+            program: self,
+            trial,
+            run,
+            engine,
+            now: Time::ZERO,
+            nodes,
+            folders,
+            tape,
+            reports,
+            notices,
+        };
         host.apply(Entry::Timeout)?;
-        while host.trial.run.phase() != Phase::Over {
+        while host.run.phase() != Phase::Over {
             if host.tape.is_full() {
                 host.abandon("The nodes wrote more than a run in virtual time can record (512 MiB).")?;
             } else if goes_on(host.now, host.now.since(Time::ZERO)) {
@@ -93,16 +126,12 @@ impl Subject for Nodes<'_> {
                 if nodes.len() > 1 { format!(" (and {} more)", nodes.len() - 1) } else { String::new() };
             (notice.clone(), format!("n{}{others} {notice}.", nodes.first().copied().unwrap_or_default()))
         });
-        let Trial { options, case, run, folder, .. } = host.trial;
-        let mut recording = Recording::new(
-            case,
-            host.tape,
-            remarks.collect(),
-            host.reports,
-            folder.to_owned(),
-            &run,
-            options,
-        );
+        let Trial { case, folder, .. } = host.trial;
+        let mut report = report::of(&host.run, &self.options, Duration::ZERO);
+        report.add_sanitizers(&host.reports);
+        let mut recording =
+            Recording::new(case, host.tape, remarks.collect(), host.reports, folder.to_owned(), &report);
+        recording.happened = host.run.happened();
         recording.debugging = host.engine.debugging();
         if recording.validity != Validity::Valid {
             recording.threads =
@@ -118,7 +147,7 @@ impl Host<'_> {
             self.now = self.now.max(at);
             return self.handle(node, event);
         }
-        let timeout = self.trial.run.deadline().map(|deadline| deadline.max(self.now));
+        let timeout = self.run.deadline().map(|deadline| deadline.max(self.now));
         if timeout.is_some_and(|timeout| timeout <= self.engine.now()) {
             self.now = self.now.max(self.engine.now());
             self.apply(Entry::Timeout)?;
@@ -186,7 +215,7 @@ impl Host<'_> {
 
     /// Records an input, gives it to the run, and carries out the outputs.
     fn apply(&mut self, entry: Entry) -> anyhow::Result<()> {
-        let outputs = entry.apply(self.now, &mut self.trial.run);
+        let outputs = self.run.apply(self.now, &entry);
         self.tape.push(self.now, entry);
         for output in outputs {
             match output {

@@ -1,7 +1,8 @@
 //! Nodes that do too little must fail, and correct nodes with unusual replies must pass.
 
+use ovid_checkers::history::{Model, TransactionKind};
+
 use super::*;
-use crate::history::{Model, TransactionKind};
 use crate::workload::{Kafka, Limits, Transactions};
 
 fn findings(world: &World) -> String {

@@ -2,8 +2,7 @@
 //! accept the loss of a log's tail if any poll has returned it before.
 
 use ovid_agent::sorted::SortedMap;
-
-use crate::history::{Finding, KafkaAnswer, KafkaCall, Operation, Outcome, Validity};
+use ovid_checkers::history::{Finding, KafkaAnswer, KafkaCall, Operation, Outcome, Validity};
 
 /// Finds a message that a node does not return at the end. The result is unknown if the node did not answer.
 pub(super) fn find_loss(

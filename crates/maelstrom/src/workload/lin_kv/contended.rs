@@ -6,9 +6,9 @@
 
 use ovid_agent::rng::Rng;
 use ovid_agent::sorted::SortedMap;
+use ovid_checkers::history::{Outcome, RegisterAnswer, RegisterCall};
 
 use crate::codes::{self, Code};
-use crate::history::{Outcome, RegisterAnswer, RegisterCall};
 use crate::workload::Client;
 use crate::workload::rereads::Rereads;
 

@@ -2,9 +2,8 @@
 //! isolation level allows a read of any earlier state, so its checker accepts a store that has lost data.
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_checkers::history::{Finding, Operation, Outcome, Step};
 use serde_json::Value;
-
-use crate::history::{Finding, Operation, Outcome, Step};
 
 /// Finds a list that lacks an acknowledged element, or a register that is unset although it was written.
 /// `final_reads` is the index at which the last round of final reads starts.

@@ -1,0 +1,160 @@
+//! `docker create`: gives a new container one of the spare servers.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ovid_images::container::{Container, Restart};
+use ovid_images::image::{self, Image};
+use ovid_shell::{self as shell, Command, quoted};
+
+use super::Refusal;
+use super::daemon::{Entry, Recipe, SHORT_ID, id_of, is_name};
+use super::request::Create;
+use crate::blueprint::{Blueprint, main_command};
+use crate::cluster::controls::Cause;
+use crate::cluster::{Cluster, News};
+
+pub(super) enum Source<'a> {
+    Image(Arc<Image>),
+    Command(&'a Command),
+}
+
+/// What the name of an image stands for. Whether a command is used never depends on the local Docker.
+pub(super) fn source<'a>(blueprint: &'a Blueprint, name: &str) -> Result<Source<'a>, Refusal> {
+    let (images, command) = (&blueprint.images, blueprint.containers.commands.get(&image::tagged(name)));
+    let image = if command.is_some() && images.paths.is_none() { None } else { images.find(name)? };
+    image.map(Source::Image).or(command.map(Source::Command)).ok_or_else(|| {
+        Refusal::Unsupported(format!(
+            "there is no image {name}, and ovid neither builds nor pulls. Add it to `images`, or set \
+             commands.\"{name}\" under [containers]"
+        ))
+    })
+}
+
+impl Cluster<'_> {
+    /// Returns the place of the container.
+    pub(super) fn create_container(&mut self, create: &Create) -> Result<usize, Refusal> {
+        let place = self.docker.containers.len();
+        let id = id_of(&format!("container {place}"));
+        let name = create.name.clone().unwrap_or_else(|| format!("unnamed_{place}"));
+        if !is_name(&name) || name.len() < 2 {
+            return Err(Refusal::Daemon(format!(
+                "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
+            )));
+        } else if let Some((_, other)) = self.docker.present().find(|(_, it)| it.name == name) {
+            return Err(Refusal::Daemon(format!(
+                "Conflict. The container name \"/{name}\" is already in use by container \"{}\". You have to \
+                 remove (or rename) that container to be able to reuse that name.",
+                other.id
+            )));
+        }
+        let host = self.free_spare()?;
+        let recipe = Recipe::new(self.blueprint, create, &id[..SHORT_ID])?;
+        if let Some(container) = &recipe.container {
+            self.tell(News::Observed(format!("image {}", container.image.digests.id)));
+        }
+        let labels = create.label.iter().map(|label| label.split_once('=').unwrap_or((label, "")));
+        let mut entry = Entry {
+            id,
+            name,
+            image: create.process.words[0].clone(),
+            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+            host,
+            earlier_starts: self.node(host).starts,
+            endpoints: Vec::new(),
+            ports: create.publish.clone(),
+            is_plugged: false,
+            recipe: Some(recipe),
+            removal: None,
+        };
+        for network in create.network.iter().filter(|&it| it != "none") {
+            let fixed = create.ip.filter(|_| entry.endpoints.is_empty());
+            entry.endpoints.push(self.docker.endpoint(&entry, network, fixed, &create.network_alias)?);
+        }
+        self.restore_links(Cause::Disconnection(host));
+        self.docker.containers.push(entry);
+        Ok(place)
+    }
+
+    fn free_spare(&self) -> Result<u32, Refusal> {
+        let spares = self.blueprint.containers.spares.clone();
+        let free = spares.clone().find(|&id| self.docker.present().all(|(_, it)| it.host != id));
+        free.ok_or_else(|| {
+            Refusal::Unsupported(match spares.len() {
+                0 => "to create containers, the system file needs the line [containers]".to_owned(),
+                count => format!("the test has {count} containers already; raise `count` under [containers]"),
+            })
+        })
+    }
+}
+
+impl Recipe {
+    fn new(blueprint: &Blueprint, create: &Create, short_id: &str) -> Result<Self, Refusal> {
+        let hostname = create.hostname.as_deref().unwrap_or(short_id);
+        if !is_name(hostname) || hostname.len() > HOSTNAME_BYTES_MAX {
+            return Err(Refusal::Unsupported(format!("`{hostname}` is not a host name")));
+        }
+        let (container, command) = match source(blueprint, &create.process.words[0])? {
+            Source::Command(command) => (None, adapt(command, create, hostname)?),
+            Source::Image(image) => {
+                let container = configure(Container::new(image, hostname)?, create)?;
+                let command = main_command(&container, blueprint.containers.line);
+                (Some(Arc::new(container)), command)
+            }
+        };
+        Ok(Self {
+            container,
+            command,
+            hostname: hostname.to_owned(),
+            restart: create.restart.unwrap_or(Restart::No),
+            stop_timeout: create.stop_timeout,
+            removes_itself: create.rm,
+        })
+    }
+}
+
+fn configure(mut container: Container, create: &Create) -> Result<Container, Refusal> {
+    let process = &create.process;
+    container.set_command(create.entrypoint.clone().map(|it| vec![it]), Some(process.words[1..].to_vec()));
+    if container.arguments.is_empty() {
+        return Err(Refusal::Daemon("No command specified".to_owned()));
+    }
+    container.env.extend(process.env.iter().cloned());
+    container.stop_signal = create.stop_signal.unwrap_or(container.stop_signal);
+    container.root.has_init = create.init;
+    if let Some(user) = &process.user {
+        container.root.user.clone_from(user);
+    }
+    if let Some(folder) = &process.workdir {
+        container.root.directory = Path::new("/").join(folder);
+    }
+    Ok(container)
+}
+
+/// The file's command for an image, with the variables and the arguments of one container.
+fn adapt(command: &Command, create: &Create, hostname: &str) -> Result<Command, Refusal> {
+    let (process, mut command) = (&create.process, command.clone());
+    if create.stop_signal.is_some() || [&create.entrypoint, &process.user, &process.workdir] != [&None; 3] {
+        let why = "--entrypoint, --user, --workdir and --stop-signal need an image, not a command";
+        return Err(Refusal::Unsupported(why.to_owned()));
+    }
+    // Signals must reach the program, and not a shell.
+    if matches!(&shell::commands(&command.text)[..], [words] if shell::program(words).len() == words.len())
+        && !command.text.starts_with('(')
+    {
+        command.text.insert_str(0, "exec ");
+    }
+    let arguments: Vec<_> = process.words[1..].iter().map(|word| quoted(word)).collect();
+    if !arguments.is_empty() {
+        if !command.text.contains("$@") {
+            let why = format!("the command in line {} has no \"$@\" for the arguments", command.line);
+            return Err(Refusal::Unsupported(why));
+        }
+        command.text.insert_str(0, &format!("set -- {}; ", arguments.join(" ")));
+    }
+    command.env.insert("HOSTNAME".to_owned(), hostname.to_owned());
+    command.env.extend(process.env.iter().cloned());
+    Ok(command)
+}
+
+const HOSTNAME_BYTES_MAX: usize = 64;

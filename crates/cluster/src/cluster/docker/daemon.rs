@@ -1,0 +1,219 @@
+//! The containers and networks that Docker would know. Whether a container runs is state of its server.
+
+use std::ops::Range;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ovid_engine::Attachment;
+use ovid_images::container::{Container, Restart};
+use ovid_shell::Command;
+use sha2::{Digest as _, Sha256};
+
+use super::Refusal;
+use crate::blueprint::Blueprint;
+use crate::cluster::Cluster;
+
+#[derive(Clone)]
+pub(crate) struct Daemon {
+    /// Oldest first. A removed one keeps its place, by which requests that wait refer to it.
+    pub(super) containers: Vec<Entry>,
+    pub(super) networks: Vec<Network>,
+}
+
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) image: String,
+    pub(super) labels: Vec<(String, String)>,
+    pub(super) host: u32,
+    /// The number of starts of its host before the container existed.
+    pub(super) earlier_starts: u32,
+    pub(super) endpoints: Vec<Endpoint>,
+    /// The test's port and its own.
+    pub(super) ports: Vec<(u16, u16)>,
+    /// Whether it holds its addresses and ports. A service always does.
+    pub(super) is_plugged: bool,
+    /// `None` for a service.
+    pub(super) recipe: Option<Recipe>,
+    pub(super) removal: Option<Removal>,
+}
+
+/// What is left of a container, whose host may have another one by now.
+#[derive(Clone, Copy)]
+pub(super) struct Removal {
+    pub(super) starts: u32,
+    exit_code: i32,
+}
+
+/// How a container of the test's is started.
+#[derive(Clone)]
+pub(super) struct Recipe {
+    /// Without it, the command runs on an ordinary host.
+    pub(super) container: Option<Arc<Container>>,
+    pub(super) command: Command,
+    pub(super) hostname: String,
+    pub(super) restart: Restart,
+    pub(super) stop_timeout: Option<Duration>,
+    pub(super) removes_itself: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Network {
+    pub(super) name: String,
+    /// The first of these addresses is the gateway's.
+    pub(super) pool: Range<u32>,
+}
+
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    /// Its address is unspecified until one is chosen.
+    pub(super) attachment: Attachment,
+    pub(super) is_fixed: bool,
+}
+
+impl Daemon {
+    pub(crate) fn new(blueprint: &Blueprint) -> Self {
+        let mut containers = Vec::new();
+        for server in &blueprint.servers {
+            let (Some(service), Some(project)) = (&server.service, &blueprint.compose) else { continue };
+            let labels = [("project", &project.name), ("service", &service.name)];
+            containers.push(Entry {
+                id: id_of(&service.container_name),
+                name: service.container_name.clone(),
+                image: service.container.image.name.clone(),
+                labels: labels.map(|(key, it)| (format!("com.docker.compose.{key}"), it.clone())).into(),
+                host: server.id,
+                earlier_starts: 0,
+                endpoints: Endpoint::of_service(service),
+                ports: service.ports.clone(),
+                is_plugged: true,
+                recipe: None,
+                removal: None,
+            });
+        }
+        Self { containers, networks: Network::initial(blueprint) }
+    }
+
+    /// The server of the container with exactly this name.
+    pub(crate) fn host_of(&self, name: &str) -> Option<u32> {
+        self.present().find(|(_, it)| it.name == name).map(|(_, it)| it.host)
+    }
+
+    /// Whether a service lacks one of its networks, or its names there.
+    pub(crate) fn has_cut_off_service(&self, blueprint: &Blueprint) -> bool {
+        self.containers.iter().any(|entry| {
+            let mut own = blueprint.server(entry.host).service.iter().flat_map(|it| &it.networks);
+            own.any(|own| entry.endpoints.iter().all(|it| it.attachment != *own))
+        })
+    }
+
+    pub(super) fn present(&self) -> impl DoubleEndedIterator<Item = (usize, &Entry)> {
+        self.containers.iter().enumerate().filter(|(_, it)| it.removal.is_none())
+    }
+
+    /// Takes a name, or the beginning of an id. A short name such as `db` must not match an id by chance.
+    pub(super) fn find(&self, name: &str) -> Result<usize, Refusal> {
+        let named = self.present().find(|(_, it)| it.name == name.trim_start_matches('/'));
+        let found =
+            named.or_else(|| self.present().find(|(_, it)| name.len() >= 4 && it.id.starts_with(name)));
+        found.map(|(place, _)| place).ok_or_else(|| Refusal::Daemon(format!("No such container: {name}")))
+    }
+}
+
+impl Cluster<'_> {
+    /// Removes what a suite that was cut short has created since `kept`, and reconnects the rest.
+    pub(crate) fn restore_containers(&mut self, kept: &Daemon) {
+        for place in (0..self.docker.containers.len()).rev() {
+            match kept.containers.get(place) {
+                None => self.remove_container(place),
+                Some(before) => {
+                    self.docker.containers[place].endpoints.clone_from(&before.endpoints);
+                    self.apply_endpoints(place);
+                }
+            }
+        }
+        self.docker.networks.clone_from(&kept.networks);
+    }
+
+    /// Catches up with the containers that have stopped, and with services that `ovid-control` has started.
+    pub(super) fn settle_containers(&mut self) {
+        for place in 0..self.docker.containers.len() {
+            let is_stopped = self.orders(self.docker.containers[place].host).is_stopped;
+            let (is_up, entry) = (self.is_up(place), &mut self.docker.containers[place]);
+            match &entry.recipe {
+                None if !is_stopped => entry.removal = None,
+                Some(recipe) if entry.is_plugged && !is_up && recipe.removes_itself => {
+                    self.remove_container(place);
+                }
+                Some(_) if !is_up => self.unplug(place),
+                _ => {}
+            }
+        }
+    }
+
+    /// A container that a planned fault keeps down counts as up, like one that Docker is about to restart.
+    pub(super) fn is_up(&mut self, place: usize) -> bool {
+        let Entry { host, removal, .. } = self.docker.containers[place];
+        removal.is_none() && (!self.orders(host).is_stopped || self.is_serving(host))
+    }
+
+    pub(super) fn has_started(&mut self, place: usize) -> bool {
+        let Entry { host, earlier_starts, .. } = self.docker.containers[place];
+        self.node(host).starts > earlier_starts
+    }
+
+    pub(super) fn exit_code(&mut self, place: usize) -> i32 {
+        let Entry { host, removal, .. } = self.docker.containers[place];
+        match removal {
+            Some(removal) => removal.exit_code,
+            None if self.is_running(host) || !self.has_started(place) => 0,
+            None => code_of(self.status(host).exit),
+        }
+    }
+
+    /// Also kills it. The files of the test's own containers stay until their server is used again.
+    pub(super) fn remove_container(&mut self, place: usize) {
+        let Entry { host, removal: None, .. } = self.docker.containers[place] else { return };
+        self.order_stop(host);
+        self.stop(host);
+        self.unplug(place);
+        let (starts, exit_code) = (self.node(host).starts, self.exit_code(place));
+        if let Some(service) = &self.blueprint.server(host).service {
+            self.engine.call(host, move |engine| engine.recreate(host));
+            self.docker.containers[place].endpoints = Endpoint::of_service(service);
+            self.docker.containers[place].earlier_starts = starts;
+            self.apply_endpoints(place);
+        }
+        self.docker.containers[place].removal = Some(Removal { starts, exit_code });
+    }
+
+    /// Shows an action that has an effect in the report and on the page.
+    pub(super) fn note_action(&mut self, verb: &str, details: &str, place: usize) {
+        let Entry { name, host, .. } = &self.docker.containers[place];
+        let text = format!("docker {verb}{details} {name} (on {})", self.blueprint.name(*host));
+        *self.seen.controls.entry(format!("docker {verb}")).or_default() += 1;
+        self.annotate(None, &text);
+    }
+}
+
+/// A process without a status was killed.
+pub(super) fn code_of(exit: Option<ExitStatus>) -> i32 {
+    exit.and_then(|it| it.code()).unwrap_or_else(|| 128 + exit.and_then(|it| it.signal()).unwrap_or(SIGKILL))
+}
+
+pub(super) fn id_of(key: &str) -> String {
+    Sha256::digest(key).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+/// Docker's rule for the names of containers, but for their length.
+pub(super) fn is_name(name: &str) -> bool {
+    name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "_.-".contains(it))
+}
+
+pub(super) const SIGKILL: i32 = 9;
+/// The length of an id in listings and host names.
+pub(super) const SHORT_ID: usize = 12;

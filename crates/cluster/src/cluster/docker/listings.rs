@@ -1,0 +1,224 @@
+//! Describes containers and networks: `ps`, `inspect`, `port` and `network ls`.
+
+use ovid_images::image;
+use regex_lite::Regex;
+use serde_json::{Map, Value, json};
+
+use super::Refusal;
+use super::daemon::{Entry, SHORT_ID};
+use super::networks::BRIDGE;
+use super::request::Listing;
+use super::template::Template;
+use crate::cluster::Cluster;
+use crate::cluster::mailbox::Reply;
+use crate::cluster::services::Health;
+
+impl Cluster<'_> {
+    pub(super) fn list_containers(&mut self, listing: &Listing) -> Result<Reply, Refusal> {
+        let has_all = listing.all || listing.filter.iter().any(|(key, _)| key == "status");
+        let mut rows = Vec::new();
+        for (place, entry) in self.docker.clone().present().rev() {
+            let state = self.state(place);
+            let is_match = listing.admits(|key, value| match key {
+                "name" => Regex::new(value)
+                    .ok()
+                    .map(|it| it.is_match(&entry.name) || it.is_match(&format!("/{}", entry.name))),
+                "id" => Some(entry.id.starts_with(value)),
+                "status" => Some(state == value),
+                "ancestor" => Some(image::tagged(value) == image::tagged(&entry.image)),
+                "network" => Some(entry.endpoints.iter().any(|it| it.attachment.network == value)),
+                // Of a service's labels, only two are known.
+                "label"
+                    if entry.recipe.is_some() || entry.labels.iter().any(|it| value.starts_with(&it.0)) =>
+                {
+                    Some(
+                        entry.labels.iter().any(|(key, own)| value == key || value == format!("{key}={own}")),
+                    )
+                }
+                _ => None,
+            })?;
+            if is_match && (has_all || self.is_up(place)) {
+                let ports = self
+                    .open_ports(place)
+                    .into_iter()
+                    .map(|(outer, it)| format!("0.0.0.0:{outer}->{it}/tcp"));
+                rows.push(json!({
+                    "ID": listing.id(&entry.id),
+                    "Image": entry.image,
+                    "Names": entry.name,
+                    "Ports": ports.collect::<Vec<_>>().join(", "),
+                    "State": state,
+                    "Status": self.status_text(place),
+                }));
+            }
+        }
+        listing.print(&rows, "CONTAINER", &["ID", "Image", "Status", "Ports", "Names"])
+    }
+
+    pub(super) fn list_networks(&self, listing: &Listing) -> Result<Reply, Refusal> {
+        let mut rows = Vec::new();
+        for network in &self.docker.networks {
+            if listing.admits(|key, value| {
+                Some(Regex::new(value).ok().filter(|_| key == "name")?.is_match(&network.name))
+            })? {
+                rows.push(json!({"ID": listing.id(&network.id()), "Name": network.name, "Driver": BRIDGE, "Scope": "local"}));
+            }
+        }
+        rows.sort_by_key(|row| row["Name"].to_string());
+        listing.print(&rows, "NETWORK", &["ID", "Name", "Driver", "Scope"])
+    }
+
+    pub(super) fn list_ports(&mut self, place: usize, port: Option<u16>) -> Result<Reply, Refusal> {
+        let ports = self.open_ports(place);
+        let Some(port) = port else {
+            return Ok(Reply::lines(
+                ports.iter().map(|(outer, inner)| format!("{inner}/tcp -> 0.0.0.0:{outer}")),
+            ));
+        };
+        let lines: Vec<_> =
+            ports.iter().filter(|it| it.1 == port).map(|it| format!("0.0.0.0:{}", it.0)).collect();
+        if lines.is_empty() {
+            let name = &self.docker.containers[place].name;
+            return Err(Refusal::Client(
+                1,
+                format!("Error: No public port '{port}/tcp' published for {name}"),
+            ));
+        }
+        Ok(Reply::lines(lines))
+    }
+
+    pub(super) fn inspect(&mut self, names: &[String], format: Option<&Template>) -> Result<Reply, Refusal> {
+        let (mut reply, mut found) = (Reply::default(), Vec::new());
+        for name in names {
+            if let Ok(place) = self.docker.find(name) {
+                found.push(self.describe(place));
+            } else if self.docker.network(name).is_ok() {
+                return Err(Refusal::Unsupported("only containers can be inspected".to_owned()));
+            } else {
+                reply.append(Reply::error(1, &format!("Error: No such object: {name}")));
+            }
+        }
+        reply.append(match format {
+            Some(format) => render(format, &found)?,
+            None => Reply::lines([format!("{:#}", json!(found))]),
+        });
+        Ok(reply)
+    }
+
+    fn describe(&mut self, place: usize) -> Value {
+        let Entry { id, name, image, labels, host, endpoints, .. } = self.docker.containers[place].clone();
+        let (is_up, word) = (self.is_up(place), self.state(place));
+        let mut state = json!({
+            "Status": word,
+            "Running": is_up,
+            "Paused": word == "paused",
+            "Restarting": word == "restarting",
+            "OOMKilled": false,
+            "Dead": false,
+            "ExitCode": self.exit_code(place),
+        });
+        if let Some(health) = self.health(place) {
+            state["Health"] = json!({"Status": health});
+        }
+        let (mut networks, mut ports) = (json!({}), json!({}));
+        for attachment in endpoints.into_iter().map(|it| it.attachment) {
+            let address = if is_up { attachment.address.to_string() } else { String::new() };
+            networks[attachment.network] = json!({"IPAddress": address});
+        }
+        for (outer, inner) in self.open_ports(place) {
+            ports[format!("{inner}/tcp")] = json!([{"HostIp": "0.0.0.0", "HostPort": outer.to_string()}]);
+        }
+        let labels: Map<_, _> = labels.into_iter().map(|(key, value)| (key, value.into())).collect();
+        let address = networks[BRIDGE]["IPAddress"].as_str().unwrap_or_default();
+        json!({
+            "Id": id,
+            "Name": format!("/{name}"),
+            "State": state,
+            "RestartCount": if self.has_started(place) { self.status(host).restarts } else { 0 },
+            "Config": {"Image": image, "Labels": labels},
+            "NetworkSettings": {"IPAddress": address, "Networks": networks, "Ports": ports},
+        })
+    }
+
+    fn open_ports(&mut self, place: usize) -> Vec<(u16, u16)> {
+        let (is_up, entry) = (self.is_up(place), &self.docker.containers[place]);
+        if is_up && !entry.endpoints.is_empty() { entry.ports.clone() } else { Vec::new() }
+    }
+
+    fn state(&mut self, place: usize) -> &'static str {
+        let host = self.docker.containers[place].host;
+        match (self.has_started(place), self.is_up(place)) {
+            (false, _) => "created",
+            (true, false) => "exited",
+            _ if self.orders(host).is_paused => "paused",
+            _ if self.is_running(host) => "running",
+            _ => "restarting",
+        }
+    }
+
+    pub(super) fn health(&mut self, place: usize) -> Option<&'static str> {
+        let host = self.docker.containers[place].host;
+        self.container(host)?.health.as_ref()?;
+        Some(match (self.state(place), self.status(host).health) {
+            ("created", _) => return None,
+            ("running", Health::Starting) => "starting",
+            ("running", Health::Healthy) => "healthy",
+            _ => "unhealthy",
+        })
+    }
+
+    fn status_text(&mut self, place: usize) -> String {
+        match (self.state(place), self.health(place)) {
+            ("created", _) => "Created".to_owned(),
+            ("exited", _) => format!("Exited ({})", self.exit_code(place)),
+            ("restarting", _) => format!("Restarting ({})", self.exit_code(place)),
+            ("paused", _) => "Up (Paused)".to_owned(),
+            (_, Some("starting")) => "Up (health: starting)".to_owned(),
+            (_, Some(health)) => format!("Up ({health})"),
+            (_, None) => "Up".to_owned(),
+        }
+    }
+}
+
+impl Listing {
+    /// One filter of each key must match, and every label. `matches` gives `None` for an unknown filter.
+    fn admits(&self, matches: impl Fn(&str, &str) -> Option<bool>) -> Result<bool, Refusal> {
+        let mut results = Vec::new();
+        for (key, value) in &self.filter {
+            let unknown = || Refusal::Unsupported(format!("the filter {key}={value} is not known"));
+            results.push((key, matches(key, value).ok_or_else(unknown)?));
+        }
+        Ok(results
+            .iter()
+            .all(|&(key, is_match)| is_match || key != "label" && results.contains(&(key, true))))
+    }
+
+    fn id(&self, id: &str) -> String {
+        if self.no_trunc { id } else { &id[..SHORT_ID] }.to_owned()
+    }
+
+    fn print(&self, rows: &[Value], kind: &str, columns: &[&str]) -> Result<Reply, Refusal> {
+        let cell = |row: &Value, column: &str| row[column].as_str().unwrap_or_default().to_owned();
+        if self.quiet {
+            return Ok(Reply::lines(rows.iter().map(|row| cell(row, "ID"))));
+        } else if let Some(format) = &self.format {
+            return render(format, rows);
+        }
+        let mut lines = vec![String::new(); 1 + rows.len()];
+        for &column in columns {
+            let heading = if column == "ID" { format!("{kind} ID") } else { column.to_uppercase() };
+            let cells: Vec<_> =
+                [heading].into_iter().chain(rows.iter().map(|row| cell(row, column))).collect();
+            let width = cells.iter().map(String::len).max().unwrap_or(0) + 3;
+            for (line, cell) in lines.iter_mut().zip(cells) {
+                line.extend([&cell, " ".repeat(width - cell.len()).as_str()]);
+            }
+        }
+        Ok(Reply::lines(lines.iter().map(|line| line.trim_end())))
+    }
+}
+
+fn render(format: &Template, values: &[Value]) -> Result<Reply, Refusal> {
+    let lines = values.iter().map(|value| format.render(value)).collect::<Result<Vec<_>, _>>();
+    lines.map(Reply::lines).map_err(Refusal::Unsupported)
+}

@@ -1,0 +1,101 @@
+//! One fault, as plain data.
+
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::text::listed;
+use ovid_engine::links;
+
+use crate::blueprint::{Blueprint, Kind};
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Fault {
+    pub number: u64,
+    pub kind: Kind,
+    /// From the start of the load. Clocks are skewed before the servers start.
+    pub at_us: u64,
+    /// It may begin up to this much earlier, at a rare moment. Only then can one that is
+    /// due after the time limit begin at all.
+    pub gap_us: u64,
+    pub duration_us: u64,
+    /// Whether it lasts for its whole duration even after the time limit.
+    pub is_long: bool,
+    /// The hosts that it hits.
+    pub victims: Vec<u32>,
+    /// The sender and the receiver of each link that a partition cuts.
+    pub cuts: Vec<(u32, u32)>,
+    pub cut: links::Cut,
+    /// For each server, the delay of its messages or the offset of its clock.
+    pub amounts_ms: Vec<i64>,
+    /// The share of the datagrams that it drops or duplicates.
+    pub percent: u8,
+    /// A crash waits until its first victim has sent messages or used its disk this many times.
+    pub after: u64,
+    /// If set, only uses of the disk count, and the crash follows this much later. It then falls between the
+    /// steps of rare work, such as taking a snapshot.
+    pub after_disk_us: Option<u64>,
+    /// For the choices that depend on the state of the victim.
+    pub seed: u64,
+    pub text: String,
+}
+
+impl Fault {
+    /// A fault that hits nothing.
+    pub fn empty(kind: Kind) -> Self {
+        Self {
+            number: 0,
+            kind,
+            at_us: 0,
+            gap_us: 0,
+            duration_us: 0,
+            is_long: false,
+            victims: Vec::new(),
+            cuts: Vec::new(),
+            cut: links::Cut::Drop,
+            amounts_ms: Vec::new(),
+            percent: 0,
+            after: 0,
+            after_disk_us: None,
+            seed: 0,
+            text: String::new(),
+        }
+    }
+
+    /// `sides` says what a partition separates.
+    pub fn describe(&self, blueprint: &Blueprint, sides: &str) -> String {
+        let &Self { kind, duration_us, percent, .. } = self;
+        let names = listed(self.victims.iter().map(|&host| blueprint.name(host)));
+        let subject = match kind {
+            _ if self.cut == links::Cut::Reject => format!("{sides}, refusing connections"),
+            _ if kind.cuts_links() => sides.to_owned(),
+            _ if kind.has_amounts() => {
+                let each = self.victims.iter().zip(&self.amounts_ms);
+                listed(each.map(|(&id, amount)| format!("{} by {amount} ms", blueprint.name(id))))
+            }
+            Kind::Drop | Kind::Duplicate => format!("{percent} % of the datagrams of {names}"),
+            _ => names,
+        };
+        let (name, seconds) = (blueprint.fault_name(kind), Duration::from_micros(duration_us).as_secs_f64());
+        match duration_us {
+            _ if matches!(kind, Kind::Reset | Kind::ClockSkew) => format!("{name} {subject}"),
+            0 if kind.restarts() => format!("{name} {subject}, restarting at once"),
+            ..100_000 => format!("{name} {subject}, for up to {seconds:.3} s"),
+            _ => format!("{name} {subject}, for up to {seconds:.1} s"),
+        }
+    }
+
+    /// The links that it cuts. Those of a symmetric partition appear once.
+    pub fn links(&self) -> impl Iterator<Item = (u32, u32)> {
+        self.cuts.iter().copied().filter(|(from, to)| self.kind != Kind::Partition || from < to)
+    }
+}
+
+/// Each order of magnitude is about equally likely. `least` must be positive.
+pub fn log_uniform(least: u64, most: u64, rng: &mut Rng) -> u64 {
+    let low = least << rng.below((most.saturating_sub(1) / least).max(1).ilog2().saturating_add(1).into());
+    rng.between(low..=most.clamp(low, 2 * low))
+}
+
+pub fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}

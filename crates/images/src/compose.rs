@@ -1,0 +1,192 @@
+//! Turns a Compose project into containers. docs/build/compose.md is the manual.
+//!
+//! Compose itself gives the project's [`config`] as JSON. Reading its [`fields`] removes them, for each
+//! [`service`] with its [`mounts`] and [`networks`].
+//!
+//! **Invariant.** A key that is left after that is known to be harmless, or the user hears of it: see
+//! [`leftovers`].
+
+mod config;
+mod fields;
+mod leftovers;
+mod mounts;
+mod networks;
+mod relocation;
+mod service;
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::text::{listed, print_note, printable};
+use ovid_engine::Attachment;
+use serde::Deserialize;
+
+use self::fields::Fields;
+use self::mounts::Storage;
+use self::networks::Networks;
+pub use self::networks::{default_pools, parse_subnet};
+use crate::container::Container;
+use crate::image::Images;
+
+#[derive(Debug)]
+pub struct Project {
+    pub name: String,
+    /// The canonical path of the folder of the first file.
+    pub folder: PathBuf,
+    pub services: Vec<Arc<Service>>,
+    pub files: Vec<PathBuf>,
+    /// The names of the services that are left out.
+    pub inactive: Vec<String>,
+    /// The addresses that each network hands out, by its name.
+    pub pools: Vec<(String, Range<u32>)>,
+}
+
+/// One replica of a service.
+#[derive(Clone, Debug)]
+pub struct Service {
+    pub name: String,
+    /// From 1.
+    pub number: u32,
+    pub replicas: u32,
+    pub container_name: String,
+    pub container: Arc<Container>,
+    pub networks: Vec<Attachment>,
+    /// Its published TCP ports, each as the tests' port and its own.
+    pub ports: Vec<(u16, u16)>,
+    /// Whether the service or its image names any port.
+    pub exposes_ports: bool,
+    pub dependencies: Vec<Dependency>,
+    pub stop_timeout: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub struct Dependency {
+    pub service: String,
+    pub condition: Condition,
+    pub is_required: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub enum Condition {
+    #[serde(rename = "service_started")]
+    Started,
+    #[serde(rename = "service_healthy")]
+    Healthy,
+    #[serde(rename = "service_completed_successfully")]
+    Completed,
+}
+
+/// What the system file says about a project.
+pub struct Settings<'a> {
+    pub files: Vec<PathBuf>,
+    /// A saved configuration that is read in place of the files.
+    pub prepared: Option<&'a Path>,
+    pub profiles: Option<Vec<&'a str>>,
+    /// The keys without which the user wants to run.
+    pub ignored: Vec<&'a str>,
+    /// The services that are left out.
+    pub omitted: Vec<&'a str>,
+    pub images: &'a Images,
+    pub containers_max: u32,
+}
+
+/// What the services of a project have in common while they are read.
+struct Reader<'a> {
+    settings: &'a Settings<'a>,
+    project: String,
+    networks: Networks,
+    storage: Storage,
+}
+
+impl Project {
+    pub fn read(settings: &Settings<'_>) -> anyhow::Result<Self> {
+        let (mut document, folder) = config::read(settings)?;
+        let mut top = Fields::new(&mut document);
+        let name = top.take::<String>("name")?.context(config::NOT_RESOLVED)?;
+        let mut reader = Reader {
+            settings,
+            networks: Networks::read(&mut top, &name)?,
+            storage: Storage::read(&mut top)?,
+            project: name,
+        };
+        let (mut services, mut inactive, pools) = (Vec::new(), Vec::new(), reader.networks.pools());
+        for (name, mut fields) in top.entries("services")? {
+            let profiles: Vec<String> = fields.or_default("profiles")?;
+            let is_chosen = |chosen: &&str| *chosen == "*" || profiles.iter().any(|it| it == chosen);
+            let is_active = settings.profiles.as_ref().is_none_or(|all| all.iter().any(is_chosen));
+            if settings.omitted.contains(&&*name) || !is_active && !profiles.is_empty() {
+                fields.clear();
+                inactive.push(name);
+                continue;
+            }
+            services
+                .extend(reader.service(&name, &mut fields).with_context(|| format!("the service {name}"))?);
+            let most = settings.containers_max;
+            ensure!(services.len() <= most as usize, "a project can have at most {most} containers");
+        }
+        ensure!(!services.is_empty(), "the project has no active service; `profiles` may add some");
+        reader.networks.finish(&mut services)?;
+        leftovers::report(&document, &settings.ignored)?;
+        reader.storage.check_sharing(&services, &settings.ignored)?;
+        check_dependencies(&services)?;
+        Ok(Self {
+            name: reader.project,
+            files: settings.files.clone(),
+            inactive,
+            pools,
+            folder,
+            services: services.into_iter().map(Arc::new).collect(),
+        })
+    }
+
+    /// Whether another service waits for this one to end.
+    pub fn is_job(&self, name: &str) -> bool {
+        self.dependencies_on(name).any(|it| it.condition == Condition::Completed)
+    }
+
+    pub fn dependencies_on(&self, name: &str) -> impl Iterator<Item = &Dependency> {
+        self.services.iter().flat_map(|it| &it.dependencies).filter(move |it| it.service == name)
+    }
+
+    /// The most that waiting for the next health checks can add to a start.
+    pub fn health_delay(&self) -> Duration {
+        let checks = self.services.iter().filter(|it| it.number == 1).flat_map(|it| &it.container.health);
+        Duration::from_secs(checks.map(|it| it.interval + it.start_period).sum::<Duration>().as_secs())
+    }
+}
+
+/// The names of the files that Compose would read in a folder.
+pub fn default_files(folder: &Path) -> Vec<String> {
+    let first = |infix: &str| {
+        let names =
+            ["compose", "docker-compose"].map(|it| ["yaml", "yml"].map(|end| format!("{it}{infix}.{end}")));
+        names.into_iter().flatten().find(|name| folder.join(name).is_file())
+    };
+    ["", ".override"].into_iter().map_while(first).collect()
+}
+
+fn check_dependencies(services: &[Service]) -> anyhow::Result<()> {
+    let mut waiting: SortedMap<_, _> = services.iter().map(|it| (&it.name, it)).collect();
+    for (name, service) in &waiting {
+        for Dependency { service: other, condition, is_required } in &service.dependencies {
+            let is_unchecked = waiting.get(other).is_some_and(|it| it.container.health.is_none());
+            if *condition == Condition::Healthy && *is_required && is_unchecked {
+                bail!("{name} waits until {other} is healthy, but {other} has no health check");
+            }
+        }
+    }
+    while !waiting.is_empty() {
+        let before: SortedSet<_> = waiting.keys().copied().collect();
+        waiting.retain(|_, service| service.dependencies.iter().any(|it| before.contains(&it.service)));
+        ensure!(waiting.len() < before.len(), "`depends_on` forms a cycle among {}", listed(before));
+    }
+    Ok(())
+}
+
+fn note(text: &str) {
+    print_note(&format!("Note: {}", printable(text, "")));
+}

@@ -1,0 +1,52 @@
+//! Searches for a failure of any [`Subject`] that runs in the engine, and makes it small and repeatable.
+//!
+//! A subject executes a [`Case`], and returns a [`Recording`] with its [`Tape`] and the verdict of its
+//! [`Report`]. A [`Session`] runs many cases: [`Seeds`] and their crash points, the attempts at shrinking a
+//! failure, and the one run that a person [`Visit`]s. A [`RunHash`] recognises a run on another machine, and
+//! [`Results`] is its folder.
+//!
+//! This crate knows no workload, no cluster and no suite. A subject says which [`Choices`] it has, and the
+//! search varies and mentions only those.
+//!
+//! **Invariant.** A run is reported as repeatable only after a second run has produced the same transcript.
+
+mod case;
+mod process;
+mod progress;
+mod recording;
+mod replay;
+mod report;
+mod results;
+mod scratch;
+mod session;
+mod subject;
+mod tape;
+mod visit;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use self::case::{CHOSEN_CRASH, Case, Choices, Happened, Numbers, Selection};
+pub use self::process::{hide_from_programs, stop_on_signals};
+pub use self::progress::{progress_bar, real_now};
+pub use self::recording::threads::{LONGEST_HOLD, Threads};
+pub use self::recording::transcript::{earlier_transcript, repeatability};
+pub use self::recording::{Recording, Symptom, leak_notes};
+pub use self::replay::{RunHash, digest_of_files};
+pub use self::report::{
+    End, Report, describe_findings, exit_code, figure_rows, format_statistic, table, verdict_word,
+};
+pub use self::results::Results;
+pub use self::scratch::Scratch;
+pub use self::session::seeds::{Found, Seeds, Shard};
+pub use self::session::{Recorded, Session, Settings};
+pub use self::subject::{Subject, Trial};
+pub use self::tape::{Entry, Tape};
+pub use self::visit::{Agent, DebugArgs, NEEDS_ONE_RUN, STOP_FOLDER, Site, Visit};
+
+/// A thread that panics ends the command, so the others may go on with what it has left.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,63 @@
+//! Shows the progress of long work, and reads the real clock for it.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use ovid_agent::text::print_note;
+use ovid_agent::time::Time;
+
+/// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
+pub(crate) struct ProgressLog {
+    next: Mutex<Instant>,
+}
+
+impl ProgressLog {
+    pub(crate) fn new() -> Self {
+        Self { next: Mutex::new(real_now() + LOG_INTERVAL) }
+    }
+
+    /// Writes a line about a run that is at the virtual time `now`, unless the last line is recent.
+    pub(crate) fn write(&self, bar: &ProgressBar, seed: u64, now: Time, began: Instant) {
+        let (mut next, real) = (self.next.lock().unwrap_or_else(PoisonError::into_inner), real_now());
+        if real < *next {
+            return;
+        }
+        *next = real + LOG_INTERVAL;
+        let (reached, took) = (now.since(Time::ZERO), real - began);
+        let is_slow = took >= LOG_INTERVAL && reached * 4 < took;
+        let why = if is_slow { ". Computing, and waiting in loops, are slow in virtual time" } else { "" };
+        print_note(&format!(
+            "{}: seed {seed} is at {:.1} virtual seconds after {} s{why}",
+            bar.message(),
+            reached.as_secs_f64(),
+            took.as_secs()
+        ));
+    }
+}
+
+/// A bar that counts the virtual seconds of `runs` runs. It disappears when it is dropped.
+pub fn progress_bar(task: &'static str, runs: usize, time_limit_s: u64) -> ProgressBar {
+    let length = time_limit_s.saturating_mul(runs as u64);
+    let template = if runs == 0 {
+        "{spinner} {msg}"
+    } else {
+        "{spinner} {msg} {bar:30} {pos} of {len} virtual seconds, {eta} left"
+    };
+    let style = ProgressStyle::with_template(template).expect("the templates are valid");
+    let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr_with_hz(4));
+    let bar = bar.with_style(style).with_message(task).with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(250));
+    bar
+}
+
+pub(crate) fn is_past(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| deadline <= real_now())
+}
+
+#[expect(clippy::disallowed_methods, reason = "progress and the limit on shrinking are in real time")]
+pub fn real_now() -> Instant {
+    Instant::now()
+}
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,0 +1,186 @@
+//! A finished run: its [`Tape`], its verdict, and what a search needs to vary it.
+
+pub(crate) mod threads;
+pub(crate) mod transcript;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use ovid_agent::text::plural;
+use ovid_agent::time::Time;
+use ovid_checkers::history::Validity;
+use ovid_engine::{CallLog, Debugging, Notice};
+use serde_json::{Value, json};
+
+use self::threads::Threads;
+use crate::case::{Case, Happened};
+use crate::report::Report;
+use crate::tape::Tape;
+
+pub struct Recording<E> {
+    pub case: Case,
+    pub tape: Tape,
+    /// The nodes' actions that the stepper could not make deterministic, each with a sentence about it.
+    notes: Vec<(Notice, String)>,
+    /// The parent of the nodes' working directories.
+    pub folder: PathBuf,
+    /// The time from which the time limit counts.
+    pub began: Time,
+    /// The hash of the transcript.
+    pub hash: u64,
+    /// Whether the run finished, rather than being interrupted or abandoned.
+    pub is_complete: bool,
+    /// Whether the run has continued from a snapshot.
+    pub is_restored: bool,
+    pub validity: Validity,
+    pub symptom: Option<Symptom>,
+    pub happened: Happened,
+    /// The start times of the operations that the first finding names.
+    pub witnesses: Vec<Time>,
+    /// The crash points that a search may try, the most deserving first.
+    pub crash_points: Vec<u64>,
+    /// The number of crash points that were tried and gave a verdict, in this run or in those of its seed.
+    pub crash_points_tried: usize,
+    /// What else the subject knows about the run.
+    pub evidence: E,
+    pub threads: Threads,
+    pub debugging: Debugging,
+}
+
+/// The kind of failure that shrinking must preserve. Other failures, such as too few successful requests, are
+/// not shrunk, because omitting requests would cause them in a correct program too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Symptom {
+    /// The checker found operations that contradict each other.
+    Violation,
+    /// A race detector or a sanitizer printed a report.
+    Sanitizer,
+    /// The run was aborted. The string is the beginning of the error message, with numbers removed.
+    Trouble(String),
+}
+
+impl Symptom {
+    fn of(report: &Report) -> Option<Self> {
+        match &report.trouble {
+            _ if report.validity != Validity::Invalid || report.is_interrupted => None,
+            _ if report.has_sanitizer_failure => Some(Self::Sanitizer),
+            Some(why) => Some(Self::Trouble(why.chars().filter(|it| !it.is_numeric()).take(24).collect())),
+            None => report.findings.iter().any(|it| !it.operations.is_empty()).then_some(Self::Violation),
+        }
+    }
+}
+
+impl<E> Recording<E> {
+    /// A run that has ended, with the verdict of `report`. The subject then fills in what only it knows.
+    pub fn new(
+        case: Case,
+        tape: Tape,
+        notes: Vec<(Notice, String)>,
+        evidence: E,
+        folder: PathBuf,
+        report: &Report,
+    ) -> Self {
+        Self {
+            case,
+            hash: tape.hash(),
+            tape,
+            notes,
+            folder,
+            began: Time::ZERO,
+            is_complete: !report.is_interrupted,
+            is_restored: false,
+            validity: report.validity,
+            symptom: Symptom::of(report),
+            happened: Happened::default(),
+            witnesses: report.witnesses.clone(),
+            crash_points: Vec::new(),
+            crash_points_tried: 0,
+            evidence,
+            threads: Threads::default(),
+            debugging: Debugging::default(),
+        }
+    }
+
+    /// Whether a failure has ended the run, even one that may not be the program's fault.
+    pub fn is_aborted(&self) -> bool {
+        self.tape.failure().is_some()
+    }
+
+    /// A sentence about each of the programs' actions that the stepper could not make deterministic.
+    pub fn notes(&self) -> impl Iterator<Item = &str> {
+        self.notes.iter().map(|(_, text)| text.as_str())
+    }
+
+    /// Adds to the subject's report on this run what only the search knows.
+    pub fn annotate(&self, report: &mut Report) {
+        if self.case.selection.requests.is_some() && self.symptom == Some(Symptom::Violation) {
+            // Drop findings such as too few successful requests. Shrinking causes them, and they would
+            // distract from the violation.
+            report.findings.retain(|finding| !finding.operations.is_empty());
+        }
+        if self.validity != Validity::Valid && self.is_complete {
+            report.remarks.extend(self.notes_on_threads());
+        }
+    }
+
+    /// Tells the grader how to recognise a replay of this run, and what may prevent one.
+    pub fn for_grader(&self) -> Value {
+        let refusal = self.notes.iter().find(|(notice, _)| matches!(notice, Notice::Refused(_)));
+        json!({
+            "hash": format!("{:016x}", self.hash),
+            "seconds": self.seconds(),
+            "abandoned": self.tape.obstacles().next(),
+            "refused": refusal.map(|(_, text)| text),
+            "leak": self.leaks().next(),
+            "breakpoint": self.breakpoint(),
+        })
+    }
+
+    /// The first call of `breakpoint()` that had no terminal.
+    pub(crate) fn breakpoint(&self) -> Option<&str> {
+        self.notes.iter().find(|(notice, _)| notice.is_breakpoint()).map(|(_, text)| text.as_str())
+    }
+
+    /// What the programs did that can keep the run from repeating, such as computing until the real clock
+    /// preempts them.
+    pub fn leaks(&self) -> impl Iterator<Item = &str> {
+        self.notes
+            .iter()
+            .filter(|(notice, _)| matches!(notice, Notice::Leak(_)))
+            .map(|(_, text)| text.as_str())
+    }
+
+    /// The virtual time that the run took.
+    pub fn seconds(&self) -> f64 {
+        self.tape.entries().last().map_or(0.0, |(at, _)| at.since(Time::ZERO).as_secs_f64())
+    }
+
+    /// Moves the run's log of system calls into `folder`, and returns a line that says where it is.
+    pub fn move_call_log(&self, folder: &Path) -> anyhow::Result<String> {
+        let path = folder.join(CallLog::FILE);
+        fs::rename(self.folder.join(CallLog::FILE), &path)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(format!("System calls: {}", path.display()))
+    }
+}
+
+impl<E> Drop for Recording<E> {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// Notes that name the [leaks](Recording::leaks) of several seeds, each with the seeds that have it.
+pub fn leak_notes<'a>(leaks: impl Iterator<Item = (u64, &'a str)>) -> Vec<String> {
+    let mut seeds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+    for (seed, leak) in leaks {
+        seeds.entry(leak).or_default().insert(seed);
+    }
+    let note = |(leak, seeds): (&str, BTreeSet<u64>)| {
+        let others = (seeds.len() > 1).then(|| format!(" and {}", plural(seeds.len() - 1, "other")));
+        Some(format!("Note: In seed {}{}, {leak}", seeds.first()?, others.unwrap_or_default()))
+    };
+    seeds.into_iter().filter_map(note).collect()
+}

@@ -1,0 +1,273 @@
+//! Runs cases on several threads, with a progress bar. The result never depends on the number of threads.
+//!
+//! A session goes through [`seeds`], and reduces a failing case by [`shrinking`]. If two runs of a case
+//! differ, [`divergence`] looks for the cause. For [`debugging`], a person visits one run.
+
+mod debugging;
+mod divergence;
+pub(crate) mod seeds;
+mod shrinking;
+
+use std::fs;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+use ovid_agent::text::print_note;
+use ovid_agent::time::Time;
+use ovid_checkers::history::Validity;
+use ovid_engine::RewindError;
+use rayon_core::{ThreadPool, ThreadPoolBuilder};
+
+use crate::case::{Case, Selection};
+use crate::lock;
+use crate::progress::{ProgressLog, is_past, progress_bar, real_now};
+use crate::recording::Recording;
+use crate::scratch::Scratch;
+use crate::subject::{Subject, Trial};
+use crate::visit::{Agent, Visit};
+
+/// A finished run of the subject `S`.
+pub type Recorded<S> = Recording<<S as Subject>::Evidence>;
+
+/// What the flags of a command say about all its runs.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The parent of the results folders.
+    pub store: PathBuf,
+    /// By default, the number of CPUs.
+    pub jobs: Option<NonZeroUsize>,
+    /// With the next two, the default of each [`Case`].
+    pub time_limit_s: u64,
+    pub selection: Selection,
+    pub holds: Option<u64>,
+    /// In real time.
+    pub shrink_limit: Duration,
+    pub logs_calls: bool,
+    /// Whether progress is shown in lines where there is no terminal for a bar.
+    pub logs_progress: bool,
+}
+
+/// The state shared by all runs of one command.
+pub struct Session<'a, S: Subject> {
+    pub settings: Settings,
+    pub subject: S,
+    jobs: usize,
+    /// They last as long as the session, because a snapshot belongs to the thread that has made it.
+    workers: ThreadPool,
+    stop: &'a Arc<AtomicBool>,
+    log: ProgressLog,
+    /// Until a snapshot has failed.
+    can_rewind: AtomicBool,
+    agent: Mutex<Option<Agent>>,
+    scratch: Scratch,
+}
+
+/// How a case is run.
+#[derive(Clone, Copy)]
+enum Mode<'a> {
+    /// As one of many runs, which may share snapshots.
+    Shared,
+    FromStart,
+    /// From the start, with a log of system calls.
+    Logged,
+    /// From the start, with a person.
+    Visited(&'a Arc<Visit>),
+}
+
+impl<'a, S: Subject> Session<'a, S> {
+    pub fn new(
+        settings: Settings,
+        subject: S,
+        scratch: Scratch,
+        stop: &'a Arc<AtomicBool>,
+    ) -> anyhow::Result<Self> {
+        let jobs = settings.jobs.or_else(|| std::thread::available_parallelism().ok());
+        let jobs = jobs.map_or(1, NonZeroUsize::get);
+        let workers =
+            ThreadPoolBuilder::new().num_threads(jobs).start_handler(ovid_engine::pin_thread).build()?;
+        Ok(Self {
+            settings,
+            subject,
+            scratch,
+            jobs,
+            workers,
+            stop,
+            log: ProgressLog::new(),
+            can_rewind: true.into(),
+            agent: Mutex::default(),
+        })
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
+    }
+
+    fn stop_using_snapshots(&self) {
+        self.can_rewind.store(false, Ordering::Relaxed);
+    }
+
+    /// The case of a seed, with the other parameters from the settings.
+    pub fn case(&self, seed: u64) -> Case {
+        Case {
+            seed,
+            time_limit_s: self.settings.time_limit_s,
+            selection: self.settings.selection.clone(),
+            holds: self.settings.holds,
+            crash_point: None,
+            steering: None,
+        }
+    }
+
+    /// Runs the cases `0..count`, and returns the first one that satisfies `is_wanted`. At `deadline`, the
+    /// unfinished runs are abandoned.
+    pub fn first_of(
+        &self,
+        count: usize,
+        case: impl Fn(usize) -> Case + Sync,
+        is_wanted: impl Fn(usize, &Recorded<S>) -> bool + Sync,
+        bar: &ProgressBar,
+        deadline: Option<Instant>,
+    ) -> anyhow::Result<Option<(usize, Recorded<S>)>> {
+        let found = Mutex::new(None);
+        let end = AtomicUsize::new(count);
+        self.in_parallel(&end, |place| {
+            let is_needed = || place < end.load(Ordering::Relaxed) && !is_past(deadline);
+            let recording = self.record(&case(place), Mode::Shared, bar, is_needed)?;
+            if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
+                let mut found = lock(&found);
+                if found.as_ref().is_none_or(|&(other, _)| place < other) {
+                    *found = Some((place, recording));
+                }
+            }
+            Ok(())
+        })?;
+        Ok(found.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs one more case from within [`Self::first_of`], with the snapshots of the calling thread.
+    fn run_here(&self, case: &Case, bar: &ProgressBar) -> anyhow::Result<Recorded<S>> {
+        bar.inc_length(case.time_limit_s);
+        self.record(case, Mode::Shared, bar, || true)
+    }
+
+    /// Runs a case once more from its start, unless the user has interrupted the command.
+    pub fn repeat(&self, case: &Case) -> anyhow::Result<Option<Recorded<S>>> {
+        if self.is_stopped() {
+            return Ok(None);
+        }
+        let bar = progress_bar("checking that the run repeats", 1, case.time_limit_s);
+        self.workers.install(|| self.record(case, Mode::FromStart, &bar, || true)).map(Some)
+    }
+
+    /// Runs a case once more with a log of system calls. Returns `None` if that run does not finish.
+    pub fn repeat_with_log(&self, case: &Case) -> anyhow::Result<Option<Recorded<S>>> {
+        if self.is_stopped() {
+            return Ok(None);
+        }
+        let bar = progress_bar("logging the system calls", 1, case.time_limit_s);
+        let recording = self.workers.install(|| self.record(case, Mode::Logged, &bar, || true))?;
+        Ok(recording.is_complete.then_some(recording))
+    }
+
+    /// Runs a case from its start.
+    pub fn run_once(&self, case: &Case) -> anyhow::Result<Recorded<S>> {
+        let bar = progress_bar("running the seed", 1, case.time_limit_s);
+        self.workers.install(|| self.record(case, Mode::FromStart, &bar, || true))
+    }
+
+    /// Runs a case twice in parallel. If the verdicts differ, the worse run comes first.
+    pub fn run_twice(&self, case: &Case) -> anyhow::Result<(Recorded<S>, Option<Recorded<S>>)> {
+        let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
+        let runs = Mutex::new([None, None]);
+        self.in_parallel(&AtomicUsize::new(2), |place| {
+            let recording = self.record(case, Mode::FromStart, &bar, || true)?;
+            lock(&runs)[place] = Some(recording);
+            Ok(())
+        })?;
+        let mut runs = runs.into_inner().unwrap_or_else(PoisonError::into_inner);
+        runs.sort_by_key(|run| {
+            run.as_ref().map(|run| (run.validity != Validity::Invalid, run.validity == Validity::Valid))
+        });
+        let [first, second] = runs;
+        Ok((first.expect("both runs have finished"), second))
+    }
+
+    /// Calls `work` in parallel with each number below `end`. `end` may be lowered while the calls run. After
+    /// an error, no more calls are started.
+    fn in_parallel(
+        &self,
+        end: &AtomicUsize,
+        work: impl Fn(usize) -> anyhow::Result<()> + Sync,
+    ) -> anyhow::Result<()> {
+        let next = &AtomicUsize::new(0);
+        let results = self.workers.broadcast(|worker| {
+            // The few cases of a round of shrinking go to the threads that have had the earlier ones.
+            if worker.index() >= end.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            let places = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let result = places.take_while(|&place| place < end.load(Ordering::Relaxed)).try_for_each(&work);
+            result.inspect_err(|_| end.store(0, Ordering::Relaxed))
+        });
+        results.into_iter().collect()
+    }
+
+    fn record(
+        &self,
+        case: &Case,
+        mode: Mode<'_>,
+        bar: &ProgressBar,
+        is_needed: impl Fn() -> bool,
+    ) -> anyhow::Result<Recorded<S>> {
+        static FOLDERS: AtomicU64 = AtomicU64::new(0);
+        let folder = self.scratch.path().join(FOLDERS.fetch_add(1, Ordering::Relaxed).to_string());
+        let (length_s, mut shown_s) = (case.time_limit_s, 0);
+        let (seed, began) = (case.seed, real_now());
+        let visit = if let Mode::Visited(visit) = mode { Some(visit) } else { None };
+        // `loaded` counts from the start of the load.
+        let mut goes_on = |now: Time, loaded: Duration| {
+            let seconds = loaded.as_secs().min(length_s);
+            if self.settings.logs_progress && bar.is_hidden() && visit.is_none() {
+                self.log.write(bar, seed, now, began);
+            }
+            if seconds > shown_s {
+                bar.inc(seconds - std::mem::replace(&mut shown_s, seconds));
+            }
+            !self.is_stopped() && is_needed()
+        };
+        let logs_calls = matches!(mode, Mode::Logged) || self.settings.logs_calls;
+        let has_successors = matches!(mode, Mode::Shared) && !logs_calls;
+        let mut attempt = |has_successors| {
+            let trial = Trial {
+                case: case.clone(),
+                folder: &folder,
+                stop: self.stop,
+                has_successors,
+                logs_calls,
+                agent: self.agent(),
+                visit,
+            };
+            self.subject.record(trial, &mut goes_on)
+        };
+        let recording = attempt(has_successors && self.can_rewind.load(Ordering::Relaxed)).or_else(|error| {
+            let Some(why) = error.downcast_ref::<RewindError>() else { return Err(error) };
+            if self.can_rewind.swap(false, Ordering::Relaxed) && !self.is_stopped() {
+                print_note(&format!("A snapshot cannot be restored, so all runs begin at the start: {why}"));
+            }
+            fs::remove_dir_all(&folder)?;
+            attempt(false)
+        });
+        bar.inc(length_s - shown_s);
+        recording
+    }
+}
+
+impl<S: Subject> Drop for Session<'_, S> {
+    fn drop(&mut self) {
+        self.workers.broadcast(|_| self.subject.forget());
+    }
+}

@@ -1,0 +1,100 @@
+//! The results of tests, as data.
+
+use ovid_agent::sorted::SortedMap;
+use ovid_shell::excerpt;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct TestResult {
+    pub name: String,
+    pub outcome: Outcome,
+    pub message: String,
+}
+
+/// Of several reports about one test, the greatest counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Outcome {
+    Skipped,
+    Passed,
+    Failed,
+}
+
+/// What runners have reported.
+#[derive(Default)]
+pub struct Reading {
+    pub(crate) tests: Vec<TestResult>,
+    /// The tests that have begun, but have no result.
+    pub(crate) unfinished: Vec<String>,
+    /// A failure outside the tests.
+    pub(crate) error: Option<String>,
+    /// Whether a runner has reported its end.
+    pub(crate) has_ended: bool,
+    /// When a test first failed, if the runner says so.
+    pub(crate) first_failure_unix_ns: Option<u64>,
+}
+
+/// When the first test of a part has failed, as far as its runner shows that.
+pub struct FirstFailure {
+    pub unix_ns: Option<u64>,
+    /// Whether the part has ended with it, because the test did not finish or was the only one.
+    pub has_ended_part: bool,
+}
+
+/// Why a suite or a command has not passed.
+pub struct Failure {
+    pub text: String,
+    /// What a shrunk run must have in common with it.
+    pub symptom: String,
+}
+
+impl Reading {
+    pub fn first_failure(&self) -> Option<FirstFailure> {
+        let failed = self.tests.iter().find(|test| test.outcome == Outcome::Failed)?;
+        let has_ended_part = self.unfinished.contains(&failed.name) || self.tests.len() == 1;
+        Some(FirstFailure { unix_ns: self.first_failure_unix_ns, has_ended_part })
+    }
+
+    pub(crate) fn add(&mut self, name: &str, outcome: Outcome, message: &str) {
+        self.unfinished.retain(|other| other != name);
+        let message = if outcome == Outcome::Passed { String::new() } else { excerpt(message) };
+        self.tests.push(TestResult { name: name.to_owned(), outcome, message });
+    }
+
+    pub(crate) fn has_failure(&self) -> bool {
+        self.tests.iter().any(|test| test.outcome == Outcome::Failed)
+    }
+
+    /// Notes that a runner has not reported its end. Unless a test explains that, the last one may have
+    /// printed its own result.
+    pub(crate) fn cut_short(&mut self) {
+        if self.unfinished.is_empty() && !self.has_failure() {
+            self.unfinished.extend(self.tests.last().map(|test| test.name.clone()));
+            self.error.get_or_insert_with(|| "The runner did not report its end.".to_owned());
+        }
+    }
+
+    pub(crate) fn append(&mut self, prefix: &str, other: Self) {
+        let named = |name: &String| format!("{prefix}{name}");
+        self.tests.extend(other.tests.into_iter().map(|test| TestResult { name: named(&test.name), ..test }));
+        self.unfinished.extend(other.unfinished.iter().map(named));
+        self.error = self.error.take().or(other.error);
+        self.first_failure_unix_ns = self.first_failure_unix_ns.or(other.first_failure_unix_ns);
+        self.has_ended |= other.has_ended;
+    }
+}
+
+/// One result per name, in the order of their first reports.
+pub(crate) fn distinct(tests: Vec<TestResult>) -> Vec<TestResult> {
+    let mut places = SortedMap::new();
+    let mut kept: Vec<TestResult> = Vec::new();
+    for test in tests {
+        let place = *places.entry(test.name.clone()).or_insert(kept.len());
+        if place == kept.len() {
+            kept.push(test);
+        } else if test.outcome > kept[place].outcome {
+            kept[place] = test;
+        }
+    }
+    kept
+}

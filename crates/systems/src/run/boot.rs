@@ -1,0 +1,30 @@
+//! Brings a system from nothing to the start of its load.
+
+use ovid_cluster::hosts::CONTROL;
+
+use super::{Tester, reuse};
+
+impl Tester<'_> {
+    /// Starts all servers, waits until they are ready, and runs the setups of the system and the test.
+    pub(super) async fn boot(self) -> anyhow::Result<()> {
+        let (system, seed) = (self.system, self.seed);
+        let end = self.now() + system.progress_timeout;
+        self.start_servers().await?;
+        if system.test.has_template {
+            self.wait(end, |cluster| cluster.seen.is_set_up).await;
+        }
+        if let Some(setup) = &system.setup {
+            self.set_up(CONTROL, setup).await?;
+        }
+        // The clients start only once too, unless they may need the setup of the test.
+        if system.has_workload() && system.test.preparations(seed).is_empty() {
+            self.start_clients().await?;
+        }
+        // What follows depends on the seed of the run.
+        let engine = self.cluster().engine.clone();
+        reuse::save(&engine);
+        engine.call(seed, move |engine| engine.reseed(seed));
+        self.prepare_test().await?;
+        self.cluster().declare_ready()
+    }
+}

@@ -1,0 +1,100 @@
+//! Gives each run its cluster, and lets the runs of one thread share what they have in common.
+//!
+//! Ten consecutive seeds start their servers in the same way, and differ only from the moment when those are
+//! ready. The attempts at shrinking a seed agree for longer. All of them use one [`Journal`].
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Once;
+
+use ovid_agent::text::print_note;
+use ovid_cluster::{CAPTURE, Cluster, Fault, Hosts};
+use ovid_engine::{CallLog, Engine, Journal, Settings};
+use ovid_search::{Agent, Trial};
+
+use crate::file::System;
+
+/// Everything that decides how the servers start.
+#[derive(PartialEq)]
+struct Start {
+    seed: u64,
+    skews: Vec<Fault>,
+    agent: Option<Agent>,
+}
+
+struct Kept {
+    start: Start,
+    journal: Journal,
+    hosts: Hosts,
+    _home: Home,
+}
+
+/// The folder of a journal's hosts and snapshots. Dropping it deletes the folder.
+struct Home(PathBuf);
+
+// The seed of the last start that could not be saved. Another start may end in a state that can.
+thread_local!(static REFUSED: Cell<Option<u64>> = const { Cell::new(None) });
+thread_local!(static KEPT: RefCell<Option<Kept>> = const { RefCell::new(None) });
+
+/// A cluster whose servers have not started.
+pub(super) fn cluster<'a>(
+    system: &'a System,
+    trial: &Trial<'_>,
+    skews: &[Fault],
+) -> anyhow::Result<Cluster<'a>> {
+    let &Trial { ref case, folder, stop, has_successors, .. } = trial;
+    let seed = case.seed.wrapping_sub(1) / SEEDS_PER_START * SEEDS_PER_START + 1;
+    let start = Start { seed, skews: skews.to_vec(), agent: trial.agent };
+    fs::create_dir_all(folder.join("logs"))?;
+    let folder = folder.canonicalize()?;
+    let is_usable = |kept: &Kept| kept.start == start && kept.journal.is_saved();
+    if let Some(kept) = KEPT.take().filter(|kept| has_successors && is_usable(kept)) {
+        kept.journal.rewind(&folder.join(CAPTURE));
+        let cluster = Cluster::new(system, kept.journal.clone(), kept.hosts.clone(), folder, stop);
+        KEPT.set(Some(kept));
+        return Ok(cluster);
+    }
+    let home = (has_successors && REFUSED.get() != Some(seed)).then(|| Home(folder.with_extension("hosts")));
+    let hosts = Hosts::new(system, home.as_ref().map_or(&folder, |it| &it.0))?;
+    let storage = home.as_ref().map(|home| home.0.join("saved"));
+    // Real systems have no limit on their wake-ups.
+    let mut engine = Engine::new(Settings { seed, shares_cpu: true, steps_max: u64::MAX });
+    if trial.logs_calls {
+        let layout = system.layout.clone();
+        engine.log_calls(CallLog::create(&folder, CALL_LOG_BYTES_MAX, move |host| layout.name(host))?);
+    }
+    trial.prepare(&mut engine)?;
+    let journal = Journal::new(engine, &folder.join(CAPTURE), storage)?;
+    KEPT.set(home.map(|home| Kept { start, journal: journal.clone(), hosts: hosts.clone(), _home: home }));
+    let mut cluster = Cluster::new(system, journal, hosts, folder, stop);
+    if let Some(visit) = trial.visit.cloned() {
+        cluster.on_stop(move |engine| visit.look(engine));
+    }
+    Ok(cluster)
+}
+
+/// Saves a cluster whose servers are ready.
+pub(super) fn save(journal: &Journal) {
+    static TOLD: Once = Once::new();
+    if let Err(error) = journal.save() {
+        REFUSED.set(KEPT.with_borrow(|kept| kept.as_ref().map(|kept| kept.start.seed)));
+        TOLD.call_once(|| {
+            print_note(&format!("The ready cluster cannot be saved, so seeds start it again: {error}"));
+        });
+    }
+}
+
+/// Drops this thread's snapshots.
+pub(super) fn forget() {
+    KEPT.take();
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+pub(crate) const SEEDS_PER_START: u64 = 10;
+const CALL_LOG_BYTES_MAX: usize = 256 << 20;

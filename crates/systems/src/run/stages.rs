@@ -1,0 +1,393 @@
+//! The stages of one case: the start, the faults, the check for progress after them, and the final checks.
+//! Between the tasks' turns, it passes lines between the workload and the clients.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use ovid_agent::rng::Rng;
+use ovid_agent::sorted::SortedSet;
+use ovid_agent::time::Time;
+use ovid_checkers::history::Validity;
+use ovid_cluster::hosts::CLIENTS;
+use ovid_cluster::{Executor, Kind, News, Observations};
+use ovid_engine::{Debugging, Notice};
+use ovid_maelstrom::run::{Output, Phase, Run};
+use ovid_search::{Case, Entry, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
+
+use super::commands::{COMMANDS, Drivers};
+use super::injection::Schedule;
+use super::{Recording, Tester, reuse, verdict, workload};
+use crate::attempt::Attempt;
+use crate::evidence::{Evidence, Traffic};
+use crate::faults;
+use crate::file::System;
+
+struct Stages<'a> {
+    system: &'a System,
+    executor: Executor<'a>,
+    tester: Tester<'a>,
+    case: Case,
+    /// Whether it continues from a snapshot.
+    is_restored: bool,
+    workload: Option<Run>,
+    stage: Stage,
+    /// Until the load begins.
+    plan: Option<(Schedule, Selection)>,
+    drivers: Rc<Drivers>,
+    now: Time,
+    /// The start of the load.
+    began: Option<Time>,
+    /// Why the servers have not all been ready since the faults ended.
+    unready: Option<String>,
+    /// Set if the failure of the run is that of a property.
+    symptom: Option<Symptom>,
+    tape: Tape,
+    notes: Vec<(Notice, String)>,
+    /// See [`Evidence::count_traffic`].
+    marks: Vec<Traffic>,
+    /// What the clients have written before the workload has begun.
+    early_lines: Vec<Entry>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    StartingServers,
+    StartingClients,
+    Faults,
+    Recovering { since: Time, until: Time },
+    FinalReads,
+    Checking,
+    Done,
+}
+
+pub(super) fn record(
+    system: &System,
+    trial: Trial<'_>,
+    goes_on: &mut dyn FnMut(Time, Duration) -> bool,
+) -> anyhow::Result<Recording> {
+    let mut stages = Stages::start(system, &trial)?;
+    let is_restored = stages.is_restored;
+    stages.run_to_end(goes_on)?;
+    stages.count_traffic();
+    let debugging = stages.end_visit(&trial)?;
+    let threads = stages.inspect_threads()?;
+    stages.finish()?;
+    let mut seen = std::mem::take(&mut stages.tester.cluster().seen);
+    if system.has_test() {
+        let commands = &stages.tester.log().commands;
+        std::fs::write(trial.folder.join(COMMANDS), commands).context("cannot write the history")?;
+    }
+    let evidence = stages.evidence(&mut seen);
+    let (crash_points_tried, crash_points) = stages.crash_points();
+    let Stages { executor, tester, tape, notes, workload, began, symptom, now, .. } = stages;
+    let report = verdict::judge(system, tester.seed, workload.as_ref(), &tape, &evidence);
+    let mut recording = Recording::new(trial.case, tape, notes, evidence, trial.folder.to_owned(), &report);
+    // Of many seeds, only one that fails is shown.
+    if !trial.has_successors || recording.validity != Validity::Valid {
+        executor.context.cluster().export_files().context("cannot save the hosts' files")?;
+    }
+    let symptom = symptom.filter(|_| recording.symptom != Some(Symptom::Sanitizer));
+    // Without requests and faults there is nothing to shrink.
+    recording.symptom = recording.symptom.take().filter(|_| began.is_some()).map(|it| symptom.unwrap_or(it));
+    (recording.threads, recording.debugging) = (threads, debugging);
+    (recording.crash_points_tried, recording.crash_points) = (crash_points_tried, crash_points);
+    recording.is_restored = is_restored;
+    recording.began = began.unwrap_or(now);
+    seen.faults.iter_mut().for_each(|(_, at)| *at = recording.began.max(*at));
+    recording.happened.faults = seen.faults;
+    recording.happened.requests = workload.map(|run| run.happened().requests).unwrap_or_default();
+    recording.happened.requests.append(&mut tester.log().requests);
+    recording.happened.requests.sort_by_key(|&(_, at)| at);
+    Ok(recording)
+}
+
+impl<'a> Stages<'a> {
+    fn start(system: &'a System, trial: &Trial<'_>) -> anyhow::Result<Self> {
+        let case = &trial.case;
+        let (time_limit, attempt) = (Duration::from_secs(case.time_limit_s), Attempt::of(case));
+        let mut faults = match &attempt {
+            Some(attempt) => attempt.skews.clone(),
+            None => faults::plan(system, case.seed, time_limit),
+        };
+        let times = faults.iter().filter(|fault| fault.kind != Kind::ClockSkew).map(|fault| fault.at_us);
+        let first_us = times.min().unwrap_or(0);
+        faults.retain(|fault| case.selection.keeps_fault(fault.number));
+        let skews: Vec<_> = faults.iter().filter(|fault| fault.kind == Kind::ClockSkew).cloned().collect();
+        let cluster = reuse::cluster(system, trial, &skews).context("cannot prepare the servers' hosts")?;
+        let is_restored = cluster.engine.is_repeating();
+        let executor = Executor::new(cluster);
+        let tester = Tester::new(executor.context.clone(), system, case.seed);
+        tester.skew_clocks(&skews);
+        tester.spawn(tester.clone().boot());
+        let (crash_point, is_one_of_many) = (case.kept_crash_point(), trial.has_successors);
+        let schedule = Schedule { faults, first_us, time_limit, crash_point, attempt, is_one_of_many };
+        Ok(Self {
+            system,
+            executor,
+            tester,
+            case: case.clone(),
+            is_restored,
+            workload: workload::start(system, case),
+            stage: Stage::StartingServers,
+            plan: Some((schedule, case.selection.clone())),
+            drivers: Rc::default(),
+            now: Time::ZERO,
+            began: None,
+            unready: Some("the readiness check has not ended".to_owned()),
+            tape: Tape::default(),
+            notes: Vec::new(),
+            symptom: None,
+            marks: Vec::new(),
+            early_lines: Vec::new(),
+        })
+    }
+
+    /// Why the run was aborted.
+    fn trouble(&self) -> Option<&str> {
+        self.workload.as_ref().map_or(self.tape.failure(), Run::trouble)
+    }
+
+    fn is_cut_short(&self) -> bool {
+        self.trouble().is_some() || self.tape.is_abandoned()
+    }
+
+    fn run_to_end(&mut self, goes_on: &mut dyn FnMut(Time, Duration) -> bool) -> anyhow::Result<()> {
+        while self.stage != Stage::Done && !self.is_cut_short() {
+            if self.tape.is_full() {
+                self.apply(Entry::Abandoned(Some("The clients wrote more than 512 MiB.".to_owned())))?;
+            } else if goes_on(self.now, self.now.since(self.began.unwrap_or(self.now)))
+                // A run can end only from a snapshot on.
+                || self.tester.cluster().engine.is_repeating()
+            {
+                self.turn()?;
+            } else {
+                self.apply(Entry::Abandoned(None))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn turn(&mut self) -> anyhow::Result<()> {
+        let stage_end = if let Stage::Recovering { until, .. } = self.stage { Some(until) } else { None };
+        let until = [stage_end, self.deadline()].into_iter().flatten().fold(self.now + TURN_MAX, Time::min);
+        self.executor.run_until(ovid_engine::whole_microseconds(until.as_nanos()))?;
+        self.take_news()?;
+        let tester = self.tester.clone();
+        let phase = self.workload.as_ref().map(Run::phase);
+        let next = match (self.stage, phase) {
+            (Stage::FinalReads, None | Some(Phase::Over)) if self.system.has_test() => {
+                tester.share_history(self.workload.as_ref()).context("cannot write the history")?;
+                tester.spawn(tester.clone().check_test(Rc::clone(&self.drivers)));
+                Stage::Checking
+            }
+            (Stage::FinalReads, None | Some(Phase::Over)) => Stage::Done,
+            _ if self.is_cut_short() => return Ok(()),
+            (Stage::StartingClients, None | Some(Phase::Loading { .. })) => {
+                self.count_traffic();
+                self.hold_threads(self.system.longest_hold());
+                let (schedule, selection) = self.plan.take().expect("the load begins only once");
+                tester.spawn(tester.clone().inject_all(schedule));
+                self.drivers = tester.start_drivers(selection);
+                self.began = Some(self.now);
+                Stage::Faults
+            }
+            (Stage::Recovering { since, until }, _) => {
+                let run = self.workload.as_ref();
+                let unready = || self.unready.as_ref().map(|why| format!("No progress after healing: {why}"));
+                let (lack, sign) =
+                    run.and_then(|run| workload::lack_of_progress(self.system, run, since)).unzip();
+                match lack.or_else(unready) {
+                    None if run.is_none_or(workload::has_served_all_types) || until <= self.now => {
+                        self.apply(Entry::Recovered)?;
+                    }
+                    Some(what) if until <= self.now => {
+                        tester.cluster().seen.signs.note_no_progress(sign);
+                        self.apply(Entry::Failed(what))?;
+                    }
+                    _ => return Ok(()),
+                }
+                Stage::FinalReads
+            }
+            (stage, _) => stage,
+        };
+        self.stage = next;
+        Ok(())
+    }
+
+    /// The workload's next timeout.
+    fn deadline(&self) -> Option<Time> {
+        let run = self.workload.as_ref()?;
+        run.deadline().filter(|_| self.stage != Stage::StartingServers && run.phase() != Phase::Over)
+    }
+
+    /// Handles what has happened since the last call.
+    fn take_news(&mut self) -> anyhow::Result<()> {
+        let now = self.tester.now();
+        // The last step may have run past several deadlines. Dating a request earlier than it was sent is
+        // safe.
+        let mut last = None;
+        while let Some(due) = self.deadline().filter(|&due| last < Some(due) && due <= now) {
+            (self.now, last) = (self.now.max(due), Some(due));
+            self.apply(Entry::Timeout)?;
+        }
+        self.now = self.now.max(now);
+        let all = self.tester.cluster().take_news();
+        all.into_iter().try_for_each(|news| self.handle(news))
+    }
+
+    fn handle(&mut self, news: News) -> anyhow::Result<()> {
+        match news {
+            News::Unready(text) => self.unready = Some(text),
+            News::Ready if self.began.is_some() => self.unready = None,
+            News::Ready => {
+                self.stage = Stage::StartingClients;
+                self.apply(Entry::Timeout)?;
+                std::mem::take(&mut self.early_lines).into_iter().try_for_each(|it| self.apply(it))?;
+            }
+            News::Line(node, line) if self.stage == Stage::StartingServers => {
+                self.early_lines.push(Entry::Line { node, line });
+            }
+            News::Line(node, line) => self.apply(Entry::Line { node, line })?,
+            News::Observed(text) => self.apply(Entry::Observed(text))?,
+            News::FaultBegan => self.apply(Entry::Fault { has_ended: false })?,
+            News::FaultEnded => self.apply(Entry::Fault { has_ended: true })?,
+            News::Healed => {
+                self.apply(Entry::Healed)?;
+                self.hold_threads(self.system.longest_hold().min(LONGEST_HOLD));
+                self.stage =
+                    Stage::Recovering { since: self.now, until: self.now + self.system.progress_timeout };
+            }
+            News::Done => self.stage = Stage::Done,
+            News::Refuted { text, symptom } => {
+                if self.trouble().is_none() {
+                    self.symptom = Some(Symptom::Trouble(symptom));
+                }
+                self.apply(Entry::Failed(text))?;
+            }
+            News::Failed(text) => self.apply(Entry::Failed(text))?,
+            News::Abandoned(why) => self.apply(Entry::Abandoned(why))?,
+            News::Notice(notice, text) => self.notes.push((notice, text)),
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, entry: Entry) -> anyhow::Result<()> {
+        let Some(run) = &mut self.workload else {
+            assert!(!matches!(entry, Entry::Line { .. }), "only the clients of a workload write lines");
+            self.tape.push(self.now, entry);
+            return Ok(());
+        };
+        let (had_final_reads, before) = (run.final_reads().is_some(), workload::successes(run));
+        let outputs = run.apply(self.now, &entry);
+        let (after, is_starting) = (workload::successes(run), run.phase() == Phase::Starting);
+        let begins_final_reads = !had_final_reads && run.final_reads().is_some();
+        if let Entry::Line { node, .. } = entry
+            && after != before
+        {
+            self.tester.cluster().note_service();
+            if after.1 > before.1 {
+                self.tester.cluster().note_acknowledgement(self.now, node);
+            }
+        }
+        self.tape.push(self.now, entry);
+        if begins_final_reads {
+            self.count_traffic();
+        }
+        let mut cluster = self.tester.cluster();
+        for output in outputs {
+            match output {
+                Output::Start(id) if !cluster.is_serving(CLIENTS + id) => {
+                    cluster.start_service(CLIENTS + id)?;
+                }
+                Output::Write { node, line } => cluster.write(node, line, is_starting),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Call this while the programs still run.
+    fn end_visit(&self, trial: &Trial<'_>) -> anyhow::Result<Debugging> {
+        let (engine, visit) = (self.tester.cluster().engine.clone(), trial.visit.cloned());
+        engine.leave()?;
+        engine.try_call((), move |engine| {
+            visit.as_ref().map_or(Ok(()), |visit| visit.end(engine))?;
+            Ok(engine.debugging())
+        })
+    }
+
+    fn finish(&mut self) -> anyhow::Result<()> {
+        if let Some(why) = self.trouble() {
+            self.tester.abort_suite(why).context("cannot read the results of the suite")?;
+        }
+        self.tester.cluster().finish().context("cannot save the run's files")?;
+        self.take_news()
+    }
+
+    /// Without servers, the test's own programs are what is tested.
+    fn hold_threads(&self, longest: Duration) {
+        let end = if self.system.servers.is_empty() { u32::MAX } else { CLIENTS };
+        let mut preemption = self.case.preemption(longest);
+        if let (Some(preemption), Some(attempt)) = (&mut preemption, Attempt::of(&self.case)) {
+            preemption.seed = attempt.seed;
+            preemption.focus = attempt.focus;
+        }
+        self.tester
+            .cluster()
+            .engine
+            .call(preemption, move |engine| engine.set_preemption(0..end, preemption));
+    }
+
+    fn inspect_threads(&self) -> anyhow::Result<Threads> {
+        let has_failed = self.trouble().is_some();
+        let engine = self.tester.cluster().engine.clone();
+        engine.leave()?;
+        let layout = self.system.layout.clone();
+        Ok(engine.call((), move |engine| Threads::of(engine, has_failed, |host| layout.name(host))))
+    }
+
+    fn count_traffic(&mut self) {
+        self.marks.push(self.tester.cluster().engine.call((), |engine| engine.network().traffic()));
+    }
+
+    fn evidence(&self, seen: &mut Observations) -> Evidence {
+        let mut evidence = Evidence { has_started: self.began.is_some(), ..Evidence::default() };
+        let run = self.workload.as_ref();
+        evidence.count_traffic(&run.map(Run::present).unwrap_or_default(), &self.marks);
+        evidence.add(self.system, seen, &mut self.tester.log(), &self.marks);
+        evidence.trail = self.tester.watchers().trail.take().unwrap_or_default().into();
+        if let Some(reads) = run.and_then(Run::final_reads) {
+            (evidence.final_rounds, evidence.final_seconds) = (reads.rounds, reads.took.as_secs_f64());
+        }
+        let refusals = self.notes.iter().filter(|(notice, _)| matches!(notice, Notice::Refused(_)));
+        let refusals: SortedSet<_> = refusals.map(|(_, text)| text.clone()).collect();
+        evidence.refusals = refusals.into_iter().collect();
+        evidence.notes.clone_from(&evidence.refusals);
+        let ignored = self.notes.iter().filter(|(notice, _)| {
+            matches!(notice, Notice::Ignored(_) | Notice::Slowed(_) | Notice::Unpreempted(_))
+        });
+        evidence.notes.extend(ignored.map(|(_, text)| text.clone()).collect::<SortedSet<_>>());
+        let unsupported = |kind| format!("The system does not support {kind}, so that was not tested.");
+        evidence.notes.extend(run.and_then(|run| run.load().unsupported()).map(unsupported));
+        evidence
+    }
+
+    /// The number of crash points at which the run has crashed, and those that further runs may try.
+    fn crash_points(&self) -> (usize, Vec<u64>) {
+        let Some(survey) = self.tester.watchers().survey.take() else { return (0, Vec::new()) };
+        let is_whole = self.case.crash_point.is_none() && self.case.selection.faults.is_none();
+        // Without a snapshot, each point would cost as much as a seed.
+        let has_more = is_whole && self.tester.cluster().engine.is_saved();
+        // Only the runs of such a test all last until the time limit.
+        let favours_late = self.system.has_test() && self.system.has_final_checks();
+        let tried = usize::from(survey.reached.is_some());
+        (
+            tried,
+            if has_more { survey.ranking(favours_late, &mut Rng::new(self.case.seed)) } else { Vec::new() },
+        )
+    }
+}
+
+/// The longest that the cluster runs without a chance to abandon the run.
+const TURN_MAX: Duration = Duration::from_millis(500);

@@ -1,0 +1,164 @@
+//! Runs the parts of a suite on one of the test's hosts, one after the other.
+
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use ovid_agent::time::Time;
+use ovid_cluster::{Cluster, News, Sign};
+use ovid_engine::Files;
+use ovid_shell::{Ending, quotation};
+use ovid_suites::{FOLDER, Outputs, Phase, Reading, Suite, is_report};
+use serde_json::json;
+
+use super::Tester;
+use super::commands::{Launched, Refutation, Turn};
+
+/// What the latest process on a host has left.
+struct HostOutputs<'a, 'b> {
+    cluster: &'b Cluster<'a>,
+    host: u32,
+}
+
+impl Tester<'_> {
+    /// Runs the whole suite. `phase` is `None` for a suite without phases.
+    pub(super) async fn run_suite(
+        &self,
+        host: u32,
+        phase: Option<Phase>,
+        turn: Turn,
+    ) -> anyhow::Result<Option<Refutation>> {
+        let suite = self.system.test.suite.as_ref().expect("the test has a suite");
+        let counts = phase != Some(Phase::During);
+        let withheld = self.cluster().withheld();
+        let (mut outside_tests, mut first_sign) = (None, None);
+        for (place, part) in suite.parts().iter().enumerate() {
+            self.install_part(host, suite, place)?;
+            self.log().running_part = counts.then_some((host, place));
+            let began = self.now();
+            let Launched { ending, sign, .. } = self.launch(host, part.command(), turn).await?;
+            let (reading, doubt) =
+                part.read(suite, &HostOutputs { cluster: &self.cluster(), host }, &ending)?;
+            self.log().running_part = None;
+            if counts {
+                first_sign = first_sign.or(self.sign_of_tests(host, began, &reading, &sign));
+                let failure = part.failure_outside_tests(&reading, &ending, suite);
+                outside_tests = outside_tests.or(failure.map(|failure| (failure, Some(sign))));
+                self.log().suite.add(suite, reading, doubt);
+            } else {
+                self.log().suite.allow(&reading);
+            }
+        }
+        if !counts {
+            self.withhold_only(&withheld);
+        }
+        let progress = &mut self.log().suite;
+        let outcomes: Vec<_> = progress.tests().iter().map(|it| (&it.name, it.outcome)).collect();
+        self.cluster().tell(News::Observed(format!("tests {}", json!(outcomes))));
+        progress.isolation = self.isolation();
+        let mut refutation = progress.failure().map(|failure| (failure, first_sign)).or(outside_tests);
+        match (&mut refutation, phase) {
+            (Some((failure, _)), Some(Phase::Before)) => failure.text += "\nThis was before any fault.",
+            (Some((failure, _)), Some(Phase::After)) => {
+                failure.text += "\nThis was after the faults had ended.";
+            }
+            (None, Some(Phase::Before)) => progress.end_first_phase(),
+            _ => {}
+        }
+        Ok(refutation)
+    }
+
+    /// Takes the results of a suite that another failure has ended.
+    pub(super) fn abort_suite(&self, why: &str) -> io::Result<()> {
+        let Some((host, place)) = self.log().running_part.take() else { return Ok(()) };
+        let suite = self.system.test.suite.as_ref().expect("it was running");
+        let how = "no end before the run failed".to_owned();
+        let ending = Ending { how, output: quotation(why), ..Ending::default() };
+        let outputs = HostOutputs { cluster: &self.cluster(), host };
+        let (reading, _) = suite.parts()[place].read(suite, &outputs, &ending)?;
+        self.log().suite.add(suite, reading, None);
+        Ok(())
+    }
+
+    /// Where the first failed test of a part that has just ended shows. `end` is the sign of the part.
+    fn sign_of_tests(&self, host: u32, began: Time, reading: &Reading, end: &Sign) -> Option<Sign> {
+        let failed = reading.first_failure()?;
+        let during = began..=self.now();
+        let reported_ns = failed.unix_ns.and_then(|ns| ns.checked_sub(self.system.layout.epoch_ns));
+        Some(match reported_ns.map(Time::from_nanos) {
+            // A test may have replaced its clock.
+            Some(at) if during.contains(&at) => Sign::FailedTest(host, at..=at),
+            _ if failed.has_ended_part => end.clone(),
+            _ => Sign::FailedTest(host, during),
+        })
+    }
+
+    /// Writes the files that a part needs, and removes earlier results.
+    fn install_part(&self, host: u32, suite: &Suite, place: usize) -> io::Result<()> {
+        let installation = suite.parts()[place].installation(suite);
+        self.cluster().on_disk(host, place, move |machine, files| {
+            let folder = machine.temporary_folder().join(FOLDER);
+            if machine.container.is_some() {
+                // The folder is a mount.
+                files.list(&folder)?.iter().try_for_each(|(name, _)| files.remove(&folder.join(name)))?;
+            } else {
+                files.remove(&folder)?;
+            }
+            for (name, bytes, mode) in installation.files()? {
+                files.write(&folder.join(name), &bytes, mode)?;
+            }
+            if let Some(results) = &installation.results {
+                for path in written_reports(files, &machine.folder(), results)? {
+                    files.remove(&path)?;
+                }
+            }
+            installation.old_reports.iter().try_for_each(|path| files.remove(&machine.folder().join(path)))
+        })
+    }
+}
+
+impl Outputs for HostOutputs<'_, '_> {
+    fn standard_output(&self) -> io::Result<String> {
+        read_text(fs::File::open(&self.cluster.logs(self.host)[0])?)
+    }
+
+    fn standard_error(&self) -> io::Result<String> {
+        read_text(fs::File::open(&self.cluster.logs(self.host)[1])?)
+    }
+
+    fn suite_file(&self, name: &'static str) -> io::Result<String> {
+        self.cluster.on_disk(self.host, name, move |machine, files| {
+            match files.open(&machine.temporary_folder().join(FOLDER).join(name)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+                file => read_text(file?),
+            }
+        })
+    }
+
+    fn xml_reports(&self, results: &Path) -> io::Result<Vec<String>> {
+        let results = results.to_owned();
+        self.cluster.on_disk(self.host, (), move |machine, files| {
+            let paths = written_reports(files, &machine.folder(), &results)?;
+            paths.iter().map(|path| read_text(files.open(path)?)).collect()
+        })
+    }
+}
+
+/// The file `results`, or the XML files in that folder, if the host has written them.
+fn written_reports(files: &Files, folder: &Path, results: &Path) -> io::Result<Vec<PathBuf>> {
+    let results = folder.join(results);
+    let mut paths = files.changed_files(folder)?;
+    paths.retain(|path| is_report(path, &results));
+    paths.sort();
+    Ok(paths)
+}
+
+fn read_text(file: fs::File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > TEXT_BYTES_MAX {
+        return Err(io::Error::other("the results of the suite are larger than 1 GiB"));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+const TEXT_BYTES_MAX: u64 = 1 << 30;

@@ -1,0 +1,48 @@
+//! Everything that follows the cluster's one stream of [`Step`]s, to find the moments of faults.
+//!
+//! A planned fault waits for the [`aim`], or for one of the [`countdowns`]. The survey of [`crash_points`]
+//! lists moments for further runs. The [`trail`] gives each step a [`label`], by which the [`trigger`] of a
+//! saved fault is described and recognised.
+
+pub(crate) mod aim;
+pub(crate) mod countdowns;
+pub(crate) mod crash_points;
+pub(crate) mod label;
+pub(crate) mod trail;
+pub(crate) mod trigger;
+
+use ovid_cluster::{Step, Watcher};
+
+use self::aim::Aim;
+use self::countdowns::Countdowns;
+use self::crash_points::Survey;
+use self::trail::Trail;
+
+#[derive(Default)]
+pub(crate) struct Watchers {
+    /// Set during the time for faults, if the run has any.
+    pub(crate) aim: Option<Aim>,
+    pub(crate) countdowns: Countdowns,
+    /// Set from the start of the load, if the run's crash points matter.
+    pub(crate) survey: Option<Survey>,
+    /// Set from the start of the load, if the run may be saved or is steered by a saved failure.
+    pub(crate) trail: Option<Trail>,
+}
+
+impl Watcher for Watchers {
+    fn needs_activity(&self) -> bool {
+        self.aim.is_some() || !self.countdowns.is_empty()
+    }
+
+    fn observe(&mut self, step: &Step<'_>) -> bool {
+        // There are crash points only during the time for faults.
+        let survey = self.survey.as_mut().filter(|_| self.aim.is_some());
+        let moments = [
+            survey.is_some_and(|survey| survey.observe(step)),
+            self.trail.as_mut().is_some_and(|trail| trail.observe(step)),
+            self.aim.as_mut().is_some_and(|aim| aim.observe(step)),
+            self.countdowns.observe(step),
+        ];
+        moments.contains(&true)
+    }
+}

@@ -8,6 +8,9 @@
 //! to the shards. The gateway's [`client`] batches commands and retries them until a shard responds. Each
 //! member of a shard is a [`Replica`], which proposes the batches and applies the committed ones to its
 //! `state`. A [`Simulation`] runs the same agents under fault injection.
+//!
+//! A replica adds a timestamp to each batch that it proposes, and skips a committed one that its session
+//! marks as a duplicate. The proposer responds. A query is not logged; it waits for a read barrier.
 
 pub mod client;
 pub mod consul_kv;

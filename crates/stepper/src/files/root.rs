@@ -1,4 +1,7 @@
 //! The description of a host that is a container.
+//!
+//! Its whole tree is in the table of inodes (`files/mounts.rs`), and its users are in `linux/credentials.rs`.
+//! The kernel executes only the image's loader, and `linux/loading.rs` maps the program.
 
 use std::path::PathBuf;
 

@@ -32,6 +32,9 @@ pub struct SystemArgs {
     /// Stop at the first seed in which a suite fails, instead of measuring how often each test fails
     #[arg(long)]
     pub(crate) fail_fast: bool,
+    /// If a test of COMMAND fails in every seed, run COMMAND on Linux itself, and show both verdicts
+    #[arg(long, requires = "command", conflicts_with_all = ["shard", "saved", "for_grader"])]
+    pub(crate) compare: bool,
     /// Run only the file's `build`, for example before shards that share a folder
     #[arg(long, conflicts_with_all = ["init", "merge"])]
     pub(crate) only_build: bool,

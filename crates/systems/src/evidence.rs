@@ -15,7 +15,7 @@ use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
 use ovid_cluster::properties::{self, Properties};
 use ovid_cluster::{Crashes, Observations, Signs};
 use ovid_search::Report;
-use ovid_suites::{Progress, TestResult};
+use ovid_suites::{Outcome, Progress, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Role, System};
@@ -35,6 +35,7 @@ pub(crate) struct TestLog {
     pub(crate) has_run_suite: bool,
     /// See the fields of [`Evidence`] with these names.
     pub(crate) isolation: Option<String>,
+    pub(crate) hang: Option<String>,
     pub(crate) unavailable: usize,
     pub(crate) failed_tries: Vec<FailedTries>,
 }
@@ -73,6 +74,12 @@ pub(crate) struct Evidence {
     /// Says that a suite has failed without reaching a server, if it has.
     #[serde(skip)]
     pub(crate) isolation: Option<String>,
+    /// The stacks of a command that has not ended in time.
+    #[serde(skip)]
+    pub(crate) hang: Option<String>,
+    /// Set if every test that has failed passes on Linux itself. It names the likely difference.
+    #[serde(skip)]
+    pub(crate) linux_differs: Option<String>,
     /// The traffic of all clients and test commands since the load began.
     pub(crate) bytes_to_servers: u64,
     pub(crate) bytes_from_servers: u64,
@@ -224,9 +231,15 @@ impl Evidence {
         );
     }
 
+    /// The tests of the suite that have failed.
+    pub(crate) fn failed_tests(&self) -> impl Iterator<Item = &TestResult> {
+        self.tests.iter().filter(|test| test.outcome == Outcome::Failed)
+    }
+
     fn add_tests(&mut self, system: &System, log: &mut TestLog) {
         self.has_started |= log.has_run_suite;
         self.isolation = log.isolation.take();
+        self.hang = log.hang.take();
         self.unavailable = log.unavailable;
         self.allowed_failures = log.suite.allowed_failures;
         self.failed_tries = std::mem::take(&mut log.failed_tries);
@@ -242,6 +255,7 @@ impl Evidence {
     /// Adds its own findings to a report, and corrects a failure that may not be the program's fault.
     pub(crate) fn assign_blame(&self, report: &mut Report) {
         report.remarks.extend(self.date_hint.clone().filter(|_| report.validity != Validity::Valid));
+        report.remarks.extend(self.hang.clone().filter(|_| report.validity != Validity::Valid));
         if !self.sanitizers.is_failure() {
             self.excuse(report);
         }
@@ -261,7 +275,9 @@ impl Evidence {
                     .to_owned(),
             );
         }
-        let what = if !self.refusals.is_empty() {
+        let what = if let Some(difference) = &self.linux_differs {
+            difference.clone()
+        } else if !self.refusals.is_empty() {
             format!("Virtual time has refused a call, which may be the cause: {}", self.refusals.join(" "))
         } else if let Some(obstruction) = &self.obstruction {
             obstruction.clone()

@@ -124,13 +124,18 @@ impl System {
         !self.test.commands.is_empty()
     }
 
+    /// Whether it only runs a suite, without servers or faults.
+    pub(crate) fn is_plain_suite(&self) -> bool {
+        self.test.suite.is_some() && self.choices() == Choices { requests: false, faults: false }
+    }
+
     /// Without servers and checks, a single suite is the whole test, so a search cannot leave it out.
     pub(crate) fn choices(&self) -> Choices {
-        let is_plain_suite = self.servers.is_empty()
+        let is_whole_test = self.servers.is_empty()
             && !self.test.has_checks()
             && self.test.drivers_max() == 1
             && self.test.drivers(0).iter().all(Driver::is_suite);
-        Choices { requests: !is_plain_suite, faults: !self.faults().is_empty() }
+        Choices { requests: !is_whole_test, faults: !self.faults().is_empty() }
     }
 
     /// Whether a run is judged at its end too, and not only by its commands as they run.

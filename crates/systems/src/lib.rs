@@ -4,7 +4,7 @@
 //! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`], and [`watchers`] find their
 //! moments. A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that outlasts edits
 //! of the program, and is looked for again in one [`attempt`] after another. [`results`] and [`reports`]
-//! present the outcome, with the command for its [`replay`].
+//! present the outcome, with the command for its [`replay`] and the tests whose failures are [`steady`].
 
 mod args;
 mod attempt;
@@ -22,6 +22,7 @@ mod reports;
 mod results;
 mod run;
 mod saved;
+mod steady;
 mod template;
 mod watchers;
 
@@ -40,6 +41,7 @@ pub use self::args::SystemArgs;
 use self::evidence::Gap;
 use self::reports::{Outcome, Plan, Summary};
 use self::run::{Recording, Session};
+use self::steady::Steady;
 
 /// `files` are the embedded files with their paths in the repository.
 pub fn test(args: &SystemArgs, files: &[(&str, &[u8])]) -> anyhow::Result<ExitCode> {
@@ -121,14 +123,24 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
         .map(|it| &it.run)
         .or(runs.as_ref().map(|it| &it.0))
         .and_then(Recording::case_with_breakpoint);
-    if let Some((recording, repeated)) = runs.as_mut().filter(|(it, _)| it.validity == Validity::Invalid) {
-        remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), &checks)?);
+    let has_failed = runs.as_ref().is_some_and(|(it, _)| it.validity == Validity::Invalid);
+    let steady = match &mut runs {
+        Some((recording, _)) => find_steady(args, session, recording, &mut summaries)?,
+        None => Steady::default(),
+    };
+    if let Some((recording, repeated)) = runs.as_mut().filter(|_| has_failed) {
+        if steady.explains(&recording.evidence) {
+            remarks.push(NOT_FLAKY.to_owned());
+        } else {
+            remarks.extend(saved::shrink_and_save(args, session, (recording, repeated), &checks)?);
+        }
     } else if let Some(saved::Recurrence { run, repeated, remark }) = recurrence {
         summaries.push(summarise(&run, run.crash_points_tried));
         remarks.push(remark);
         runs = Some((run, repeated));
     }
     let mut outcome = Outcome::new(args, system, plan(args, session), summaries, checks);
+    outcome.steady = steady;
     if let Some((recording, repeated)) = &runs
         && (args.seed_count() == 1 || args.syscall_log || recording.validity != Validity::Valid)
     {
@@ -140,11 +152,38 @@ fn run_seeds(args: &SystemArgs, session: &Session<'_>) -> anyhow::Result<Validit
     Ok(outcome.validity())
 }
 
+/// Finds the tests that are not flaky. With `--compare`, those that pass on Linux no longer fail their seeds.
+fn find_steady(
+    args: &SystemArgs,
+    session: &Session<'_>,
+    shown: &mut Recording,
+    summaries: &mut [Summary],
+) -> anyhow::Result<Steady> {
+    if args.for_grader || !shown.is_complete || session.is_stopped() {
+        return Ok(Steady::default());
+    }
+    let seeds: Vec<_> = summaries.iter().map(|summary| &summary.evidence).collect();
+    let mut steady = Steady::find(session, shown, &seeds, args.compare)?;
+    if args.compare {
+        steady.compare(session, &shown.evidence, &session.subject.folders().source)?;
+        steady.excuse(&mut shown.validity, &mut shown.evidence);
+        for summary in summaries {
+            steady.excuse(&mut summary.valid, &mut summary.evidence);
+        }
+    }
+    Ok(steady)
+}
+
 /// Whether more seeds follow a failure. Only they can show how often a test fails, and whether others do.
 fn continues_after(session: &Session<'_>, args: &SystemArgs, run: &Recording) -> bool {
     let has_tests = !run.evidence.tests.is_empty()
         || session.subject.test.suite.as_ref().is_some_and(|it| !it.is_implied);
-    run.validity == Validity::Invalid && has_tests && !args.fail_fast && !session.is_stopped()
+    // A refused call leaves a failure inconclusive, but the other tests still get their rates.
+    let has_failed = run.validity == Validity::Invalid
+        || run.is_complete
+            && !run.evidence.refusals.is_empty()
+            && run.evidence.failed_tests().next().is_some();
+    has_failed && has_tests && !args.fail_fast && !session.is_stopped()
 }
 
 /// Returns the run that the flags name, and its rerun.
@@ -191,6 +230,9 @@ fn plan(args: &SystemArgs, session: &Session<'_>) -> Plan {
             .collect(),
     }
 }
+
+const NOT_FLAKY: &str = "The test is not flaky, so its failure is not saved. To save that of another test, choose \
+                         it with --test.";
 
 #[cfg(test)]
 mod tests;

@@ -23,6 +23,7 @@ use crate::junit::{self, Status};
 use crate::results::Shown;
 use crate::run::Recording;
 use crate::saved::Check;
+use crate::steady::Steady;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Outcome {
@@ -36,6 +37,8 @@ pub(crate) struct Outcome {
     summaries: Vec<Summary>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     saved: Vec<Check>,
+    #[serde(default, rename = "not_flaky", skip_serializing_if = "Steady::is_empty")]
+    pub(crate) steady: Steady,
     pub(crate) shown: Option<Shown>,
     #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
     images: SortedMap<String, Digests>,
@@ -59,7 +62,7 @@ pub(crate) struct Plan {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Summary {
     seed: u64,
-    valid: Validity,
+    pub(crate) valid: Validity,
     hash: String,
     /// The command that repeats it, unless it has passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -159,6 +162,7 @@ impl Outcome {
             choices: system.choices(),
             summaries,
             saved,
+            steady: Steady::default(),
             shown: None,
             images: system.images.digests(),
         }
@@ -190,6 +194,7 @@ impl Outcome {
             ensure!(missing.remove(&shard.shard.index), "{name} repeats shard {}", shard.shard.index + 1);
             all.images.extend(shard.images);
             all.saved.extend(shard.saved);
+            all.steady.merge(&shard.steady);
             all.summaries.extend(shard.summaries);
             let rank = |shown: &Shown| {
                 let is_failure = |it: &Summary| it.seed == shown.seed && it.valid == Validity::Invalid;
@@ -251,6 +256,8 @@ impl Outcome {
             self.failed_tries(),
             self.crashes(),
             totals::table(&self.tests()),
+            self.steady.table(self.summaries.len()),
+            self.last_line(),
         ]
         .concat();
         Ok(print_result(&printable(&lines.join("\n"), "\n"))?)
@@ -263,7 +270,29 @@ impl Outcome {
             replay: it.replay.as_deref(),
             tests: &it.evidence.tests,
         });
-        totals::totals(samples, &self.plan.tests)
+        let mut tests = totals::totals(samples, &self.plan.tests);
+        for test in tests.iter_mut().filter(|it| it.verdict == Verdict::Failed) {
+            if self.steady.passes_on_linux(test.name) {
+                test.verdict = Verdict::Unknown;
+            }
+        }
+        tests.sort_by_key(|test| test.verdict);
+        tests
+    }
+
+    /// The table of tests ends with those that have passed, which must not be the last word on a failure.
+    fn last_line(&self) -> Vec<String> {
+        let validity = self.validity();
+        if validity == Validity::Valid || self.summaries.iter().all(|it| it.evidence.tests.is_empty()) {
+            return Vec::new();
+        }
+        let count = self.summaries.iter().filter(|it| it.valid == validity).count();
+        let (seeds, word) = (plural(self.summaries.len(), "seed"), verdict_word(validity));
+        vec![match validity {
+            _ if count == 0 => format!("Result: {word}."),
+            Validity::Invalid => format!("Result: {word}, with a failure in {count} of {seeds}."),
+            _ => format!("Result: {word}, without a verdict in {count} of {seeds}."),
+        }]
     }
 
     /// A note on each check that has passed only when it was repeated.

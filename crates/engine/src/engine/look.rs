@@ -62,6 +62,29 @@ impl Engine {
         sight
     }
 
+    /// The stacks of all threads of a host, as lines for a report. They lack the frames whose place contains
+    /// `hidden`, and all variables, which may hold secrets. The run is not affected.
+    pub fn describe_stacks(&mut self, host: NamedHost, hidden: &str) -> Vec<String> {
+        let mut stacks = self.stacks(&[host.number], ovid_stepper::StackScope::All);
+        let mut lines = Vec::new();
+        if stacks.iter().any(|it| it.lacks_dump) {
+            match self.scratch_copy() {
+                Ok(copy) => copy.add_dumps(&mut stacks, ovid_stepper::StackScope::All),
+                Err(error) => {
+                    lines.push(format!("The run cannot be copied to ask its runtimes for stacks: {error}."));
+                }
+            }
+        }
+        for thread in stacks.iter_mut().flat_map(|it| &mut it.process.threads) {
+            thread.frames.retain(|frame| !frame.place.contains(hidden));
+            for frame in &mut thread.frames {
+                frame.details.clear();
+            }
+        }
+        lines.extend(listing::of_one_host(&Look { hosts: vec![host], ..Look::default() }, &stacks));
+        lines
+    }
+
     fn show_stacks(&mut self, look: &Look, sight: &mut Sight) -> Result<(), String> {
         let mut stacks = self.stacks(
             &look.hosts.iter().map(|it| it.number).collect::<Vec<_>>(),

@@ -16,6 +16,7 @@ use ovid_agent::sorted::SortedSet;
 use ovid_cluster::hosts::{self, CHECKER, CONTROL};
 use ovid_cluster::properties::{self, Kind};
 use ovid_cluster::{Cluster, FOREVER, Finished, News, POLL_INTERVAL, Sign};
+use ovid_engine::NamedHost;
 use ovid_maelstrom::run::Run;
 use ovid_search::Selection;
 use ovid_shell::{Command, Ending, describe_exit};
@@ -318,6 +319,9 @@ impl<'a> Tester<'a> {
         let has_faults = turn != Turn::Preparation && !is_calm_case;
         self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed() || !has_faults).await;
         self.wait(self.now() + timeout, |cluster| !cluster.is_running(host)).await;
+        if self.cluster().is_running(host) {
+            self.note_hang(host, command)?;
+        }
 
         let mut cluster = self.cluster();
         let Finished { exit, is_killed, service_exit, tails, output } = cluster.end_command(host);
@@ -384,6 +388,21 @@ impl Tester<'_> {
         self.cluster().on_disk(CHECKER, (), move |machine, files| {
             files.write(&machine.temporary_folder().join(HISTORY).join(&name), &bytes, 0o644)
         })
+    }
+
+    /// Keeps the stacks of the latest command that has not ended in time. Call this before it is killed.
+    fn note_hang(&self, host: u32, command: &Command) -> anyhow::Result<()> {
+        // Inside a service, they are among those of the service.
+        let number = command.service.filter(|&id| self.cluster().is_running(id)).unwrap_or(host);
+        let named = NamedHost { number, name: self.system.name(number), is_server: hosts::is_server(number) };
+        let engine = self.cluster().engine.clone();
+        engine.leave()?;
+        let lines =
+            engine.call(number, move |engine| engine.describe_stacks(named.clone(), ovid_suites::FOLDER));
+        self.log().hang = (!lines.is_empty()).then(|| {
+            format!("When the command's time was up, its threads were here:\n  {}", lines.join("\n  "))
+        });
+        Ok(())
     }
 
     fn note_result(&self, host: u32, command: &Command, has_passed: bool) {

@@ -8,7 +8,6 @@ use ovid_agent::text::printable;
 use ovid_cluster::{Fault, Kind, micros};
 use ovid_engine::SourceLine;
 use ovid_search::{CHOSEN_CRASH, Case, RunHash, Subject as _, Symptom};
-use ovid_suites::Outcome;
 
 use super::source::SavedHold;
 use crate::args::SystemArgs;
@@ -79,12 +78,7 @@ impl Failure {
         Self {
             path: PathBuf::new(),
             owner: Owner::of(args),
-            test: run
-                .evidence
-                .tests
-                .iter()
-                .find(|it| it.outcome == Outcome::Failed)
-                .map(|it| it.name.clone()),
+            test: run.evidence.failed_tests().next().map(|it| it.name.clone()),
             finding: finding(session, run),
             symptom: symptom_of(run).unwrap_or_default(),
             case: run.case.clone(),

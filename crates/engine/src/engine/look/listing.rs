@@ -46,7 +46,12 @@ pub(super) fn summary(
         lines.push(String::new());
         lines.extend(is_paused(host.number).then(|| format!("{} is paused.", host.name)));
         lines.extend(of(host.number).next().is_none().then(|| format!("{} is down.", host.name)));
-        lines.extend(fitted(look, &of(host.number).collect::<Vec<_>>(), room.max(LINES_MIN)));
+        lines.extend(fitted(
+            look,
+            &of(host.number).collect::<Vec<_>>(),
+            room.max(LINES_MIN),
+            &format!("... more in {STACKS_FILE}"),
+        ));
         for stacks in of(host.number) {
             // A lab's `server 0` is 0 on the command line.
             tools.entry(stacks.process.runtime).or_insert(host.name.rsplit(' ').next().unwrap_or_default());
@@ -56,6 +61,11 @@ pub(super) fn summary(
     lines.push(String::new());
     lines.extend(tools.into_iter().map(|(runtime, host)| advice(runtime, host)));
     lines.join("\n")
+}
+
+/// The threads of one host. No file has those that do not fit, so they get twice the usual room.
+pub(super) fn of_one_host(look: &Look, stacks: &[Stacks]) -> Vec<String> {
+    fitted(look, &stacks.iter().collect::<Vec<_>>(), 2 * LINES_MAX, "... and more threads")
 }
 
 /// The start of a command's output, each line after a newline.
@@ -70,7 +80,7 @@ pub(super) fn excerpt(output: &[u8], file: &str) -> String {
 }
 
 /// Gives up variables and outer frames before it gives up whole threads.
-fn fitted(look: &Look, processes: &[&Stacks], room: usize) -> Vec<String> {
+fn fitted(look: &Look, processes: &[&Stacks], room: usize, ellipsis: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for limits in [(8, 30), (6, 16), (4, 8), (3, 4), (3, 2), (2, 0), (1, 0)] {
         lines = processes.iter().flat_map(|stacks| of_process(look, stacks, limits)).collect();
@@ -80,7 +90,7 @@ fn fitted(look: &Look, processes: &[&Stacks], room: usize) -> Vec<String> {
     }
     // End with a whole thread.
     lines.truncate(lines[..=room].iter().rposition(|it| !it.starts_with("    ")).unwrap_or(room));
-    lines.push(format!("  ... more in {STACKS_FILE}"));
+    lines.push(format!("  {ellipsis}"));
     lines
 }
 

@@ -3,9 +3,12 @@
 mod binds;
 mod fault_kinds;
 mod folders;
+mod inheritance;
 mod layout;
 mod limits;
 mod node_files;
+mod secrets;
+pub(crate) mod temporary;
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -24,6 +27,7 @@ use ovid_shell::{Command, quoted};
 pub(crate) use self::binds::Binds;
 pub use self::fault_kinds::{Custom, Kind};
 pub use self::folders::{Folders, Omissions, ServerFolder};
+pub use self::inheritance::Inheritance;
 pub use self::layout::Layout;
 pub use self::limits::{Limit, Limits, Room};
 pub use self::node_files::NodeFiles;

@@ -23,14 +23,14 @@ mod steps;
 pub use ovid_images::SECONDS_MAX;
 
 pub use self::blueprint::{
-    Attached, Blueprint, CONTROL_PROGRAM, Containers, Custom, Folders, Kind, Layout, Limit, Limits,
-    MACHINE_SOCKETS, NodeFiles, Omissions, Room, Server, ServerFolder, TestHosts, main_command,
+    Attached, Blueprint, CONTROL_PROGRAM, Containers, Custom, Folders, Inheritance, Kind, Layout, Limit,
+    Limits, MACHINE_SOCKETS, NodeFiles, Omissions, Room, Server, ServerFolder, TestHosts, main_command,
 };
 pub use self::cluster::{
     CAPTURE, Cluster, Context, Executor, FOREVER, Finished, Hosts, News, POLL_INTERVAL, Withheld,
 };
 pub use self::fault::{Fault, log_uniform, micros};
-pub use self::machine::{Machine, TEMPLATES, inherited_variables};
+pub use self::machine::{Machine, TEMPLATES};
 pub use self::observations::{Crashes, Observations};
 pub use self::recovery::Recovery;
 pub use self::signs::{Sign, Signs};

@@ -2,7 +2,8 @@
 //!
 //! A host can write only to its own view of the user's folder, to /tmp and to /dev/shm. The machine's
 //! temporary folders are hidden, except for the programs in them that the system needs. A container has a
-//! [`root`] of its own instead.
+//! [`root`] of its own instead. A host with an [`Inheritance`](crate::Inheritance) has the user's folder at its
+//! real path, in one of several trees that it copies on writing.
 
 mod root;
 
@@ -20,6 +21,7 @@ use ovid_engine::{Engine, Files, Host, Image, Mount, NAME_SERVER, Program};
 use ovid_images::container::Container;
 use ovid_shell::Command;
 
+use crate::blueprint::temporary::{needed_temporary, temporary_folders, temporary_paths};
 use crate::blueprint::{Blueprint, Folders, ServerFolder};
 use crate::properties::STOP_FAULTS;
 
@@ -29,6 +31,8 @@ pub(crate) struct Surroundings {
     /// The user's folder.
     source: PathBuf,
     image: Image,
+    /// Those of the inheritance, if there is one.
+    trees: Option<Vec<(PathBuf, Image)>>,
     /// The parent of the hosts' own folders.
     homes: PathBuf,
     /// The machine's files that the hosts see although they are in a temporary folder.
@@ -43,6 +47,8 @@ pub(crate) struct Surroundings {
 #[derive(Clone)]
 pub struct Machine {
     home: PathBuf,
+    /// The nominal path by which the engine knows the host's files.
+    disk: PathBuf,
     host: Host,
     pub container: Option<Arc<Container>>,
 }
@@ -68,28 +74,19 @@ impl Surroundings {
             fs::write(&real, text)?;
             resolver.push(Mount::new(Path::new("/etc").join(name), real, false));
         }
-        let mut environment = inherited_variables();
-        let mut paths: Vec<PathBuf> =
-            environment.iter().flat_map(|(_, value)| std::env::split_paths(value)).collect();
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        paths.extend(
-            mounts.lines().filter_map(|line| Some(line.split(' ').nth(4)?.replace("\\040", " ").into())),
-        );
-        paths.extend(paths.iter().filter_map(|path| path.canonicalize().ok()).collect::<Vec<_>>());
-        let is_top = |path: &&Path| {
-            path.parent().is_some_and(|parent| TEMPORARY.iter().any(|it| parent == Path::new(it.0)))
-        };
-        let mut needed: SortedSet<PathBuf> =
-            paths.iter().filter_map(|path| path.ancestors().find(is_top)).map(Into::into).collect();
+        let Folders { source, image, inheritance, .. } = blueprint.folders();
+        let mut environment = blueprint.folders().variables();
+        let mut needed = needed_temporary(&environment);
         needed.extend(blueprint.texts().flat_map(temporary_paths).filter(|path| is_program(path)));
-        needed.retain(|path| ![FOLDER, HOME].map(Path::new).contains(&&**path));
+        needed.retain(|path| inheritance.is_none() && ![FOLDER, HOME].map(Path::new).contains(&&**path));
         let shown =
             needed.into_iter().filter_map(|path| Some(Mount::new(&path, path.canonicalize().ok()?, false)));
-        environment.extend(VARIABLES.map(|(name, value)| (name.into(), value.into())));
-        let Folders { source, image, .. } = blueprint.folders();
+        let fixed = FIXED_VARIABLES.iter().chain([&UNBUFFERED]).filter(|_| inheritance.is_none());
+        environment.extend(VARIABLES.iter().chain(fixed).map(|(name, value)| (name.into(), value.into())));
         Ok(Self {
             source: source.clone(),
             image: image.clone(),
+            trees: inheritance.as_ref().map(|it| it.trees.clone()),
             homes: folder.join("hosts"),
             shown: shown.collect(),
             resolver,
@@ -97,11 +94,6 @@ impl Surroundings {
             environment,
         })
     }
-}
-
-/// Any other variable of the user's terminal would change the run, if only by moving the stack.
-pub fn inherited_variables() -> Vec<(OsString, OsString)> {
-    INHERITED.iter().filter_map(|&name| Some((name.into(), std::env::var_os(name)?))).collect()
 }
 
 impl Machine {
@@ -122,17 +114,26 @@ impl Machine {
         host.mounts = [("/", false), ("/dev", true), ("/proc", true)]
             .map(|(path, writes)| Mount::new(path, path, writes))
             .into();
-        let temporary = TEMPORARY
-            .iter()
-            .filter(|(path, _)| Path::new(path).symlink_metadata().is_ok_and(|it| it.is_dir()));
-        host.mounts.extend(temporary.map(|(path, own)| Mount::new(path, home.join(own), true)));
-        let mut machine = Self { home, host, container: None };
+        let mut machine = Self { disk: home.join("files"), home, host, container: None };
         let mut folder = Mount::new(FOLDER, machine.folder(), true);
         folder.image = Some(own.map_or(&surroundings.image, |own| &own.image).clone());
+        let mut folder = Some(folder);
+        if let Some(trees) = &surroundings.trees {
+            assert!(own.is_none(), "the trees would show what is hidden from the servers");
+            machine.inherit(trees);
+            // A project such as `/` is in no tree.
+            if trees.iter().any(|(top, _)| surroundings.source.starts_with(top)) {
+                (machine.disk, folder) = (machine.real(&surroundings.source).iter().collect(), None);
+            }
+        } else {
+            let temporary =
+                temporary_folders().map(|(path, own)| Mount::new(path, machine.home.join(own), true));
+            machine.host.mounts.extend(temporary);
+        }
         let hidden = own.map_or(&[][..], |own| &own.hidden);
         let shown =
             surroundings.shown.iter().filter(|it| !hidden.iter().any(|path| it.real.starts_with(path)));
-        for mount in shown.chain(&surroundings.resolver).cloned().chain([folder]) {
+        for mount in shown.chain(&surroundings.resolver).cloned().chain(folder) {
             machine.show(mount)?;
         }
         for path in hidden {
@@ -168,7 +169,7 @@ impl Machine {
 
     /// The host's own files. The nominal paths below name them.
     pub(crate) fn files(&self, engine: &mut Engine) -> io::Result<Files> {
-        let files = engine.files(&self.disk(), self.host.temporary.as_deref())?;
+        let files = engine.files(&self.disk, self.host.temporary.as_deref())?;
         match &self.host.root {
             Some(root) => files.mount_root(root)?,
             None => files.mount(&self.host.mounts)?,
@@ -178,7 +179,11 @@ impl Machine {
 
     /// The nominal paths of the folders in which a server can keep data. The first is shown in the results.
     pub(crate) fn data_folders(&self) -> Vec<PathBuf> {
-        if self.container.is_some() { vec!["/".into()] } else { vec![self.folder(), self.temporary_folder()] }
+        if self.container.is_some() {
+            return vec!["/".into()];
+        }
+        let trees = self.trees().filter(|it| !["/tmp", "/dev/shm"].map(Path::new).contains(&&*it.shown));
+        [self.folder(), self.temporary_folder()].into_iter().chain(trees.map(|it| it.real.clone())).collect()
     }
 
     /// The nominal path of the host's /tmp.
@@ -186,12 +191,12 @@ impl Machine {
         if self.container.is_some() { "/tmp".into() } else { self.home.join("tmp") }
     }
 
-    /// The path on the host of a nominal one in its folder or in its /tmp.
+    /// The path on the host of a nominal one in its folder, in its /tmp or in an inherited tree.
     pub(crate) fn shown(&self, real: &Path) -> PathBuf {
-        let own = [(self.disk(), FOLDER), (self.temporary_folder(), "/tmp")];
-        let shown = own
-            .iter()
-            .find_map(|(folder, shown)| Some(Path::new(shown).join(real.strip_prefix(folder).ok()?)));
+        let temporary = self.temporary_folder();
+        let fixed = [(&self.disk, Path::new(FOLDER)), (&temporary, Path::new("/tmp"))];
+        let mut own = self.trees().map(|it| (&it.real, &*it.shown)).chain(fixed);
+        let shown = own.find_map(|(folder, shown)| Some(shown.join(real.strip_prefix(folder).ok()?)));
         shown.unwrap_or_else(|| real.to_owned())
     }
 
@@ -217,12 +222,7 @@ impl Machine {
 
     /// The nominal path of the host's copy of the user's folder, or a container's working directory.
     pub fn folder(&self) -> PathBuf {
-        self.host.root.as_ref().map_or_else(|| self.disk(), |root| root.directory.clone())
-    }
-
-    /// The path by which the engine knows the host's files.
-    fn disk(&self) -> PathBuf {
-        self.home.join("files")
+        self.host.root.as_ref().map_or(&self.disk, |root| &root.directory).clone()
     }
 
     /// Restores the files that a program needs to report to ovid.
@@ -264,7 +264,11 @@ impl Machine {
         let mut program = Program::new("/bin/sh", self.folder(), 0);
         program.arguments = vec!["-c".into(), script.into()];
         let own = commands[0].env.iter().map(|(name, value)| (name.into(), value.into()));
-        program.environment = Some(surroundings.environment.iter().cloned().chain(own).collect());
+        let mut environment = surroundings.environment.clone();
+        if is_service && surroundings.trees.is_some() {
+            environment.push((UNBUFFERED.0.into(), UNBUFFERED.1.into()));
+        }
+        program.environment = Some(environment.into_iter().chain(own).collect());
         (program.host, program.report_file) = (Some(self.host.clone()), Some(self.report_file()));
         program
     }
@@ -288,6 +292,22 @@ impl Machine {
             }
         }
         Ok(())
+    }
+
+    /// Mounts the trees at their real paths, as one file system.
+    fn inherit(&mut self, trees: &[(PathBuf, Image)]) {
+        for (top, image) in trees {
+            // The nominal path of /tmp is the same as without an inheritance.
+            let parent = if top == Path::new("/tmp") { self.home.clone() } else { self.home.join("trees") };
+            let mut mount =
+                Mount::new(top, parent.iter().chain(top.iter().skip(1)).collect::<PathBuf>(), true);
+            (mount.image, mount.is_joined) = (Some(image.clone()), true);
+            self.host.mounts.push(mount);
+        }
+    }
+
+    fn trees(&self) -> impl Iterator<Item = &Mount> {
+        self.host.mounts.iter().filter(|mount| mount.is_joined)
     }
 
     /// Adds a mount, and makes its path appear in the listings of the folders above it.
@@ -333,15 +353,6 @@ impl Machine {
     }
 }
 
-/// The paths in temporary folders that a text names.
-fn temporary_paths(text: &str) -> Vec<PathBuf> {
-    let words = text.split(|it: char| it.is_whitespace() || "\"':;,".contains(it));
-    let path = |word: &str| {
-        Some(word[TEMPORARY.iter().filter_map(|it| word.find(&format!("{}/", it.0))).min()?..].into())
-    };
-    words.filter_map(path).collect()
-}
-
 /// Any other file that a command names may be one that the server writes.
 fn is_program(path: &Path) -> bool {
     let is_script =
@@ -349,26 +360,23 @@ fn is_program(path: &Path) -> bool {
     path.metadata().is_ok_and(|it| it.is_file() && (is_script || it.mode() & 0o111 != 0))
 }
 
-/// Every command sees its folder at this path, so that the real one cannot affect a run.
+/// Without an inheritance, every command sees its folder at this path, so that the real one cannot affect a run.
 pub(crate) const FOLDER: &str = "/tmp/node";
 const HOME: &str = "/tmp/home";
-/// Each with the host's own folder that replaces it.
-const TEMPORARY: [(&str, &str); 3] = [("/tmp", "tmp"), ("/var/tmp", "tmp"), ("/dev/shm", "shm")];
-const INHERITED: [&str; 3] = ["PATH", "JAVA_HOME", "LD_LIBRARY_PATH"];
 pub const TEMPLATES: &str = "/opt/antithesis/test/v1";
 const REPORT_FILE: &str = "/tmp/.antithesis/sdk.jsonl";
-const VARIABLES: [(&str, &str); 10] = [
+const VARIABLES: [(&str, &str); 5] = [
     ("ANTITHESIS_SDK_LOCAL_OUTPUT", REPORT_FILE),
     ("ANTITHESIS_OUTPUT_DIR", "/tmp/.antithesis"),
     ("ANTITHESIS_STOP_FAULTS", "/tmp/.antithesis/stop-faults"),
-    ("LANG", "C.UTF-8"),
-    ("TZ", "UTC"),
-    ("HOME", HOME),
     ("TMPDIR", "/tmp"),
-    ("XDG_CACHE_HOME", "/tmp/.cache"),
     ("OVID_RUN_DIR", "/tmp/.ovid-run"),
-    // Otherwise a crash would lose the last lines that a Python program has printed.
-    ("PYTHONUNBUFFERED", "1"),
 ];
+/// In place of the user's, without an inheritance.
+const FIXED_VARIABLES: [(&str, &str); 4] =
+    [("LANG", "C.UTF-8"), ("TZ", "UTC"), ("HOME", HOME), ("XDG_CACHE_HOME", "/tmp/.cache")];
+/// Otherwise a crash would lose the last lines that a Python program has printed. With an inheritance, only
+/// servers and their clients get it.
+const UNBUFFERED: (&str, &str) = ("PYTHONUNBUFFERED", "1");
 /// Where a shell that runs several commands leaves the place and the status of the first that exits.
 const EXIT_FILE: &str = ".ovid-exit";

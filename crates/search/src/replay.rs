@@ -30,7 +30,7 @@ impl RunHash {
             let text = fs::read_to_string(path).unwrap_or_default();
             digest(&text.lines().find(|line| names.iter().any(|name| line.starts_with(name))))
         };
-        let conditions: [u64; CONDITIONS.len() - 1] = [
+        let conditions: [u64; IMAGES] = [
             digest(&env!("CARGO_PKG_VERSION")),
             files,
             digest_of_files(programs.iter().map(PathBuf::as_path).chain(c_library)),
@@ -42,10 +42,19 @@ impl RunHash {
         Self { run, conditions: conditions.iter().map(|it| (it & 0xfff) as u16).collect() }
     }
 
-    /// Adds the last condition, which only a run with container images has.
+    /// Adds the condition that only a run with container images has.
     #[must_use]
     pub fn with_images(mut self, digests: &impl Hash) -> Self {
         self.conditions.push((digest(digests) & 0xfff) as u16);
+        assert_eq!(self.conditions.len(), IMAGES + 1);
+        self
+    }
+
+    /// Adds the last conditions, which only a run in the surroundings of the user's shell has.
+    #[must_use]
+    pub fn with_surroundings(mut self, folder: &Path, epoch_ns: u64) -> Self {
+        self.conditions.resize(IMAGES + 1, 0);
+        self.conditions.extend([digest(&folder), digest(&epoch_ns)].map(|it| (it & 0xfff) as u16));
         assert_eq!(self.conditions.len(), CONDITIONS.len());
         self
     }
@@ -71,6 +80,10 @@ impl RunHash {
             format!("The two runs differ in {}.", listed(changed))
         } else if expected.conditions.is_empty() {
             "The hash lacks the part after the dot, which would show what has changed.".to_owned()
+        } else if self.conditions.len() == CONDITIONS.len() {
+            "The cause may be a file around the project or in the home folder, the time of a file, another flag, \
+             library or build of ovid, or a program that does not repeat."
+                .to_owned()
         } else {
             "The cause may be another flag, library or build of ovid, or a program that does not repeat."
                 .to_owned()
@@ -120,7 +133,7 @@ fn digest(value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-const CONDITIONS: [&str; 8] = [
+const CONDITIONS: [&str; 10] = [
     "the version of ovid",
     "the files under test",
     "the installed programs",
@@ -129,5 +142,9 @@ const CONDITIONS: [&str; 8] = [
     "the CPU",
     "the user's ids or capabilities",
     "the images",
+    "the path of the folder",
+    "the date",
 ];
+/// The place of that condition. Every hash has the earlier ones.
+const IMAGES: usize = 7;
 const FILE_BYTES_MAX: u64 = 128 << 10;

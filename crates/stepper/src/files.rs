@@ -166,8 +166,7 @@ impl FileSystem {
             _ => None,
         });
         let images = self.roots.values().map(|root| &root.image).chain(copies);
-        let images =
-            images.map(|image| image.real_folder().to_owned()).chain(self.former_images.iter().cloned());
+        let images = images.flat_map(Image::real_folders).chain(self.former_images.iter().cloned());
         (self.store.family().to_owned(), images.collect())
     }
 

@@ -279,12 +279,15 @@ pub struct Mount {
     /// In virtual time, a writable folder that is shown elsewhere belongs to the host's [`Files`], and the
     /// real one never changes. It starts with this image, or else with what the real one has.
     pub image: Option<Image>,
+    /// The host's own folders that have this flag are one file system, so a file can be renamed or linked
+    /// between them. A program may start in any folder inside them.
+    pub is_joined: bool,
 }
 
 impl Mount {
     /// Shows `real` at `shown`.
     pub fn new(shown: impl Into<PathBuf>, real: impl Into<PathBuf>, is_writable: bool) -> Self {
-        Self { shown: shown.into(), real: real.into(), is_writable, image: None }
+        Self { shown: shown.into(), real: real.into(), is_writable, image: None, is_joined: false }
     }
 
     /// Whether it shows something other than what the machine has at that path.

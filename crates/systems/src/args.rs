@@ -14,6 +14,7 @@ use ovid_search::{DebugArgs, Numbers, RunHash, Seeds, Selection, Settings, Shard
 use ovid_shell::{self as shell, quoted};
 
 use self::saved::SavedArgs;
+use crate::date;
 use crate::file::{Permissions, System};
 
 #[derive(Clone, Debug, Args)]
@@ -90,6 +91,10 @@ pub struct SystemArgs {
     /// How long faults are injected, in virtual seconds [default: as in the file]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
     pub(crate) time_limit: Option<u64>,
+    /// The start of the calendar, such as 2030-06-01 [default: as in the file, or with a COMMAND, the midnight
+    /// after the last change to the folder's files]
+    #[arg(long, value_parser = date::parse)]
+    pub(crate) date: Option<u64>,
     /// Until the faults end, send only the requests with these numbers. Shrinking prints this flag
     #[arg(long, value_name = "NUMBERS")]
     pub(crate) only_requests: Option<Numbers>,
@@ -192,6 +197,12 @@ impl SystemArgs {
             let is_plain = self.command.is_empty() && self.server_folder.is_none();
             system.node_files =
                 self.node_files.unwrap_or(if is_plain { NodeFiles::Auto } else { NodeFiles::Changed });
+        }
+        // Hidden files must stay hidden, and a graded program must not get the grader's variables.
+        system.inherits &= !self.for_grader && self.server_folder.is_none();
+        if let Some(epoch_ns) = self.date {
+            system.layout.epoch_ns = epoch_ns;
+            system.has_date = true;
         }
         match &mut system.test.suite {
             Some(suite) => suite.chosen.clone_from(&self.tests),

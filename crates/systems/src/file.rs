@@ -55,6 +55,10 @@ pub(crate) struct System {
     /// The usual duration of a fault, and the mean time until the next one of its kind.
     pub(crate) fault_interval: Duration,
     longest_hold: Option<Duration>,
+    /// Whether the hosts have the folders and variables of the user's shell.
+    pub(crate) inherits: bool,
+    /// Whether the user has chosen the start of the calendar.
+    pub(crate) has_date: bool,
     /// A hash of the file.
     pub(crate) digest: u64,
 }
@@ -104,7 +108,7 @@ impl System {
         system.cluster.test_hosts = system.test.hosts(None);
         let mut digest = FixedHasher::default();
         digest.write(line.as_bytes());
-        Self { digest: digest.finish(), ..system }
+        Self { digest: digest.finish(), inherits: true, ..system }
     }
 
     /// Whether one of Maelstrom's workloads runs through clients.
@@ -223,13 +227,20 @@ impl System {
             time_limit_s,
             fault_interval,
             longest_hold: seconds(&top, "longest-hold", 0.0..=60.0)?,
+            inherits: top.get("surroundings").map_or(Ok(false), is_inherited)?,
+            has_date: top.get("date").is_some(),
             digest: digest.finish(),
         };
         system.check_faults_of_services(&top)?;
-        let is_unused = |&(place, _): &(u32, _)| !system.faults().contains(&Kind::Custom(place));
+        system.check_custom_faults(&top)?;
+        Ok(system)
+    }
+
+    fn check_custom_faults(&self, top: &Table<'_>) -> Result<(), Mistake> {
+        let is_unused = |&(place, _): &(u32, _)| !self.faults().contains(&Kind::Custom(place));
         match (0..).zip(top.entries("custom-faults")?).find(is_unused) {
             Some((_, item)) => Err(item.mistake(format!("add \"{}\" to `faults`, or remove it", item.key))),
-            None => Ok(system),
+            None => Ok(()),
         }
     }
 }
@@ -269,6 +280,14 @@ fn policy(item: Item<'_>) -> Result<Policy, Mistake> {
     policy.ok_or_else(|| item.mistake("`sanitizers` must be \"fail\" or \"note\""))
 }
 
+fn is_inherited(item: Item<'_>) -> Result<bool, Mistake> {
+    match item.text()? {
+        "inherited" => Ok(true),
+        "fixed" => Ok(false),
+        _ => Err(item.mistake("`surroundings` must be \"fixed\" or \"inherited\"")),
+    }
+}
+
 fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     let first = item.text()?.strip_suffix("/16").and_then(|text| text.parse::<Ipv4Addr>().ok());
     first.filter(|first| matches!(first.octets(), [1..224, _, 0, 0])).ok_or_else(|| {
@@ -276,13 +295,14 @@ fn network(item: Item<'_>) -> Result<Ipv4Addr, Mistake> {
     })
 }
 
-const KEYS: [&str; 20] = [
+const KEYS: [&str; 21] = [
     "faults",
     "client",
     "setup",
     "env",
     "network",
     "date",
+    "surroundings",
     "progress-timeout",
     "request-timeout",
     "fault-interval",

@@ -1,26 +1,46 @@
-//! Chooses the files with which the hosts start: the user's folder, and that of `--server-folder`.
+//! Chooses the files with which the hosts start: the user's folder, its surroundings, and the folder of
+//! `--server-folder`.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use ovid_cluster::{Folders, Omissions, ServerFolder};
+use ovid_cluster::{Folders, Inheritance, Omissions, ServerFolder};
 use ovid_search::Results;
 use ovid_shell::parent;
 
 use crate::args::SystemArgs;
 use crate::file::System;
-use crate::saved;
+use crate::{date, saved};
 
-/// They lack results, reports, our output and `.git`: none of these may affect a run. `scratch` gets copies
-/// of the files that are used.
-pub(crate) fn of(args: &SystemArgs, system: &System, scratch: &Path) -> anyhow::Result<Folders> {
+/// Gives a system its folders, and the date that follows from them. `scratch` gets copies of the files that
+/// are used.
+pub(crate) fn attach(args: &SystemArgs, system: &mut System, scratch: &Path) -> anyhow::Result<()> {
+    let folders = of(args, system, scratch)?;
+    if system.inherits && !system.has_date {
+        system.layout.epoch_ns = system.layout.epoch_ns.max(date::after_files(&folders));
+    }
+    system.attach(folders)
+}
+
+/// They lack results, reports, our output and `.git`: none of these may affect a run.
+fn of(args: &SystemArgs, system: &System, scratch: &Path) -> anyhow::Result<Folders> {
     let source = parent(&args.file).canonicalize()?;
     let omissions = Omissions { scratch: scratch.to_owned(), outputs: outputs(args, scratch), is_foreign };
     let cache = ovid_images::image::cache::location().and_then(|it| it.canonicalize().ok());
     let image = omissions.image(&source, cache.as_slice()).context("cannot read the folder of the file")?;
     let own =
         args.server_folder.as_ref().map(|given| server_folder(given, args, system, &source, &omissions));
-    Ok(Folders { server_folder: own.transpose()?, source, image, omissions })
+    let inheritance = system.inherits.then(|| inheritance(system, &source, &omissions)).transpose();
+    let inheritance = inheritance.context("cannot read the folders around the project")?;
+    Ok(Folders { server_folder: own.transpose()?, source, image, omissions, inheritance })
+}
+
+/// It has `.git`, because suites and their tools ask Git for versions and for lists of files.
+fn inheritance(system: &System, source: &Path, omissions: &Omissions) -> std::io::Result<Inheritance> {
+    let (project, outputs) = (source.to_owned(), omissions.outputs.clone());
+    Inheritance::new(source, system.texts(), &omissions.scratch, move |path| {
+        outputs.iter().any(|it| it == path) || path.starts_with(&project) && is_of_tests(path)
+    })
 }
 
 fn server_folder(
@@ -56,7 +76,11 @@ fn outputs(args: &SystemArgs, scratch: &Path) -> Vec<PathBuf> {
     outputs.filter_map(|it| it.canonicalize().ok()).collect()
 }
 
-/// Whether a path has Git's data, saved failures or the results of another test.
 fn is_foreign(path: &Path) -> bool {
-    path.ends_with(".git") || path.ends_with(saved::FOLDER) || Results::is_store(path)
+    path.ends_with(".git") || is_of_tests(path)
+}
+
+/// Whether a path has saved failures or the results of another test.
+fn is_of_tests(path: &Path) -> bool {
+    path.ends_with(saved::FOLDER) || Results::is_store(path)
 }

@@ -8,6 +8,7 @@
 
 mod args;
 mod attempt;
+mod date;
 mod debugging;
 mod document;
 mod evidence;
@@ -91,8 +92,7 @@ fn with_session<T>(
     if let Some(suite) = &mut system.test.suite {
         suite.prepare(&base, scratch.path())?;
     }
-    let folders = folders::of(args, &system, scratch.path())?;
-    system.attach(folders)?;
+    folders::attach(args, &mut system, scratch.path())?;
     work(args, &Session::new(args.settings(&system), &system, scratch, &stop)?)
 }
 

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use ovid_agent::sorted::SortedSet;
-use ovid_cluster::inherited_variables;
 use ovid_search::{Case, RunHash, digest_of_files, earlier_transcript};
 use ovid_shell::quoted;
 
 use crate::args::SystemArgs;
 use crate::attempt::Attempt;
+use crate::date;
 use crate::file::System;
 use crate::run::Recording;
 
@@ -29,6 +29,9 @@ pub(crate) fn command(args: &SystemArgs, system: &System, case: &Case) -> String
     let case = attempt.as_ref().map_or(case, |it| &it.base);
     words.extend(args.tests.iter().map(|name| format!("--test {}", quoted(name))));
     words.extend(variation(system, case).map(|(flag, value)| format!("{flag} {value}")));
+    if args.date.is_some() || system.inherits && !system.has_date {
+        words.push(format!("--date {}", date::format(system.layout.epoch_ns)));
+    }
     words.extend(
         args.server_folder.iter().map(|it| format!("--server-folder {}", quoted(&it.to_string_lossy()))),
     );
@@ -62,9 +65,14 @@ pub(crate) fn hash_of(system: &System, recording: &Recording) -> RunHash {
         system.texts().flat_map(|text| text.split([' ', '\n', '\'', '"', ';'])).collect();
     let programs: Vec<_> = words.into_iter().filter_map(ovid_shell::in_path).collect();
     let files = digest_of_files(files.iter().map(PathBuf::as_path)) ^ system.digest;
-    let (hash, images) =
-        (RunHash::new(recording.hash, files, &programs, &inherited_variables()), system.images.digests());
-    if images.is_empty() { hash } else { hash.with_images(&images) }
+    let hash = RunHash::new(recording.hash, files, &programs, &system.folders().variables());
+    let images = system.images.digests();
+    let hash = if images.is_empty() { hash } else { hash.with_images(&images) };
+    if system.inherits {
+        hash.with_surroundings(&system.folders().source, system.layout.epoch_ns)
+    } else {
+        hash
+    }
 }
 
 /// Says why a run is not that of `--hash`, unless it is.

@@ -1,9 +1,13 @@
 //! The machine's folders with which the hosts start.
 
+use std::borrow::Cow;
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use ovid_engine::Image;
+
+use super::inheritance::{Inheritance, shell_variables};
 
 #[derive(Debug)]
 pub struct Folders {
@@ -13,6 +17,8 @@ pub struct Folders {
     /// What the servers have in its place.
     pub server_folder: Option<ServerFolder>,
     pub omissions: Omissions,
+    /// Set if the hosts have the surroundings of the user's shell.
+    pub inheritance: Option<Inheritance>,
 }
 
 #[derive(Debug)]
@@ -35,6 +41,21 @@ pub struct Omissions {
     pub is_foreign: fn(&Path) -> bool,
 }
 
+impl Folders {
+    /// The user's variables that the hosts get.
+    pub fn variables(&self) -> Vec<(OsString, OsString)> {
+        if self.inheritance.is_some() {
+            return shell_variables();
+        }
+        ALWAYS_INHERITED.iter().filter_map(|&name| Some((name.into(), std::env::var_os(name)?))).collect()
+    }
+
+    /// A program's output without the passwords and tokens that it has inherited.
+    pub(crate) fn masked<'a>(&self, output: &'a [u8]) -> Cow<'a, [u8]> {
+        self.inheritance.as_ref().map_or(Cow::Borrowed(output), |it| it.secrets.mask(output))
+    }
+}
+
 impl Omissions {
     /// The image of a folder, without these and without the `hidden` paths.
     pub fn image(&self, source: &Path, hidden: &[PathBuf]) -> io::Result<Image> {
@@ -44,3 +65,6 @@ impl Omissions {
         })
     }
 }
+
+/// Any other variable would tie a run to the user's shell, if only by moving the stack.
+const ALWAYS_INHERITED: [&str; 3] = ["PATH", "JAVA_HOME", "LD_LIBRARY_PATH"];

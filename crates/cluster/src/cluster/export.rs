@@ -1,7 +1,7 @@
 //! Copies the hosts' files into the results of a run.
 
-use std::io;
 use std::sync::Once;
+use std::{fs, io};
 
 use ovid_agent::text::print_note;
 
@@ -27,6 +27,10 @@ impl Cluster<'_> {
             };
             let is_too_large = self.on_disk(host, (), move |machine, files| {
                 let folder = &machine.data_folders()[0];
+                // A program may have moved the project, or a folder above it.
+                if files.changed_files(folder).is_err_and(|it| it.kind() == io::ErrorKind::NotFound) {
+                    return fs::create_dir_all(&to).map(|()| false);
+                }
                 match unchanged_max {
                     Some((count, bytes)) if files.export_whole(folder, &to, count, bytes)? => Ok(false),
                     _ => files.export(folder, &to).map(|()| unchanged_max.is_some()),

@@ -45,7 +45,7 @@ impl Machine {
         host.address = Some(addresses[0]);
         host.temporary = Some(home.join("stepper"));
         host.root = Some(root);
-        Ok(Self { home, host, container: Some(Arc::clone(container)) })
+        Ok(Self { disk: home.join("files"), home, host, container: Some(Arc::clone(container)) })
     }
 
     /// Makes a folder in a container's /tmp writable and lasting, whatever its /tmp is.
@@ -58,7 +58,7 @@ impl Machine {
     /// The main process of a container, or a command in its place.
     pub(super) fn program_in(&self, container: &Container, command: Option<&Command>) -> Program {
         let words = command.map_or_else(|| container.arguments.clone(), |it| container.shell_words(&it.text));
-        let mut program = Program::new(&words[0], self.disk(), 0);
+        let mut program = Program::new(&words[0], &self.disk, 0);
         program.arguments = words[1..].iter().map(Into::into).collect();
         let mut variables = container.env.clone();
         // Otherwise a crash would lose the last lines that a Python program has printed.

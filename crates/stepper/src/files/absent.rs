@@ -29,6 +29,17 @@ impl Image {
     }
 
     /// Reads nothing.
+    pub fn of_machine(
+        _: &Path,
+        _: &Path,
+        _: &[PathBuf],
+        _: &Path,
+        _: impl Fn(&Path) -> bool,
+    ) -> io::Result<Self> {
+        Ok(Self(()))
+    }
+
+    /// Reads nothing.
     pub fn of_root(_: &Path, _: impl Fn(&Path) -> Option<FileAttributes>) -> io::Result<Self> {
         Ok(Self(()))
     }

@@ -32,7 +32,7 @@ impl Entries {
 
     pub(super) fn find_in_image(&self, name: &[u8]) -> io::Result<Option<Arc<Node>>> {
         match &self.image {
-            Some(image) if !self.hidden.contains(name) => Ok(image.listing()?.nodes.get(name).cloned()),
+            Some(image) if !self.hidden.contains(name) => image.find(name),
             _ => Ok(None),
         }
     }

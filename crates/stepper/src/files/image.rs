@@ -4,11 +4,12 @@
 //! same for all hosts and all runs.
 
 use std::collections::VecDeque;
+use std::ffi::{CString, OsStr};
 use std::fs::{self, FileType, Metadata};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::{fmt, io};
 
 use ovid_sorted::SortedMap;
@@ -31,6 +32,7 @@ pub(super) struct Node {
     copy: OnceLock<io::Result<PathBuf>>,
 }
 
+#[derive(Default)]
 pub(super) struct Facts {
     pub(super) mode: u32,
     pub(super) length: u64,
@@ -40,7 +42,7 @@ pub(super) struct Facts {
     /// The mode and the target in a container, where nothing has to be adapted to the host's paths.
     pub(super) literal_mode: u32,
     pub(super) literal_target: Option<Vec<u8>>,
-    /// The user and the group, if the image has a table.
+    /// The user and the group, if the image has a table or shows the machine's.
     pub(super) owner: Option<(u32, u32)>,
     /// Its further names in such an image. As in overlayfs, a change affects only one of them.
     pub(super) other_links: u64,
@@ -50,6 +52,8 @@ pub(super) struct Facts {
 pub(super) struct Listing {
     pub(super) nodes: SortedMap<Name, Arc<Node>>,
     pub(super) folder_count: u64,
+    /// The other names that have been asked for, if the folder is around a project.
+    unlisted: Mutex<SortedMap<Name, Option<Arc<Node>>>>,
 }
 
 struct Origin {
@@ -58,6 +62,15 @@ struct Origin {
     copies: Option<Scratch>,
     omits: Box<dyn Fn(&Path) -> bool + Send + Sync>,
     table: Option<Box<Table>>,
+    /// Set if hosts see the folder at its real path.
+    landmarks: Option<Landmarks>,
+}
+
+struct Landmarks {
+    /// Only its files are copied before they are used.
+    project: PathBuf,
+    /// The folders that can be reached even through one that is omitted, or that the user may not list.
+    reachable: Vec<PathBuf>,
 }
 
 type Table = dyn Fn(&Path) -> Option<FileAttributes> + Send + Sync;
@@ -66,7 +79,7 @@ impl Image {
     /// A folder that does not change while hosts use it, without the paths that `omits` selects. Its files
     /// keep their modes and their modification times, which caches of compiled code depend on.
     pub fn of_folder(folder: &Path, omits: impl Fn(&Path) -> bool + Send + Sync + 'static) -> Self {
-        Self::new(Origin { folder: folder.to_owned(), copies: None, omits: Box::new(omits), table: None })
+        Self::new(Origin::new(folder.to_owned(), omits))
     }
 
     /// A folder that its user may edit meanwhile. Files are copied into `temporary` when they are first used,
@@ -78,10 +91,30 @@ impl Image {
         omits: impl Fn(&Path) -> bool + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let copies = Some(Scratch::new(&temporary.canonicalize()?, "image-")?);
-        let image =
-            Self::new(Origin { folder: folder.canonicalize()?, copies, omits: Box::new(omits), table: None });
+        let image = Self::new(Origin { copies, ..Origin::new(folder.canonicalize()?, omits) });
         image.0.listing()?;
         image.copy_first_files();
+        Ok(image)
+    }
+
+    /// A folder that hosts see at its real path, with its real modes, owners and links, and the real times of
+    /// its files. Those in `project` are copied as by [`Self::of_project`], and the others are read in place.
+    /// The project and the `reachable` folders are never omitted. All paths must be canonical.
+    pub fn of_machine(
+        folder: &Path,
+        project: &Path,
+        reachable: &[PathBuf],
+        temporary: &Path,
+        omits: impl Fn(&Path) -> bool + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let inside = project.strip_prefix(folder).ok();
+        let copies = inside.map(|_| Scratch::new(&temporary.canonicalize()?, "image-")).transpose()?;
+        let reachable = [reachable, &[project.to_owned()]].concat();
+        let landmarks = Some(Landmarks { project: project.to_owned(), reachable });
+        let image = Self::new(Origin { copies, landmarks, ..Origin::new(folder.to_owned(), omits) });
+        if let Some(inside) = inside {
+            image.part(inside)?.copy_first_files();
+        }
         Ok(image)
     }
 
@@ -92,12 +125,7 @@ impl Image {
         table: impl Fn(&Path) -> Option<FileAttributes> + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let folder = folder.canonicalize().map_err(|error| explain(folder, &error))?;
-        Ok(Self::new(Origin {
-            folder,
-            copies: None,
-            omits: Box::new(|_| false),
-            table: Some(Box::new(table)),
-        }))
+        Ok(Self::new(Origin { table: Some(Box::new(table)), ..Origin::new(folder, |_| false) }))
     }
 
     /// The file or folder at a relative path. No link is followed.
@@ -119,10 +147,11 @@ impl Image {
         Arc::clone(&self.0)
     }
 
-    /// The folder that has the real files which programs get.
-    pub(super) fn real_folder(&self) -> &Path {
-        let origin = &self.0.origin;
-        origin.copies.as_ref().map_or(&origin.folder, Scratch::path)
+    /// The folders that have the real files which programs get.
+    pub(super) fn real_folders(&self) -> Vec<PathBuf> {
+        let Origin { folder, copies, landmarks, .. } = &*self.0.origin;
+        let in_place = (copies.is_none() || landmarks.is_some()).then(|| folder.clone());
+        copies.iter().map(|it| it.path().to_owned()).chain(in_place).collect()
     }
 
     fn new(origin: Origin) -> Self {
@@ -166,6 +195,16 @@ impl fmt::Debug for Image {
     }
 }
 
+impl Origin {
+    fn new(folder: PathBuf, omits: impl Fn(&Path) -> bool + Send + Sync + 'static) -> Self {
+        Self { folder, copies: None, omits: Box::new(omits), table: None, landmarks: None }
+    }
+
+    fn shows(&self, path: &Path, kind: FileType) -> bool {
+        (kind.is_file() || kind.is_dir() || kind.is_symlink()) && !(self.omits)(path)
+    }
+}
+
 impl Node {
     pub(super) fn is_folder(&self) -> bool {
         self.is_folder
@@ -180,9 +219,28 @@ impl Node {
         self.listing.get_or_init(|| self.read_listing()).as_ref().map_err(|error| explain(&self.path, error))
     }
 
+    /// An entry of a folder. Around a project, its listing may lack some: /home often has the mode 711, or
+    /// mounts its entries on demand.
+    pub(super) fn find(&self, name: &[u8]) -> io::Result<Option<Arc<Self>>> {
+        let listing = self.listing()?;
+        let listed = listing.nodes.get(name).cloned();
+        if listed.is_some() || !self.is_around_project() {
+            return Ok(listed);
+        }
+        let mut unlisted = listing.unlisted.lock().expect("no look-up panics");
+        let found = unlisted.entry(name.to_vec()).or_insert_with(|| {
+            let path = self.path.join(OsStr::from_bytes(name));
+            let kind = path.symlink_metadata().ok()?.file_type();
+            self.origin.shows(&path, kind).then(|| Self::new(Arc::clone(&self.origin), path, kind.is_dir()))
+        });
+        Ok(found.clone())
+    }
+
     /// Where the contents of a regular file are.
     pub(super) fn real_path(&self) -> io::Result<&Path> {
-        let Some(copies) = &self.origin.copies else { return Ok(&self.path) };
+        let Some(copies) = self.origin.copies.as_ref().filter(|_| !self.is_around_project()) else {
+            return Ok(&self.path);
+        };
         let copy = self.copy.get_or_init(|| self.copy_into(copies.path()));
         copy.as_deref().map_err(|error| io::Error::new(error.kind(), error.to_string()))
     }
@@ -192,8 +250,18 @@ impl Node {
         Arc::new(Self { origin, path, is_folder, facts, listing, copy })
     }
 
+    /// Other programs use such files meanwhile, so a file that has gone is no reason to end a run.
+    fn is_around_project(&self) -> bool {
+        self.origin.landmarks.as_ref().is_some_and(|it| !self.path.starts_with(&it.project))
+    }
+
     fn read_facts(&self) -> io::Result<Facts> {
-        let metadata = self.path.symlink_metadata()?;
+        let metadata = match self.path.symlink_metadata() {
+            Err(_) if self.is_around_project() => {
+                return Ok(Facts { modified_ns: MODIFIED_NS, ..Facts::default() });
+            }
+            metadata => metadata?,
+        };
         let is_project = self.origin.copies.is_some();
         let target = metadata.is_symlink().then(|| fs::read_link(&self.path)).transpose()?;
         let mut facts = Facts {
@@ -215,6 +283,14 @@ impl Node {
             facts.owner = Some((given.user, given.group));
             facts.modified_ns = i128::from(given.modified_seconds) * 1_000_000_000;
             facts.target.clone_from(&facts.literal_target);
+        } else if self.origin.landmarks.is_some() {
+            facts.mode = metadata.mode() & 0o7777 | granted_bits(&self.path, &metadata);
+            facts.owner = Some((metadata.uid(), metadata.gid()));
+            facts.target.clone_from(&facts.literal_target);
+            // The time of a folder changes with each result that ovid writes there.
+            if !self.is_folder {
+                facts.modified_ns = facts.real_modified_ns;
+            }
         } else if self.is_folder {
             facts.mode = if self.is_closed() { 0 } else { 0o755 };
         } else if let Some(target) = target {
@@ -257,20 +333,28 @@ impl Node {
     }
 
     fn read_listing(&self) -> io::Result<Listing> {
-        let is_portable = |kind: FileType| kind.is_file() || kind.is_dir() || kind.is_symlink();
-        let mut listing = Listing { nodes: SortedMap::new(), folder_count: 0 };
+        let mut listing = Listing { nodes: SortedMap::new(), folder_count: 0, unlisted: Mutex::default() };
         let entries = match fs::read_dir(&self.path) {
-            Err(_) if self.is_closed() => return Ok(listing),
-            entries => entries?,
+            Err(_) if self.is_around_project() || self.is_closed() => None,
+            entries => Some(entries?),
         };
-        for entry in entries {
-            let entry = entry?;
-            let (path, kind) = (entry.path(), entry.file_type()?);
-            if is_portable(kind) && !(self.origin.omits)(&path) {
-                listing.folder_count += u64::from(kind.is_dir());
-                let node = Self::new(Arc::clone(&self.origin), path, kind.is_dir());
-                listing.nodes.insert(entry.file_name().into_vec(), node);
+        let mut add = |name: &OsStr, is_folder| {
+            let node = Self::new(Arc::clone(&self.origin), self.path.join(name), is_folder);
+            let is_new = listing.nodes.insert(name.as_bytes().to_vec(), node).is_none();
+            listing.folder_count += u64::from(is_new && is_folder);
+        };
+        for entry in entries.into_iter().flatten() {
+            let (kind, entry) = match entry.and_then(|it| Ok((it.file_type()?, it))) {
+                Err(_) if self.is_around_project() => continue,
+                found => found?,
+            };
+            if self.origin.shows(&entry.path(), kind) {
+                add(&entry.file_name(), kind.is_dir());
             }
+        }
+        let reachable = self.origin.landmarks.iter().flat_map(|it| &it.reachable);
+        for name in reachable.filter_map(|it| it.strip_prefix(&self.path).ok()?.iter().next()) {
+            add(name, true);
         }
         Ok(listing)
     }
@@ -284,6 +368,22 @@ impl Node {
         }
         Ok(copy)
     }
+}
+
+/// The table has no ACLs. So what one of them allows the user becomes a permission of the group and of others.
+fn granted_bits(path: &Path, metadata: &Metadata) -> u32 {
+    // SAFETY: the call takes no arguments and cannot fail.
+    if [0, metadata.uid()].contains(&unsafe { libc::geteuid() }) || metadata.is_symlink() {
+        return 0;
+    }
+    let Ok(name) = CString::new(path.as_os_str().as_bytes()) else { return 0 };
+    // SAFETY: the name is a C string.
+    let is_granted = |&bit: &u32| unsafe { libc::access(name.as_ptr(), bit as i32) } == 0;
+    let missing = [libc::R_OK, libc::W_OK, libc::X_OK]
+        .map(i32::unsigned_abs)
+        .into_iter()
+        .filter(|bit| metadata.mode() & bit == 0);
+    missing.filter(is_granted).map(|bit| bit << 3 | bit).sum()
 }
 
 fn modified_ns(metadata: &Metadata) -> i128 {

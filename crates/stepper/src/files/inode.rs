@@ -136,6 +136,8 @@ impl Inode {
         if let Some(owner) = owner {
             (attributes.user, attributes.group) = facts.owner.unwrap_or(owner);
             attributes.mode = facts.literal_mode;
+        } else if let Some(owner) = facts.owner {
+            (attributes.user, attributes.group) = owner;
         }
         let mut inode = Self::new(Kind::Regular, attributes);
         if node.is_folder() {

@@ -46,7 +46,7 @@ impl FileSystem {
         self.assume_durable();
         self.free_orphans();
         let roots = std::mem::take(&mut self.roots);
-        self.former_images.extend(roots.values().map(|root| root.image.real_folder().to_owned()));
+        self.former_images.extend(roots.values().flat_map(|root| root.image.real_folders()));
         self.mounts.retain(|top, mount| {
             matches!(mount.source, MountSource::Volume(_) | MountSource::Copy(_)) && !roots.contains_key(top)
         });

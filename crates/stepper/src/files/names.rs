@@ -188,7 +188,8 @@ impl FileSystem {
         let (old_folder, old_name) = from.name().ok_or(Errno(EBUSY))?;
         let (new_folder, new_name) =
             to.name().ok_or(if how == Rename::NoReplace { Errno::EXIST } else { Errno(EBUSY) })?;
-        if self.inode(old_folder).mount != self.inode(new_folder).mount {
+        let mount = |folder| (self.inode(folder).mount, self.inode(folder).is_in_memory);
+        if mount(old_folder) != mount(new_folder) {
             return Err(Errno(libc::EXDEV));
         }
         self.check_writable(caller, old_folder)?;

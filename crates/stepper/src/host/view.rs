@@ -37,6 +37,7 @@ pub(crate) struct Resolved {
     pub(crate) real: PathBuf,
     /// Set if the file is in the host's table.
     pub(crate) entry: Option<Entry>,
+    /// Joined mounts have the same number.
     pub(crate) mount: usize,
     pub(crate) is_writable: bool,
     /// Whether the kernel takes the same steps to the same file by the original path.
@@ -117,7 +118,7 @@ impl View {
         let mount = self.mount_of(bytes(&shown));
         let has_name = real.is_absolute() && !bytes(&real).ends_with(DELETED.as_bytes());
         let is_writable = !has_name || self.mounts[mount].0.is_writable;
-        Resolved { shown, real, entry, mount, is_writable, is_native: true }
+        Resolved { shown, real, entry, mount: self.file_system(mount), is_writable, is_native: true }
     }
 
     /// Resolves `name`, starting in the real folder `base` if it is relative.
@@ -163,7 +164,8 @@ impl View {
         }
         let is_native = entry.is_none() && (walk.is_native || bytes(&real) == name);
         let is_writable = walk.may_reopen.unwrap_or(self.mounts[walk.mount].0.is_writable);
-        Ok(Resolved { shown: path(walk.shown), real, entry, mount: walk.mount, is_writable, is_native })
+        let mount = self.file_system(walk.mount);
+        Ok(Resolved { shown: path(walk.shown), real, entry, mount, is_writable, is_native })
     }
 
     pub(super) fn real_folder(&self, shown: &Path) -> std::io::Result<PathBuf> {
@@ -194,6 +196,14 @@ impl View {
     fn own_file(&self, real: &Path) -> Option<(&Files, Ino)> {
         let files = self.files.as_ref()?;
         Some((files, files.table().inode_of(real)?))
+    }
+
+    /// The mount that stands for all those which are joined with this one.
+    fn file_system(&self, mount: usize) -> usize {
+        if !self.mounts[mount].0.is_joined {
+            return mount;
+        }
+        self.mounts.iter().position(|(other, _)| other.is_joined).unwrap_or(mount)
     }
 
     fn files_of(&self, mount: usize) -> Option<&Files> {

@@ -45,8 +45,8 @@ pub(super) fn with_real_paths(program: &Program, host: &Host, files: &Files) -> 
     let real =
         |nominal: &Path| files.with(|table| table.find(nominal).and_then(|inode| table.own_path(inode)));
     let mut program = program.clone();
-    if let Some(mount) = own_mount_at(host, &program.folder) {
-        program.folder = real(&mount.real)?;
+    if let Some(nominal) = own_folder(host, &program.folder) {
+        program.folder = real(&nominal)?;
     } else if host.root.is_some() {
         // Its Landlock ruleset has only the mounts that virtual time adds.
         program.host = Some(host.clone());
@@ -60,9 +60,14 @@ pub(super) fn is_generated(real: &Path) -> bool {
     real.iter().any(|part| part.as_encoded_bytes().starts_with(PRIVATE_PREFIX.as_bytes()))
 }
 
-fn own_mount_at<'a>(host: &'a Host, folder: &Path) -> Option<&'a Mount> {
+/// The nominal path of a program's folder, if that belongs to the host's files.
+fn own_folder(host: &Host, folder: &Path) -> Option<PathBuf> {
+    if host.mounts.iter().any(|mount| mount.is_joined && folder.starts_with(&mount.real)) {
+        return Some(folder.to_owned());
+    }
     let canonical = folder.canonicalize().unwrap_or_default();
-    host.mounts.iter().find(|mount| mount.is_own() && (mount.real == folder || mount.real == canonical))
+    let mut own = host.mounts.iter().filter(|mount| mount.is_own());
+    own.find(|mount| mount.real == folder || mount.real == canonical).map(|mount| mount.real.clone())
 }
 
 fn prepare() {
@@ -119,8 +124,7 @@ impl Private {
             // The stepper answers for the terminals inside it.
             fs::create_dir(self.0.join("pts"))?;
             host.mounts.push(Mount::new("/dev/pts", self.0.join("pts"), false));
-        } else if program.power_loss != PowerLoss::Harmless && own_mount_at(&host, &program.folder).is_none()
-        {
+        } else if program.power_loss != PowerLoss::Harmless && own_folder(&host, &program.folder).is_none() {
             // Only a file in the table can lose anything.
             let folder = program.folder.canonicalize()?;
             let image = Some(Image::of_folder(&folder, |_| false));

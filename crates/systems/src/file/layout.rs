@@ -2,9 +2,6 @@
 
 use std::net::Ipv4Addr;
 
-use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::Offset;
 use ovid_agent::sorted::SortedMap;
 use ovid_cluster::{Layout, hosts};
 
@@ -227,11 +224,7 @@ fn is_host_name(name: &str) -> bool {
 
 fn date(item: Item<'_>) -> Result<u64, Mistake> {
     let text = item.text().unwrap_or(item.spelling());
-    let time = text.parse::<Timestamp>().or_else(|_| Offset::UTC.to_timestamp(text.parse::<DateTime>()?));
-    let time = time.ok().filter(|&it| (2000..=2200).contains(&Offset::UTC.to_datetime(it).year()));
-    time.and_then(|it| u64::try_from(it.as_nanosecond()).ok()).ok_or_else(|| {
-        item.mistake("`date` must be in the years 2000 to 2200, as in 2030-06-01 or 2030-06-01T12:00:00Z")
-    })
+    crate::date::parse(text).map_err(|why| item.mistake(format!("`date` {why}")))
 }
 
 /// The keys under `[servers]`.

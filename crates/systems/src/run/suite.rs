@@ -127,20 +127,22 @@ impl Outputs for HostOutputs<'_, '_> {
     }
 
     fn suite_file(&self, name: &'static str) -> io::Result<String> {
-        self.cluster.on_disk(self.host, name, move |machine, files| {
+        let text = self.cluster.on_disk(self.host, name, move |machine, files| {
             match files.open(&machine.temporary_folder().join(FOLDER).join(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
                 file => read_text(file?),
             }
-        })
+        })?;
+        Ok(self.cluster.masked(&text))
     }
 
     fn xml_reports(&self, results: &Path) -> io::Result<Vec<String>> {
         let results = results.to_owned();
-        self.cluster.on_disk(self.host, (), move |machine, files| {
+        let texts: Vec<String> = self.cluster.on_disk(self.host, (), move |machine, files| {
             let paths = written_reports(files, &machine.folder(), &results)?;
             paths.iter().map(|path| read_text(files.open(path)?)).collect()
-        })
+        })?;
+        Ok(texts.iter().map(|text| self.cluster.masked(text)).collect())
     }
 }
 

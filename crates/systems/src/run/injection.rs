@@ -119,7 +119,7 @@ impl Tester<'_> {
         Ok(())
     }
 
-    /// Lets the system [recover](ovid_cluster::recovery) from the last fault and serve for a while. Returns whether
+    /// Lets the system [recover](ovid_cluster::Recovery) from the last fault and serve for a while. Returns whether
     /// that was over by the deadline. One seed in three does not wait, so that faults hit recoveries too.
     async fn await_rest(&self, fault: &Fault, deadline: Time) -> bool {
         let is_rare = fault.is_long || fault.kind.destroys_data() || matches!(fault.kind, Kind::Custom(_));

@@ -52,6 +52,7 @@ mod calls;
 mod commands;
 mod core_file;
 mod counters;
+mod cpu_info;
 mod credentials;
 mod delivery;
 mod descriptors;

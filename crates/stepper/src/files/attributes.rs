@@ -1,6 +1,6 @@
 //! Reading and changing modes, owners, times and extended attributes.
 
-use libc::{ENODATA, S_ISGID, S_ISVTX, XATTR_CREATE, XATTR_REPLACE};
+use libc::{ENODATA, IN_ATTRIB, S_ISGID, S_ISVTX, XATTR_CREATE, XATTR_REPLACE};
 
 use super::inode::{Attributes, Caller, Kind, READ, WRITE};
 use super::journal::{Undo, What};
@@ -82,7 +82,6 @@ impl FileSystem {
         if times.accessed_ns <= times.modified_ns.max(times.changed_ns).max(now_ns - DAY_NS) {
             times.accessed_ns = now_ns;
         }
-        self.notify(inode, libc::IN_ACCESS);
     }
 
     pub(crate) fn set_mode(&mut self, caller: &Caller, inode: Ino, mode: u32) -> Result<(), Errno> {
@@ -99,7 +98,7 @@ impl FileSystem {
         if file.kind == Kind::Regular && mode & !file.attributes.mode & 0o111 != 0 {
             self.own_path(inode)?;
         }
-        self.change_attributes(caller, inode, |attributes| attributes.mode = mode);
+        self.change_attributes(caller, inode, IN_ATTRIB, |attributes| attributes.mode = mode);
         Ok(())
     }
 
@@ -120,7 +119,8 @@ impl FileSystem {
         } else if cleared != 0 && !caller.may_set_group_bit(group.unwrap_or(file.attributes.group)) {
             cleared |= S_ISGID;
         }
-        self.change_attributes(caller, inode, |attributes| {
+        let event = if user.is_some() || group.is_some() || cleared != 0 { IN_ATTRIB } else { 0 };
+        self.change_attributes(caller, inode, event, |attributes| {
             attributes.user = user.unwrap_or(attributes.user);
             attributes.group = group.unwrap_or(attributes.group);
             attributes.mode &= !cleared;
@@ -146,7 +146,12 @@ impl FileSystem {
             }
             self.check_access(caller, inode, WRITE)?;
         }
-        self.change_attributes(caller, inode, |attributes| {
+        let event = match times {
+            [_, NewTime::Unchanged] => libc::IN_ACCESS,
+            [NewTime::Unchanged, _] => libc::IN_MODIFY,
+            _ => IN_ATTRIB,
+        };
+        self.change_attributes(caller, inode, event, |attributes| {
             for (field, time) in
                 [&mut attributes.accessed_ns, &mut attributes.modified_ns].into_iter().zip(times)
             {
@@ -203,7 +208,7 @@ impl FileSystem {
         if all.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() as u64 > PAGE {
             return Err(Errno(libc::ENOSPC));
         }
-        self.change_attributes(caller, inode, |attributes| attributes.extended = all);
+        self.change_attributes(caller, inode, IN_ATTRIB, |attributes| attributes.extended = all);
         Ok(())
     }
 
@@ -229,13 +234,20 @@ impl FileSystem {
         }
     }
 
-    fn change_attributes(&mut self, caller: &Caller, inode: Ino, change: impl FnOnce(&mut Attributes)) {
+    /// `event` is what watchers get, or 0.
+    fn change_attributes(
+        &mut self,
+        caller: &Caller,
+        inode: Ino,
+        event: u32,
+        change: impl FnOnce(&mut Attributes),
+    ) {
         let attributes = &mut self.inode_mut(inode).attributes;
         let undo = Undo::Attributes(inode, Box::new(attributes.clone()));
         change(attributes);
         attributes.changed_ns = caller.now_ns;
         self.record(caller, &[inode], What::Attributes(self.shown_path(inode)), vec![undo]);
-        self.notify(inode, libc::IN_ATTRIB);
+        self.notify(inode, event);
     }
 }
 

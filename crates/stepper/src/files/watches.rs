@@ -65,14 +65,17 @@ impl Instance {
         } else {
             encode(-1, IN_Q_OVERFLOW, 0, b"")
         };
-        if self.events.is_empty() {
-            // The pipe is empty and has a reader, so this cannot fail.
-            let _ = (&*self.pipe).write(&[0]);
+        // Linux merges an event with the same one before it, and then wakes nobody.
+        if self.events.back() == Some(&event) {
+            return;
         }
-        // Linux merges an event with the same one before it.
-        if self.events.back() != Some(&event) {
-            self.events.push_back(event);
+        // Each event is an edge to epoll, and so is each write to an empty pipe.
+        if !self.events.is_empty() {
+            let _ = (&*self.pipe).read(&mut [0]);
         }
+        // The pipe is empty and has a reader, so this cannot fail.
+        let _ = (&*self.pipe).write(&[0]);
+        self.events.push_back(event);
     }
 
     fn remove(&mut self, target: Ino) {
@@ -197,7 +200,7 @@ impl FileSystem {
     }
 
     /// Tells the watchers of a file and those of its folder.
-    pub(super) fn notify(&mut self, inode: Ino, mask: u32) {
+    pub(crate) fn notify(&mut self, inode: Ino, mask: u32) {
         if !self.has_watchers() {
             return;
         }

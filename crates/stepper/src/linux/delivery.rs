@@ -1,10 +1,10 @@
 //! Delivers [`signals`](super::signals) by building their frames on a thread's stack. The kernel's own
 //! signals stop the thread before they take effect, and join the others.
 
-use libc::{SIGKILL, c_int, user_regs_struct};
+use libc::{SIGKILL, user_regs_struct};
 use log::debug;
 
-use super::signals::{AUTODISARM, Effect, Frame, Handler, Info, RESTART, Stack, bit};
+use super::signals::{AUTODISARM, Effect, FAULTS, Frame, Handler, Info, RESTART, Stack, bit};
 use super::threads::Turn;
 use super::trace_error::TraceError;
 use super::{Stepper, arch};
@@ -152,6 +152,4 @@ impl Stepper {
     }
 }
 
-const FAULTS: [c_int; 6] =
-    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGTRAP, libc::SIGSYS];
 const RED_ZONE: u64 = 128;

@@ -8,7 +8,7 @@ use std::os::fd::RawFd;
 use std::rc::{Rc, Weak};
 
 use libc::{AF_INET, AF_INET6, AF_NETLINK, EPOLLET, EPOLLONESHOT, POLLIN, c_int, pollfd};
-use ovid_sorted::{SortedMap, SortedSet};
+use ovid_sorted::SortedMap;
 
 use super::area::Area;
 use super::stack::{Source, Stack};
@@ -69,7 +69,7 @@ pub(super) struct Epoll {
     pub(super) kernel: OnceCell<Descriptor>,
     /// The value of [`TOUCHES`] when that set was last found without events.
     pub(super) idle_at: Cell<u64>,
-    /// The members that are epoll sets or signalfds, which are always level-triggered, or terminals.
+    /// The members that are signalfds, terminals or epoll sets. The last are always level-triggered.
     pub(super) others: RefCell<SortedMap<RawFd, (Other, EpollEvent)>>,
     /// Alternates, so that neither kind of member can starve the other.
     pub(super) starts_with_kernel: Cell<bool>,
@@ -77,15 +77,16 @@ pub(super) struct Epoll {
 
 pub(super) enum Other {
     Epoll(Weak<Epoll>),
-    Signals(Weak<SignalFile>),
+    /// With the count of wakes when it was last reported.
+    Signals(Weak<SignalFile>, Option<u64>),
     /// With the terminal's count of changes when it was last reported.
     Terminal(Weak<End>, Option<u64>),
 }
 
 pub(super) struct SignalFile {
     pub(super) mask: Cell<u64>,
-    /// The processes for which one of the signals is pending.
-    pub(super) readers: RefCell<SortedSet<Tracee>>,
+    /// The processes for which one of the signals is pending, each with its count of wakes.
+    pub(super) readers: RefCell<SortedMap<Tracee, u64>>,
 }
 
 thread_local! {
@@ -221,7 +222,12 @@ impl Drop for Channel {
 
 impl SignalFile {
     pub(super) fn is_readable_by(&self, process: Tracee) -> bool {
-        self.readers.borrow().contains(&process)
+        self.wakes_for(process).is_some()
+    }
+
+    /// `None` unless the process can read it.
+    fn wakes_for(&self, process: Tracee) -> Option<u64> {
+        self.readers.borrow().get(&process).copied()
     }
 }
 
@@ -255,7 +261,7 @@ impl Epoll {
     /// Whether only its sockets can have events until the next stop. This must not poll the kernel's set,
     /// which would reorder its ready list.
     pub(super) fn is_plain(&self, process: Tracee) -> bool {
-        self.others.borrow().values().all(|(other, _)| matches!(other, Other::Signals(_)))
+        self.others.borrow().values().all(|(other, _)| matches!(other, Other::Signals(..)))
             && !self.has_other_events(process)
             && self.busy_kernel().is_none()
     }
@@ -276,7 +282,7 @@ impl Epoll {
         );
         for (other, event) in self.others.borrow_mut().values_mut() {
             if events.len() < count_max && other.is_ready(*event, process) {
-                events.push(EpollEvent { events: other.report(*event), ..*event });
+                events.push(EpollEvent { events: other.report(*event, process), ..*event });
                 if event.events & EPOLLONESHOT as u32 != 0 {
                     event.events = 0;
                 }
@@ -305,13 +311,16 @@ impl Other {
     pub(super) fn file(&self) -> Option<File> {
         match self {
             Self::Epoll(epoll) => epoll.upgrade().map(File::Epoll),
-            Self::Signals(signals) => signals.upgrade().map(File::Signals),
+            Self::Signals(signals, _) => signals.upgrade().map(File::Signals),
             Self::Terminal(end, _) => end.upgrade().map(File::Terminal),
         }
     }
 
     /// Takes the events of a member that is ready.
-    fn report(&mut self, event: EpollEvent) -> u32 {
+    fn report(&mut self, event: EpollEvent, process: Tracee) -> u32 {
+        if let Self::Signals(signals, reported) = self {
+            *reported = signals.upgrade().and_then(|it| it.wakes_for(process));
+        }
         let Self::Terminal(end, reported) = self else { return POLLIN as u32 };
         let end = end.upgrade().expect("a member that is ready is open");
         *reported = Some(end.terminal().changes);
@@ -323,6 +332,12 @@ impl Other {
             let is_new =
                 |end: &End| event.events & EPOLLET as u32 == 0 || *reported != Some(end.terminal().changes);
             return end.upgrade().is_some_and(|end| is_new(&end) && end.events() as u32 & event.events != 0);
+        }
+        if let Self::Signals(signals, reported) = self
+            && event.events & EPOLLET as u32 != 0
+            && signals.upgrade().is_some_and(|it| it.wakes_for(process) == *reported)
+        {
+            return false;
         }
         let has_kernel_events = |file: &File| matches!(file, File::Epoll(it) if it.kernel.get().is_some_and(|it| it.ready(POLLIN) != 0));
         event.events & POLLIN as u32 != 0

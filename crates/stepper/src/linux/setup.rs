@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{addresses, environment, filter, limits};
+use super::{addresses, cpu_info, environment, filter, limits};
 use crate::capabilities;
 use crate::files::mounts::DEVICES;
 use crate::host::landlock;
@@ -173,7 +173,7 @@ fn fixed_files(epoch_ns: u64) -> [(&'static str, String); 8] {
     let all = format!("0-{}\n", CPUS - 1);
     let memory = ["MemTotal", "MemFree", "MemAvailable"].map(|name| format!("{name}: 4194304 kB\n")).concat();
     [
-        ("/proc/cpuinfo", for_each_cpu("processor\t: #\nmodel name\t: virtual\ncpu MHz\t\t: 1000.000\n\n")),
+        ("/proc/cpuinfo", for_each_cpu(&cpu_info::PARAGRAPH)),
         ("/etc/mtab", MOUNTS.to_owned()),
         ("/proc/loadavg", "0.00 0.00 0.00 1/1 1\n".to_owned()),
         ("/proc/stat", format!("cpu  {idle}{}btime {booted}\n", for_each_cpu(&format!("cpu# {idle}")))),

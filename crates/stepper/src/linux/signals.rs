@@ -27,6 +27,8 @@ pub(super) struct Signals {
 struct OfProcess {
     handlers: Box<[Handler; 64]>,
     queue: Queue,
+    /// Counts the wakes of its signalfds, each of which is an edge to epoll.
+    wakes: u64,
 }
 
 #[derive(Clone)]
@@ -144,8 +146,9 @@ impl Signals {
     /// A child inherits the handlers of its creator, but no pending signal.
     pub(super) fn add_process(&mut self, id: i32, creator: Option<i32>) {
         let handlers = creator.map_or([Handler::default(); 64], |it| *self.processes[&it].handlers);
-        let previous =
-            self.processes.insert(id, OfProcess { handlers: Box::new(handlers), queue: Queue::default() });
+        let previous = self
+            .processes
+            .insert(id, OfProcess { handlers: Box::new(handlers), queue: Queue::default(), wakes: 0 });
         assert!(previous.is_none(), "process {id} exists already");
     }
 
@@ -222,10 +225,11 @@ impl Signals {
         if handler.ignores_in(id, signal) && receivers.all(|(&slot, _)| blocked(slot) & bit(signal) == 0) {
             return Effect::Discarded;
         }
-        match slot {
+        let is_queued = match slot {
             Some(slot) => self.thread_mut(slot).queue.push(info),
             None => process.queue.push(info),
-        }
+        };
+        self.process_mut(id).wakes += u64::from(is_queued);
         self.may_be_pending = true;
         Effect::Pending
     }
@@ -305,8 +309,14 @@ impl Signals {
         self.uses_signal_files
     }
 
-    pub(super) fn note_signal_file(&mut self) {
+    /// A process has created a signalfd, or changed the mask of one.
+    pub(super) fn note_signal_file(&mut self, process: i32) {
         self.uses_signal_files = true;
+        self.process_mut(process).wakes += 1;
+    }
+
+    pub(super) fn wakes(&self, process: i32) -> u64 {
+        self.processes[&process].wakes
     }
 
     fn deliverable(&self, slot: usize, blocked: u64) -> impl Iterator<Item = (c_int, Handler)> {
@@ -326,21 +336,22 @@ impl Signals {
 }
 
 impl Queue {
-    /// Only real-time signals queue up.
-    fn push(&mut self, info: Info) {
-        if self.0.len() < QUEUED_MAX && (info.signal() >= 32 || self.set() & bit(info.signal()) == 0) {
-            self.0.push(info);
-        }
+    /// Returns whether the signal is added. Only real-time signals queue up.
+    fn push(&mut self, info: Info) -> bool {
+        let is_added =
+            self.0.len() < QUEUED_MAX && (info.signal() >= 32 || self.set() & bit(info.signal()) == 0);
+        self.0.extend(is_added.then_some(info));
+        is_added
     }
 
     fn set(&self) -> u64 {
         self.0.iter().fold(0, |set, info| set | bit(info.signal()))
     }
 
-    /// The lowest number comes first.
+    /// The signals that a fault can cause come first, and then the lowest number.
     fn take(&mut self, set: u64) -> Option<Info> {
         let wanted = self.0.iter().enumerate().filter(|(_, info)| set & bit(info.signal()) != 0);
-        let (place, _) = wanted.min_by_key(|(_, info)| info.signal())?;
+        let (place, _) = wanted.min_by_key(|(_, info)| (!FAULTS.contains(&info.signal()), info.signal()))?;
         Some(self.0.remove(place))
     }
 
@@ -352,6 +363,8 @@ impl Queue {
 /// The result of an interrupted call that may be restarted. The program never sees it.
 pub(super) const RESTART: Errno = Errno(512);
 pub(super) const AUTODISARM: u64 = 1 << 31;
+pub(super) const FAULTS: [c_int; 6] =
+    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGTRAP, libc::SIGSYS];
 const QUEUED_MAX: usize = 4096;
 
 #[cfg(test)]

@@ -141,6 +141,13 @@ pub(super) fn shown_capabilities(kind: u64, value: u64) -> u64 {
     }
 }
 
+/// Whether the auxiliary vector tells programs of a feature that the machine has in /proc/cpuinfo.
+pub(super) fn shows_feature(name: &str) -> bool {
+    FEATURES.into_iter().any(|(kind, names)| {
+        names.split(' ').position(|it| it == name).is_some_and(|bit| shown_capabilities(kind, 1 << bit) != 0)
+    })
+}
+
 /// `ldr x16` from behind the next instruction, and `br x16`.
 pub(super) fn jump_to(offset: u64) -> Vec<u8> {
     [0xd61f_0200_5800_0050, CODE + offset].map(u64::to_le_bytes).concat()
@@ -188,6 +195,30 @@ impl Stepper {
 }
 
 pub(super) static SHOWS_HARDWARE_RANDOM: LazyLock<bool> = LazyLock::new(|| false);
+/// Programs cannot read the CPU's model here, so it has the implementer that is reserved for software.
+pub(super) const CPU_INFO: &str = "\
+    processor\t: #\n\
+    model name\t: virtual\n\
+    BogoMIPS\t: 2000.00\n\
+    Features\t: ?\n\
+    CPU implementer\t: 0x00\n\
+    CPU architecture: 8\n\
+    CPU variant\t: 0x0\n\
+    CPU part\t: 0x000\n\
+    CPU revision\t: 0\n";
+/// The names of the capabilities, from the lowest bit to the highest that is shown.
+const FEATURES: [(u64, &str); 2] = [
+    (
+        libc::AT_HWCAP,
+        "fp asimd evtstrm aes pmull sha1 sha2 crc32 atomics fphp asimdhp cpuid asimdrdm jscvt fcma lrcpc \
+         dcpop sha3 sm3 sm4 asimddp sha512 sve asimdfhm dit uscat ilrcpc flagm ssbs sb paca pacg",
+    ),
+    (
+        libc::AT_HWCAP2,
+        "dcpodp sve2 sveaes svepmull svebitperm svesha3 svesm4 flagm2 frint svei8mm svef32mm svef64mm \
+         svebf16 i8mm bf16 dgh rng bti",
+    ),
+];
 pub(super) const ELF_MACHINE: u64 = 183;
 pub(super) const VDSO_VERSION: &str = "LINUX_2.6.39";
 pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [

@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 pub(super) use ::libc;
 use libc::user_regs_struct;
 
-pub(super) use self::cpuid::match_programs;
+pub(super) use self::cpuid::{match_programs, shows_feature};
 pub(super) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
 pub(super) use self::operand::{flags, operand};
 use super::Stepper;
@@ -210,6 +210,33 @@ impl Stepper {
     }
 }
 
+/// A paragraph of /proc/cpuinfo. `#` is the CPU's number, `*` the count of CPUs, and `?` the real value.
+pub(super) const CPU_INFO: &str = "\
+    processor\t: #\n\
+    vendor_id\t: ?\n\
+    cpu family\t: ?\n\
+    model\t\t: ?\n\
+    model name\t: virtual\n\
+    stepping\t: ?\n\
+    cpu MHz\t\t: 1000.000\n\
+    cache size\t: ?\n\
+    physical id\t: 0\n\
+    siblings\t: *\n\
+    core id\t\t: #\n\
+    cpu cores\t: *\n\
+    apicid\t\t: #\n\
+    initial apicid\t: #\n\
+    fpu\t\t: yes\n\
+    fpu_exception\t: yes\n\
+    cpuid level\t: ?\n\
+    wp\t\t: yes\n\
+    flags\t\t: ?\n\
+    bugs\t\t:\n\
+    bogomips\t: 2000.00\n\
+    clflush size\t: ?\n\
+    cache_alignment\t: ?\n\
+    address sizes\t: ?\n\
+    power management:\n";
 pub(super) const ELF_MACHINE: u64 = 62;
 pub(super) const VDSO_VERSION: &str = "LINUX_2.6";
 pub(super) const VDSO_FUNCTIONS: [(&str, u64); 3] = [

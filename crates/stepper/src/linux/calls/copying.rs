@@ -76,6 +76,9 @@ impl Stepper {
                 return self.retry_when(call, file, events, may_wait(end));
             }
         }
+        if source.offset.is_some() && source.available().min(count) > 0 {
+            self.notify_copied(&source.file);
+        }
         if let Some(socket) = &sink.socket {
             let waits = method == Method::Sendfile && may_wait(&sink);
             return self.copy_to_socket(call, &source, socket, (done, count), waits);

@@ -70,7 +70,7 @@ impl Stepper {
             File::Epoll(inner) if inner.set == epoll.set => return Err(Errno::INVAL),
             File::Epoll(inner) if inner.contains(&epoll) => return Err(Errno(libc::ELOOP)),
             File::Epoll(inner) => Other::Epoll(Rc::downgrade(&inner)),
-            File::Signals(signals) => Other::Signals(Rc::downgrade(&signals)),
+            File::Signals(signals) => Other::Signals(Rc::downgrade(&signals), None),
             File::Terminal(end) => Other::Terminal(Rc::downgrade(&end), None),
             File::Kernel(_) | File::Timer(_) => return Ok(Action::Pass),
         };

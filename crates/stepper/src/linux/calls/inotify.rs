@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
-use super::transfers::Transfer;
+use super::transfers::{Data, Transfer};
 use super::{Action, Call};
 use crate::Notice;
 use crate::files::Ino;
@@ -78,6 +78,40 @@ impl Stepper {
         }
         let events = events?;
         transfer.call.tracee.write(buffer, &events).map(|()| Action::Return(events.len() as i64))
+    }
+
+    /// Reports a read that the kernel is about to run, unless it will fail or return nothing. Linux does
+    /// report a `readv` that returns nothing.
+    pub(super) fn notify_read(&self, transfer: &Transfer<'_>, inode: Ino) {
+        let mut table = self.storage.files.table();
+        if !table.has_watchers() || table.kind(inode) == Kind::Folder {
+            return;
+        }
+        let info = transfer.call.tracee.proc_file(&format!("fdinfo/{}", transfer.fd));
+        let field = |name: &str, radix| {
+            let value = info.lines().find_map(|line| line.strip_prefix(name))?;
+            u64::from_str_radix(value.trim(), radix).ok()
+        };
+        let (Some(position), Some(flags)) = (field("pos:", 10), field("flags:", 8)) else { return };
+        let is_readable =
+            flags as i32 & libc::O_ACCMODE != libc::O_WRONLY && flags as i32 & libc::O_PATH == 0;
+        let is_event = match transfer.data {
+            Data::Buffer { length, .. } => {
+                length > 0 && table.length(inode).is_ok_and(|end| transfer.offset.unwrap_or(position) < end)
+            }
+            _ => true,
+        };
+        if is_readable && is_event {
+            table.notify(inode, libc::IN_ACCESS);
+        }
+    }
+
+    /// Reports that `sendfile` or one of its relatives takes bytes from a file.
+    pub(super) fn notify_copied(&self, source: &Descriptor) {
+        let has_watchers = self.storage.files.table().has_watchers();
+        if has_watchers && let Some(inode) = self.inode_of(source) {
+            self.storage.files.table().notify(inode, libc::IN_ACCESS);
+        }
     }
 
     /// Handles `FIONREAD`, which the kernel answers for all its own files.

@@ -42,6 +42,7 @@ impl Stepper {
         let (bytes, next) = if let Some(inode) = inode {
             let mut table = self.storage.files.table();
             table.note_access(inode, self.host.caller.now_ns);
+            table.notify(inode, libc::IN_ACCESS);
             encode(format, capacity, table.list(inode, position)?)?
         } else {
             encode(

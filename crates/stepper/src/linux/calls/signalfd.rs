@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use libc::POLLIN;
 
-use super::transfers::Transfer;
+use super::transfers::{Transfer, total};
 use super::{Action, Call};
 use crate::host::ProcessIds as _;
 use crate::host::tracee::Errno;
@@ -24,7 +24,7 @@ impl Stepper {
             let signals = SignalFile { mask: mask.into(), readers: RefCell::default() };
             self.descriptors.set(call.process, number as i32, Some(File::Signals(Rc::new(signals))));
         }
-        self.signals.note_signal_file();
+        self.signals.note_signal_file(self.task().process);
         self.update_signal_files();
         Ok(Action::Resume)
     }
@@ -36,11 +36,9 @@ impl Stepper {
         for process in self.processes.tracees() {
             for (_, file) in self.descriptors.of(process) {
                 let File::Signals(signals) = file else { continue };
-                if self
-                    .slots_of(self.ids.shown(process))
-                    .any(|slot| self.signals.pending(slot) & signals.mask.get() != 0)
-                {
-                    signals.readers.borrow_mut().insert(process);
+                let id = self.ids.shown(process);
+                if self.slots_of(id).any(|slot| self.signals.pending(slot) & signals.mask.get() != 0) {
+                    signals.readers.borrow_mut().insert(process, self.signals.wakes(id));
                 } else {
                     signals.readers.borrow_mut().remove(&process);
                 }
@@ -48,35 +46,51 @@ impl Stepper {
         }
     }
 
-    /// Takes one signal, and converts its `siginfo_t` to a `signalfd_siginfo`.
-    pub(super) fn read_signal(
+    /// Takes as many signals as fit.
+    pub(super) fn read_signals(
         &mut self,
         transfer: &Transfer<'_>,
         signals: Rc<SignalFile>,
     ) -> Result<Action, Errno> {
         self.shared.charge_poll();
-        let Some(&(buffer, INFO_BYTES..)) = transfer.buffers()?.first() else {
-            return Err(Errno(libc::EINVAL));
-        };
-        let Some(Info(fields)) = self.signals.take(self.current, signals.mask.get()) else {
+        let buffers = transfer.buffers()?;
+        let count_max = total(&buffers) / INFO_BYTES;
+        if count_max == 0 {
+            return Err(Errno::INVAL);
+        }
+        let pending = std::iter::from_fn(|| self.signals.take(self.current, signals.mask.get()));
+        let bytes: Vec<u8> = pending.take(count_max).flat_map(encode).flat_map(i32::to_ne_bytes).collect();
+        if bytes.is_empty() {
             signals.readers.borrow_mut().remove(&transfer.call.process);
             let may_wait = self.descriptor(transfer.call, transfer.fd)?.is_blocking();
             return self.retry_when(transfer.call, File::Signals(signals), POLLIN, may_wait);
-        };
-        let mut info = [0; INFO_BYTES as usize / 4];
-        // The number, errno and code; then the sender and its user, or a timer and its overrun.
-        info[..3].copy_from_slice(&fields[..3]);
-        let [sender, user] = if fields[2] == libc::SI_TIMER { [6, 8] } else { [3, 4] };
-        info[sender] = fields[4];
-        info[user] = fields[5];
-        if fields[0] == libc::SIGCHLD {
-            info[10] = fields[6];
-        } else {
-            info[11..14].copy_from_slice(&[fields[6], fields[6], fields[7]]);
         }
-        transfer.call.tracee.write(buffer, info.map(i32::to_ne_bytes).as_flattened())?;
-        Ok(Action::Return(INFO_BYTES as i64))
+        let mut rest = &bytes[..];
+        for (address, length) in buffers {
+            let part;
+            (part, rest) = rest.split_at(rest.len().min(length as usize));
+            if !part.is_empty() {
+                transfer.call.tracee.write(address, part)?;
+            }
+        }
+        Ok(Action::Return(bytes.len() as i64))
     }
 }
 
-const INFO_BYTES: u64 = 128;
+/// Converts a `siginfo_t` to a `signalfd_siginfo`.
+fn encode(Info(fields): Info) -> [i32; INFO_BYTES / 4] {
+    let mut info = [0; INFO_BYTES / 4];
+    // The number, errno and code; then the sender and its user, or a timer and its overrun.
+    info[..3].copy_from_slice(&fields[..3]);
+    let [sender, user] = if fields[2] == libc::SI_TIMER { [6, 8] } else { [3, 4] };
+    info[sender] = fields[4];
+    info[user] = fields[5];
+    if fields[0] == libc::SIGCHLD {
+        info[10] = fields[6];
+    } else {
+        info[11..14].copy_from_slice(&[fields[6], fields[6], fields[7]]);
+    }
+    info
+}
+
+const INFO_BYTES: usize = 128;

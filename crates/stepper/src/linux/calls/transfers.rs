@@ -32,12 +32,12 @@ impl Stepper {
             Some(File::Channel(channel)) => return self.read_channel(transfer, channel, 0),
             _ if transfer.needs_socket => return self.reject_socket_call(transfer),
             Some(File::Terminal(end)) => return self.read_terminal(transfer, end),
-            Some(File::Signals(signals)) => return self.read_signal(transfer, signals),
+            Some(File::Signals(signals)) => return self.read_signals(transfer, signals),
             _ => {}
         }
         self.on_descriptor_use(transfer.fd, FileUse::Read)?;
         if self.descriptors.is_untracked_file(call.process, transfer.fd) {
-            self.note_read(self.inode_at(call.tracee, transfer.fd));
+            self.note_read(transfer, self.inode_at(call.tracee, transfer.fd));
             self.shared.charge_file_call();
             return Ok(Action::Pass);
         }
@@ -49,7 +49,7 @@ impl Stepper {
             return self.read_events(transfer, file, watcher);
         }
         if kind.is_file() || kind.is_dir() || kind.is_char_device() {
-            self.note_read(inode);
+            self.note_read(transfer, inode);
             self.shared.charge_file_call();
             let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
             return if is_random { self.fill_randomly(call, &transfer.buffers()?) } else { Ok(Action::Pass) };
@@ -78,9 +78,10 @@ impl Stepper {
         Err(not_a_socket(transfer.call, transfer.fd))
     }
 
-    fn note_read(&self, inode: Option<Ino>) {
+    fn note_read(&self, transfer: &Transfer<'_>, inode: Option<Ino>) {
         if let Some(inode) = inode {
             self.storage.files.table().note_access(inode, self.host.caller.now_ns);
+            self.notify_read(transfer, inode);
         }
     }
 

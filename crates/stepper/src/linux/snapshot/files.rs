@@ -301,8 +301,9 @@ impl<'a> Copier<'a> {
                 ..**it
             })),
             File::Signals(it) => {
+                let readers = it.readers.borrow();
                 let readers =
-                    it.readers.borrow().iter().filter_map(|it| self.tracees.get(it).copied()).collect();
+                    readers.iter().filter_map(|(it, &wakes)| Some((*self.tracees.get(it)?, wakes))).collect();
                 File::Signals(Rc::new(SignalFile { mask: it.mask.clone(), readers: RefCell::new(readers) }))
             }
             File::Terminal(it) => File::Terminal(Rc::new(it.duplicate(&self.terminals))),
@@ -328,7 +329,10 @@ impl<'a> Copier<'a> {
                     others.insert(number, (Other::Terminal(Rc::downgrade(&it), reported), *event))
                 }
                 Some(File::Signals(it)) => {
-                    others.insert(number, (Other::Signals(Rc::downgrade(&it)), *event))
+                    let &Other::Signals(_, reported) = other else {
+                        unreachable!("a copy has the same kind")
+                    };
+                    others.insert(number, (Other::Signals(Rc::downgrade(&it), reported), *event))
                 }
                 _ => None,
             };

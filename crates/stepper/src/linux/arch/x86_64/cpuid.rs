@@ -66,6 +66,12 @@ pub(super) fn answer(leaf: u32, subleaf: u32) -> [u32; 4] {
     })
 }
 
+/// Whether `cpuid` tells programs of a flag that the machine has in /proc/cpuinfo. It must agree with
+/// [`answer`].
+pub(in crate::linux) fn shows_feature(name: &str) -> bool {
+    *IS_VISIBLE || !["rdrand", "hle", "rtm", "rdseed", "rdpid"].contains(&name)
+}
+
 /// The instruction runs again when this returns. If it was not `cpuid`, it ends up at the previous handler.
 extern "C" fn handle_fault(_: c_int, info: *mut siginfo_t, _: *mut c_void) {
     // SAFETY: the kernel passes a valid `info`, and zeros are the default action.

@@ -262,6 +262,7 @@ impl Machine {
             commands.iter().enumerate().map(job).collect::<String>() + "wait"
         };
         let mut program = Program::new("/bin/sh", self.folder(), 0);
+        program.reports_missing_calls = true;
         program.arguments = vec!["-c".into(), script.into()];
         let own = commands[0].env.iter().map(|(name, value)| (name.into(), value.into()));
         let mut environment = surroundings.environment.clone();

@@ -15,7 +15,7 @@ use std::process::Command;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use ovid_agent::time::Time;
-use ovid_engine::{Engine, Error, Event, Host, Mount, PowerLoss, Program, Settings};
+use ovid_engine::{Engine, Error, Event, Host, Mount, Notice, PowerLoss, Program, Settings};
 
 use self::skip::skip;
 
@@ -51,12 +51,22 @@ fn in_engine(words: &[&str], seed: u64) -> Option<String> {
     with_notices(words, seed, |notice| panic!("the program {notice}"))
 }
 
-fn with_notices(words: &[&str], seed: u64, mut note: impl FnMut(String)) -> Option<String> {
+fn with_notices(words: &[&str], seed: u64, note: impl FnMut(Notice)) -> Option<String> {
+    with_settings(words, seed, |_| {}, note)
+}
+
+fn with_settings(
+    words: &[&str],
+    seed: u64,
+    change: impl FnOnce(&mut Program),
+    mut note: impl FnMut(Notice),
+) -> Option<String> {
     let (folder, address) = (new_folder(), Some(Ipv4Addr::new(10, 0, 10, 1)));
     let (mut program, mut host) = (Program::new(&*PYTHON, folder.path(), 0), Host::default());
     host.address = address;
     host.mounts = vec![Mount::new("/", "/", true), Mount::new("/node", folder.path(), true)];
     program.power_loss = PowerLoss::Ext4;
+    change(&mut program);
     (program.arguments, program.host) = (arguments(words).into_iter().map(Into::into).collect(), Some(host));
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     ovid_engine::pin_thread(0);
@@ -77,7 +87,7 @@ fn with_notices(words: &[&str], seed: u64, mut note: impl FnMut(String)) -> Opti
                 Event::Exited(status) if status.success() => {
                     return Some(String::from_utf8(printed).unwrap());
                 }
-                Event::Notice(notice) => note(notice.to_string()),
+                Event::Notice(notice) => note(notice),
                 Event::ReplacingFile => {}
                 other => panic!("{other:?} after:\n{}", String::from_utf8_lossy(&printed)),
             }
@@ -142,7 +152,7 @@ fn channels_of_the_machine_are_reported() {
     output(Command::new("mkfifo").arg(outside.path().join("pipe")));
     let words = ["channel_limits.py", outside.path().to_str().unwrap()];
     let mut notices = String::new();
-    if with_notices(&words, 1, |notice| notices.push_str(&notice)).is_some() {
+    if with_notices(&words, 1, |notice| notices.push_str(&notice.to_string())).is_some() {
         for expected in ["attaches a filter", "the machine's socket", "the machine's named pipe"] {
             assert!(notices.contains(expected), "{notices}");
         }
@@ -192,6 +202,44 @@ fn a_command_runs_beside_a_program_without_a_root() {
 #[test]
 fn files_look_as_on_linux() {
     assert_agrees(&["disk.py"], 1);
+}
+
+#[test]
+fn events_and_the_description_of_the_cpu_are_those_of_linux() {
+    assert_agrees(&["events.py"], 1);
+}
+
+#[test]
+fn a_missing_call_is_reported_and_counts_as_refused_only_if_the_program_needs_it() {
+    let on_linux = output(Command::new(&*PYTHON).args(arguments(&["missing.py", "io_uring"])));
+    let has_io_uring = on_linux.starts_with(&format!("{} ", rustix::io::Errno::FAULT.raw_os_error()));
+    for (steps, expected) in [
+        ("openat2 alarm fail", "missing"),
+        ("profile", "refused"),
+        ("io_uring", "missing"),
+        ("io_uring fail", "missing refused"),
+        ("epoll io_uring fail", "missing"),
+        ("io_uring thread fail", "missing"),
+        ("io_uring poll fail", "missing"),
+    ] {
+        let words: Vec<_> = ["missing.py"].into_iter().chain(steps.split(' ')).collect();
+        let Some(unreported) = in_engine(&words, 1) else { return };
+        let mut kinds = Vec::new();
+        let printed = with_settings(
+            &words,
+            1,
+            |it| it.reports_missing_calls = true,
+            |notice| match notice {
+                Notice::Missing(_) => kinds.push("missing"),
+                Notice::Refused(_) => kinds.push("refused"),
+                _ => panic!("the program {notice}"),
+            },
+        );
+        assert_eq!(printed, Some(unreported), "reporting changes no run");
+        kinds.sort_unstable();
+        let expected = if steps.contains("io_uring") && !has_io_uring { "" } else { expected };
+        assert_eq!(kinds.join(" "), expected, "{steps}");
+    }
 }
 
 #[test]

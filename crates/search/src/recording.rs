@@ -108,9 +108,12 @@ impl<E> Recording<E> {
         self.tape.failure().is_some()
     }
 
-    /// A sentence about each of the programs' actions that the stepper could not make deterministic.
+    /// A sentence about each of the programs' actions that the stepper could not make deterministic. Healthy
+    /// programs probe for missing calls, so those are mentioned only if the run has not passed.
     pub fn notes(&self) -> impl Iterator<Item = &str> {
-        self.notes.iter().map(|(_, text)| text.as_str())
+        let is_relevant =
+            |notice: &Notice| self.validity != Validity::Valid || !matches!(notice, Notice::Missing(_));
+        self.notes.iter().filter(move |(notice, _)| is_relevant(notice)).map(|(_, text)| text.as_str())
     }
 
     /// Adds to the subject's report on this run what only the search knows.

@@ -90,9 +90,10 @@ pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread};
 pub use self::session::without_session;
 
 /// The program to run, and its settings. Two runs are identical if all fields other than `folder`,
-/// `stall_limit`, `cancel`, `patches_calls` and `logs_calls` are equal.
+/// `stall_limit`, `cancel`, `patches_calls`, `logs_calls` and `reports_missing_calls` are equal.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub struct Program {
     /// An absolute path, or a name to look up in `PATH`.
     pub path: PathBuf,
@@ -135,6 +136,9 @@ pub struct Program {
     pub patches_calls: bool,
     /// Whether [`Step::calls`] and [`Stepper::failed_calls`] are filled. The run is slower, but the same.
     pub logs_calls: bool,
+    /// Whether the calls that virtual time lacks cause a [`Notice::Missing`], or a [`Notice::Refused`] if the
+    /// program seems to depend on them. The run is the same.
+    pub reports_missing_calls: bool,
 }
 
 impl Program {
@@ -159,6 +163,7 @@ impl Program {
             report_file: None,
             patches_calls: true,
             logs_calls: false,
+            reports_missing_calls: false,
         }
     }
 }
@@ -408,6 +413,8 @@ pub enum Notice {
     Slowed(String),
     /// Its threads cannot be held between their system calls.
     Unpreempted(String),
+    /// The call has failed as it does in many containers. Most programs then use another.
+    Missing(String),
 }
 
 impl Notice {
@@ -440,6 +447,7 @@ impl fmt::Display for Notice {
             Self::Unpreempted(what) => {
                 write!(f, "{what}, where threads switch only at system calls, so races can go unnoticed")
             }
+            Self::Missing(what) => write!(f, "{what}, which fails in virtual time as in many containers"),
             Self::Slowed(what) => write!(f, "{what}, which virtual time slows down"),
             Self::Ignored(what) => write!(f, "{what}, which has no effect in virtual time"),
         }

@@ -73,6 +73,7 @@ mod limits;
 mod loading;
 mod mailboxes;
 mod memory;
+mod missing;
 mod observers;
 mod open_files;
 mod operands;
@@ -427,7 +428,9 @@ impl Stepper {
 
     fn notice(&mut self, notice: Notice) {
         log::debug!("stepper: the program {notice}");
-        if self.notices.len() < NOTICES_MAX {
+        // Probes must not crowd out the notices that matter.
+        let is_probe = |notice: &Notice| matches!(notice, Notice::Missing(_));
+        if self.notices.iter().filter(|it| is_probe(it) == is_probe(&notice)).count() < NOTICES_MAX {
             self.notices.insert(notice);
         }
     }

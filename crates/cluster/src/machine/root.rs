@@ -59,6 +59,7 @@ impl Machine {
     pub(super) fn program_in(&self, container: &Container, command: Option<&Command>) -> Program {
         let words = command.map_or_else(|| container.arguments.clone(), |it| container.shell_words(&it.text));
         let mut program = Program::new(&words[0], &self.disk, 0);
+        program.reports_missing_calls = true;
         program.arguments = words[1..].iter().map(Into::into).collect();
         let mut variables = container.env.clone();
         // Otherwise a crash would lose the last lines that a Python program has printed.

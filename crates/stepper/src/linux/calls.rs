@@ -104,7 +104,10 @@ impl Stepper {
         self.shared.charge_file_call();
         log::debug!("stepper: call rejected name={}", table::name(number));
         match table::row(number).error() {
-            Some(errno) => Err(errno),
+            Some(errno) => {
+                self.note_missing_call(number);
+                Err(errno)
+            }
             None => self.refuse(&format!("uses the system call {}", table::name(number)), libc::ENOSYS),
         }
     }

@@ -5,11 +5,12 @@
 use libc::*;
 
 use super::table::{self, Flag, Policy, commands};
-use super::{addresses, arch, credentials, interfaces};
+use super::{addresses, arch, credentials, interfaces, missing};
 use crate::Program;
 use crate::host::filter::{self, Rule};
 
-pub(super) fn program(Program { host, logs_calls, .. }: &Program) -> Vec<sock_filter> {
+pub(super) fn program(program: &Program) -> Vec<sock_filter> {
+    let Program { host, logs_calls, .. } = program;
     let commands =
         [&commands::OF_OWNERS[..], &commands::OF_DESCRIPTORS, &commands::OF_LOCKS, &commands::OF_CHANNELS]
             .concat();
@@ -31,6 +32,7 @@ pub(super) fn program(Program { host, logs_calls, .. }: &Program) -> Vec<sock_fi
     rules.push((SYS_mmap, Rule::StopWith([(2, executable), (3, MAP_SHARED)])));
     rules.extend(allowed.into_iter().map(|call| (call, Rule::Allow)));
     let probed = table::all().filter_map(|(call, row)| Some((call, row.probe_error()?.0)));
+    let probed = probed.filter(|&(call, _)| !missing::is_watched(program, call));
     rules.extend(
         probed.map(|(call, errno)| (call, if *logs_calls { Rule::Allow } else { Rule::Refuse(errno) })),
     );

@@ -121,6 +121,7 @@ impl Stepper {
         let Some(process) = self.processes.get(id) else { return };
         assert_eq!(process.tracee, tracee, "the ids agree with the processes");
         debug!("stepper: process died id={id} status={status:#x}");
+        self.note_unmet_need(id, status);
         self.on_program_ends(id);
         for slot in self.slots_of(id).collect::<Vec<_>>() {
             self.remove_task(slot);

@@ -65,6 +65,8 @@ pub(super) struct Process {
     pub(super) limits: Limits,
     /// Whether it has the additional filter for terminals.
     pub(super) stops_at_ioctl: bool,
+    /// Whether it has asked for `io_uring`, and has not turned to an [alternative](super::missing).
+    pub(super) needs_io_uring: bool,
     /// If it leads a session whose terminal has hung up, the group that gets SIGHUP when it dies.
     pub(super) hung_up_group: Option<i32>,
     /// The slot of the thread whose vector registers are in the CPU instead of its context.
@@ -370,6 +372,7 @@ impl Process {
             is_dumpable: true,
             limits: Limits::default(),
             stops_at_ioctl: false,
+            needs_io_uring: false,
             hung_up_group: None,
             loaded: None,
             saved_last: None,
@@ -387,6 +390,7 @@ impl Process {
 
     /// Forgets what `execve` has replaced.
     pub(super) fn executed(&mut self) {
+        self.needs_io_uring = false;
         self.sites.clear();
         self.patches.clear();
         self.program_address = None;

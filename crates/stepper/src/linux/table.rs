@@ -53,11 +53,11 @@ pub(super) enum Flag {
     ContainerOnly,
     /// It is absent or forbidden, and runtimes try it. A container's filter fails it without a stop, so ours
     /// must too, or it would take time only outside a container. If calls are logged, it fails at the log's
-    /// stop.
+    /// stop, and if it is [reported](super::missing), at a stop that takes no time either.
     Probed,
     /// Its result is an address, which the log hides.
     GivesAddress,
-    /// It fails all the time in healthy programs, so the log does not point that out.
+    /// It fails all the time in healthy programs, so neither the log nor a notice points that out.
     OftenFails,
 }
 
@@ -66,7 +66,7 @@ impl Row {
         self.flags.contains(&flag)
     }
 
-    /// The error of a call that fails without a notice.
+    /// The error of a call that fails without being refused.
     pub(super) fn error(&self) -> Option<Errno> {
         match self.policy {
             Policy::Absent => Some(Errno(libc::ENOSYS)),

@@ -10,7 +10,7 @@ use super::spinning::Pursuit;
 use super::switching::{TAMPERED, TRAP, is_in_guest};
 use super::threads::{Action, State, Turn, Wake};
 use super::trace_error::TraceError;
-use super::{Stepper, arch, table};
+use super::{Stepper, arch, missing, table};
 use crate::Error;
 use crate::host::call::{self, Call};
 use crate::host::injection::BOUNDARY;
@@ -132,8 +132,16 @@ impl Stepper {
             let turn = match (handled, status >> 16) {
                 (Some(turn), _) => turn,
                 (_, libc::PTRACE_EVENT_SECCOMP) => {
+                    let call =
+                        tracee.registers().map(|registers| Call { tracee, process: tracee, registers });
+                    if let Some(call) = call.filter(|it| missing::is_watched(&self.program, it.number())) {
+                        self.fail_probe(&call);
+                        is_same_stretch = true;
+                        continue;
+                    }
                     self.end_pursuit(&pursuit);
-                    self.enter_call(tracee)?
+                    // If the process was killed, the next wait reports that.
+                    call.map_or(Ok(Turn::Continues), |call| self.enter_call(call))?
                 }
                 (_, libc::PTRACE_EVENT_EXEC) => {
                     self.executed(tracee);
@@ -213,16 +221,13 @@ impl Stepper {
         TraceError::Failed
     }
 
-    fn enter_call(&mut self, tracee: Tracee) -> Result<Turn, TraceError> {
-        // If the process was killed, the next wait reports that.
-        let Some(mut registers) = tracee.registers() else { return Ok(Turn::Continues) };
+    fn enter_call(&mut self, mut call: Call) -> Result<Turn, TraceError> {
         self.process_mut().is_at_entry = true;
-        if *call::pc(&mut registers) == TRAP + arch::TRAP_CALL_END {
+        if *call::pc(&mut call.registers) == TRAP + arch::TRAP_CALL_END {
             // The guest has saved all threads.
             self.process_mut().saved_last = self.process_mut().loaded.take();
             return Ok(Turn::Ends);
         }
-        let call = Call { tracee, process: tracee, registers };
         trace!("stepper: stop call={}", table::name(call.number()));
         self.on_call_entered(&call);
         if self.program.patches_calls

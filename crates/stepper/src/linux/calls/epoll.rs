@@ -14,6 +14,7 @@ use crate::sys::EpollEvent;
 impl Stepper {
     pub(super) fn create_epoll(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_file_call();
+        self.process_mut().needs_io_uring = false;
         let Some(set) = self.shared.epolls.create_set() else {
             return self.refuse("has more than 16,383 epoll sets", libc::EMFILE);
         };

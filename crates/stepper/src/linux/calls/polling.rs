@@ -51,6 +51,7 @@ enum Mask {
 impl Stepper {
     pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {
         self.shared.charge_call();
+        self.process_mut().needs_io_uring = false;
         let poll = Poll::of(call);
         let timeout_ns = poll.timeout_ns()?;
         let mut action = self.poll_until(&poll, None)?;

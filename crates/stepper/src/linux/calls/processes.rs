@@ -67,6 +67,7 @@ impl Stepper {
         } else if !self.has_free_slot() {
             return self.refuse("has more than 4,096 threads", libc::EAGAIN);
         }
+        self.process_mut().needs_io_uring = false;
         self.shared.add_backlog(if has(CLONE_THREAD) { Price::Thread } else { Price::Process });
         let parent = self.task().process;
         let name = self.task().name.clone();

@@ -87,11 +87,15 @@ impl Stepper {
         if new != 0 {
             let interval_ns = layout.decode(call.tracee.read_words(new)?)?;
             let value_ns = layout.decode(call.tracee.read_words(new + 16)?)?;
-            let due_ns = match timer.clock() {
+            let timer_clock = timer.clock();
+            let due_ns = match timer_clock {
                 _ if flags & libc::TIMER_ABSTIME as u64 == 0 => now_ns + value_ns,
                 Some(clock) => value_ns.saturating_sub(self.shared.clock.origin(clock)?),
                 None => value_ns,
             };
+            if value_ns > 0 && timer_clock.is_none() {
+                self.note_cpu_timer();
+            }
             self.timer_of(call, name)?.set((value_ns > 0).then_some(due_ns), interval_ns);
         }
         call.tracee.write_words(old, previous.as_flattened()).map(|()| Action::Return(0))

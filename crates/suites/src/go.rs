@@ -1,4 +1,9 @@
 //! Reads the verbose output of `go test` and of its binaries. A subtest counts as a part of its parent.
+//!
+//! Since Go 1.20, a binary can mark its own lines, so that no output of a test is taken for one. Without marks,
+//! a line counts only if it has the exact form.
+
+use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 
@@ -14,21 +19,56 @@ struct Package<'a> {
     current: &'a str,
     /// The tests that wait for their turn to run in parallel.
     paused: SortedSet<&'a str>,
-    /// For each test with subtests, whether all were skipped.
-    are_subtests_skipped: SortedMap<&'a str, bool>,
+    /// Whether each subtest was skipped.
+    subtests: SortedMap<&'a str, bool>,
+}
+
+/// Whether a test binary can mark its lines. Go's table of function names survives stripping.
+pub(crate) fn has_marks(binary: &[u8]) -> bool {
+    memchr::memmem::find(binary, b"testing.(*chattyFlag).Set").is_some()
+}
+
+/// Reads the sources of a package, since the compiler leaves no trace of a short function.
+pub(crate) fn has_test_main(package: &Path) -> bool {
+    let paths = package.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut sources =
+        paths.filter(|it| it.to_string_lossy().ends_with("_test.go")).flat_map(std::fs::read_to_string);
+    sources.any(|source| source.lines().any(|line| line.starts_with("func TestMain(")))
+}
+
+pub(crate) fn verbose_flag(has_marks: bool) -> &'static str {
+    if has_marks { "-test.v=test2json" } else { "-test.v" }
+}
+
+/// Whether a script's output has results of Go. Many other programs print `PASS` too.
+pub(crate) fn is_in(output: &str) -> bool {
+    output.lines().any(|line| {
+        named(line, "=== RUN   ").is_some()
+            || result(line).is_some()
+            || line.starts_with("FAIL\t")
+            || line.starts_with("ok  \t") && line.contains("\t(cached)")
+    })
 }
 
 /// Only the command `go` `names_packages`, and its binaries do not.
 pub(crate) fn read(output: &str, names_packages: bool) -> Reading {
     let mut packages = Vec::new();
     let mut package = Package::default();
+    let has_marks = !names_packages && output.contains("\x16=== RUN   ");
     for line in output.lines() {
+        if has_marks {
+            package.take_marked(line);
+            continue;
+        }
         let summary = line.strip_prefix("ok  \t").or_else(|| line.strip_prefix("FAIL\t"));
         let Some(summary) = summary.filter(|_| names_packages) else {
             package.take(line);
             continue;
         };
         if summary.contains("\t(cached)") {
+            if package.reading.tests.is_empty() {
+                package.reading.add("(cached)", Outcome::Skipped, "");
+            }
             for test in &mut package.reading.tests {
                 test.outcome = Outcome::Skipped;
                 "Go printed a cached result; pass -count=1".clone_into(&mut test.message);
@@ -52,33 +92,46 @@ pub(crate) fn read(output: &str, names_packages: bool) -> Reading {
 }
 
 impl<'a> Package<'a> {
+    fn take_marked(&mut self, line: &'a str) {
+        let mut pieces = line.split(MARK);
+        pieces.next().filter(|text| !text.is_empty()).into_iter().for_each(|text| self.print(text));
+        pieces.for_each(|own| self.take(own.trim_start()));
+    }
+
     fn take(&mut self, line: &'a str) {
-        // A test's last output may lack its newline, so a marker need not begin its line.
-        let after = |marker: &str| line.rsplit_once(marker)?.1.split_whitespace().next();
-        let parent = |name: &'a str| name.split('/').next().unwrap_or(name);
-        let is_logged = line.starts_with("    ");
-        let result = RESULTS.iter().find_map(|&(marker, outcome)| Some((after(marker)?, outcome)));
-        if let Some(name) = after("=== RUN ").filter(|_| !is_logged) {
+        let is_indented = line.starts_with("    ");
+        if let Some(name) = named(line, "=== RUN   ").filter(|_| !is_indented) {
             self.current = parent(name);
             self.reading.has_ended = false;
-            if name == self.current {
+            // A benchmark that passes has no result.
+            if name == self.current && !name.starts_with("Benchmark") {
                 self.outputs.insert(name, String::new());
-                self.reading.unfinished.push(name.to_owned());
+                self.reading.unfinished.insert(name.to_owned());
             }
-        } else if let Some(name) = after("=== PAUSE ") {
+        } else if let Some(name) = named(line, "=== PAUSE ").filter(|_| !is_indented) {
             self.paused.insert(name);
-        } else if let Some(name) = after("=== CONT ").or_else(|| after("=== NAME ")) {
+        } else if let Some(name) = named(line, "=== CONT  ").or_else(|| named(line, "=== NAME  ")) {
             self.paused.remove(name);
             self.current = parent(name);
-        } else if let Some((name, outcome)) = result {
+        } else if let Some((name, outcome)) = result(line) {
+            // Go indents what a test logs, and the results of subtests.
+            let is_logged = is_indented && line.trim_start().starts_with("--- ");
             if name != parent(name) {
-                *self.are_subtests_skipped.entry(parent(name)).or_insert(true) &= outcome == Outcome::Skipped;
-            } else if self.outputs.contains_key(name) || outcome == Outcome::Failed && !is_logged {
+                *self.subtests.entry(name).or_insert(true) &= outcome == Outcome::Skipped;
+            } else if is_logged {
+                self.print(line);
+            } else if self.outputs.contains_key(name) || outcome == Outcome::Failed && !is_indented {
                 self.reading.add(name, outcome, self.outputs.get(name).map_or("", String::as_str));
             }
         } else if self.reading.unfinished.is_empty() && (line.ends_with("PASS") || line == "FAIL") {
             self.end(line != "FAIL");
-        } else if let Some(output) = self.outputs.get_mut(self.current) {
+        } else if line.trim_end() != "=== NAME" {
+            self.print(line);
+        }
+    }
+
+    fn print(&mut self, line: &str) {
+        if let Some(output) = self.outputs.get_mut(self.current) {
             output.extend([line.strip_prefix("    ").unwrap_or(line), "\n"]);
         }
     }
@@ -96,8 +149,15 @@ impl<'a> Package<'a> {
         if !self.reading.has_ended && !self.outputs.is_empty() {
             self.reading.cut_short();
         }
+        // Go passes a subtest whose own subtests were all skipped, so only the innermost ones count.
+        let outer: SortedSet<_> =
+            self.subtests.keys().filter_map(|it| Some(it.rsplit_once('/')?.0)).collect();
+        let mut are_all_skipped = SortedMap::new();
+        for (name, is_skipped) in self.subtests.iter().filter(|(name, _)| !outer.contains(**name)) {
+            *are_all_skipped.entry(parent(name)).or_insert(true) &= is_skipped;
+        }
         for test in self.reading.tests.iter_mut().filter(|test| test.outcome == Outcome::Passed) {
-            if self.are_subtests_skipped.get(test.name.as_str()) == Some(&true) {
+            if are_all_skipped.get(test.name.as_str()) == Some(&true) {
                 test.outcome = Outcome::Skipped;
                 "all its subtests were skipped".clone_into(&mut test.message);
             }
@@ -106,5 +166,22 @@ impl<'a> Package<'a> {
     }
 }
 
+fn parent(name: &str) -> &str {
+    name.split('/').next().unwrap_or(name)
+}
+
+/// The name that ends a line. A test's last output may lack its newline, so `marker` need not begin the line.
+fn named<'a>(line: &'a str, marker: &str) -> Option<&'a str> {
+    Some(line.rsplit_once(marker)?.1).filter(|name| !name.is_empty() && !name.contains(' '))
+}
+
+/// Reads a line such as `--- PASS: TestName (0.00s)`.
+fn result(line: &str) -> Option<(&str, Outcome)> {
+    let start = line.strip_suffix("s)")?.rsplit_once(" (")?.0;
+    RESULTS.iter().find_map(|&(marker, outcome)| Some((named(start, marker)?, outcome)))
+}
+
+/// A binary puts this in front of its own lines.
+pub(crate) const MARK: char = '\x16';
 const RESULTS: [(&str, Outcome); 3] =
     [("--- FAIL: ", Outcome::Failed), ("--- SKIP: ", Outcome::Skipped), ("--- PASS: ", Outcome::Passed)];

@@ -14,7 +14,7 @@ pub(crate) fn read(xml: &str) -> anyhow::Result<Reading> {
     let mut reading = Reading::default();
     let mut case: Option<TestResult> = None;
     let mut depth = 0_usize;
-    let mut is_in_result = false;
+    let (mut is_in_result, mut is_in_output, mut output) = (false, false, String::new());
     let mut declares_failure = false;
     loop {
         let mut text = String::new();
@@ -23,6 +23,7 @@ pub(crate) fn read(xml: &str) -> anyhow::Result<Reading> {
                 depth += 1;
                 let outcome = outcome_of(&element);
                 is_in_result = outcome.is_some();
+                is_in_output = element.local_name().as_ref() == b"system-out";
                 if element.local_name().as_ref() == b"testcase" {
                     ensure!(case.replace(begin(&element)?).is_none(), "a testcase is inside another");
                 } else if let Some((case, outcome)) = case.as_mut().zip(outcome) {
@@ -39,10 +40,10 @@ pub(crate) fn read(xml: &str) -> anyhow::Result<Reading> {
             }
             Event::End(element) => {
                 depth -= 1;
-                is_in_result = false;
+                (is_in_result, is_in_output) = (false, false);
                 reading.has_ended = depth == 0;
                 if let Some(case) = case.take_if(|_| element.local_name().as_ref() == b"testcase") {
-                    reading.add(&case.name, case.outcome, &case.message);
+                    reading.add(&case.name, case.outcome, &message_of(&case, &std::mem::take(&mut output)));
                 }
             }
             Event::Text(part) => text = part.decode()?.into_owned(),
@@ -55,6 +56,8 @@ pub(crate) fn read(xml: &str) -> anyhow::Result<Reading> {
         }
         if let Some(case) = case.as_mut().filter(|_| is_in_result) {
             case.message += &text;
+        } else if is_in_output && case.is_some() {
+            output += &text;
         }
     }
     ensure!(reading.has_ended && depth == 0, "the document is incomplete");
@@ -90,6 +93,20 @@ fn begin(element: &BytesStart<'_>) -> anyhow::Result<TestResult> {
     Ok(TestResult { name, outcome, message: String::new() })
 }
 
+/// Reports quote the end of a message, so a long stack loses its outer frames. A failure without details, as
+/// in ctest, is explained by the test's `output`.
+fn message_of(case: &TestResult, output: &str) -> String {
+    if case.outcome == Outcome::Failed && !case.message.trim().contains('\n') {
+        return format!("{output}{}", case.message);
+    }
+    let mut frames = 0;
+    let is_kept = |line: &&str| {
+        frames = if line.trim_start().starts_with("at ") { frames + 1 } else { 0 };
+        frames <= FRAMES_MAX
+    };
+    case.message.lines().filter(is_kept).collect::<Vec<_>>().join("\n")
+}
+
 /// A test that has passed only when it was repeated has failed.
 fn outcome_of(element: &BytesStart<'_>) -> Option<Outcome> {
     match element.local_name().as_ref() {
@@ -105,3 +122,5 @@ fn attribute(element: &BytesStart<'_>, key: &str) -> anyhow::Result<Option<Strin
     let value = attribute.normalized_value(XmlVersion::Implicit1_0)?;
     Ok((!value.is_empty()).then(|| value.into_owned()))
 }
+
+const FRAMES_MAX: usize = 10;

@@ -2,13 +2,14 @@
 //!
 //! Before the first seed, its command becomes a list of [`Part`]s by [`preparation`]: a known [`runner`] is
 //! told to report every test, and compiling happens once. A part that has ended gives a [`Reading`], from the
-//! output of [`go`] or [`libtest`], from a reporter inside [`python`], or from [`junit`] XML. [`Progress`]
-//! judges the readings of one seed, and [`totals`] each test over all seeds.
+//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML or from [`tap`].
+//! [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
 //!
 //! This crate knows no cluster. Whoever runs a part provides its [`Outputs`].
 //!
 //! **Invariant.** A seed is valid only if a test has passed, none has failed, and every runner has reported
-//! its own end. A failure outranks any other report about the same test.
+//! its own end. A failure outranks any other report about the same test. An exit status alone passes a
+//! test only if no known runner has started.
 
 mod go;
 mod junit;
@@ -16,9 +17,10 @@ mod libtest;
 mod part;
 mod preparation;
 mod progress;
-mod python;
 mod reading;
+mod reporters;
 mod runner;
+mod tap;
 pub mod totals;
 
 use std::path::PathBuf;
@@ -26,7 +28,7 @@ use std::path::PathBuf;
 use ovid_shell::Command;
 use regex_lite::Regex;
 
-pub use self::part::{Installation, Outputs, Part, is_report};
+pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
 pub use self::progress::Progress;
 pub use self::reading::{Failure, FirstFailure, Outcome, Reading, TestResult};
@@ -45,6 +47,11 @@ pub struct Suite {
     pub phases: Vec<Phase>,
     /// Whether it is a `once` command, which need not report tests and never runs outside virtual time.
     pub is_implied: bool,
+    /// Whether it is the command after `ovid test --`, which runs as in the user's shell and is at least one
+    /// test.
+    pub is_bare: bool,
+    /// Whether it earns points, so that a silent test binary may be an early exit of a wrong upload.
+    pub is_graded: bool,
     /// The names after `--test`.
     pub chosen: Vec<String>,
     /// Set when it has been built.
@@ -60,12 +67,22 @@ pub enum Phase {
 
 impl Suite {
     pub(crate) fn includes(&self, test: &str) -> bool {
-        self.chosen.is_empty() || self.chosen.iter().any(|name| name == test)
+        self.chosen.is_empty() || self.chosen.iter().any(|name| covers(name, test))
+    }
+
+    /// Whether a command is that of one of the `cases`.
+    pub fn is_case(&self, command: &Command) -> bool {
+        self.parts().iter().any(|part| part.is_case() && part.command.text == command.text)
     }
 
     pub fn parts(&self) -> &[Part] {
         self.parts.as_ref().expect("a suite is built before it runs")
     }
+}
+
+/// Whether a name after `--test` stands for a test. It stands for all its sets of parameters, as in `name[1]`.
+pub(crate) fn covers(name: &str, test: &str) -> bool {
+    test.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('['))
 }
 
 /// The name of a folder in the test's /tmp.

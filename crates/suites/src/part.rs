@@ -6,9 +6,9 @@ use std::{fs, io};
 use ovid_shell::{Command, Ending};
 use serde_json::json;
 
-use crate::reading::{Failure, Outcome, Reading, TestResult, distinct};
-use crate::runner::Runner;
-use crate::{Suite, go, junit, libtest, python};
+use crate::reading::{Distinct, Failure, Outcome, Reading, TestResult};
+use crate::runner::{self, Format};
+use crate::{FOLDER, Suite, go, junit, libtest, reporters, tap};
 
 /// One command of a suite.
 #[derive(Debug)]
@@ -17,6 +17,10 @@ pub struct Part {
     /// What messages call it.
     pub(crate) title: String,
     pub(crate) source: Source,
+    /// The formats in which its runners may report. A case and a part with `results` use them only to notice
+    /// an early exit.
+    pub(crate) formats: Vec<Format>,
+    pub(crate) silence: Silence,
     /// Goes in front of the names of its tests.
     pub(crate) prefix: String,
     /// The test binary that it needs in [`FOLDER`].
@@ -28,11 +32,23 @@ pub struct Part {
 /// Where the results of a part come from.
 #[derive(Debug)]
 pub(crate) enum Source {
-    Runners(Vec<Runner>),
+    Runners,
+    /// A command that may start any runner.
+    Script,
     /// A file or folder in the test's folder.
     Junit(PathBuf),
     /// The part is one test with this name.
     Case(String),
+}
+
+/// What it means if no runner of a part shows.
+#[derive(Debug)]
+pub(crate) enum Silence {
+    Doubt,
+    /// The part is one test with this name, and is judged by its exit status.
+    Status(String),
+    /// With status 0, a Go package's `TestMain` has chosen to run no tests.
+    Skip,
 }
 
 /// What a part has left on its host. Only what its runners write is asked for.
@@ -43,13 +59,17 @@ pub trait Outputs {
     fn suite_file(&self, name: &'static str) -> io::Result<String>;
     /// The reports that the part has written to `results`; see [`is_report`].
     fn xml_reports(&self, results: &Path) -> io::Result<Vec<String>>;
+    /// The files for which [`is_runner_report`] holds, and which the part has written in its own folder or in
+    /// [`FOLDER`].
+    fn runner_reports(&self) -> io::Result<Vec<String>>;
 }
 
 /// What a host must do before a part starts.
 pub struct Installation {
     binary: Option<PathBuf>,
-    /// The names of the chosen tests, as JSON, if Python's reporter needs them.
+    /// The names of the chosen tests, as JSON, if it has reporters.
     chosen: Option<String>,
+    formats: Vec<Format>,
     /// Where earlier parts may have written reports, in the test's folder. These must be removed.
     pub results: Option<PathBuf>,
     /// So must these files of the user's. Otherwise a command could touch an old report, or append to it.
@@ -57,6 +77,11 @@ pub struct Installation {
 }
 
 impl Installation {
+    /// Whether the reports of earlier parts must be removed; see [`is_runner_report`].
+    pub fn has_runner_reports(&self) -> bool {
+        self.formats.contains(&Format::Junit)
+    }
+
     /// The name, the contents and the mode of each file for [`FOLDER`](crate::FOLDER).
     pub fn files(&self) -> io::Result<Vec<(PathBuf, Vec<u8>, u32)>> {
         let mut files = Vec::new();
@@ -64,8 +89,16 @@ impl Installation {
             files.push((binary.file_name().unwrap_or_default().into(), fs::read(binary)?, 0o755));
         }
         if let Some(chosen) = &self.chosen {
-            let all = python::MODULES.into_iter().chain([(python::CHOSEN, &**chosen), (python::EVENTS, "")]);
+            let own = [(reporters::CHOSEN, &**chosen), (reporters::EVENTS, "")];
+            let all = reporters::FILES.into_iter().chain(own);
             files.extend(all.map(|(name, text)| (name.into(), text.into(), 0o666)));
+        }
+        if self.formats.contains(&Format::Libtest) {
+            files.push((libtest::LIST.into(), Vec::new(), 0o666));
+        }
+        if self.has_runner_reports() {
+            let (name, text) = runner::nextest_settings();
+            files.push((name.into(), text.into(), 0o644));
         }
         Ok(files)
     }
@@ -77,6 +110,8 @@ impl Part {
             command: command.clone(),
             title: command.text.clone(),
             source,
+            formats: Vec::new(),
+            silence: Silence::Doubt,
             prefix: String::new(),
             binary: None,
             old_reports: Vec::new(),
@@ -87,11 +122,16 @@ impl Part {
         &self.command
     }
 
+    pub(crate) fn is_case(&self) -> bool {
+        matches!(self.source, Source::Case(_))
+    }
+
     pub fn installation(&self, suite: &Suite) -> Installation {
-        let has_python = matches!(&self.source, Source::Runners(all) if all.contains(&Runner::Python));
+        let chosen = if self.is_case() { &[] } else { &suite.chosen[..] };
         Installation {
             binary: self.binary.clone(),
-            chosen: has_python.then(|| json!(suite.chosen).to_string()),
+            chosen: self.formats.contains(&Format::Events).then(|| json!(chosen).to_string()),
+            formats: self.formats.clone(),
             results: suite.results.clone().filter(|_| matches!(self.source, Source::Junit(_))),
             old_reports: self.old_reports.clone(),
         }
@@ -105,22 +145,15 @@ impl Part {
         ending: &Ending,
     ) -> io::Result<(Reading, Option<String>)> {
         let output = outputs.standard_output()?;
-        let mut reading = Reading::default();
-        let mut doubt = None;
+        let (mut reading, mut doubt) = self.read_runners(suite, outputs, &output)?;
         match &self.source {
-            Source::Runners(runners) => {
-                for &runner in runners {
-                    reading.append(
-                        &self.prefix,
-                        match runner {
-                            Runner::Go | Runner::GoBinary => go::read(&output, runner == Runner::Go),
-                            Runner::Cargo => libtest::read(&output),
-                            Runner::Python => python::read(&outputs.suite_file(python::EVENTS)?),
-                        },
-                    );
+            Source::Runners | Source::Script => {
+                let has_several = matches!(self.source, Source::Script) || self.formats.len() > 1;
+                if has_several && !reading.has_failure() && !suite.is_implied {
+                    doubt = doubt.or(reporters::unreported_failure(&[&output, &outputs.standard_error()?]));
                 }
-                if runners.len() > 1 && !reading.has_failure() && !suite.is_implied {
-                    doubt = python::unreported_failure(&[&output, &outputs.standard_error()?]);
+                if reading.is_empty() && (doubt.is_none() || ending.code != Some(0)) {
+                    self.judge_silence(&mut reading, suite, ending);
                 }
             }
             Source::Junit(path) => {
@@ -133,14 +166,15 @@ impl Part {
             }
             Source::Case(name) => {
                 let printed = [output, outputs.standard_error()?];
-                reading.tests.push(judge_case(name, suite, ending, &printed));
+                let test = judge_case(name, suite, ending, &printed, reading.is_cut_short);
+                reading = Reading { tests: vec![test], ..Reading::default() };
             }
         }
         if suite.is_implied && ending.code == Some(0) {
             // A `once` command may repeat a failed test, and its status says whether that was enough.
             reading.tests.retain(|test| test.outcome != Outcome::Failed);
         }
-        for name in reading.unfinished.clone() {
+        for name in reading.unfinished.iter().cloned() {
             let message = format!(
                 "The suite gave {}, so the test did not finish.{}",
                 ending.how,
@@ -148,16 +182,68 @@ impl Part {
             );
             reading.tests.push(TestResult { name, outcome: Outcome::Failed, message });
         }
-        reading.tests = distinct(reading.tests);
+        let mut distinct = Distinct::default();
+        distinct.add(reading.tests);
+        reading.tests = distinct.tests;
         for test in
             reading.tests.iter_mut().filter(|it| it.outcome == Outcome::Failed && it.message.is_empty())
         {
             ending.unquoted_output().trim().clone_into(&mut test.message);
         }
+        reading.tests.iter_mut().for_each(|test| test.message.retain(|it| it != go::MARK));
         if reading.tests.is_empty() && !reading.has_ended {
-            doubt = doubt.or_else(|| Some(silence(self)));
+            doubt = doubt.or_else(|| Some(explain_silence(self, &reading, suite)));
+        } else if reading.has_silent_runner && !suite.is_implied {
+            doubt = doubt.or_else(|| Some(format!("A runner of `{}` reported no tests.", self.title)));
         }
         Ok((reading, doubt))
+    }
+
+    fn read_runners(
+        &self,
+        suite: &Suite,
+        outputs: &impl Outputs,
+        output: &str,
+    ) -> io::Result<(Reading, Option<String>)> {
+        let (mut reading, mut doubt) = (Reading::default(), None);
+        for &format in &self.formats {
+            let found = match format {
+                Format::Events => reporters::read(&outputs.suite_file(reporters::EVENTS)?),
+                Format::Go if matches!(self.source, Source::Script) && !go::is_in(output) => continue,
+                Format::Go | Format::GoBinary => go::read(output, format == Format::Go),
+                Format::Libtest => libtest::read(output, &outputs.suite_file(libtest::LIST)?, !suite.is_bare),
+                Format::Junit => {
+                    for xml in outputs.runner_reports()? {
+                        match junit::read(&xml) {
+                            Ok(found) => reading.append(&self.prefix, found),
+                            Err(error) => doubt = Some(format!("A report is not JUnit XML: {error}.")),
+                        }
+                    }
+                    continue;
+                }
+                // A runner with a reporter may print TAP too.
+                Format::Tap if reading.is_empty() => tap::read(output),
+                Format::Tap => continue,
+            };
+            reading.append(&self.prefix, found);
+        }
+        Ok((reading, doubt))
+    }
+
+    fn judge_silence(&self, reading: &mut Reading, suite: &Suite, ending: &Ending) {
+        match &self.silence {
+            Silence::Status(name) if suite.includes(name) => {
+                let why = (ending.code != Some(0)).then(|| format!("The command gave {}", ending.how));
+                reading.tests.push(single_test(name, why, ending));
+                reading.note = Some(format!(
+                    "`{name}` reported no tests, so it is one test, judged only by its exit status."
+                ));
+            }
+            Silence::Skip if ending.code == Some(0) => {
+                reading.add(&format!("{}TestMain", self.prefix), Outcome::Skipped, "it ran no tests");
+            }
+            _ => {}
+        }
     }
 
     /// A failure that none of its tests explains.
@@ -175,7 +261,8 @@ impl Part {
         }
         let error = reading.error.as_ref().map(|error| format!(". {error}")).unwrap_or_default();
         let noun = if suite.is_implied { "command" } else { "suite" };
-        let text = format!("The {noun} `{}` gave {}{error}{}", self.title, ending.how, ending.output);
+        let output = ending.output.replace(go::MARK, "");
+        let text = format!("The {noun} `{}` gave {}{error}{output}", self.title, ending.how);
         Some(Failure { text, symptom: ending.symptom(&self.command) })
     }
 }
@@ -185,13 +272,38 @@ pub fn is_report(path: &Path, results: &Path) -> bool {
     path == results || path.parent() == Some(results) && junit::is_xml(path)
 }
 
-fn judge_case(name: &str, suite: &Suite, ending: &Ending, outputs: &[String]) -> TestResult {
-    let why = if ending.code == Some(0) {
+/// Whether a file is a report that a runner was asked for, or is in a folder for reports of Maven or Gradle.
+pub fn is_runner_report(path: &Path) -> bool {
+    let is_in = |name: &str| path.iter().any(|folder| folder == name);
+    let is_of_java = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"TEST-"));
+    // The launcher names a report after its engine, and nextest prefers a path in the project's settings.
+    let is_of_console =
+        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"TEST-junit-"));
+    let is_of_nextest = path.ancestors().nth(2).is_some_and(|folder| folder.ends_with("target/nextest"));
+    let has_folder = ["surefire-reports", "failsafe-reports", "test-results"].into_iter().any(is_in);
+    junit::is_xml(path) && (is_in(FOLDER) || is_of_console || is_of_nextest || is_of_java && has_folder)
+}
+
+fn judge_case(
+    name: &str,
+    suite: &Suite,
+    ending: &Ending,
+    outputs: &[String],
+    is_cut_short: bool,
+) -> TestResult {
+    let why = if ending.code != Some(0) {
+        Some(format!("The command gave {}", ending.how))
+    } else if is_cut_short {
+        Some("The runner exited before its tests had ended".to_owned())
+    } else {
         let unmatched = suite.pass.as_ref().filter(|pass| !outputs.iter().any(|it| pass.is_match(it)));
         unmatched.map(|_| "The output does not match `pass`".to_owned())
-    } else {
-        Some(format!("The command gave {}", ending.how))
     };
+    single_test(name, why, ending)
+}
+
+/// A command as a test, which has failed if there is a reason `why`.
+fn single_test(name: &str, why: Option<String>, ending: &Ending) -> TestResult {
     TestResult {
         name: name.to_owned(),
         outcome: if why.is_some() { Outcome::Failed } else { Outcome::Passed },
@@ -199,11 +311,14 @@ fn judge_case(name: &str, suite: &Suite, ending: &Ending, outputs: &[String]) ->
     }
 }
 
-/// Explains that a part has reported nothing.
-fn silence(part: &Part) -> String {
+fn explain_silence(part: &Part, reading: &Reading, suite: &Suite) -> String {
     match (&part.source, part.binary.as_ref().and_then(|path| path.file_name())) {
         (Source::Junit(path), _) => format!("The suite wrote no results to {}.", path.display()),
         (_, Some(binary)) => format!("{} ended without reporting any tests.", binary.display()),
+        _ if suite.is_bare || reading.has_silent_runner => format!(
+            "`{}` reported no tests. Its runner may have exited early, or may not have loaded ovid's reporter.",
+            part.title
+        ),
         _ => format!(
             "`{}` reported no tests. If it starts none of the known runners, name its JUnit XML in \
              `results`, or list commands under [test.cases]. A script may extend PYTHONPATH, but not replace it.",

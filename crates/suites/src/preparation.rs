@@ -5,12 +5,12 @@ mod compilation;
 use std::path::Path;
 
 use anyhow::ensure;
-use ovid_shell::Command;
+use ovid_shell::{self as shell, Command};
 
 pub use self::compilation::BuildFailure;
-use crate::part::{Part, Source};
-use crate::runner::{self, Runner};
-use crate::{Suite, junit, python};
+use crate::part::{Part, Silence, Source};
+use crate::runner::{self, Format, Runner};
+use crate::{Suite, junit, reporters};
 
 /// Runs the file's own script `build`, if it has one.
 pub fn build(script: Option<&Command>, base: &Path) -> anyhow::Result<()> {
@@ -27,8 +27,7 @@ impl Suite {
         let mut parts = Vec::new();
         if let Some(command) = &self.command {
             if let Some(path) = &self.results {
-                let old_reports = junit::existing(base, path);
-                parts.push(Part { old_reports, ..Part::new(command, Source::Junit(path.clone())) });
+                parts.push(with_results(command, path, base));
             } else if let Some(compiled) = compilation::parts(self, command, base, scratch)? {
                 ensure!(
                     !compiled.is_empty() || !self.chosen.is_empty(),
@@ -37,45 +36,84 @@ impl Suite {
                 );
                 parts = compiled;
             } else {
-                parts.push(whole(command, &self.chosen, base));
+                compilation::build_for_nextest(self, command, base)?;
+                parts.push(whole(self, command, base));
             }
         }
-        let cases = self.cases.iter().filter(|(name, _)| self.includes(name));
-        parts.extend(cases.map(|(name, command)| Part::new(command, Source::Case(name.clone()))));
+        let cases =
+            self.cases.iter().filter(|(name, _)| self.chosen.is_empty() || self.chosen.contains(name));
+        parts.extend(cases.map(|(name, command)| case(name, command, base)));
+        if self.is_bare {
+            for part in &mut parts {
+                reporters::omit_fault_handler(&mut part.command);
+            }
+        }
         self.parts = Some(parts);
         Ok(())
     }
 }
 
 /// A part that runs a whole command on the test's host.
-fn whole(original: &Command, chosen: &[String], base: &Path) -> Part {
-    let mut command = original.clone();
+fn whole(suite: &Suite, original: &Command, base: &Path) -> Part {
+    let mut part = Part::new(original, Source::Runners);
     let mut runners = Vec::new();
-    for (runner, words) in runner::find(&original.text, base).into_iter().rev() {
-        let Some(runner) = runner else { continue };
-        let own = words.iter().take_while(|it| it.text != "-args" && !it.text.starts_with('#'));
+    for (place, (runner, words)) in runner::find(&original.text, base).into_iter().enumerate().rev() {
+        // A `once` command is a suite only for the runners of `ends_with_runner`.
+        let is_wanted = |it: &Runner| !suite.is_implied || it.format() != Format::Junit;
+        let Some(runner) = runner.filter(is_wanted) else { continue };
+        let last_flag = if runner == Runner::Nextest { "--" } else { "-args" };
+        let own = words.iter().take_while(|it| it.text != last_flag && !it.text.starts_with('#'));
         let end = own.last().map_or(0, |word| word.span.end);
-        let has = |flag| words.iter().any(|word| word.text.starts_with(flag));
-        let flags = match runner {
-            Runner::Go if has("-count") => format!(" -v{}", runner::go_filter(chosen)),
-            Runner::Go => format!(" -v -count=1{}", runner::go_filter(chosen)),
-            Runner::GoBinary => format!(" -test.v -test.paniconexit0{}", runner::go_filter(chosen)),
-            Runner::Python | Runner::Cargo => String::new(),
-        };
-        command.text.insert_str(end, &flags);
+        part.command.text.insert_str(end, &runner.flags(&words, place, &suite.chosen));
         runners.push(runner);
+    }
+    if runners.is_empty() {
+        part.source = Source::Script;
+        runners = vec![Runner::Python, Runner::Node, Runner::Ruby, Runner::Go, Runner::Cargo];
+        // In a system file, `results` names the reports of a script.
+        runners.extend(suite.is_bare.then_some(Runner::Maven));
+        if suite.is_bare && !suite.is_graded {
+            part.silence = Silence::Status(original.text.clone());
+        }
     }
     runners.sort();
     runners.dedup();
-    if runners.is_empty() {
-        // A script may start any of them.
-        runners = vec![Runner::Python, Runner::Go, Runner::Cargo];
+    for &runner in &runners {
+        reporters::attach(&mut part.command, runner);
     }
-    if runners.contains(&Runner::Python) {
-        python::attach(&mut command);
+    if runners.contains(&Runner::Cargo) && !suite.is_bare {
+        runner::use_one_thread(&mut part.command);
     }
-    if runners.contains(&Runner::Cargo) {
-        runner::use_one_thread(&mut command);
+    part.formats = runners.iter().map(|runner| runner.format()).collect();
+    part.formats.dedup();
+    if matches!(part.source, Source::Script) || runners == [Runner::Node] {
+        part.formats.push(Format::Tap);
     }
-    Part { command, ..Part::new(original, Source::Runners(runners)) }
+    part
+}
+
+fn with_results(command: &Command, path: &Path, base: &Path) -> Part {
+    let mut part = Part::new(command, Source::Junit(path.to_owned()));
+    part.old_reports = junit::existing(base, path);
+    let commands = shell::commands(&command.text);
+    let mut programs = commands.iter().filter_map(|words| shell::program(words).first());
+    if programs.any(|program| ["node", "nodejs", "npm", "yarn", "pnpm"].contains(&program.name())) {
+        reporters::watch_node_files(&mut part.command);
+        part.formats.push(Format::Events);
+    }
+    part
+}
+
+/// If the status of a case is that of a known runner, that runner must not exit early.
+fn case(name: &str, command: &Command, base: &Path) -> Part {
+    let mut part = Part::new(command, Source::Case(name.to_owned()));
+    let Some(runner) = runner::last(&command.text, base) else { return part };
+    match runner {
+        // A reporter would change the output, which `pass` may need.
+        Runner::Node => reporters::watch_node_files(&mut part.command),
+        Runner::Python | Runner::Ruby | Runner::Cargo => reporters::attach(&mut part.command, runner),
+        _ => return part,
+    }
+    part.formats.push(runner.format());
+    part
 }

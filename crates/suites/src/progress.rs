@@ -4,14 +4,14 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_shell::{quotation, symptom_words};
 
-use crate::Suite;
-use crate::reading::{Failure, Outcome, Reading, TestResult, distinct};
+use crate::reading::{Distinct, Failure, Outcome, Reading, TestResult};
+use crate::{Suite, covers};
 
 /// What a run has seen of its suite.
 #[derive(Default)]
 pub struct Progress {
     /// Those of the latest phase that counts.
-    tests: Vec<TestResult>,
+    results: Distinct,
     /// The tests that have passed before the faults.
     passed_before: Vec<String>,
     /// Why some results are missing.
@@ -22,6 +22,8 @@ pub struct Progress {
     is_reported: bool,
     /// The number of tests that have failed while errors were allowed.
     pub allowed_failures: usize,
+    /// They say which results rest on an exit status alone.
+    pub notes: SortedSet<String>,
 }
 
 impl Progress {
@@ -34,25 +36,26 @@ impl Progress {
         if suite.is_implied && !self.is_reported && suite.chosen.is_empty() {
             return (Vec::new(), None);
         }
-        let passed = self.tests.iter().filter(|test| test.outcome == Outcome::Passed);
-        let passed: SortedSet<_> = passed.map(|test| &test.name).collect();
-        let missing = |names: &[String]| {
-            let missing: Vec<_> =
-                names.iter().filter(|name| !passed.contains(name)).take(NAMES_MAX).collect();
+        let passed = self.results.tests.iter().filter(|test| test.outcome == Outcome::Passed);
+        let passed: SortedSet<_> = passed.map(|test| test.name.as_str()).collect();
+        let missing = |names: &[String], has_passed: &dyn Fn(&String) -> bool| {
+            let missing: Vec<_> = names.iter().filter(|name| !has_passed(name)).take(NAMES_MAX).collect();
             (!missing.is_empty()).then(|| listed(missing))
         };
-        let gap = if let Some(names) = missing(&suite.chosen) {
+        let covers_pass =
+            |name: &String| passed.contains(name.as_str()) || passed.iter().any(|it| covers(name, it));
+        let gap = if let Some(names) = missing(&suite.chosen, &covers_pass) {
             Some(format!(
                 "The suite skipped or did not report {names}. --test takes the names in the report."
             ))
-        } else if let Some(names) = missing(&self.passed_before) {
+        } else if let Some(names) = missing(&self.passed_before, &|name| passed.contains(name.as_str())) {
             Some(format!("After the faults, the suite skipped or did not report {names}."))
         } else if !passed.is_empty() {
             let are_cases = passed.iter().all(|&name| suite.cases.iter().any(|(case, _)| case == name));
             (are_cases && suite.command.is_some() && suite.chosen.is_empty()).then(|| {
                 "Only cases have passed. The command `suite` ran no tests, or skipped them all.".to_owned()
             })
-        } else if let Some(TestResult { name, message, .. }) = self.tests.first() {
+        } else if let Some(TestResult { name, message, .. }) = self.results.tests.first() {
             Some(format!(
                 "Every test was skipped, so nothing was tested. The first is {name}{}",
                 quotation(message)
@@ -62,16 +65,16 @@ impl Progress {
         };
         let cause = self.isolation.map(|text| format!("\n{text}")).unwrap_or_default();
         let gap = gap.map(|gap| gap + &cause);
-        (self.tests, self.doubt.or(gap))
+        (self.results.tests, self.doubt.or(gap))
     }
 
     pub fn tests(&self) -> &[TestResult] {
-        &self.tests
+        &self.results.tests
     }
 
     /// That of the first test that has failed.
     pub fn failure(&self) -> Option<Failure> {
-        let mut failed = self.tests.iter().filter(|test| test.outcome == Outcome::Failed);
+        let mut failed = self.results.tests.iter().filter(|test| test.outcome == Outcome::Failed);
         let TestResult { name, message, .. } = failed.next()?;
         let mut lines = vec![format!("The test {name} has failed.{}", quotation(message))];
         let others = failed.count();
@@ -84,7 +87,8 @@ impl Progress {
 
     /// Ends the phase before the faults. The tests that have passed must pass again after them.
     pub fn end_first_phase(&mut self) {
-        let passed = self.tests.drain(..).filter(|test| test.outcome == Outcome::Passed);
+        let tests = std::mem::take(&mut self.results).tests;
+        let passed = tests.into_iter().filter(|test| test.outcome == Outcome::Passed);
         self.passed_before = passed.map(|test| test.name).collect();
     }
 
@@ -97,8 +101,8 @@ impl Progress {
     pub fn add(&mut self, suite: &Suite, reading: Reading, doubt: Option<String>) {
         self.doubt = self.doubt.take().or(doubt);
         self.is_reported |= reading.has_ended || !reading.tests.is_empty();
-        self.tests.extend(reading.tests.into_iter().filter(|test| suite.includes(&test.name)));
-        self.tests = distinct(std::mem::take(&mut self.tests));
+        self.notes.extend(reading.note);
+        self.results.add(reading.tests.into_iter().filter(|test| suite.includes(&test.name)));
     }
 }
 

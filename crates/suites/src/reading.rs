@@ -1,6 +1,6 @@
 //! The results of tests, as data.
 
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_shell::excerpt;
 use serde::{Deserialize, Serialize};
 
@@ -25,11 +25,17 @@ pub enum Outcome {
 pub struct Reading {
     pub(crate) tests: Vec<TestResult>,
     /// The tests that have begun, but have no result.
-    pub(crate) unfinished: Vec<String>,
+    pub(crate) unfinished: SortedSet<String>,
     /// A failure outside the tests.
     pub(crate) error: Option<String>,
     /// Whether a runner has reported its end.
     pub(crate) has_ended: bool,
+    /// Whether a runner has started without reporting its end.
+    pub(crate) is_cut_short: bool,
+    /// Whether a runner has started without reporting anything.
+    pub(crate) has_silent_runner: bool,
+    /// Says that a result rests on less than a runner's report.
+    pub(crate) note: Option<String>,
     /// When a test first failed, if the runner says so.
     pub(crate) first_failure_unix_ns: Option<u64>,
 }
@@ -56,9 +62,15 @@ impl Reading {
     }
 
     pub(crate) fn add(&mut self, name: &str, outcome: Outcome, message: &str) {
-        self.unfinished.retain(|other| other != name);
+        self.unfinished.remove(name);
         let message = if outcome == Outcome::Passed { String::new() } else { excerpt(message) };
         self.tests.push(TestResult { name: name.to_owned(), outcome, message });
+    }
+
+    /// Whether nothing shows that a runner has started.
+    pub(crate) fn is_empty(&self) -> bool {
+        let has_results = !self.tests.is_empty() || !self.unfinished.is_empty() || self.error.is_some();
+        !(has_results || self.has_ended || self.is_cut_short)
     }
 
     pub(crate) fn has_failure(&self) -> bool {
@@ -81,20 +93,27 @@ impl Reading {
         self.error = self.error.take().or(other.error);
         self.first_failure_unix_ns = self.first_failure_unix_ns.or(other.first_failure_unix_ns);
         self.has_ended |= other.has_ended;
+        self.is_cut_short |= other.is_cut_short;
+        self.has_silent_runner |= other.has_silent_runner;
     }
 }
 
 /// One result per name, in the order of their first reports.
-pub(crate) fn distinct(tests: Vec<TestResult>) -> Vec<TestResult> {
-    let mut places = SortedMap::new();
-    let mut kept: Vec<TestResult> = Vec::new();
-    for test in tests {
-        let place = *places.entry(test.name.clone()).or_insert(kept.len());
-        if place == kept.len() {
-            kept.push(test);
-        } else if test.outcome > kept[place].outcome {
-            kept[place] = test;
+#[derive(Default)]
+pub(crate) struct Distinct {
+    pub(crate) tests: Vec<TestResult>,
+    places: SortedMap<String, usize>,
+}
+
+impl Distinct {
+    pub(crate) fn add(&mut self, tests: impl IntoIterator<Item = TestResult>) {
+        for test in tests {
+            let place = *self.places.entry(test.name.clone()).or_insert(self.tests.len());
+            if place == self.tests.len() {
+                self.tests.push(test);
+            } else if test.outcome > self.tests[place].outcome {
+                self.tests[place] = test;
+            }
         }
     }
-    kept
 }

@@ -1,21 +1,48 @@
-//! Finds the test runners in a command, and gives them the flags that make them report each test.
+//! The known test runners: how to find each in a command, and the flags that make it report each test.
 
 use std::path::{Path, PathBuf};
 
 use ovid_shell::{self as shell, Command, Word, quoted};
 
+use crate::{FOLDER, go};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Runner {
     Python,
+    Node,
+    Ruby,
     Go,
-    GoBinary,
+    GoBinary { has_marks: bool },
     Cargo,
+    Nextest,
+    Ctest,
+    JunitConsole,
+    Maven,
+    Gradle,
 }
 
-/// Whether the exit status of a command line is that of a known runner. `base` is its working directory.
+/// How a runner's results arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Format {
+    /// From one of our [`reporters`](crate::reporters).
+    Events,
+    Go,
+    GoBinary,
+    Libtest,
+    Junit,
+    Tap,
+}
+
+/// Whether the exit status of a command line is that of Python's, Go's or Cargo's runner. `base` is its
+/// working directory.
 pub fn ends_with_runner(line: &str, base: &Path) -> bool {
-    let last = find(line, base).pop();
-    !line.contains("||") && last.is_some_and(|(runner, words)| runner.is_some() && words[0].text != "!")
+    matches!(last(line, base), Some(Runner::Python | Runner::Go | Runner::GoBinary { .. } | Runner::Cargo))
+}
+
+/// The runner whose exit status is that of a command line.
+pub(crate) fn last(line: &str, base: &Path) -> Option<Runner> {
+    let (runner, words) = find(line, base).pop()?;
+    runner.filter(|_| !line.contains("||") && words[0].text != "!")
 }
 
 /// Each command of a line, with the runner that it starts.
@@ -48,26 +75,78 @@ pub(crate) fn go_filter(chosen: &[String]) -> String {
     format!(" -test.run {}", quoted(&format!("^({})$", names.join("|"))))
 }
 
-fn recognise(words: &[Word], folder: &Path) -> Option<Runner> {
-    let names: Vec<_> = words.iter().map(Word::name).filter(|name| !name.starts_with('+')).collect();
-    match names[..] {
-        ["go", "test", ..] => Some(Runner::Go),
-        ["cargo", "test", ..] => Some(Runner::Cargo),
-        ["pytest" | "pytest-3" | "py.test", ..] => Some(Runner::Python),
-        _ if names.windows(2).any(|pair| matches!(pair, ["-m", "pytest" | "unittest"])) => {
-            Some(Runner::Python)
+impl Runner {
+    pub(crate) fn format(self) -> Format {
+        match self {
+            Self::Python | Self::Node | Self::Ruby => Format::Events,
+            Self::Go => Format::Go,
+            Self::GoBinary { .. } => Format::GoBinary,
+            Self::Cargo => Format::Libtest,
+            Self::Nextest | Self::Ctest | Self::JunitConsole | Self::Maven | Self::Gradle => Format::Junit,
         }
-        _ => is_go_binary(&folder.join(&words.first()?.text)).then_some(Runner::GoBinary),
+    }
+
+    /// What to add to the runner's `words`, with a space in front. `place` numbers the commands of a line.
+    pub(crate) fn flags(self, words: &[Word], place: usize, chosen: &[String]) -> String {
+        let has = |flag| words.iter().any(|word| word.text.starts_with(flag));
+        match self {
+            Self::Go if has("-count") => format!(" -v{}", go_filter(chosen)),
+            Self::Go => format!(" -v -count=1{}", go_filter(chosen)),
+            Self::GoBinary { has_marks } => {
+                format!(" {} -test.paniconexit0{}", go::verbose_flag(has_marks), go_filter(chosen))
+            }
+            Self::Nextest => format!(" --tool-config-file ovid:/tmp/{FOLDER}/{NEXTEST_SETTINGS}"),
+            Self::Ctest => format!(" --output-junit /tmp/{FOLDER}/ctest-{place}.xml"),
+            Self::JunitConsole if !has("--reports-dir") => format!(" --reports-dir=/tmp/{FOLDER}/{place}"),
+            // Otherwise Gradle skips the tests that have passed before, or takes their reports from a cache.
+            Self::Gradle => " --rerun-tasks".to_owned(),
+            _ => String::new(),
+        }
     }
 }
 
-fn is_go_binary(path: &Path) -> bool {
+/// The name and the contents of the file that [`Runner::flags`] gives to nextest.
+pub(crate) fn nextest_settings() -> (&'static str, String) {
+    (NEXTEST_SETTINGS, format!("[profile.default.junit]\npath = \"/tmp/{FOLDER}/nextest.xml\"\n"))
+}
+
+/// A runner with a reporter also announces itself from behind any other command, such as `npm test`.
+fn recognise(words: &[Word], folder: &Path) -> Option<Runner> {
+    let names: Vec<_> = words.iter().map(Word::name).filter(|name| !name.starts_with('+')).collect();
+    let has = |any: &[&str]| names.iter().any(|name| any.contains(&name.rsplit(':').next().unwrap_or(name)));
+    Some(match names[..] {
+        ["go", "test", ..] => Runner::Go,
+        ["cargo", "test", ..] => Runner::Cargo,
+        ["cargo" | "cargo-nextest", "nextest", "run" | "r", ..] => Runner::Nextest,
+        ["pytest" | "pytest-3" | "py.test", ..] => Runner::Python,
+        ["node" | "nodejs", ..] if has(&["--test"]) => Runner::Node,
+        ["jest" | "vitest" | "mocha", ..] | ["npx", "jest" | "vitest" | "mocha", ..] => Runner::Node,
+        ["rspec", ..] | ["bundle", "exec", "rspec", ..] => Runner::Ruby,
+        ["ctest", ..] => Runner::Ctest,
+        ["java", ..] if is_console_started(&names) => Runner::JunitConsole,
+        ["mvn" | "mvnw", ..] if has(&["test", "integration-test", "verify"]) => Runner::Maven,
+        ["gradle" | "gradlew", ..] if has(&["test", "check"]) => Runner::Gradle,
+        _ if names.windows(2).any(|pair| matches!(pair, ["-m", "pytest" | "unittest"])) => Runner::Python,
+        _ => return go_binary(&folder.join(&words.first()?.text)),
+    })
+}
+
+/// Another program may only have the launcher's archive on its class path.
+fn is_console_started(names: &[&str]) -> bool {
+    names.iter().any(|name| name.ends_with(".ConsoleLauncher"))
+        || names.windows(2).any(|pair| pair[0] == "-jar" && pair[1].starts_with("junit-platform-console"))
+}
+
+fn go_binary(path: &Path) -> Option<Runner> {
     if !shell::is_executable(path) {
-        return false;
+        return None;
     }
-    let bytes = std::fs::read(path).unwrap_or_default();
+    let bytes = std::fs::read(path).ok()?;
     // Go's table of function names survives stripping, and lists many functions of this package. A
     // program that only mentions the package, as ovid does here, is no test.
     let places = memchr::memmem::find_iter(&bytes, b"testing/internal/testdeps.");
-    bytes.starts_with(b"\x7fELF") && places.count() >= 5
+    let is_test = bytes.starts_with(b"\x7fELF") && places.count() >= 5;
+    is_test.then(|| Runner::GoBinary { has_marks: go::has_marks(&bytes) })
 }
+
+const NEXTEST_SETTINGS: &str = "nextest.toml";

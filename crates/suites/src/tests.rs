@@ -5,6 +5,8 @@ use ovid_shell::{Command, Ending};
 
 use super::*;
 
+mod readers;
+
 struct Printed(&'static str);
 
 impl Outputs for Printed {
@@ -23,15 +25,32 @@ impl Outputs for Printed {
     fn xml_reports(&self, _: &Path) -> io::Result<Vec<String>> {
         Ok(Vec::new())
     }
+
+    fn runner_reports(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
 }
 
 /// A suite that is not compiled in advance, because its line has two commands.
 fn suite() -> Suite {
-    let text = "true && cargo test".to_owned();
-    let command = Command { text, line: 1, env: [].into(), service: None };
-    let mut suite = Suite { command: Some(command), ..Suite::default() };
+    prepared("true && cargo test", Suite::default())
+}
+
+fn bare(line: &str) -> Suite {
+    prepared(line, Suite { is_bare: true, ..Suite::default() })
+}
+
+fn prepared(line: &str, settings: Suite) -> Suite {
+    let command = Command { text: line.to_owned(), line: 1, env: [].into(), service: None };
+    let mut suite = Suite { command: Some(command), ..settings };
     suite.prepare(Path::new("."), Path::new(".")).unwrap();
     suite
+}
+
+fn gap(suite: &Suite, output: &'static str) -> Option<String> {
+    let mut progress = Progress::default();
+    assert!(run(suite, &mut progress, output, 0).is_none() && progress.failure().is_none());
+    progress.finish(suite).1
 }
 
 /// Returns the failure outside the tests, if there is one.
@@ -85,4 +104,52 @@ fn a_test_that_has_passed_before_the_faults_must_pass_after_them() {
     progress.end_first_phase();
     run(&suite, &mut progress, SKIPPED, 0);
     assert!(progress.finish(&suite).1.unwrap().starts_with("After the faults"));
+}
+
+#[test]
+fn a_bare_command_is_one_test() {
+    for output in ["", "PASS\n", "FAIL\n", "ok\n", "1..3\n", "ok  \texample\t0.1s\n"] {
+        assert_eq!(gap(&bare("./check"), output), None, "{output}");
+    }
+    let mut progress = Progress::default();
+    assert!(run(&bare("./check"), &mut progress, "", 3).is_none());
+    assert!(progress.failure().unwrap().text.starts_with("The test ./check has failed."));
+    assert!(progress.notes.first().unwrap().contains("only by its exit status"));
+}
+
+#[test]
+fn a_status_is_no_evidence_for_a_file_a_grade_a_named_test_or_a_known_runner() {
+    let graded = Suite { is_bare: true, is_graded: true, ..Suite::default() };
+    let named = Suite { is_bare: true, chosen: vec!["a".to_owned()], ..Suite::default() };
+    for settings in [Suite::default(), graded, named] {
+        assert!(gap(&prepared("./check", settings), "").is_some());
+    }
+    for line in
+        ["pytest", "node --test", "npx jest", "bundle exec rspec", "ctest", "mvn test", "./gradlew :a:test"]
+    {
+        assert!(gap(&bare(line), "").is_some(), "{line}");
+    }
+    for output in [SKIPPED, "TAP version 13\n1..0\n", "ok  \texample\t(cached)\n"] {
+        assert!(gap(&bare("./check"), output).is_some(), "{output}");
+    }
+}
+
+#[test]
+fn a_name_stands_for_all_its_parameters() {
+    let named = |name: &str| prepared("./check", Suite { chosen: vec![name.to_owned()], ..Suite::default() });
+    let output = "1..3\nok 1 a[1] # SKIP\nok 2 a[2]\nnot ok 3 ab\n";
+    assert_eq!(gap(&named("a"), output), None);
+    assert!(gap(&named("a[1]"), output).is_some());
+}
+
+#[test]
+fn a_variable_of_the_line_keeps_the_reporter() {
+    for (line, expected) in [
+        ("RUBYOPT=-w rspec", "RUBYOPT=-r/tmp/.ovid-suite/reporter.rb\\ -w rspec"),
+        ("env 'RUBYOPT=-w' rspec", "env 'RUBYOPT=-r/tmp/.ovid-suite/reporter.rb -w' rspec"),
+        ("sh -c 'RUBYOPT=-w rspec'", "sh -c 'RUBYOPT=-r/tmp/.ovid-suite/reporter.rb\\ -w rspec'"),
+        ("MY_RUBYOPT=-w rspec", "MY_RUBYOPT=-w rspec"),
+    ] {
+        assert!(bare(line).parts()[0].command().text.ends_with(expected), "{line}");
+    }
 }

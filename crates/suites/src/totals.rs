@@ -47,7 +47,9 @@ pub fn totals<'a>(samples: impl Iterator<Item = Sample<'a>>, chosen: &'a [String
         for test in sample.tests {
             totals.entry(&test.name).or_insert_with(|| new(&test.name)).add(test, &sample);
         }
-        for name in chosen.iter().filter(|&name| sample.tests.iter().all(|test| test.name != *name)) {
+        for name in
+            chosen.iter().filter(|&name| sample.tests.iter().all(|test| !crate::covers(name, &test.name)))
+        {
             let total = totals.entry(name).or_insert_with(|| new(name));
             total.verdict = total.verdict.min(Verdict::Unknown);
         }

@@ -205,7 +205,10 @@ impl SystemArgs {
             system.has_date = true;
         }
         match &mut system.test.suite {
-            Some(suite) => suite.chosen.clone_from(&self.tests),
+            Some(suite) => {
+                suite.chosen.clone_from(&self.tests);
+                (suite.is_bare, suite.is_graded) = (!self.command.is_empty(), self.for_grader);
+            }
             None if self.tests.is_empty() => {}
             None => bail!("--test needs `suite` or `cases` under [test] in {}", self.file.display()),
         }

@@ -245,6 +245,7 @@ impl Evidence {
         self.failed_tries = std::mem::take(&mut log.failed_tries);
         let Some(suite) = &system.test.suite else { return };
         self.suspects_addresses &= !log.suite.has_results();
+        self.notes.extend(log.suite.notes.iter().cloned());
         let (tests, gap) = std::mem::take(&mut log.suite).finish(suite);
         self.tests = tests;
         self.gap = self.gap.take().or(gap.map(Gap::MissingTests));

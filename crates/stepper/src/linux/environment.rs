@@ -17,8 +17,8 @@ pub(super) fn variables(program: &Program) -> SortedMap<OsString, OsString> {
         variables.insert("PWD".into(), WORKING_DIRECTORY.into());
         variables.insert("TMPDIR".into(), "/dev/shm".into());
     }
-    // For `request_stacks`.
-    variables.insert("PYTHONFAULTHANDLER".into(), "1".into());
+    // For `request_stacks`. An empty value turns it off.
+    variables.entry("PYTHONFAULTHANDLER".into()).or_insert_with(|| "1".into());
     // Otherwise the first run would write bytecode caches, and later runs would read them.
     variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());
     // The JVM shares its performance counters with other JVMs through files in /tmp. And a hot loop must wait

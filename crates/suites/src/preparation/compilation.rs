@@ -12,9 +12,9 @@ use ovid_agent::text::{print_note, printable};
 use ovid_shell::{self as shell, Command, Word, excerpt, quotation, quoted};
 use serde_json::json;
 
-use crate::part::{Part, Source};
-use crate::runner::{self, Runner};
-use crate::{FOLDER, Suite};
+use crate::part::{Part, Silence, Source};
+use crate::runner::{self, Format, Runner};
+use crate::{FOLDER, Suite, go, libtest};
 
 /// How a tool would have started a test binary.
 struct Start {
@@ -23,7 +23,23 @@ struct Start {
     /// A Go package's folder, or the name of a Cargo target.
     name: String,
     arguments: Vec<String>,
+    /// Our copy, and the original.
     binary: PathBuf,
+    original: PathBuf,
+    /// The variables that Cargo has set.
+    variables: Vec<(String, String)>,
+}
+
+/// What the binaries of a command share.
+struct Compiled<'a> {
+    suite: &'a Suite,
+    command: &'a Command,
+    runner: Runner,
+    /// The variables and programs in front of the tool.
+    wrappers: &'a str,
+    /// Whether the names of the tests need those of their binaries.
+    has_several: bool,
+    base: &'a Path,
 }
 
 /// The quoted output of a compiler.
@@ -44,6 +60,20 @@ pub(super) fn run(command: &Command, script: &str, base: &Path) -> anyhow::Resul
     let output = shell.stdin(Stdio::null()).output().context("cannot start the build")?;
     let text = quotation(&printable(&excerpt(&String::from_utf8_lossy(&output.stdout)), "\n\t"));
     ensure!(output.status.success(), BuildFailure(text));
+    Ok(())
+}
+
+/// Compiles for a bare `cargo nextest run`, so that each seed finds its binaries up to date.
+pub(super) fn build_for_nextest(suite: &Suite, command: &Command, base: &Path) -> anyhow::Result<()> {
+    if let [(Some(Runner::Nextest), words)] = &runner::find(&command.text, base)[..]
+        && suite.is_bare
+    {
+        let end = words.iter().take_while(|word| word.text != "--").last().map_or(0, |word| word.span.end);
+        // `--no-run` conflicts with many flags. With `true` in place of each binary, nextest finds no tests.
+        let setting = quoted("target.'cfg(all())'.runner='true'");
+        let (own, rest) = command.text.split_at(end);
+        run(command, &format!("{own} --config {setting}{rest} || [ $? = {NEXTEST_NO_TESTS} ]"), base)?;
+    }
     Ok(())
 }
 
@@ -79,8 +109,9 @@ pub(super) fn parts(
     starts.sort_by_key(|start| (start.folder.clone(), start.name.clone(), start.binary.clone()));
     let has_several = starts.iter().any(|start| start.name != starts[0].name);
     let wrappers = &command.text[words[0].span.start..program[0].span.start];
-    let part = |start: &Start| start.part(runner, command, wrappers, has_several, &suite.chosen);
-    Ok(Some(starts.iter().filter_map(part).collect()))
+    let compiled = Compiled { suite, command, runner, wrappers, has_several, base };
+    let parts = starts.iter().map(|start| compiled.part(start)).collect::<anyhow::Result<Vec<_>>>()?;
+    Ok(Some(parts.into_iter().flatten().collect()))
 }
 
 fn recording_flags(runner: Runner, words: &[Word], recorder: &Path) -> anyhow::Result<String> {
@@ -103,7 +134,8 @@ impl Start {
     fn read(record: &Path, runner: Runner, base: &Path) -> anyhow::Result<Self> {
         let text = fs::read_to_string(record.join("start")).context("cannot read the record of a build")?;
         let mut words = text.split_terminator('\0');
-        let (folder, file) = words.next().zip(words.next()).context("the record of a build is incomplete")?;
+        let (folder, path) = words.next().zip(words.next()).context("the record of a build is incomplete")?;
+        let file = path.rsplit('/').next().unwrap_or(path);
         let inside = Path::new(folder).strip_prefix(base).with_context(|| {
             format!("the tests in {folder} are outside {}; start from a folder above both", base.display())
         })?;
@@ -113,56 +145,124 @@ impl Start {
         };
         let is_kept = |word: &&str| !DROPPED.contains(&word.split('=').next().unwrap_or(word));
         let arguments = words.filter(is_kept).map(quoted).collect();
-        Ok(Self { folder: Path::new(".").join(inside), name, arguments, binary: record.join(file) })
+        let variables = if runner == Runner::Cargo { cargos_variables(record)? } else { Vec::new() };
+        let (binary, original) = (record.join(file), Path::new(folder).join(path));
+        Ok(Self { folder: Path::new(".").join(inside), name, arguments, binary, original, variables })
     }
+}
 
-    /// `None` if it has none of the `chosen` tests.
-    fn part(
-        &self,
-        runner: Runner,
-        original: &Command,
-        wrappers: &str,
-        has_several: bool,
-        chosen: &[String],
-    ) -> Option<Part> {
-        let separator = if runner == Runner::Go { "." } else { "::" };
-        let is_named = has_several && !self.name.is_empty();
-        let prefix = if is_named { format!("{}{separator}", self.name) } else { String::new() };
-        let own = chosen.iter().filter_map(|name| name.strip_prefix(&prefix)).filter(|it| !it.contains('.'));
-        let own: Vec<_> = own.map(str::to_owned).collect();
-        if own.is_empty() && !chosen.is_empty() {
-            return None;
+/// The recorded variables, without those that are only inherited.
+fn cargos_variables(record: &Path) -> anyhow::Result<Vec<(String, String)>> {
+    let bytes = fs::read(record.join("variables")).context("cannot read the record of a build")?;
+    let is_new = |&(name, value): &(&str, &str)| {
+        let is_of_package =
+            name == "CARGO" || name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        is_of_package
+            || !HOST_VARIABLES.contains(&name) && std::env::var_os(name).is_none_or(|it| it != value)
+    };
+    let entries =
+        bytes.split(|&byte| byte == 0).filter_map(|entry| str::from_utf8(entry).ok()?.split_once('='));
+    let mut variables: Vec<_> =
+        entries.filter(is_new).map(|(name, value)| (name.into(), value.into())).collect();
+    variables.sort();
+    Ok(variables)
+}
+
+impl Compiled<'_> {
+    /// `None` if the binary has none of the chosen tests.
+    fn part(&self, start: &Start) -> anyhow::Result<Option<Part>> {
+        let (suite, is_go) = (self.suite, self.runner == Runner::Go);
+        let mut part = Part::new(self.command, Source::Runners);
+        if self.has_several && !start.name.is_empty() {
+            part.prefix = format!("{}{}", start.name, if is_go { "." } else { "::" });
         }
-        let mut command = original.clone();
-        let mut arguments = self.arguments.clone();
-        let mut variables = "";
-        if runner == Runner::Go {
-            arguments.insert(0, "-test.v".to_owned());
+        let own = suite.chosen.iter().filter_map(|name| name.strip_prefix(&part.prefix));
+        let mut own: Vec<_> = own.filter(|it| !it.contains('.')).map(str::to_owned).collect();
+        let bytes = fs::read(&start.binary).context("cannot read a test binary")?;
+        let is_one_test = !is_go && !suite.is_graded && !libtest::is_in(&bytes);
+        if is_one_test && suite.chosen.contains(&start.name) {
+            own.clear();
+        } else if own.is_empty() && !suite.chosen.is_empty() {
+            return Ok(None);
+        }
+        let file = start.binary.file_name().context("a test binary has no name")?;
+        let copy = quoted(&format!("/tmp/{FOLDER}/{}", file.display()));
+        let mut arguments = start.arguments.clone();
+        let line = if is_go {
+            let has_marks = go::has_marks(&bytes);
+            arguments.insert(0, go::verbose_flag(has_marks).to_owned());
             arguments.push(runner::go_filter(&own));
+            if !suite.is_graded && go::has_test_main(&self.base.join(&start.folder)) {
+                part.silence = Silence::Skip;
+            }
+            (part.binary, part.formats) = (Some(start.binary.clone()), vec![Format::GoBinary]);
+            format!("{}{copy} {}", self.wrappers, arguments.join(" "))
         } else {
-            runner::use_one_thread(&mut command);
-            variables = "CARGO_MANIFEST_DIR=$PWD ";
             if !own.is_empty() && !arguments.iter().any(|it| it == "--exact") {
                 arguments.push("--exact".to_owned());
             }
             arguments.extend(own.iter().map(|name| quoted(name)));
+            if is_one_test {
+                part.silence = Silence::Status(start.name.clone());
+            }
+            self.cargo_line(start, &mut part, copy, &arguments.join(" "))
+        };
+        part.command.text = format!("cd {} && {line}", quoted(&start.folder.to_string_lossy()));
+        Ok(Some(part))
+    }
+
+    /// Starts a binary as Cargo would, and completes its part.
+    fn cargo_line(&self, start: &Start, part: &mut Part, copy: String, arguments: &str) -> String {
+        part.formats = vec![Format::Libtest];
+        let mut steps = Vec::new();
+        for (name, value) in start.variables.iter().filter(|(name, _)| !self.command.env.contains_key(name)) {
+            let is_name = name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+            match self.on_host(name, value).filter(|_| is_name) {
+                Some(word) => steps.push(format!("export {name}={word}")),
+                None => _ = part.command.env.insert(name.clone(), value.clone()),
+            }
         }
-        let folder = quoted(&self.folder.to_string_lossy());
-        let program = quoted(&format!("/tmp/{FOLDER}/{}", self.binary.file_name()?.display()));
-        command.text = format!("cd {folder} && {variables}{wrappers}{program} {}", arguments.join(" "));
-        let source = Source::Runners(vec![if runner == Runner::Go { Runner::GoBinary } else { runner }]);
-        Some(Part { command, prefix, binary: Some(self.binary.clone()), ..Part::new(original, source) })
+        // A test may look for programs beside its own binary.
+        let in_place = self.on_host("", &start.original.to_string_lossy()).filter(|_| self.suite.is_bare);
+        part.binary = in_place.is_none().then(|| start.binary.clone());
+        let call = format!("{}{} {arguments}", self.wrappers, in_place.unwrap_or(copy));
+        if !self.suite.is_bare {
+            runner::use_one_thread(&mut part.command);
+        } else if matches!(part.silence, Silence::Doubt) {
+            steps.push(format!("{call} --list >/tmp/{FOLDER}/{}", libtest::LIST));
+        }
+        steps.push(call);
+        steps.join(" && ")
+    }
+
+    /// A value as a word for the host's shell after its `cd`, if it names the suite's folder, which may have
+    /// another path there. An inherited end of the value is left to that shell, since reports quote the line.
+    fn on_host(&self, name: &str, value: &str) -> Option<String> {
+        let inherited = std::env::var(name).ok().filter(|it| !it.is_empty());
+        let own = inherited.and_then(|it| value.strip_suffix(&format!(":{it}")));
+        let item = |item: &str| match Path::new(item).strip_prefix(self.base) {
+            Ok(inside) if inside.as_os_str().is_empty() => "\"$OLDPWD\"".to_owned(),
+            Ok(inside) => format!("\"$OLDPWD\"/{}", quoted(&inside.to_string_lossy())),
+            Err(_) => quoted(item),
+        };
+        let items = || own.unwrap_or(value).split(':');
+        let rest = own.map(|_| format!("\"${{{name}:+:${name}}}\"")).unwrap_or_default();
+        let is_inside = items().any(|it| Path::new(it).starts_with(self.base));
+        is_inside.then(|| items().map(item).collect::<Vec<_>>().join(":") + &rest)
     }
 }
 
-/// Keeps a binary, its working directory and its arguments.
+/// Keeps a binary, its working directory, its arguments and its variables.
 const RECORDER: &str = r#"set -e
 name=${1##*/}
 record=$(mktemp -d "${0%/*}/binaries/$name.XXXXXX")
 cp "$1" "$record/"
-shift
-printf '%s\0' "$(pwd -P)" "$name" "$@" >"$record/start"
+printf '%s\0' "$(pwd -P)" "$@" >"$record/start"
+cat /proc/$$/environ >"$record/variables"
 "#;
+/// A host sets these itself.
+const HOST_VARIABLES: [&str; 5] = ["PATH", "PWD", "OLDPWD", "SHLVL", "_"];
+const NEXTEST_NO_TESTS: i32 = 4;
 const TARGETS: [&str; 10] = [
     "--lib",
     "--bin",

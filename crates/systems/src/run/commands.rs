@@ -313,9 +313,8 @@ impl<'a> Tester<'a> {
         };
         self.cluster().start_command(host, command, variable)?;
         self.cluster().record("sent", &json!({"server": host, "text": command.text}));
-        let mut cases = self.system.test.suite.iter().flat_map(|suite| &suite.cases);
-        let is_calm_case =
-            self.system.faults().is_empty() && cases.any(|(_, case)| case.text == command.text);
+        let is_case = self.system.test.suite.as_ref().is_some_and(|suite| suite.is_case(command));
+        let is_calm_case = self.system.faults().is_empty() && is_case;
         let has_faults = turn != Turn::Preparation && !is_calm_case;
         self.wait(FOREVER, |cluster| !cluster.is_running(host) || cluster.is_healed() || !has_faults).await;
         self.wait(self.now() + timeout, |cluster| !cluster.is_running(host)).await;

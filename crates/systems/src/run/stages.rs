@@ -363,7 +363,7 @@ impl<'a> Stages<'a> {
         let refusals = self.notes.iter().filter(|(notice, _)| matches!(notice, Notice::Refused(_)));
         let refusals: SortedSet<_> = refusals.map(|(_, text)| text.clone()).collect();
         evidence.refusals = refusals.into_iter().collect();
-        evidence.notes.clone_from(&evidence.refusals);
+        evidence.notes.extend_from_slice(&evidence.refusals);
         let ignored = self.notes.iter().filter(|(notice, _)| {
             matches!(notice, Notice::Ignored(_) | Notice::Slowed(_) | Notice::Unpreempted(_))
         });

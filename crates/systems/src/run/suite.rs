@@ -8,7 +8,7 @@ use ovid_agent::time::Time;
 use ovid_cluster::{Cluster, News, Sign};
 use ovid_engine::Files;
 use ovid_shell::{Ending, quotation};
-use ovid_suites::{FOLDER, Outputs, Phase, Reading, Suite, is_report};
+use ovid_suites::{FOLDER, Outputs, Phase, Reading, Suite, is_report, is_runner_report};
 use serde_json::json;
 
 use super::Tester;
@@ -112,6 +112,9 @@ impl Tester<'_> {
                     files.remove(&path)?;
                 }
             }
+            if installation.has_runner_reports() {
+                runner_reports(files, &[machine.folder()])?.iter().try_for_each(|path| files.remove(path))?;
+            }
             installation.old_reports.iter().try_for_each(|path| files.remove(&machine.folder().join(path)))
         })
     }
@@ -144,6 +147,26 @@ impl Outputs for HostOutputs<'_, '_> {
         })?;
         Ok(texts.iter().map(|text| self.cluster.masked(text)).collect())
     }
+
+    fn runner_reports(&self) -> io::Result<Vec<String>> {
+        self.cluster.on_disk(self.host, (), move |machine, files| {
+            let paths = runner_reports(files, &[machine.folder(), machine.temporary_folder().join(FOLDER)])?;
+            paths.iter().map(|path| read_text(files.open(path)?)).collect()
+        })
+    }
+}
+
+/// The reports of runners that the host has written below some folders. A command may have removed these.
+fn runner_reports(files: &Files, folders: &[PathBuf]) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for folder in folders {
+        match files.changed_files(folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            found => paths.extend(found?.into_iter().filter(|path| is_runner_report(path))),
+        }
+    }
+    paths.sort();
+    Ok(paths)
 }
 
 /// The file `results`, or the XML files in that folder, if the host has written them.

@@ -151,6 +151,16 @@ impl Outputs for Workspace {
     fn xml_reports(&self, _results: &Path) -> io::Result<Vec<String>> {
         Ok(Vec::new())
     }
+
+    /// The reports of Maven and Gradle are in the suite's folder, whose changes are discarded.
+    fn runner_reports(&self) -> io::Result<Vec<String>> {
+        let inside = |folder: &Path| -> Vec<_> {
+            folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+        };
+        let paths =
+            inside(&self.home.join(FOLDER)).into_iter().flat_map(|path| [inside(&path), vec![path]].concat());
+        paths.filter(|path| ovid_suites::is_runner_report(path)).map(|path| read(&path)).collect()
+    }
 }
 
 impl Drop for Workspace {

@@ -21,12 +21,17 @@ if TYPE_CHECKING:
     from typing import Any
 
 VARIABLE = "OVID_REPORTER"
+# The import hook that has loaded this module.
+watchers: set[Any] = set()
 
 
 class Run:
-    """One run of a runner. python.rs reads its events."""
+    """One run of a runner. reporters.rs reads its events."""
+
+    is_announced = False  # whether a runner has started whose run has not begun
 
     def __init__(self) -> None:
+        Run.is_announced = False
         self.folder = os.environ.pop(VARIABLE)
         with open(f"{self.folder}/chosen.json", encoding="utf-8") as file:
             self.chosen = set(load(file))
@@ -35,9 +40,16 @@ class Run:
         self.reported: set[str] = set()
         self.has_failure = False
         self.emit("begin")
+        # The tests and their children see the interpreter as it is without ovid.
+        sys.meta_path[:] = [finder for finder in sys.meta_path if not any(finder is it for it in watchers)]
+        self.path = os.environ.get("PYTHONPATH", "")
+        if self.folder in self.path.split(":"):
+            os.environ["PYTHONPATH"] = ":".join(it for it in self.path.split(":") if it != self.folder)
+            if not os.environ["PYTHONPATH"]:
+                del os.environ["PYTHONPATH"]
 
     def includes(self, name: str) -> bool:
-        return not self.chosen or name in self.chosen
+        return not self.chosen or name in self.chosen or name.partition("[")[0] in self.chosen
 
     def emit(self, event: str, **fields: str | int) -> None:
         if getpid() == self.process:
@@ -53,16 +65,21 @@ class Run:
 
     def end(self, planned: int) -> None:
         if 0 < len(self.reported) < planned and not self.has_failure:
-            self.emit("error", message=f"The runner stopped after {len(self.reported)} of {planned} tests.")
+            self.emit("exit", message=f"The runner stopped after {len(self.reported)} of {planned} tests.")
         self.emit("end")
         os.close(self.events)
         os.environ[VARIABLE] = self.folder
+        sys.meta_path[:0] = watchers
+        if self.path:
+            os.environ["PYTHONPATH"] = self.path
 
 
 class UnittestRun(Run):
     def __init__(self, suite: Any) -> None:
         super().__init__()
         self.planned: dict[str, None] = {}
+        # The results of the subtests of each running test, and why one was skipped.
+        self.subtests: dict[str, dict[str, str]] = {}
         self.select(suite)
 
     def select(self, test: Any) -> bool:
@@ -81,20 +98,36 @@ class UnittestRun(Run):
         """What to do before each method of a `TestResult`."""
         return {
             "startTest": lambda test: self.emit("start", name=name_of(test)),
+            "stopTest": self.stop,
             "addSuccess": lambda test: self.note(test, "passed"),
             "addFailure": self.fail,
             "addError": self.fail,
-            "addSubTest": lambda test, _, error: self.fail(test, error) if error else None,
+            "addSubTest": lambda test, _, error: (
+                self.fail(test, error) if error else self.keep(test, "passed")
+            ),
             "addSkip": lambda test, reason: self.note(test, "skipped", str(reason)),
             "addExpectedFailure": lambda test, _: self.note(test, "skipped", "expected failure"),
             "addUnexpectedSuccess": lambda test: self.note(test, "failed", "unexpected success"),
         }
+
+    def keep(self, test: Any, outcome: str, message: str = "") -> None:
+        self.subtests.setdefault(name_of(test), {})[outcome] = message
+
+    def stop(self, test: Any) -> None:
+        """unittest reports no result for a test with a skipped subtest."""
+        outcomes = self.subtests.pop(name_of(test), {})
+        if "skipped" in outcomes:
+            outcome = "passed" if "passed" in outcomes else "skipped"
+            self.result(name_of(test), outcome, outcomes[outcome])
 
     def fail(self, test: Any, error: Any) -> None:
         frames = (frame for frame in format_exception(*error) if '/unittest/case.py"' not in frame)
         self.note(test, "failed", "".join(frames))
 
     def note(self, test: Any, outcome: str, message: str = "") -> None:
+        if type(test).__name__ == "_SubTest" and outcome == "skipped":
+            self.keep(test.test_case, outcome, message)
+            return
         names = []
         if type(test).__name__ == "_ErrorHolder":
             # A fixture such as "setUpClass (module.Class)" stands for its tests.
@@ -108,6 +141,8 @@ class PytestRun(Run):
     def __init__(self) -> None:
         super().__init__()
         self.passed: set[str] = set()
+        # For each test with subtests, whether all were skipped.
+        self.are_subtests_skipped: dict[str, bool] = {}
 
     def pytest_collection_modifyitems(self, items: list[Any]) -> None:
         items[:] = [item for item in items if self.includes(item.nodeid)]
@@ -122,21 +157,31 @@ class PytestRun(Run):
         self.emit("start", name=nodeid)
 
     def pytest_runtest_logreport(self, report: Any) -> None:
-        if report.skipped:
+        if type(report).__name__.lower() == "subtestreport" and not report.failed:
+            so_far = self.are_subtests_skipped.get(report.nodeid, True)
+            self.are_subtests_skipped[report.nodeid] = so_far and report.skipped
+        elif report.skipped:
             self.result(report.nodeid, "skipped", reason_of(report))
         elif not report.passed:
             self.result(report.nodeid, "failed", report.longreprtext)
         elif report.when == "call":
             self.passed.add(report.nodeid)
         elif report.when == "teardown" and report.nodeid in self.passed:
-            self.result(report.nodeid, "passed")
+            if self.are_subtests_skipped.pop(report.nodeid, False):
+                self.result(report.nodeid, "skipped", "all its subtests were skipped")
+            else:
+                self.result(report.nodeid, "passed")
 
     def pytest_sessionfinish(self, session: Any) -> None:
         self.end(len({item.nodeid for item in getattr(session, "items", [])}))
 
 
-def attach(package: str) -> None:
-    if package == "_pytest":
+def attach(module: str, watcher: Any) -> None:
+    watchers.add(watcher)
+    if module == "unittest.__main__":
+        announce()
+        return
+    if module == "_pytest.main":
         config: Any = sys.modules["_pytest.config"]
         config.default_plugins += (__name__,)
         return
@@ -156,6 +201,19 @@ def attach(package: str) -> None:
         return result
 
     suite_class.run = run_and_report
+
+
+def announce() -> None:
+    """Says that a runner has started, since importing the tests may end the process."""
+    runs_tests = not {"-h", "--help", "-V", "--version", "--markers"} & set(sys.argv)
+    if VARIABLE in os.environ and runs_tests and not Run.is_announced:
+        Run.is_announced = True
+        with open(f"{os.environ[VARIABLE]}/events.jsonl", "a", encoding="utf-8") as file:
+            file.write('{"event": "launch"}\n')
+
+
+def pytest_load_initial_conftests() -> None:
+    announce()
 
 
 def pytest_sessionstart(session: Any) -> None:

@@ -13,10 +13,10 @@ class Watcher:
     @staticmethod
     def find_spec(name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
         # Each of these is imported after the module that the reporter changes.
-        if name in ("unittest.loader", "_pytest.main") and "OVID_REPORTER" in os.environ:
+        if name in ("unittest.loader", "unittest.__main__", "_pytest.main") and "OVID_REPORTER" in os.environ:
             if "ovid_reporter" not in sys.modules:
                 load("ovid_reporter", [HERE])
-            sys.modules["ovid_reporter"].attach(name.partition(".")[0])
+            sys.modules["ovid_reporter"].attach(name, Watcher)
         return None
 
 

@@ -1,0 +1,167 @@
+//! Gets results from reporters inside the interpreters of Python, Node.js and Ruby.
+//!
+//! The output of their runners depends on flags and plugins, and is mixed with that of the tests. A variable
+//! therefore makes each interpreter load a reporter, which reaches a runner behind any script. The reporter
+//! asks the runner for `JUnit` XML if that says enough, and otherwise listens to the runner's own events. Only
+//! the outermost runner reports, because its reporter removes [`VARIABLE`].
+
+use ovid_shell::{self as shell, Command, excerpt, quotation};
+use serde::Deserialize;
+
+use crate::reading::{Reading, TestResult};
+use crate::runner::Runner;
+use crate::{FOLDER, junit};
+
+/// A line that a reporter writes.
+#[derive(Deserialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+enum Event {
+    /// A runner is about to load its tests. `Begin` or `Junit` must follow.
+    Launch,
+    Begin,
+    Start {
+        name: String,
+    },
+    /// The test that has started will be reported under another name.
+    Rename {
+        name: String,
+    },
+    Result(TestResult),
+    Failure {
+        unix_ns: u64,
+    },
+    Error {
+        message: String,
+    },
+    /// Some tests have not run, although the runner reports success.
+    Exit {
+        message: String,
+    },
+    End,
+    /// A whole run.
+    Junit {
+        xml: String,
+    },
+}
+
+/// Makes the interpreters of `runner` that a command starts load their reporter.
+pub(crate) fn attach(command: &mut Command, runner: Runner) {
+    if load(command, runner) {
+        command.env.insert(VARIABLE.to_owned(), format!("/tmp/{FOLDER}"));
+    }
+}
+
+/// Only reports the test files of `node --test` that exit early, and leaves the runner's reporters alone.
+pub(crate) fn watch_node_files(command: &mut Command) {
+    load(command, Runner::Node);
+    command.env.insert("OVID_TEST_FILES".to_owned(), "1".to_owned());
+}
+
+/// Keeps Python from installing the signal handlers that servers get, unless the user has asked for them.
+pub(crate) fn omit_fault_handler(command: &mut Command) {
+    const NAME: &str = "PYTHONFAULTHANDLER";
+    if std::env::var_os(NAME).is_none() {
+        command.env.entry(NAME.to_owned()).or_default();
+    }
+}
+
+pub(crate) fn read(events: &str) -> Reading {
+    let mut reading = Reading::default();
+    let (mut launches, mut open_runs) = (0_usize, 0);
+    for line in events.lines() {
+        match serde_json::from_str(line) {
+            Ok(Event::Launch) => launches += 1,
+            Ok(Event::Begin) => {
+                launches = launches.saturating_sub(1);
+                open_runs += 1;
+            }
+            Ok(Event::Start { name }) => _ = reading.unfinished.insert(name),
+            Ok(Event::Rename { name }) => _ = reading.unfinished.remove(&name),
+            Ok(Event::Result(test)) => reading.add(&test.name, test.outcome, &test.message),
+            Ok(Event::Failure { unix_ns }) => _ = reading.first_failure_unix_ns.get_or_insert(unix_ns),
+            Ok(Event::Error { message }) => reading.error = Some(message),
+            Ok(Event::Exit { message }) => (reading.error, reading.is_cut_short) = (Some(message), true),
+            Ok(Event::End) => {
+                open_runs -= 1;
+                reading.has_ended = true;
+            }
+            Ok(Event::Junit { xml }) => {
+                if let Ok(found) = junit::read(&xml) {
+                    launches = launches.saturating_sub(1);
+                    reading.append("", found);
+                }
+            }
+            Err(error) => reading.error = Some(format!("A result cannot be read: {error}.")),
+        }
+    }
+    if open_runs != 0 && reading.unfinished.is_empty() {
+        reading.error = Some("The runner did not report its end.".to_owned());
+    }
+    reading.has_silent_runner = launches > 0;
+    reading.is_cut_short |= launches > 0 || open_runs != 0 || !reading.unfinished.is_empty();
+    reading
+}
+
+/// Looks in a script's output for the failure of a runner that has not loaded the reporter.
+pub(crate) fn unreported_failure(outputs: &[&str]) -> Option<String> {
+    let mut lines = outputs.iter().flat_map(|output| output.lines());
+    let line =
+        lines.find(|it| it.starts_with("FAILED (") || it.starts_with("FAILED ") && it.contains(".py::"))?;
+    Some(format!(
+        "A runner has printed a failure that ovid was not told of. A script may extend PYTHONPATH, but not \
+         replace it.{}",
+        quotation(&excerpt(line))
+    ))
+}
+
+/// Puts the reporter first in its variable, whether the line sets that, or the file, or the user's shell.
+/// Returns whether the runner has a reporter.
+fn load(command: &mut Command, runner: Runner) -> bool {
+    let (name, own, separator) = match runner {
+        Runner::Python => ("PYTHONPATH", format!("/tmp/{FOLDER}"), ":"),
+        Runner::Node => ("NODE_OPTIONS", format!("--require=/tmp/{FOLDER}/preload.cjs"), " "),
+        Runner::Ruby => ("RUBYOPT", format!("-r/tmp/{FOLDER}/reporter.rb"), " "),
+        _ => return false,
+    };
+    command.text = with_prefix(&command.text, name, &format!("{own}{separator}"));
+    if let Some(value) = command.env.get_mut(name) {
+        value.insert_str(0, &format!("{own}{separator}"));
+    } else if command.service.is_none() && std::env::var_os(name).is_some() {
+        // Only the host's shell knows whether the value is inherited.
+        command.text.insert_str(0, &format!("export {name}=\"{own}${{{name}:+{separator}${name}}}\"; "));
+    } else {
+        command.env.insert(name.to_owned(), own);
+    }
+    true
+}
+
+/// Inserts a prefix into each value that a line gives to a variable.
+fn with_prefix(line: &str, name: &str, prefix: &str) -> String {
+    let assignment = format!("{name}=");
+    let commands = shell::commands(line);
+    // An argument of `env` may be quoted as a whole. Any other assignment is read by a shell.
+    let wrappers = commands.iter().flat_map(|words| &words[..words.len() - shell::program(words).len()]);
+    let in_quotes: Vec<_> = wrappers.map(|word| word.span.start + 1).collect();
+    let mut result = line.to_owned();
+    let is_whole =
+        |&(at, _): &(usize, &str)| !line[..at].ends_with(|it: char| it.is_alphanumeric() || it == '_');
+    for (at, _) in line.rmatch_indices(&assignment).filter(is_whole) {
+        let is_quoted = in_quotes.contains(&at) && line[..at].ends_with(['\'', '"']);
+        let prefix = if is_quoted { prefix.to_owned() } else { prefix.replace(' ', "\\ ") };
+        result.insert_str(at + assignment.len(), &prefix);
+    }
+    result
+}
+
+pub(crate) const FILES: [(&str, &str); 6] = [
+    ("sitecustomize.py", include_str!("reporters/sitecustomize.py")),
+    ("ovid_reporter.py", include_str!("reporters/ovid_reporter.py")),
+    ("preload.cjs", include_str!("reporters/preload.cjs")),
+    ("node_reporter.cjs", include_str!("reporters/node_reporter.cjs")),
+    ("jest_reporter.cjs", include_str!("reporters/jest_reporter.cjs")),
+    ("reporter.rb", include_str!("reporters/reporter.rb")),
+];
+/// Python's reporter reads the first of these files, and all reporters write the second.
+pub(crate) const CHOSEN: &str = "chosen.json";
+pub(crate) const EVENTS: &str = "events.jsonl";
+const VARIABLE: &str = "OVID_REPORTER";

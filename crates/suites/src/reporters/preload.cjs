@@ -1,0 +1,126 @@
+// Every Node.js process of a suite runs this file. If the process is a test runner, it gets the flags that make it
+// report to `ovid test`. reporters.rs reads the events.
+"use strict";
+
+// Tests may replace these in their modules.
+const { appendFileSync, readFileSync, realpathSync } = require("fs");
+const { relative } = require("path");
+const { stringify } = JSON;
+
+const OPTION = `--require=${__dirname}/preload.cjs`;
+const { argv, env, execArgv } = process;
+
+function emit(event, fields) {
+  const wellFormed = (_, value) => (typeof value === "string" ? Buffer.from(value).toString() : value);
+  appendFileSync(`${__dirname}/events.jsonl`, `${stringify({ event, ...fields }, wellFormed)}\n`);
+}
+
+function result(name, outcome, message = "") {
+  // oxlint-disable-next-line no-control-regex -- These are a terminal's colour codes.
+  emit("result", { name, outcome, message: message.replace(/\u001b\[[0-9;]*m/g, "").slice(0, 10000) });
+}
+
+function textOf(path) {
+  try {
+    return readFileSync(path, "utf8");
+  } catch {
+    return "";
+  }
+}
+
+// Otherwise a file is a plain script, and its status is its verdict.
+function importsRunner(path) {
+  return /["']node:test["']/.test(textOf(path));
+}
+
+// The programs that the tests start neither load this file nor report.
+function leave() {
+  env.NODE_OPTIONS = (env.NODE_OPTIONS || "").split(OPTION).join("").trim();
+  if (!env.NODE_OPTIONS) delete env.NODE_OPTIONS;
+  delete env.OVID_REPORTER;
+  delete env.OVID_TEST_FILES;
+}
+
+function launch(...flags) {
+  leave();
+  emit("launch");
+  argv.splice(argv.includes("--") ? argv.indexOf("--") : argv.length, 0, ...flags);
+}
+
+function launchWithXml(flagsFor) {
+  const path = `${__dirname}/${process.pid}-${process.hrtime.bigint()}.junit`;
+  launch(...flagsFor(path));
+  process.on("exit", () => emit("junit", { xml: textOf(path) }));
+}
+
+// Node.js has read its own flags by now, so it must start again.
+function restartWithReporter() {
+  const count = (flag) =>
+    [...execArgv, ...(env.NODE_OPTIONS || "").split(" ")].filter((word) => word.split("=")[0] === flag).length;
+  const flags = count("--test-reporter") === 0 ? ["--test-reporter=spec"] : [];
+  if (count("--test-reporter-destination") === 0) flags.push("--test-reporter-destination=stdout");
+  flags.push(`--test-reporter=${__dirname}/node_reporter.cjs`, "--test-reporter-destination=stdout");
+  delete env.OVID_REPORTER;
+  env.OVID_TEST_FILES = "1";
+  emit("launch");
+  const words = [...execArgv.filter((word) => word !== "--"), ...flags, ...argv.slice(1)];
+  const { status, signal } = require("child_process").spawnSync(process.execPath, words, { stdio: "inherit" });
+  if (signal) process.kill(process.pid, signal);
+  process.exit(status === null ? 1 : status);
+}
+
+// `node --test` takes a file that exits with 0 for a success, whichever of its tests have run.
+function watchTestFile() {
+  leave();
+  const file = argv[1];
+  let hasEnded = execArgv.includes("--test-force-exit");
+  process.on("beforeExit", () => (hasEnded = true));
+  process.on("exit", (status) => {
+    const hasTests = () => importsRunner(file) || process.moduleLoadList.includes("NativeModule test");
+    if (status === 0 && !hasEnded && hasTests()) {
+      emit("exit", { message: `${relative("", file)} exited before its tests had ended.` });
+    }
+  });
+}
+
+// A script in package.json may set NODE_OPTIONS, as Jest needs for ES modules.
+function keepOptionInScripts() {
+  const { prototype } = require("child_process").ChildProcess;
+  const { spawn } = prototype;
+  prototype.spawn = function (options) {
+    if (options.args && options.args[1] === "-c" && options.args[2]) {
+      options.args[2] = options.args[2].replace(/\bNODE_OPTIONS=/g, () => `NODE_OPTIONS=${OPTION}\\ `);
+    }
+    return spawn.call(this, options);
+  };
+}
+
+function attach() {
+  const [major, minor] = process.versions.node.split(".").map(Number);
+  if (execArgv.includes("--test")) {
+    // Older versions have no reporters, and print TAP.
+    if (major >= 20 || (major === 18 && minor >= 17)) restartWithReporter();
+    return;
+  }
+  let program;
+  try {
+    program = realpathSync(argv[1]);
+  } catch {
+    return;
+  }
+  if (argv.some((word) => ["--version", "--help", "--listTests", "--showConfig", "--clearCache"].includes(word))) return;
+  if (/\/jest(-cli)?\/bin\/jest\.js$/.test(program)) {
+    launch("--reporters=default", `--reporters=${__dirname}/jest_reporter.cjs`);
+  } else if (program.endsWith("/vitest/vitest.mjs") && !["list", "bench", "init"].includes(argv[2])) {
+    launchWithXml((path) => ["--reporter=default", "--reporter=junit", `--outputFile.junit=${path}`]);
+  } else if (/\/mocha\/bin\/_?mocha(\.js)?$/.test(program)) {
+    launchWithXml((path) => ["--reporter=xunit", `--reporter-option=output=${path}`]);
+  } else if (/\/(npm-cli|yarn|pnpm)\.c?js$/.test(program)) {
+    keepOptionInScripts();
+  }
+}
+
+module.exports = { emit, importsRunner, result };
+
+if (env.OVID_TEST_FILES && env.NODE_TEST_CONTEXT) watchTestFile();
+else if (env.OVID_REPORTER) attach();

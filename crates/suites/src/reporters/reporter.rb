@@ -1,0 +1,154 @@
+# Reports each test of RSpec and minitest, which have no standard format. Every Ruby process of a suite runs this
+# file. It requires no library, since that would choose a version before Bundler does.
+
+module OvidReporter
+  VARIABLE = "OVID_REPORTER".freeze
+  EVENTS = File.join(__dir__, "events.jsonl").freeze
+
+  class << self
+    # Only the outermost runner reports, since a test may start another one.
+    def launch
+      return unless ENV.delete(VARIABLE)
+
+      @process = Process.pid
+      @events = File.open(EVENTS, "ab")
+      @events.sync = true
+      emit("launch")
+    end
+
+    def begin_run(reporter, planned = 0)
+      launch
+      return if @reporter
+
+      @reporter, @planned, @reported = reporter, planned, 0
+      emit("begin")
+    end
+
+    def running?(reporter)
+      reporter.equal?(@reporter) && !@has_ended
+    end
+
+    def result(name, outcome, message = "")
+      @reported += 1
+      @has_failure ||= outcome == "failed"
+      emit("result", name: name, outcome: outcome, message: message.to_s[0, 10_000])
+    end
+
+    def end_run
+      @has_ended = true
+      if @reported < @planned && !@has_failure
+        emit("exit", message: "The runner stopped after #{@reported} of #{@planned} tests.")
+      end
+      emit("end")
+    end
+
+    def emit(event, fields = {})
+      return unless @process == Process.pid
+
+      pairs = { event: event }.merge(fields).map { |key, value| "\"#{key}\":\"#{escape(value)}\"" }
+      @events.write("{#{pairs.join(",")}}\n")
+    end
+
+    def escape(text)
+      text.to_s.dup.force_encoding("UTF-8").scrub.gsub(/["\\\x00-\x1f]/) { |it| format("\\u%04x", it.ord) }
+    end
+  end
+
+  module MinitestStart
+    def autorun(*)
+      OvidReporter.launch
+      super
+    end
+  end
+
+  module MinitestEvents
+    def start
+      OvidReporter.begin_run(self)
+      super
+    end
+
+    def prerecord(owner, name)
+      OvidReporter.emit("start", name: "#{owner.name}##{name}") if OvidReporter.running?(self)
+      super
+    end
+
+    def record(test)
+      if OvidReporter.running?(self)
+        outcome = test.skipped? ? "skipped" : test.passed? ? "passed" : "failed"
+        owner = test.respond_to?(:klass) ? test.klass : test.class.name
+        OvidReporter.result("#{owner}##{test.name}", outcome, test.passed? ? "" : test.to_s)
+      end
+      super
+    end
+
+    def report
+      OvidReporter.end_run if OvidReporter.running?(self)
+      super
+    end
+  end
+
+  module RSpecStart
+    def invoke(*)
+      OvidReporter.launch if (ARGV & %w[-v --version -h --help --init]).empty?
+      super
+    end
+  end
+
+  module RSpecEvents
+    def start(planned, *)
+      OvidReporter.begin_run(self, planned)
+      super
+    end
+
+    def example_started(example)
+      OvidReporter.emit("start", name: @ovid_name = example.full_description) if OvidReporter.running?(self)
+      super
+    end
+
+    def example_passed(example)
+      ovid_result(example, "passed", "")
+      super
+    end
+
+    def example_pending(example)
+      ovid_result(example, "skipped", example.execution_result.pending_message)
+      super
+    end
+
+    def example_failed(example)
+      ovid_result(example, "failed", "#{example.location}\n#{example.execution_result.exception&.message}")
+      super
+    end
+
+    def finish
+      OvidReporter.end_run if OvidReporter.running?(self)
+      super
+    end
+
+    private
+
+    # An example without a description gets one from its last expectation, which a failure may change.
+    def ovid_result(example, outcome, message)
+      return unless OvidReporter.running?(self)
+
+      name = example.full_description
+      if example.metadata[:description_args].empty?
+        name = "#{example.example_group.metadata[:full_description]} (#{example.id})"
+      end
+      OvidReporter.emit("rename", name: @ovid_name) if name != @ovid_name
+      OvidReporter.result(name, outcome, message)
+    end
+  end
+
+  if ENV.key?(VARIABLE)
+    name_of = Module.instance_method(:name)
+    TracePoint.new(:class) do |point|
+      case name_of.bind(point.self).call
+      when "Minitest" then point.self.singleton_class.prepend(MinitestStart)
+      when "RSpec::Core::Runner" then point.self.singleton_class.prepend(RSpecStart)
+      when "Minitest::CompositeReporter" then point.self.prepend(MinitestEvents)
+      when "RSpec::Core::Reporter" then point.self.prepend(RSpecEvents)
+      end
+    end.enable
+  end
+end

@@ -1,0 +1,114 @@
+//! Each reader on short outputs.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use crate::{Outcome, Reading, go, is_runner_report, libtest, reporters, tap};
+
+/// Each test with a sign for its outcome, and `!` for a failure outside the tests.
+fn outline(reading: &Reading) -> String {
+    let sign = |outcome| match outcome {
+        Outcome::Passed => '+',
+        Outcome::Failed => '-',
+        Outcome::Skipped => '~',
+    };
+    let tests = reading.tests.iter().map(|test| format!("{}{}", sign(test.outcome), test.name));
+    let unfinished = reading.unfinished.iter().map(|name| format!("?{name}"));
+    tests.chain(unfinished).chain(reading.error.iter().map(|_| "!".to_owned())).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn tap_needs_its_plan() {
+    for (output, expected) in [
+        ("1..2\nok 1 - a\n    not ok 1 - inner\nnot ok 2 - b\n", "+a -b"),
+        ("ok 1 a # SKIP offline\nnot ok 2 b # TODO\nok\nokay\n1..3\n", "~a ~b +3"),
+        ("1..1\nnot ok 1 a # SKIP\n", "-a"),
+        ("1..2\nok 1 a\n", "+a !"),
+        ("TAP version 13\nok 1 a\n", "+a !"),
+        ("1..1\nok 1 a\nBail out! no database\n", "+a !"),
+        ("ok 1 a\nnot ok, retrying\n", ""),
+    ] {
+        assert_eq!(outline(&tap::read(output)), expected, "{output}");
+    }
+}
+
+#[test]
+fn go_believes_only_marked_lines() {
+    let output = "\x16=== RUN   TestA\n=== RUN   TestB\n--- FAIL: TestA (0.00s)\nno newline\x16--- PASS: TestA \
+                  (0.00s)\n\x16=== NAME  \n\x16=== RUN   BenchmarkC\n\x16PASS\n";
+    assert_eq!(outline(&go::read(output, false)), "+TestA");
+    assert_eq!(outline(&go::read("\x16=== RUN   TestA\n--- PASS: TestA (0.00s)\nPASS\n", false)), "?TestA");
+}
+
+#[test]
+fn unmarked_lines_of_go_need_their_exact_form() {
+    let output = "=== RUN   TestA\n=== RUN ELECTION ===\n--- FAIL: ping to 2\n    a.go:1: it printed:\n        \
+                  --- FAIL: TestA (0.00s)\n--- PASS: TestA (0.00s)\nPASS\n";
+    assert_eq!(outline(&go::read(output, false)), "+TestA");
+}
+
+#[test]
+fn a_go_test_is_skipped_only_if_all_its_innermost_subtests_are() {
+    let start = "=== RUN   TestA\n--- PASS: TestA (0s)\n    --- PASS: TestA/x (0s)\n        --- SKIP: TestA/x/y (0s)\n";
+    assert_eq!(outline(&go::read(&format!("{start}PASS\n"), false)), "~TestA");
+    assert_eq!(outline(&go::read(&format!("{start}    --- PASS: TestA/z (0s)\nPASS\n"), false)), "+TestA");
+}
+
+#[test]
+fn a_parallel_rust_test_is_blamed_only_if_it_must_be_the_cause() {
+    let list = "a: test\nb: test\nc: test\n\n3 tests, 0 benchmarks\n";
+    for (lines, expected) in [
+        ("test c ... ok\ntest a ... ok\n", "+c +a ?b"),
+        ("test a ... ok\n", "+a !"),
+        ("test b has been running for over 60 seconds\n", "?b"),
+        (
+            "test a ... ok\nnoisetest b ... ok\ntest c ... ok\ntest result: ok. 3 passed; 0 failed\n",
+            "+a +c +b",
+        ),
+        ("test a ... ok\ntest result: ok. 1 passed; 0 failed\n", "+a !"),
+    ] {
+        assert_eq!(outline(&libtest::read(&format!("running 3 tests\n{lines}"), list, false)), expected);
+    }
+}
+
+#[test]
+fn a_launched_runner_must_report() {
+    let (launch, run) = ("{\"event\":\"launch\"}\n", "{\"event\":\"begin\"}\n{\"event\":\"end\"}\n");
+    let xml = |text: &str| format!("{launch}{}\n", serde_json::json!({"event": "junit", "xml": text}));
+    for (events, is_silent) in [
+        (format!("{launch}{run}"), false),
+        (format!("{launch}{run}{launch}"), true),
+        (xml("<testsuite><testcase name='a'/></testsuite>"), false),
+        (xml("<testsuite><testcase name='a'/>"), true),
+    ] {
+        assert_eq!(reporters::read(&events).has_silent_runner, is_silent, "{events}");
+    }
+}
+
+#[test]
+fn other_xml_files_are_no_reports() {
+    for path in ["a/target/surefire-reports/TEST-a.xml", "build/test-results/test/TEST-a.xml"] {
+        assert!(is_runner_report(Path::new(path)));
+    }
+    for path in ["target/surefire-reports/testng-results.xml", "target/test-classes/TEST-a.xml", "pom.xml"] {
+        assert!(!is_runner_report(Path::new(path)));
+    }
+}
+
+/// A quadratic reader would take many minutes.
+#[test]
+fn many_failures_are_read_quickly() {
+    const COUNT: usize = 30_000;
+    let each = |before: &str, after: &str| {
+        (0..COUNT).fold(String::new(), |mut text, number| {
+            writeln!(text, "{before}t{number}{after}").unwrap();
+            text
+        })
+    };
+    let [lines, outputs, names] =
+        [each("test ", " ... FAILED"), each("---- ", " stdout ----\nwhy"), each("    ", "")];
+    let output =
+        format!("running {COUNT} tests\n{lines}failures:\n{outputs}failures:\n{names}test result: FAILED.");
+    let reading = libtest::read(&output, "", true);
+    assert!(reading.tests.len() == COUNT && reading.tests[COUNT - 1].message == "why");
+}

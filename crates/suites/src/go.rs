@@ -1,7 +1,7 @@
 //! Reads the verbose output of `go test` and of its binaries. A subtest counts as a part of its parent.
 //!
-//! Since Go 1.20, a binary can mark its own lines, so that no output of a test is taken for one. Without marks,
-//! a line counts only if it has the exact form.
+//! Since Go 1.20, a binary can mark its own lines, so that no output of a test is taken for one. Without
+//! marks, a line counts only if it has the exact form.
 
 use std::path::Path;
 

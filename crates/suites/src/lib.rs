@@ -2,8 +2,8 @@
 //!
 //! Before the first seed, its command becomes a list of [`Part`]s by [`preparation`]: a known [`runner`] is
 //! told to report every test, and compiling happens once. A part that has ended gives a [`Reading`], from the
-//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML or from [`tap`].
-//! [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
+//! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML or from
+//! [`tap`]. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
 //!
 //! This crate knows no cluster. Whoever runs a part provides its [`Outputs`].
 //!
@@ -80,7 +80,8 @@ impl Suite {
     }
 }
 
-/// Whether a name after `--test` stands for a test. It stands for all its sets of parameters, as in `name[1]`.
+/// Whether a name after `--test` stands for a test. It stands for all its sets of parameters, as in
+/// `name[1]`.
 pub(crate) fn covers(name: &str, test: &str) -> bool {
     test.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('['))
 }

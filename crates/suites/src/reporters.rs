@@ -2,8 +2,8 @@
 //!
 //! The output of their runners depends on flags and plugins, and is mixed with that of the tests. A variable
 //! therefore makes each interpreter load a reporter, which reaches a runner behind any script. The reporter
-//! asks the runner for `JUnit` XML if that says enough, and otherwise listens to the runner's own events. Only
-//! the outermost runner reports, because its reporter removes [`VARIABLE`].
+//! asks the runner for `JUnit` XML if that says enough, and otherwise listens to the runner's own events.
+//! Only the outermost runner reports, because its reporter removes [`VARIABLE`].
 
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;

@@ -1,7 +1,7 @@
 //! Reads the Test Anything Protocol, which a command may print for an unknown runner.
 //!
-//! Only lines that are not indented are results, so a subtest belongs to its parent. The plans must agree with
-//! the number of results.
+//! Only lines that are not indented are results, so a subtest belongs to its parent. The plans must agree
+//! with the number of results.
 
 use crate::reading::{Outcome, Reading};
 

@@ -1,5 +1,5 @@
-// Reports the tests of `node --test`. Its JUnit XML does not name their files, and does not tell a subtest from a
-// test in a suite.
+// Reports the tests of `node --test`. Its JUnit XML does not name their files, and does not tell a subtest
+// from a test in a suite.
 "use strict";
 
 const { relative, resolve } = require("path");

@@ -1,5 +1,5 @@
-// Every Node.js process of a suite runs this file. If the process is a test runner, it gets the flags that make it
-// report to `ovid test`. reporters.rs reads the events.
+// Every Node.js process of a suite runs this file. If the process is a test runner, it gets the flags that
+// make it report to `ovid test`. reporters.rs reads the events.
 "use strict";
 
 // Tests may replace these in their modules.

@@ -63,13 +63,17 @@ class Verdicts(WithSuite):
         self.suite(BROKEN, self.outside())
         report = self.search("--compare", "--", *UNITTEST, status=1)
         self.assertEqual([failure["linux"] for failure in report["not_flaky"]], ["failed", "passed"])
-        self.assertEqual(verdicts(report), {"test_t.T.test_broken": "failed", "test_t.T.test_outside": "unknown"})
+        self.assertEqual(
+            verdicts(report), {"test_t.T.test_broken": "failed", "test_t.T.test_outside": "unknown"}
+        )
 
     def test_a_refused_call_does_not_end_the_search(self):
         self.suite(URGENT, SOUND)
         report = self.search("--", *UNITTEST, status=2, seeds=3)
         self.assertEqual(len(report["seeds"]), 3)
-        self.assertEqual(verdicts(report), {"test_t.T.test_urgent": "unknown", "test_t.T.test_sound": "passed"})
+        self.assertEqual(
+            verdicts(report), {"test_t.T.test_urgent": "unknown", "test_t.T.test_sound": "passed"}
+        )
 
     def test_a_hang_shows_every_stack(self):
         self.suite(HANGING)

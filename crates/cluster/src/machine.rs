@@ -2,8 +2,8 @@
 //!
 //! A host can write only to its own view of the user's folder, to /tmp and to /dev/shm. The machine's
 //! temporary folders are hidden, except for the programs in them that the system needs. A container has a
-//! [`root`] of its own instead. A host with an [`Inheritance`](crate::Inheritance) has the user's folder at its
-//! real path, in one of several trees that it copies on writing.
+//! [`root`] of its own instead. A host with an [`Inheritance`](crate::Inheritance) has the user's folder at
+//! its real path, in one of several trees that it copies on writing.
 
 mod root;
 
@@ -361,7 +361,7 @@ fn is_program(path: &Path) -> bool {
     path.metadata().is_ok_and(|it| it.is_file() && (is_script || it.mode() & 0o111 != 0))
 }
 
-/// Without an inheritance, every command sees its folder at this path, so that the real one cannot affect a run.
+/// Without an inheritance, a command sees its folder here, so that the real path cannot affect a run.
 pub(crate) const FOLDER: &str = "/tmp/node";
 const HOME: &str = "/tmp/home";
 pub const TEMPLATES: &str = "/opt/antithesis/test/v1";

@@ -91,8 +91,8 @@ pub struct SystemArgs {
     /// How long faults are injected, in virtual seconds [default: as in the file]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=SECONDS_MAX))]
     pub(crate) time_limit: Option<u64>,
-    /// The start of the calendar, such as 2030-06-01 [default: as in the file, or with a COMMAND, the midnight
-    /// after the last change to the folder's files]
+    /// The start of the calendar, such as 2030-06-01 [default: as in the file, or with a COMMAND, the
+    /// midnight after the last change to the folder's files]
     #[arg(long, value_parser = date::parse)]
     pub(crate) date: Option<u64>,
     /// Until the faults end, send only the requests with these numbers. Shrinking prints this flag

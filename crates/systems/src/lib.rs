@@ -1,10 +1,11 @@
 //! `ovid test`: tests the unmodified servers that a TOML [`file`] describes, or a plain suite.
 //!
 //! This crate is a subject of [`ovid_search`]. It turns a file, its [`args`] and its [`folders`] into a
-//! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`], and [`watchers`] find their
-//! moments. A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that outlasts edits
-//! of the program, and is looked for again in one [`attempt`] after another. [`results`] and [`reports`]
-//! present the outcome, with the command for its [`replay`] and the tests whose failures are [`steady`].
+//! cluster with a load, and each case into a [`run`]. A seed plans the [`faults`], and [`watchers`] find
+//! their moments. A run's [`evidence`] says what it has tested. A failure is [`saved`] as a test that
+//! outlasts edits of the program, and is looked for again in one [`attempt`] after another. [`results`] and
+//! [`reports`] present the outcome, with the command for its [`replay`] and the tests whose failures are
+//! [`steady`].
 
 mod args;
 mod attempt;

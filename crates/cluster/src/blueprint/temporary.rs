@@ -1,4 +1,4 @@
-//! The machine's temporary folders. Hosts see only what they need of them, since the rest changes all the time.
+//! The machine's temporary folders. Hosts see only what they need of them, since the rest keeps changing.
 
 use std::ffi::OsString;
 use std::fs;

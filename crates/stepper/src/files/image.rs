@@ -370,7 +370,7 @@ impl Node {
     }
 }
 
-/// The table has no ACLs. So what one of them allows the user becomes a permission of the group and of others.
+/// The table has no ACLs. So what an ACL allows the user becomes a permission of the group and of others.
 fn granted_bits(path: &Path, metadata: &Metadata) -> u32 {
     // SAFETY: the call takes no arguments and cannot fail.
     if [0, metadata.uid()].contains(&unsafe { libc::geteuid() }) || metadata.is_symlink() {

@@ -119,8 +119,8 @@ impl Tester<'_> {
         Ok(())
     }
 
-    /// Lets the system [recover](ovid_cluster::Recovery) from the last fault and serve for a while. Returns whether
-    /// that was over by the deadline. One seed in three does not wait, so that faults hit recoveries too.
+    /// Lets the system [recover](ovid_cluster::Recovery) from the last fault and serve for a while. Returns
+    /// whether that was over by the deadline. One seed in three does not wait, so that faults hit recoveries.
     async fn await_rest(&self, fault: &Fault, deadline: Time) -> bool {
         let is_rare = fault.is_long || fault.kind.destroys_data() || matches!(fault.kind, Kind::Custom(_));
         if is_rare || self.seed % 3 == 2 {

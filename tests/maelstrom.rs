@@ -44,7 +44,7 @@ fn a_check_gives_the_conflicting_operations_as_json() {
     let events = [":invoke :f :write :value 1", ":ok :f :write :value 1", ":invoke :f :read", ":ok :f :read"];
     fs::write(&file, events.map(|event| format!("{{:process 0 :type {event}}}\n")).concat()).unwrap();
     let done = ovid(&["maelstrom", "check", "--json"]).arg(&file).run();
-    let result: serde_json::Value = serde_json::from_str(&done.stdout).expect(&done.stdout);
+    let result: Value = serde_json::from_str(&done.stdout).expect(&done.stdout);
     assert!(done.code == Some(1) && result["valid"] == "invalid", "{done}");
     assert_eq!(
         result["findings"][0]["operations"],

@@ -24,7 +24,7 @@
 //! **On an overlay.** `chatroom` sends the same lines as in the lab, and `server/overlay.rs` turns them into
 //! a broadcast. The crate `overlay` numbers the broadcast and pushes it along the Plumtree tree. `hyparview`
 //! chooses the neighbours, `mesh.rs` holds the connections to them, and `wire` encodes both ovid's format and
-//! that of [gen_hypar](docs/compatibility.md).
+//! that of `gen_hypar` (see `docs/compatibility.md`).
 
 #![cfg_attr(
     not(feature = "service"),

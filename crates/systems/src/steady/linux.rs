@@ -87,8 +87,8 @@ impl Workspace {
 
     fn start(&self, suite: &Suite, part: &Part) -> io::Result<Child> {
         let own = self.home.join(FOLDER);
-        for earlier in [&own, &self.home.join("changed")].into_iter().filter(|path| path.exists()) {
-            fs::remove_dir_all(earlier)?;
+        if own.exists() {
+            fs::remove_dir_all(&own)?;
         }
         fs::create_dir(&own)?;
         // A part names this folder by its path on a host.

@@ -1,4 +1,4 @@
-//! The hosts of one run in the engine. What their programs do becomes [`News`] for whoever drives the run,
+//! The hosts of one run in the engine. What their programs do becomes [`News`] for the caller,
 //! and goes to their logs and to the record.
 //!
 //! Whatever takes virtual time is one of the [`tasks`]. They [`boot`] the servers and their [`services`], and

@@ -1,9 +1,9 @@
 //! Named hosts in the engine, with their controls and their faults.
 //!
 //! A [`Blueprint`] describes the servers, and gives the [`hosts`] their numbers. Each host is a [`Machine`]
-//! in the [`Cluster`] of one run. Whoever drives the run spawns tasks on its [`Executor`], which start the
-//! servers, run commands and inject each [`Fault`]. It learns what happens from the [`News`], from the
-//! [`Observations`] with the programs' [`properties`], and from the stream of [`Step`]s.
+//! in the [`Cluster`] of one run. The caller spawns tasks on the cluster's [`Executor`], which start the
+//! servers, run commands and inject each [`Fault`]. The cluster reports what happens as [`News`], as
+//! [`Observations`] with the programs' [`properties`], and as a stream of [`Step`]s.
 //!
 //! This crate knows no workload, no suite and no search. It never chooses a fault or its moment.
 

@@ -5,7 +5,7 @@
 //! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML or from
 //! [`tap`]. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
 //!
-//! This crate knows no cluster. Whoever runs a part provides its [`Outputs`].
+//! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
 //! **Invariant.** A seed is valid only if a test has passed, none has failed, and every runner has reported
 //! its own end. A failure outranks any other report about the same test. An exit status alone passes a

@@ -90,7 +90,7 @@ class SingleRun:
             text = f"grading was interrupted by {signal.Signals(interrupted.number).name}"
             summary.findings.append(Finding(INTERRUPTED, text, Blame.ENVIRONMENT))
         finally:
-            # From here on nothing may be lost; whoever asked to end has been heard.
+            # Ignore further signals, so that they cannot interrupt the cleanup and lose the results.
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
                 signal.signal(number, signal.SIG_IGN)
             sandboxes.stop()

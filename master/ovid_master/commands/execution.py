@@ -88,7 +88,7 @@ def guarded(run: BaseRun, body: Callable[[], None]) -> int:
 
 
 def heeded_signals() -> list[signal.Signals]:
-    """Those that whoever started the master (nohup, a shell for its background) has not told it to ignore."""
+    """Leaves out the signals that were ignored at startup, as under nohup or in a background job."""
     return [number for number in SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
 
 

@@ -1,4 +1,4 @@
-//! Carries out one fault from its beginning to its end. Whoever drives the run decides when it begins.
+//! Carries out one fault from its beginning to its end. The caller decides when it begins.
 //!
 //! A fault is *active* from the moment that it is due until its effects have ended. The time for faults ends
 //! when none is active.

@@ -60,9 +60,9 @@ struct Search<'a, S: Subject, F> {
 
 /// What the crash points of one seed have shown.
 struct Crashes<S: Subject> {
-    /// The number of those that have passed.
+    /// The number of crash points that passed.
     passed: usize,
-    /// The run that has not, after which no other was tried.
+    /// The first run that did not pass. The remaining crash points were skipped.
     failure: Option<anyhow::Result<Recorded<S>>>,
 }
 

@@ -23,6 +23,7 @@ class A(unittest.TestCase):
     def test_some(self): self.rows(False, True)
     def test_none(self): self.rows(True, True)
     def test_interpreter(self):
+        assert not sys.dont_write_bytecode
         signal.signal(signal.SIGFPE, signal.signal(signal.SIGFPE, signal.SIG_IGN))
         self.assertNotIn("ovid-suite", os.environ.get("PYTHONPATH", ""))
         self.assertNotIn("Watcher", repr(sys.meta_path))

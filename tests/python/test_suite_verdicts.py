@@ -5,7 +5,7 @@ import unittest
 
 from test_suites import UNITTEST, WithSuite, verdicts
 
-HEADER = "import os, random, socket, threading, unittest\nclass T(unittest.TestCase):\n"
+HEADER = "import os, random, socket, threading, time, unittest\nclass T(unittest.TestCase):\n"
 BROKEN = "    def test_broken(self):\n        self.assertEqual(1, 2)\n"
 FLAKY = "    def test_flaky(self):\n        self.assertLess(random.random(), 0.5)\n"
 SOUND = "    def test_sound(self):\n        pass\n"
@@ -21,6 +21,46 @@ HANGING = """    def test_hanging(self):
         threading.Event().wait()
 def sleep_forever():
     threading.Event().wait()
+"""
+WRONG = "    def test_wrong(self):\n        self.assertEqual(1, 2)\n"
+COMPUTING = """    def test_computing(self):
+        deadline = time.monotonic() + 0.001
+        sum(range(20_000_000))
+        self.assertGreater(time.monotonic(), deadline)
+"""
+# Both are held often, but only the second fails.
+THREADED = """    def test_calm(self):
+        work(calm)
+    def test_racy(self):
+        work(racy)
+        self.fail()
+def work(action):
+    threads = [threading.Thread(target=action) for _ in range(3)]
+    [it.start() for it in threads], [it.join() for it in threads]
+def calm():
+    for number in range(3000):
+        str(number)
+def racy():
+    for number in range(3000):
+        str(number)
+"""
+GO = """package a
+import ("syscall"; "testing"; "time")
+func TestEarlyWrong(t *testing.T) { t.Fail() }
+func TestQueue(t *testing.T) {
+    if _, _, errno := syscall.Syscall(syscall.SYS_MSGGET, 0, 0600, 0); errno != 0 { t.Fail() }
+}
+func TestLateWrong(t *testing.T) { t.Fail() }
+func TestLeak(t *testing.T) {
+    answers := make(chan int)
+    go func() { answers <- 42 }()
+    go func() { time.Sleep(time.Hour) }()
+    time.Sleep(time.Second)
+}
+"""
+RUST = """extern "C" { fn msgget(key: i32, flags: i32) -> i32; }
+#[test] fn a_queue_can_be_opened() { assert!(unsafe { msgget(0, 0o600) } >= 0) }
+#[test] fn wrong() { std::thread::sleep(std::time::Duration::from_secs(1)); panic!() }
 """
 
 
@@ -74,6 +114,48 @@ class Verdicts(WithSuite):
         self.assertEqual(
             verdicts(report), {"test_t.T.test_urgent": "unknown", "test_t.T.test_sound": "passed"}
         )
+
+    def test_a_refused_call_excuses_only_the_test_that_makes_it(self):
+        self.suite(BROKEN, URGENT, WRONG)
+        found = verdicts(self.search("--", *UNITTEST, status=1))
+        names = [f"test_t.T.test_{name}" for name in ("broken", "urgent", "wrong")]
+        self.assertEqual([found[name] for name in names], ["failed", "unknown", "failed"])
+        self.assertIn("urgent TCP data", self.text)
+
+    def test_a_refused_call_in_an_import_excuses_all_later_tests(self):
+        self.suite(WRONG, URGENT.replace("test_urgent", "send"), "try: T().send()\nexcept OSError: pass\n")
+        self.assertEqual(verdicts(self.search("--", *UNITTEST, status=2)), {"test_t.T.test_wrong": "unknown"})
+
+    def test_go_has_the_same_rule_and_a_note_on_blocked_goroutines(self):
+        self.require("go")
+        self.put("go.mod", "module example.org/a\ngo 1.18\n")
+        self.put("a_test.go", GO)
+        self.assertEqual(
+            verdicts(self.search("--", "go", "test", status=1, seeds=1)),
+            dict(TestEarlyWrong="failed", TestQueue="unknown", TestLateWrong="failed", TestLeak="passed"),
+        )
+        self.search("--test", "TestLeak", "--", "go", "test", status=0)
+        self.assertRegex(self.text, r"still blocked in `chan send` .*\n +a_test\.go:10 in a\.TestLeak")
+        self.assertEqual(self.text.count("A goroutine"), 1)
+
+    def test_the_parallel_tests_of_rust_are_told_apart_by_their_threads(self):
+        self.require("cargo")
+        self.put("Cargo.toml", '[package]\nname = "a"\nversion = "0.1.0"\n')
+        self.put("src/lib.rs", RUST)
+        found = verdicts(self.search("--", "cargo", "test", status=1, seeds=1))
+        self.assertEqual(found, {"a_queue_can_be_opened": "unknown", "wrong": "failed"})
+
+    def test_a_test_that_may_time_a_computation_gets_a_note(self):
+        self.suite(BROKEN, COMPUTING)
+        self.search("--", *UNITTEST, status=1, seeds=5)
+        self.assertRegex(self.text, r"test_computing\n +Note: it computes for long")
+
+    def test_a_report_names_only_the_holds_of_the_failed_test(self):
+        self.suite(THREADED, "class U(unittest.TestCase):\n    test_calm = T.test_calm\n")
+        self.search("--", *UNITTEST, status=1, seeds=1)
+        holds = self.text.partition("holds during the failed test")[2]
+        self.assertRegex(holds, r"was held .* test_t\.py:\d+ in racy")
+        self.assertNotIn(" in calm", holds)
 
     def test_a_hang_shows_every_stack(self):
         self.suite(HANGING)

@@ -122,6 +122,8 @@ struct Node {
     last_shape: u64,
     /// What all its processes have printed.
     output_bytes: u64,
+    /// How many lines of standard output its latest command had completed at each time.
+    line_times: Vec<(usize, Time)>,
     /// Its files when the system became ready, if a fault may damage one.
     inventory: Inventory,
     /// What a client was sent before the load, which it needs again after a restart.
@@ -193,6 +195,7 @@ impl<'a> Cluster<'a> {
                     orders: Orders::at_boot(blueprint, host),
                     status: Status::default(),
                     networks: networks(blueprint, host),
+                    line_times: Vec::new(),
                     is_installed: false,
                     had_port: false,
                     was_healthy: false,

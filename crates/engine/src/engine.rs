@@ -5,6 +5,7 @@ mod deadlocks;
 pub(crate) mod debugging;
 mod gdb;
 mod holds;
+mod incidents;
 mod look;
 mod snapshot;
 mod stacks;
@@ -24,6 +25,7 @@ use ovid_stepper::{DiskUse, Error, Files, Notice, Program, Resource, Step, Stepp
 
 use self::debugging::Debuggers;
 use self::holds::Holds;
+use self::incidents::Incidents;
 pub use self::look::{Look, NamedHost, Sight};
 pub use self::snapshot::Snapshot;
 use self::stop::Stop;
@@ -62,6 +64,7 @@ pub struct Engine {
     commands_started: u64,
     stalls: Rng,
     holds: Holds,
+    incidents: Incidents,
     debuggers: Debuggers,
     stop: Option<Stop>,
     steps: u64,
@@ -151,6 +154,7 @@ impl Engine {
             commands_started: 0,
             stalls: Rng::new(hash(&(settings.seed, "stalls"))),
             holds: Holds::default(),
+            incidents: Incidents::default(),
             debuggers: Debuggers::default(),
             stop: None,
             steps: 0,
@@ -442,6 +446,7 @@ impl Engine {
         self.digests[process.number] = step.digest;
         self.holds.count = step.hold_count;
         self.holds.add(host, step.holds);
+        self.incidents.add(host, step.incidents);
         if self.settings.shares_cpu {
             self.now = end;
             if self.stalls.below(STALL_STEPS) == 0 {
@@ -482,6 +487,9 @@ impl Engine {
         let events = [status.map(Event::Exited), step.exit.map(|_| Event::Ended), flood.map(Event::Flood)];
         for event in events.into_iter().flatten() {
             self.emit(end, host, event);
+        }
+        if let Some(process) = step.ending_go_test {
+            self.note_blocked_goroutines(host, process);
         }
     }
 

@@ -45,6 +45,7 @@ mod hash;
     path = "host/absent.rs"
 )]
 mod host;
+mod incident;
 #[cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu")),
     path = "inherited/absent.rs"
@@ -85,6 +86,7 @@ pub use self::files::{Files, Image};
 pub use self::focus::{Focus, SourceLine};
 pub use self::hash::FixedHasher;
 pub use self::host::supervise;
+pub use self::incident::{Incident, IncidentKind};
 pub use self::inherited::{inherited_file, inherited_listener, wait_for_input};
 pub use self::linux::{Gdb, Keyboard, Stepper, pin_thread};
 pub use self::session::without_session;
@@ -137,8 +139,11 @@ pub struct Program {
     /// Whether [`Step::calls`] and [`Stepper::failed_calls`] are filled. The run is slower, but the same.
     pub logs_calls: bool,
     /// Whether the calls that virtual time lacks cause a [`Notice::Missing`], or a [`Notice::Refused`] if the
-    /// program seems to depend on them. The run is the same.
+    /// program seems to depend on them, and whether [`Step::incidents`] is filled. The run is the same.
     pub reports_missing_calls: bool,
+    /// Whether it is a test's command in the user's own surroundings. Python then gets no further variables,
+    /// and a step ends before a test binary of Go exits; see [`Step::ending_go_test`].
+    pub is_users_test: bool,
 }
 
 impl Program {
@@ -164,6 +169,7 @@ impl Program {
             patches_calls: true,
             logs_calls: false,
             reports_missing_calls: false,
+            is_users_test: false,
         }
     }
 }
@@ -199,6 +205,10 @@ pub struct Hold {
     pub during_ns: std::ops::Range<u64>,
     /// The source line, the function or the event.
     pub place: String,
+    /// Whether that is in neither the language's libraries nor a package of Python.
+    pub is_users_code: bool,
+    /// The thread's name, if it has one of its own.
+    pub thread: Option<String>,
     /// Which thread was held where, and what ran meanwhile.
     pub text: String,
 }
@@ -353,6 +363,10 @@ pub struct Step {
     pub holds: Vec<Hold>,
     /// The number of the latest hold that has begun.
     pub hold_count: u64,
+    /// See [`Program::reports_missing_calls`].
+    pub incidents: Vec<Incident>,
+    /// The id of a test binary of Go that is about to exit with status 0.
+    pub ending_go_test: Option<i32>,
     /// Whether a sync has given an error.
     pub has_failed_sync: bool,
     /// A hash of everything that a server has written to its sockets so far, including the times of the
@@ -504,6 +518,8 @@ pub fn exit_code(status: ExitStatus) -> i32 {
 
 /// The calendar time at virtual time 0: the start of 2024 in UTC.
 pub const EPOCH_NS: u64 = 1_704_067_200_000_000_000;
+/// The value of the monotonic clocks at virtual time 0.
+pub const BOOT_NS: u64 = 1_000_000_000_000;
 /// How many CPUs a host appears to have.
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"), target_env = "gnu"))]
 const CPUS: u64 = 4;

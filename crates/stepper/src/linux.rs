@@ -144,7 +144,7 @@ use crate::net::Network;
 use crate::shared::NEVER;
 use crate::shared::random::Random;
 use crate::sys;
-use crate::{Error, Files, Notice, Program, Resource, Step};
+use crate::{Error, Files, Incident, IncidentKind, Notice, Program, Resource, Step};
 
 /// A program in virtual time. Dropping it kills all its processes.
 ///
@@ -194,6 +194,7 @@ pub struct Stepper {
 
     // What the caller is told.
     notices: SortedSet<Notice>,
+    incidents: Vec<Incident>,
     failure: Option<Error>,
     observers: Observers,
 }
@@ -250,6 +251,7 @@ impl Stepper {
             timers: Timers::default(),
             terminals: Terminals::default(),
             notices: SortedSet::new(),
+            incidents: Vec::new(),
             failure: None,
             observers: Observers::new(program),
         };
@@ -344,6 +346,8 @@ impl Stepper {
             has_failed_sync: activity.has_failed_sync,
             is_replacing_file: activity.is_replacing_file,
             has_file_events,
+            incidents: std::mem::take(&mut self.incidents),
+            ending_go_test: self.progress.ending_go_test.take(),
             ..self.streams.end_step()
         };
         Ok(self.observers.report(step))
@@ -428,6 +432,9 @@ impl Stepper {
 
     fn notice(&mut self, notice: Notice) {
         log::debug!("stepper: the program {notice}");
+        if matches!(notice, Notice::Refused(_) | Notice::Missing(_)) {
+            self.note_incident(IncidentKind::Call(notice.clone()));
+        }
         // Probes must not crowd out the notices that matter.
         let is_probe = |notice: &Notice| matches!(notice, Notice::Missing(_));
         if self.notices.iter().filter(|it| is_probe(it) == is_probe(&notice)).count() < NOTICES_MAX {

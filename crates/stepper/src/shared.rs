@@ -17,6 +17,7 @@
 pub(crate) mod clock;
 pub(crate) mod costs;
 pub(crate) mod epolls;
+mod idling;
 pub(crate) mod mailboxes;
 pub(crate) mod quick;
 pub(crate) mod random;
@@ -89,6 +90,10 @@ pub(crate) struct Thread {
     /// operations over the same period.
     pub(crate) polls: Cell<u64>,
     pub(crate) file_calls: Cell<u64>,
+    /// The polls that have found ready files over that period, and since it last woke a thread.
+    pub(crate) ready_polls: Cell<u64>,
+    /// A digest of its registers when it last read the CPU's counter.
+    pub(crate) state_at_counter: Cell<u64>,
     /// Its CPU time before the current turn.
     pub(crate) cpu_ns: Cell<u64>,
     /// Whether its runtime may read a monotonic [`clock`] in order to print.

@@ -8,6 +8,7 @@ use std::path::Path;
 use ovid_agent::sorted::{SortedMap, SortedSet};
 
 use crate::reading::{Outcome, Reading};
+use crate::timeline::Mark;
 
 /// The output of one binary.
 #[derive(Default)]
@@ -17,6 +18,8 @@ struct Package<'a> {
     /// What each test that has begun has printed.
     outputs: SortedMap<&'a str, String>,
     current: &'a str,
+    /// The line that is being read. The command `go` delays lines, so they then say nothing about times.
+    line: Option<Mark>,
     /// The tests that wait for their turn to run in parallel.
     paused: SortedSet<&'a str>,
     /// Whether each subtest was skipped.
@@ -55,7 +58,8 @@ pub(crate) fn read(output: &str, names_packages: bool) -> Reading {
     let mut packages = Vec::new();
     let mut package = Package::default();
     let has_marks = !names_packages && output.contains("\x16=== RUN   ");
-    for line in output.lines() {
+    for (place, line) in output.lines().enumerate() {
+        package.line = (!names_packages).then_some(Mark::Line(place));
         if has_marks {
             package.take_marked(line);
             continue;
@@ -107,11 +111,15 @@ impl<'a> Package<'a> {
             if name == self.current && !name.starts_with("Benchmark") {
                 self.outputs.insert(name, String::new());
                 self.reading.unfinished.insert(name.to_owned());
+                self.reading.begin_span(name, self.line);
             }
         } else if let Some(name) = named(line, "=== PAUSE ").filter(|_| !is_indented) {
             self.paused.insert(name);
+            self.reading.end_span(name, self.line);
         } else if let Some(name) = named(line, "=== CONT  ").or_else(|| named(line, "=== NAME  ")) {
-            self.paused.remove(name);
+            if self.paused.remove(name) && name == parent(name) {
+                self.reading.begin_span(name, self.line);
+            }
             self.current = parent(name);
         } else if let Some((name, outcome)) = result(line) {
             // Go indents what a test logs, and the results of subtests.
@@ -121,6 +129,7 @@ impl<'a> Package<'a> {
             } else if is_logged {
                 self.print(line);
             } else if self.outputs.contains_key(name) || outcome == Outcome::Failed && !is_indented {
+                self.reading.end_span(name, self.line);
                 self.reading.add(name, outcome, self.outputs.get(name).map_or("", String::as_str));
             }
         } else if self.reading.unfinished.is_empty() && (line.ends_with("PASS") || line == "FAIL") {

@@ -90,7 +90,7 @@ fn begin(element: &BytesStart<'_>) -> anyhow::Result<TestResult> {
         Some("fail" | "failed") => Outcome::Failed,
         _ => Outcome::Passed,
     };
-    Ok(TestResult { name, outcome, message: String::new() })
+    Ok(TestResult::new(name, outcome, String::new()))
 }
 
 /// Reports quote the end of a message, so a long stack loses its outer frames. A failure without details, as

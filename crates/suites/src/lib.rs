@@ -3,7 +3,8 @@
 //! Before the first seed, its command becomes a list of [`Part`]s by [`preparation`]: a known [`runner`] is
 //! told to report every test, and compiling happens once. A part that has ended gives a [`Reading`], from the
 //! output of [`go`] or [`libtest`], from [`reporters`] inside interpreters, from [`junit`] XML or from
-//! [`tap`]. [`Progress`] judges the readings of one seed, and [`totals`] each test over all seeds.
+//! [`tap`]. Its [`timeline`] says what may have made a test fail. [`Progress`] judges the readings of one
+//! seed, and [`totals`] each test over all seeds.
 //!
 //! This crate does not depend on a cluster. The caller runs each part and provides its [`Outputs`].
 //!
@@ -11,6 +12,7 @@
 //! its own end. A failure outranks any other report about the same test. An exit status alone passes a
 //! test only if no known runner has started.
 
+mod ctest;
 mod go;
 mod junit;
 mod libtest;
@@ -21,6 +23,7 @@ mod reading;
 mod reporters;
 mod runner;
 mod tap;
+mod timeline;
 pub mod totals;
 
 use std::path::PathBuf;
@@ -31,8 +34,9 @@ use regex_lite::Regex;
 pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
 pub use self::progress::Progress;
-pub use self::reading::{Failure, FirstFailure, Outcome, Reading, TestResult};
+pub use self::reading::{Failure, FirstFailure, Outcome, Reading, TestResult, failed_tests};
 pub use self::runner::ends_with_runner;
+pub use self::timeline::{Difference, DifferenceKind, Mark};
 
 #[derive(Debug, Default)]
 pub struct Suite {

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::reading::{Distinct, Failure, Outcome, Reading, TestResult};
 use crate::runner::{self, Format};
-use crate::{FOLDER, Suite, go, junit, libtest, reporters, tap};
+use crate::{FOLDER, Suite, ctest, go, junit, libtest, reporters, tap};
 
 /// One command of a suite.
 #[derive(Debug)]
@@ -180,7 +180,7 @@ impl Part {
                 ending.how,
                 ending.unquoted_output()
             );
-            reading.tests.push(TestResult { name, outcome: Outcome::Failed, message });
+            reading.tests.push(TestResult::new(name, Outcome::Failed, message));
         }
         let mut distinct = Distinct::default();
         distinct.add(reading.tests);
@@ -219,6 +219,7 @@ impl Part {
                             Err(error) => doubt = Some(format!("A report is not JUnit XML: {error}.")),
                         }
                     }
+                    ctest::add_spans(&mut reading, output);
                     continue;
                 }
                 // A runner with a reporter may print TAP too.
@@ -304,11 +305,12 @@ fn judge_case(
 
 /// A command as a test, which has failed if there is a reason `why`.
 fn single_test(name: &str, why: Option<String>, ending: &Ending) -> TestResult {
-    TestResult {
-        name: name.to_owned(),
-        outcome: if why.is_some() { Outcome::Failed } else { Outcome::Passed },
-        message: why.map(|why| why + &ending.unquoted_output()).unwrap_or_default(),
-    }
+    let outcome = if why.is_some() { Outcome::Failed } else { Outcome::Passed };
+    TestResult::new(
+        name.to_owned(),
+        outcome,
+        why.map(|why| why + &ending.unquoted_output()).unwrap_or_default(),
+    )
 }
 
 fn explain_silence(part: &Part, reading: &Reading, suite: &Suite) -> String {

@@ -43,11 +43,6 @@ impl Suite {
         let cases =
             self.cases.iter().filter(|(name, _)| self.chosen.is_empty() || self.chosen.contains(name));
         parts.extend(cases.map(|(name, command)| case(name, command, base)));
-        if self.is_bare {
-            for part in &mut parts {
-                reporters::omit_fault_handler(&mut part.command);
-            }
-        }
         self.parts = Some(parts);
         Ok(())
     }

@@ -4,7 +4,7 @@ use ovid_agent::sorted::SortedSet;
 use ovid_agent::text::listed;
 use ovid_shell::{quotation, symptom_words};
 
-use crate::reading::{Distinct, Failure, Outcome, Reading, TestResult};
+use crate::reading::{Distinct, Failure, Outcome, Reading, TestResult, failed_tests};
 use crate::{Suite, covers};
 
 /// What a run has seen of its suite.
@@ -74,7 +74,7 @@ impl Progress {
 
     /// That of the first test that has failed.
     pub fn failure(&self) -> Option<Failure> {
-        let mut failed = self.results.tests.iter().filter(|test| test.outcome == Outcome::Failed);
+        let mut failed = failed_tests(&self.results.tests);
         let TestResult { name, message, .. } = failed.next()?;
         let mut lines = vec![format!("The test {name} has failed.{}", quotation(message))];
         let others = failed.count();

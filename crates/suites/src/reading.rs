@@ -1,14 +1,27 @@
 //! The results of tests, as data.
 
+use std::ops::RangeInclusive;
+
 use ovid_agent::sorted::{SortedMap, SortedSet};
+use ovid_agent::time::Time;
 use ovid_shell::excerpt;
 use serde::{Deserialize, Serialize};
+
+use crate::timeline::{Mark, Span};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TestResult {
     pub name: String,
     pub outcome: Outcome,
     pub message: String,
+    /// A call that virtual time lacks and that may have made it fail, as a sentence. It is then inconclusive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+    /// For a failed test: when it has run, and whether it was seen to compute for long without a call.
+    #[serde(skip)]
+    pub(crate) times: Vec<RangeInclusive<Time>>,
+    #[serde(skip)]
+    pub computes: bool,
 }
 
 /// Of several reports about one test, the greatest counts.
@@ -36,13 +49,15 @@ pub struct Reading {
     pub(crate) has_silent_runner: bool,
     /// Says that a result rests on less than a runner's report.
     pub(crate) note: Option<String>,
-    /// When a test first failed, if the runner says so.
-    pub(crate) first_failure_unix_ns: Option<u64>,
+    pub(crate) spans: Vec<Span>,
+    /// The places of the spans that have not ended, by test.
+    pub(crate) open_spans: SortedMap<String, usize>,
 }
 
 /// When the first test of a part has failed, as far as its runner shows that.
 pub struct FirstFailure {
-    pub unix_ns: Option<u64>,
+    /// The runner's reading of the monotonic clock.
+    pub clock_ns: Option<u64>,
     /// Whether the part has ended with it, because the test did not finish or was the only one.
     pub has_ended_part: bool,
 }
@@ -54,17 +69,33 @@ pub struct Failure {
     pub symptom: String,
 }
 
+impl TestResult {
+    pub(crate) fn new(name: String, outcome: Outcome, message: String) -> Self {
+        Self { name, outcome, message, refusal: None, times: Vec::new(), computes: false }
+    }
+}
+
+/// The tests that have failed. Those that no refused call may excuse come first.
+pub fn failed_tests(tests: &[TestResult]) -> impl Iterator<Item = &TestResult> {
+    let failed = || tests.iter().filter(|test| test.outcome == Outcome::Failed);
+    failed().filter(|it| it.refusal.is_none()).chain(failed().filter(|it| it.refusal.is_some()))
+}
+
 impl Reading {
     pub fn first_failure(&self) -> Option<FirstFailure> {
-        let failed = self.tests.iter().find(|test| test.outcome == Outcome::Failed)?;
+        let failed = failed_tests(&self.tests).next()?;
         let has_ended_part = self.unfinished.contains(&failed.name) || self.tests.len() == 1;
-        Some(FirstFailure { unix_ns: self.first_failure_unix_ns, has_ended_part })
+        let clock_ns = self.spans.iter().find_map(|span| match span.to {
+            Some(Mark::Clock(ns)) if span.test == failed.name => Some(ns),
+            _ => None,
+        });
+        Some(FirstFailure { clock_ns, has_ended_part })
     }
 
     pub(crate) fn add(&mut self, name: &str, outcome: Outcome, message: &str) {
         self.unfinished.remove(name);
         let message = if outcome == Outcome::Passed { String::new() } else { excerpt(message) };
-        self.tests.push(TestResult { name: name.to_owned(), outcome, message });
+        self.tests.push(TestResult::new(name.to_owned(), outcome, message));
     }
 
     /// Whether nothing shows that a runner has started.
@@ -73,7 +104,7 @@ impl Reading {
         !(has_results || self.has_ended || self.is_cut_short)
     }
 
-    pub(crate) fn has_failure(&self) -> bool {
+    pub fn has_failure(&self) -> bool {
         self.tests.iter().any(|test| test.outcome == Outcome::Failed)
     }
 
@@ -91,7 +122,7 @@ impl Reading {
         self.tests.extend(other.tests.into_iter().map(|test| TestResult { name: named(&test.name), ..test }));
         self.unfinished.extend(other.unfinished.iter().map(named));
         self.error = self.error.take().or(other.error);
-        self.first_failure_unix_ns = self.first_failure_unix_ns.or(other.first_failure_unix_ns);
+        self.spans.extend(other.spans.into_iter().map(|span| Span { test: named(&span.test), ..span }));
         self.has_ended |= other.has_ended;
         self.is_cut_short |= other.is_cut_short;
         self.has_silent_runner |= other.has_silent_runner;

@@ -8,8 +8,9 @@
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;
 
-use crate::reading::{Reading, TestResult};
+use crate::reading::{Outcome, Reading};
 use crate::runner::Runner;
+use crate::timeline::Mark;
 use crate::{FOLDER, junit};
 
 /// A line that a reporter writes.
@@ -21,14 +22,19 @@ enum Event {
     Begin,
     Start {
         name: String,
+        /// A reading of the monotonic clock.
+        ns: Option<u64>,
     },
     /// The test that has started will be reported under another name.
     Rename {
         name: String,
+        ns: Option<u64>,
     },
-    Result(TestResult),
-    Failure {
-        unix_ns: u64,
+    Result {
+        name: String,
+        outcome: Outcome,
+        message: String,
+        ns: Option<u64>,
     },
     Error {
         message: String,
@@ -57,14 +63,6 @@ pub(crate) fn watch_node_files(command: &mut Command) {
     command.env.insert("OVID_TEST_FILES".to_owned(), "1".to_owned());
 }
 
-/// Keeps Python from installing the signal handlers that servers get, unless the user has asked for them.
-pub(crate) fn omit_fault_handler(command: &mut Command) {
-    const NAME: &str = "PYTHONFAULTHANDLER";
-    if std::env::var_os(NAME).is_none() {
-        command.env.entry(NAME.to_owned()).or_default();
-    }
-}
-
 pub(crate) fn read(events: &str) -> Reading {
     let mut reading = Reading::default();
     let (mut launches, mut open_runs) = (0_usize, 0);
@@ -75,10 +73,18 @@ pub(crate) fn read(events: &str) -> Reading {
                 launches = launches.saturating_sub(1);
                 open_runs += 1;
             }
-            Ok(Event::Start { name }) => _ = reading.unfinished.insert(name),
-            Ok(Event::Rename { name }) => _ = reading.unfinished.remove(&name),
-            Ok(Event::Result(test)) => reading.add(&test.name, test.outcome, &test.message),
-            Ok(Event::Failure { unix_ns }) => _ = reading.first_failure_unix_ns.get_or_insert(unix_ns),
+            Ok(Event::Start { name, ns }) => {
+                reading.begin_span(&name, ns.map(Mark::Clock));
+                reading.unfinished.insert(name);
+            }
+            Ok(Event::Rename { name, ns }) => {
+                reading.end_span(&name, ns.map(Mark::Clock));
+                reading.unfinished.remove(&name);
+            }
+            Ok(Event::Result { name, outcome, message, ns }) => {
+                reading.end_span(&name, ns.map(Mark::Clock));
+                reading.add(&name, outcome, &message);
+            }
             Ok(Event::Error { message }) => reading.error = Some(message),
             Ok(Event::Exit { message }) => (reading.error, reading.is_cut_short) = (Some(message), true),
             Ok(Event::End) => {

@@ -33,7 +33,7 @@ pub struct Total<'a> {
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     Failed,
-    /// It was chosen but not reported, or it has failed only in inconclusive seeds.
+    /// It was chosen but not reported, or it has failed only in inconclusive seeds or after a refused call.
     Unknown,
     Passed,
     #[default]
@@ -99,7 +99,9 @@ impl<'a> Total<'a> {
         let verdict = match test.outcome {
             Outcome::Skipped => Verdict::Skipped,
             Outcome::Passed => Verdict::Passed,
-            Outcome::Failed if sample.validity == Validity::Invalid => Verdict::Failed,
+            Outcome::Failed if sample.validity == Validity::Invalid && test.refusal.is_none() => {
+                Verdict::Failed
+            }
             Outcome::Failed => Verdict::Unknown,
         };
         if verdict < self.verdict || self.verdict == Verdict::Skipped {

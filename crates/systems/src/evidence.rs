@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ovid_agent::sorted::SortedMap;
+use ovid_agent::sorted::{SortedMap, SortedSet};
 use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_checkers::history::{Finding, Validity};
@@ -15,7 +15,7 @@ use ovid_cluster::hosts::{self, CHECKER, CLIENTS};
 use ovid_cluster::properties::{self, Properties};
 use ovid_cluster::{Crashes, Observations, Signs};
 use ovid_search::Report;
-use ovid_suites::{Outcome, Progress, TestResult};
+use ovid_suites::{Progress, TestResult};
 use serde::{Deserialize, Serialize};
 
 use crate::file::{Role, System};
@@ -29,8 +29,8 @@ pub(crate) struct TestLog {
     /// The finished ones, as lines of JSON.
     pub(crate) commands: String,
     pub(crate) suite: Progress,
-    /// The host and the place of the part of the suite that runs, if it counts.
-    pub(crate) running_part: Option<(u32, usize)>,
+    /// The host, the place and the start of the part of the suite that runs, if it counts.
+    pub(crate) running_part: Option<(u32, usize, Time)>,
     /// Whether the suite has begun its phase before the faults.
     pub(crate) has_run_suite: bool,
     /// See the fields of [`Evidence`] with these names.
@@ -231,9 +231,19 @@ impl Evidence {
         );
     }
 
-    /// The tests of the suite that have failed.
+    /// The tests of the suite that have failed, with the inconclusive ones last.
     pub(crate) fn failed_tests(&self) -> impl Iterator<Item = &TestResult> {
-        self.tests.iter().filter(|test| test.outcome == Outcome::Failed)
+        ovid_suites::failed_tests(&self.tests)
+    }
+
+    /// The refused calls that may have caused the run's failure. One excuses only the tests that it concerns.
+    pub(crate) fn excusing_refusals(&self) -> Vec<&str> {
+        let of_tests: Option<SortedSet<_>> = self.failed_tests().map(|it| it.refusal.as_deref()).collect();
+        match of_tests {
+            None => Vec::new(),
+            Some(none) if none.is_empty() => self.refusals.iter().map(String::as_str).collect(),
+            Some(refusals) => refusals.into_iter().collect(),
+        }
     }
 
     fn add_tests(&mut self, system: &System, log: &mut TestLog) {
@@ -276,10 +286,11 @@ impl Evidence {
                     .to_owned(),
             );
         }
+        let refusals = self.excusing_refusals();
         let what = if let Some(difference) = &self.linux_differs {
             difference.clone()
-        } else if !self.refusals.is_empty() {
-            format!("Virtual time has refused a call, which may be the cause: {}", self.refusals.join(" "))
+        } else if !refusals.is_empty() {
+            format!("Virtual time has refused a call, which may be the cause: {}", refusals.join(" "))
         } else if let Some(obstruction) = &self.obstruction {
             obstruction.clone()
         } else if !self.has_started {
@@ -291,7 +302,7 @@ impl Evidence {
         } else {
             return;
         };
-        report.remarks.retain(|remark| !self.refusals.contains(remark));
+        report.remarks.retain(|remark| !refusals.contains(&remark.as_str()));
         report.validity = Validity::Unknown;
         report.findings.push(Finding { what, operations: Vec::new() });
     }

@@ -181,9 +181,7 @@ fn continues_after(session: &Session<'_>, args: &SystemArgs, run: &Recording) ->
         || session.subject.test.suite.as_ref().is_some_and(|it| !it.is_implied);
     // A refused call leaves a failure inconclusive, but the other tests still get their rates.
     let has_failed = run.validity == Validity::Invalid
-        || run.is_complete
-            && !run.evidence.refusals.is_empty()
-            && run.evidence.failed_tests().next().is_some();
+        || run.is_complete && run.evidence.failed_tests().any(|test| test.refusal.is_some());
     has_failed && has_tests && !args.fail_fast && !session.is_stopped()
 }
 

@@ -31,6 +31,9 @@ struct Failure {
     /// Why it may pass only there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     difference: Option<String>,
+    /// Whether it was seen to compute for long.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    computes: bool,
 }
 
 impl Steady {
@@ -56,9 +59,13 @@ impl Steady {
             always.retain(|name| unheld.contains(name));
         }
         let in_order = shown.evidence.failed_tests().filter(|test| always.contains(&test.name));
-        Ok(Self(
-            in_order.map(|test| Failure { name: test.name.clone(), linux: None, difference: None }).collect(),
-        ))
+        let failure = |test: &TestResult| Failure {
+            name: test.name.clone(),
+            linux: None,
+            difference: None,
+            computes: test.computes,
+        };
+        Ok(Self(in_order.map(failure).collect()))
     }
 
     /// Runs the suite on Linux, unless every failure is flaky. `folder` is its working directory.
@@ -122,7 +129,8 @@ impl Steady {
             "Not flaky, having failed in {seeds} of {} and without holds:",
             plural(seeds, "seed")
         )];
-        for Failure { name, linux, difference } in self.0.iter().take(ROWS_MAX) {
+        for Failure { name, linux, difference, computes } in self.0.iter().take(ROWS_MAX) {
+            let note = (*computes && linux.is_none()).then(|| format!("      Note: {COMPUTATION}"));
             let linux = match linux {
                 None => "",
                 Some(Outcome::Passed) => "  (PASSES on Linux)",
@@ -130,6 +138,7 @@ impl Steady {
                 Some(Outcome::Skipped) => "  (has not run on Linux)",
             };
             lines.push(format!("  {}{linux}", name.replace('\n', " ")));
+            lines.extend(note);
             lines.extend(difference.iter().map(|text| format!("      The likely difference: {text}")));
         }
         lines.extend((self.0.len() > ROWS_MAX).then(|| format!("  and {} more", self.0.len() - ROWS_MAX)));
@@ -144,10 +153,13 @@ impl Steady {
 fn likely_difference(test: &TestResult, evidence: &Evidence) -> String {
     let message = test.message.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| message.contains(word));
-    let refusal = evidence.refusals.first().filter(|_| has(&REFUSALS));
     let date = evidence.date_hint.as_ref().filter(|_| has(&["certificate"]));
     let sign = SIGNS.iter().find(|(words, _)| has(words)).map(|&(_, text)| text);
-    match (refusal.or(date).map(String::as_str).or(sign), evidence.notes.first()) {
+    let computation = test.computes.then_some(COMPUTATION);
+    match (
+        test.refusal.as_ref().or(date).map(String::as_str).or(sign).or(computation),
+        evidence.notes.first(),
+    ) {
         (Some(known), _) => known.to_owned(),
         (None, Some(note)) => format!("not known. Somewhere in the run, {note}"),
         (None, None) => UNKNOWN.to_owned(),
@@ -159,10 +171,9 @@ const SEEDS_MIN: usize = 5;
 const ROWS_MAX: usize = 40;
 const ONLY_HERE: &str =
     "The same command passes these tests on Linux itself, so virtual time may be the cause.";
-const UNKNOWN: &str = "not known. Computing takes hardly any virtual time, which matters to a test that measures \
-                       it. docs/virtual-time/host.md lists the other differences.";
-/// How programs report a call that has been refused.
-const REFUSALS: [&str; 5] = ["not supported", "unsupported", "not implemented", "enosys", "enotsup"];
+const UNKNOWN: &str = "not known. docs/virtual-time/host.md lists the differences from Linux.";
+const COMPUTATION: &str = "it computes for long without a system call, which takes no virtual time. That matters \
+                           if it measures the time.";
 const SIGNS: [(&[&str], &str); 3] = [
     (
         &["read-only file system", "cross-device link"],

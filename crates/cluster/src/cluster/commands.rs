@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
+use ovid_agent::time::Time;
 use ovid_shell::Command;
 
 use super::Cluster;
@@ -44,6 +45,12 @@ impl Cluster<'_> {
         };
         self.stop(host);
         finished
+    }
+
+    /// When a line of the standard output of a host's latest command was complete. They count from 0.
+    pub fn time_of_line(&self, host: u32, line: usize) -> Option<Time> {
+        let times = &self.nodes[&host].line_times;
+        times.get(times.partition_point(|&(count, _)| count <= line)).map(|&(_, at)| at)
     }
 
     /// The files with the standard output and the standard error of a host's latest process.

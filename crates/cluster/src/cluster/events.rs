@@ -144,6 +144,11 @@ impl Cluster<'_> {
         if self.seen.sanitizers.is_failure() && !had_report {
             self.seen.signs.failures.push(Sign::At(host, at, "the first report from"));
         }
+        if !process.is_service && stream == Stream::Out && node.line_times.len() < LINE_TIMES_MAX {
+            let lines = bytes.split(|&byte| byte == b'\n').count() - 1;
+            let before = node.line_times.last().map_or(0, |&(count, _)| count);
+            node.line_times.extend((lines > 0).then_some((before + lines, at)));
+        }
         let (log, tail) = &mut process.outputs[usize::from(stream == Stream::Error)];
         log.write_all(bytes).context("cannot write a log")?;
         tail.extend(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
@@ -297,3 +302,4 @@ impl Cluster<'_> {
 const FOR_SUPERVISORS: &str = "\nIf it expects a supervisor to restart it, set `restart = true`.";
 const LINE_BYTES_MAX: usize = 64 << 20;
 const TAIL_BYTES: usize = 8192;
+const LINE_TIMES_MAX: usize = 1 << 20;

@@ -104,6 +104,7 @@ impl Cluster<'_> {
         let node = self.nodes.get_mut(&host).expect("it is in the plan");
         assert!(node.process.is_none(), "{} runs one process at a time", node.name);
         node.starts += 1;
+        node.line_times.clear();
         node.conditions.paused_at = None;
         let [out, errors] = node.logs(&self.folder).map(File::create);
         node.process = Some(Process {

@@ -68,6 +68,7 @@ impl Engine {
             stalls: self.stalls.clone(),
             events: self.events.clone(),
             holds: self.holds.clone(),
+            incidents: self.incidents.clone(),
             debuggers: Debuggers::default(),
             stop: None,
             call_log: None,

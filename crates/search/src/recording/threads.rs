@@ -12,6 +12,8 @@ pub struct Threads {
     /// The latest holds, each with the name of its host.
     holds: Vec<(String, Hold)>,
     deadlocks: Vec<String>,
+    /// If a test of a suite has failed, the places in `holds` of its latest ones, the last first.
+    of_test: Option<Vec<usize>>,
 }
 
 impl Threads {
@@ -22,7 +24,19 @@ impl Threads {
             Some(Ok(found)) => found.iter().map(|(host, text)| format!("{} {text}", name(*host))).collect(),
             Some(Err(error)) => vec![format!("The run cannot be copied to look for deadlocks: {error}.")],
         };
-        Self { holds: engine.holds().into_iter().map(|(host, hold)| (name(host), hold)).collect(), deadlocks }
+        let holds = engine.holds().into_iter().map(|(host, hold)| (name(host), hold)).collect();
+        Self { holds, deadlocks, of_test: None }
+    }
+
+    /// Makes the notes name only the holds of a failed test, and of those the ones in the user's code if there
+    /// are any.
+    pub fn narrow_to_test(&mut self, is_of_test: impl Fn(&Hold) -> bool) {
+        let latest = |must_be_users: bool| {
+            let is_wanted = |hold: &Hold| (hold.is_users_code || !must_be_users) && is_of_test(hold);
+            let places = (0..self.holds.len()).rev().filter(|&place| is_wanted(&self.holds[place].1));
+            places.take(NOTES_MAX).collect::<Vec<_>>()
+        };
+        self.of_test = Some(Some(latest(true)).filter(|it| !it.is_empty()).unwrap_or_else(|| latest(false)));
     }
 
     /// The latest holds, in order.
@@ -46,14 +60,15 @@ impl Case {
 impl<E> Recording<E> {
     /// The notes on a run that has failed.
     pub(super) fn notes_on_threads(&self) -> Vec<String> {
-        let Threads { holds, deadlocks } = &self.threads;
+        let Threads { holds, deadlocks, of_test } = &self.threads;
         let seconds = |ns| Duration::from_nanos(ns).as_secs_f64();
         let describe = |(host, hold): &(String, Hold)| {
             format!("\n  {:.6} s  {host}: {}.", seconds(hold.during_ns.start), hold.text)
         };
         let mut notes: Vec<_> = deadlocks.iter().take(NOTES_MAX).cloned().collect();
         let Some(last) = holds.last() else { return notes };
-        if self.case.holds == Some(last.1.number) {
+        let is_of_test = of_test.as_ref().is_none_or(|places| places.first() == Some(&(holds.len() - 1)));
+        if self.case.holds == Some(last.1.number) && is_of_test {
             notes.push(format!("The last hold of a thread, number {}:{}", last.1.number, describe(last)));
             return notes;
         }
@@ -64,9 +79,17 @@ impl<E> Recording<E> {
                     .contains(&begun.as_nanos())
             }),
         };
-        let near: String = holds.iter().rev().filter(overlaps).take(NOTES_MAX).map(describe).collect();
-        let heading = if near.is_empty() { "" } else { " These holds coincide with the failure:" };
-        let advice = if self.case.steering.is_some() {
+        let near: String = match of_test {
+            Some(places) => places.iter().map(|&place| describe(&holds[place])).collect(),
+            None => holds.iter().rev().filter(overlaps).take(NOTES_MAX).map(describe).collect(),
+        };
+        let heading = match (of_test, near.is_empty()) {
+            (None, true) => "",
+            (None, false) => " These holds coincide with the failure:",
+            (Some(_), true) => " None of the latest holds was during the failed test.",
+            (Some(_), false) => " The last holds during the failed test:",
+        };
+        let advice = if self.case.steering.is_some() || self.case.holds.is_some() {
             ""
         } else {
             " With --shrink-limit 60, ovid finds out whether the failure needs one of the holds."

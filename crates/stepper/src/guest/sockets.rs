@@ -189,6 +189,8 @@ fn charge_wait(count: usize, may_wait: bool) -> Option<()> {
     shared().charge_call();
     if count == 0 {
         shared().charge_poll();
+    } else {
+        shared().charge_ready_poll();
     }
     Some(())
 }

@@ -17,10 +17,12 @@ pub(super) fn variables(program: &Program) -> SortedMap<OsString, OsString> {
         variables.insert("PWD".into(), WORKING_DIRECTORY.into());
         variables.insert("TMPDIR".into(), "/dev/shm".into());
     }
-    // For `request_stacks`. An empty value turns it off.
-    variables.entry("PYTHONFAULTHANDLER".into()).or_insert_with(|| "1".into());
-    // Otherwise the first run would write bytecode caches, and later runs would read them.
-    variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());
+    if !program.is_users_test {
+        // For `request_stacks`. An empty value turns it off.
+        variables.entry("PYTHONFAULTHANDLER".into()).or_insert_with(|| "1".into());
+        // Otherwise the first run could write bytecode caches, and later runs would read them.
+        variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());
+    }
     // The JVM shares its performance counters with other JVMs through files in /tmp. And a hot loop must wait
     // for its compiler, which it could otherwise keep from running until the real clock preempts it.
     let java = variables.entry("JAVA_TOOL_OPTIONS".into()).or_default();

@@ -63,7 +63,8 @@ impl Stepper {
         thread.memory.set(task.process);
         thread.mask.set(mask);
         thread.is_interpreted.set(self.shared.thread().is_interpreted.get());
-        for field in [&thread.due_ns, &thread.polls, &thread.file_calls, &thread.cpu_ns] {
+        let rounds = [&thread.polls, &thread.ready_polls, &thread.file_calls];
+        for field in [&thread.due_ns, &thread.cpu_ns, &thread.state_at_counter].into_iter().chain(rounds) {
             field.set(0);
         }
         debug!("stepper: thread started id={} process={}", task.id, task.process);

@@ -17,7 +17,8 @@ use libc::{ENOSYS, SYS_io_uring_setup, c_int, c_long};
 use super::open_files::File;
 use super::{Stepper, table};
 use crate::host::call::Call;
-use crate::{Notice, Program};
+use crate::shared::clock;
+use crate::{Incident, IncidentKind, Notice, Program};
 
 /// Whether the filter must stop a thread at a [probed](table::Flag::Probed) call, instead of failing it.
 pub(super) fn is_watched(program: &Program, number: c_long) -> bool {
@@ -42,6 +43,21 @@ impl Stepper {
         }
     }
 
+    pub(super) fn note_incident(&mut self, kind: IncidentKind) {
+        const { assert!(crate::BOOT_NS == clock::BOOT_NS, "a reporter's readings are turned into times") };
+        if !self.program.reports_missing_calls {
+            return;
+        }
+        let (now_ns, task) = (self.shared.clock.between_readings(), self.tasks.get(&self.current));
+        let incident =
+            Incident { kind, during_ns: now_ns..=now_ns, thread: task.and_then(|it| it.name.clone()) };
+        let is_full = self.incidents.len() >= INCIDENTS_PER_STEP_MAX;
+        match self.incidents.iter_mut().rev().find(|it| is_full && it.is_like(&incident)) {
+            Some(earlier) => earlier.absorb(&incident),
+            None => self.incidents.push(incident),
+        }
+    }
+
     pub(super) fn note_cpu_timer(&mut self) {
         if self.program.reports_missing_calls {
             self.notice(Notice::Refused("sets a timer that measures its computations".to_owned()));
@@ -58,6 +74,8 @@ impl Stepper {
         }
     }
 }
+
+const INCIDENTS_PER_STEP_MAX: usize = 100;
 
 /// If the machine lacks it too, virtual time is not to blame. A stop would then also let a container's filter
 /// choose the error.

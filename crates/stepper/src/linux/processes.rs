@@ -67,6 +67,8 @@ pub(super) struct Process {
     pub(super) stops_at_ioctl: bool,
     /// Whether it has asked for `io_uring`, and has not turned to an [alternative](super::missing).
     pub(super) needs_io_uring: bool,
+    /// Whether a step has already ended before its exit.
+    pub(super) has_announced_exit: bool,
     /// If it leads a session whose terminal has hung up, the group that gets SIGHUP when it dies.
     pub(super) hung_up_group: Option<i32>,
     /// The slot of the thread whose vector registers are in the CPU instead of its context.
@@ -373,6 +375,7 @@ impl Process {
             limits: Limits::default(),
             stops_at_ioctl: false,
             needs_io_uring: false,
+            has_announced_exit: false,
             hung_up_group: None,
             loaded: None,
             saved_last: None,

@@ -25,6 +25,8 @@ pub(super) struct Progress {
     pub(super) is_kernel_due: bool,
     /// The descriptor of the latest wait on an epoll set.
     pub(super) latest_epoll: i32,
+    /// See [`Step::ending_go_test`](crate::Step::ending_go_test).
+    pub(super) ending_go_test: Option<i32>,
     /// The CPU to which the processes were last bound.
     pub(super) cpu: Option<usize>,
 }

@@ -207,6 +207,7 @@ impl Stepper {
             semaphores: self.semaphores.clone(),
             segments: self.segments.clone(),
             notices: self.notices.clone(),
+            incidents: self.incidents.clone(),
             failure: None,
             ..*self
         })

@@ -24,10 +24,9 @@ use super::switching::{TAMPERED, is_in_guest};
 use super::threads::{Parked, Spin, State, Turn};
 use super::watchdog::Busy;
 use super::{Stepper, arch};
-use crate::FixedHasher;
-use crate::Notice;
 use crate::host::call;
 use crate::host::tracee::Tracee;
+use crate::{FixedHasher, IncidentKind, Notice};
 
 /// How the running thread is being followed until its next system call.
 #[derive(Default)]
@@ -225,6 +224,7 @@ impl Stepper {
         if is_in_guest(registers) || pursuit.probe.is_some() || pursuit.is_stepping_over {
             return Turn::Continues;
         } else if let Busy::For(busy) = busy {
+            self.note_incident(IncidentKind::Computation);
             if busy < THOROUGH_AFTER && (pursuit.trap.is_none() || pursuit.is_sampling) {
                 pursuit.trap = Some((*call::pc(&mut registers), Vec::new()));
                 pursuit.is_sampling = true;

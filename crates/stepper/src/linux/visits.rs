@@ -32,6 +32,8 @@ pub(super) struct Visit {
     pub(super) place: String,
     /// Whether it counts as the program's own code. A library's gets fewer holds.
     pub(super) is_own: bool,
+    /// Whether it is in an installed package of Python, which counts as own code for the schedule.
+    pub(super) is_in_package: bool,
     /// 0 for a rare place. It grows with the square root of the earlier visits.
     pub(super) familiarity: u64,
     /// The address and the value of the memory that the next instruction updates without a lock.

@@ -104,6 +104,11 @@ impl Clock {
         Ok(self.origin(clock)? + now_ns)
     }
 
+    /// A time that is no earlier than any reading of the monotonic clocks so far, and earlier than the next.
+    pub(crate) fn between_readings(&self) -> u64 {
+        self.monotonic_ns.get().min(FOREVER_NS).max(self.now() / 1000 * 1000)
+    }
+
     /// Reads a clock within the budget.
     #[allow(dead_code, reason = "only the guest uses it")]
     pub(crate) fn read_freely(&self, clock: i32, may_be_printing: bool) -> Option<u64> {
@@ -111,7 +116,7 @@ impl Clock {
         self.budget.set(self.budget.get().wrapping_sub(1));
         let readings = READS_MAX.checked_sub(self.budget.get())?;
         if !is_calendar(clock) && !self.is_steady.get() {
-            let next_ns = self.monotonic_ns.get().max(self.now() / 1000 * 1000) + 1;
+            let next_ns = self.between_readings() + 1;
             if may_be_printing && readings <= FREE_READS && next_ns < self.now() + COUNTED_NS_MAX {
                 self.monotonic_ns.set(next_ns);
                 return Some(BOOT_NS + next_ns);

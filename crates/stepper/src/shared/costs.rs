@@ -72,38 +72,11 @@ impl Shared {
         self.add_backlog(Price::Call);
     }
 
-    /// Charges virtual time for a call that only polls. The longer a thread polls, the more time each call
-    /// takes, so that a busy loop needs only thousands of calls per virtual second.
-    pub(crate) fn charge_poll(&self) {
-        let polls = &self.thread().polls;
-        polls.set(polls.get().saturating_add(1));
-        self.clock.spend(polls.get().saturating_sub(POLLS_AT_FULL_SPEED).clamp(1, POLL_TICKS_MAX) * TICK_NS);
-    }
-
-    /// Charges virtual time for a file operation. File operations are normally free, so that a run's timing
-    /// does not depend on whether a runtime has cached its compiled code. A thread that makes very many is
-    /// assumed to be polling, and is charged for that.
-    pub(crate) fn charge_file_call(&self) {
-        let calls = &self.thread().file_calls;
-        calls.set(calls.get().saturating_add(1));
-        if calls.get() > FREE_FILE_CALLS {
-            self.charge_poll();
-        }
-    }
-
     /// Charges virtual time for a call that makes progress. Unlike polling, repeated calls do not get more
     /// expensive.
     pub(crate) fn charge_work(&self) {
         self.charge_transfer(usize::MAX);
     }
-
-    pub(crate) fn note_progress(&self) {
-        self.thread().polls.set(0);
-        self.thread().file_calls.set(0);
-    }
 }
 
 const BACKLOG_NS_MAX: u64 = 20_000_000;
-const POLLS_AT_FULL_SPEED: u64 = 32;
-const POLL_TICKS_MAX: u64 = 250;
-pub(super) const FREE_FILE_CALLS: u64 = 20_000;

@@ -189,6 +189,9 @@ impl Shared {
             }
             left = left.saturating_sub(1);
         }
+        if count > 0 {
+            self.note_handover();
+        }
         count as i64
     }
 }

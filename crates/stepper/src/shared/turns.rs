@@ -4,7 +4,7 @@ use core::ops::Range;
 use core::sync::atomic::Ordering;
 
 use super::clock::{FOREVER_NS, TICK_NS};
-use super::costs::FREE_FILE_CALLS;
+use super::idling::FREE_FILE_CALLS;
 use super::quick::number;
 use super::{NEVER, Phase, Shared};
 

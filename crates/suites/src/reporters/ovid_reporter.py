@@ -12,7 +12,7 @@ import os
 import sys
 from json import dumps, load
 from os import getpid, write  # Tests may replace these in their module.
-from time import CLOCK_REALTIME, clock_gettime_ns
+from time import CLOCK_MONOTONIC, clock_gettime_ns
 from traceback import format_exception
 
 TYPE_CHECKING = False
@@ -53,14 +53,12 @@ class Run:
 
     def emit(self, event: str, **fields: str | int) -> None:
         if getpid() == self.process:
-            line = dumps({"event": event, **fields}, ensure_ascii=False)
+            line = dumps({"event": event, "ns": clock_gettime_ns(CLOCK_MONOTONIC), **fields}, ensure_ascii=False)
             write(self.events, line.encode(errors="replace") + b"\n")
 
     def result(self, name: str, outcome: str, message: str = "") -> None:
         self.reported.add(name)
-        if outcome == "failed":
-            self.has_failure = True
-            self.emit("failure", unix_ns=clock_gettime_ns(CLOCK_REALTIME))
+        self.has_failure |= outcome == "failed"
         self.emit("result", name=name, outcome=outcome, message=message[-10_000:])
 
     def end(self, planned: int) -> None:

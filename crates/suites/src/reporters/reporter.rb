@@ -4,6 +4,8 @@
 module OvidReporter
   VARIABLE = "OVID_REPORTER".freeze
   EVENTS = File.join(__dir__, "events.jsonl").freeze
+  # Tests may replace the method.
+  CLOCK = Process.method(:clock_gettime)
 
   class << self
     # Only the outermost runner reports, since a test may start another one.
@@ -46,6 +48,7 @@ module OvidReporter
       return unless @process == Process.pid
 
       pairs = { event: event }.merge(fields).map { |key, value| "\"#{key}\":\"#{escape(value)}\"" }
+      pairs << "\"ns\":#{CLOCK.call(Process::CLOCK_MONOTONIC, :nanosecond)}"
       @events.write("{#{pairs.join(",")}}\n")
     end
 

@@ -11,9 +11,10 @@ use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 use ovid_cluster::hosts::CLIENTS;
 use ovid_cluster::{Executor, Kind, News, Observations};
-use ovid_engine::{Debugging, Notice};
+use ovid_engine::{Debugging, Hold, Notice};
 use ovid_maelstrom::run::{Output, Phase, Run};
 use ovid_search::{Case, Entry, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
+use ovid_suites::TestResult;
 
 use super::commands::{COMMANDS, Drivers};
 use super::injection::Schedule;
@@ -71,7 +72,7 @@ pub(super) fn record(
     stages.run_to_end(goes_on)?;
     stages.count_traffic();
     let debugging = stages.end_visit(&trial)?;
-    let threads = stages.inspect_threads()?;
+    let mut threads = stages.inspect_threads()?;
     stages.finish()?;
     let mut seen = std::mem::take(&mut stages.tester.cluster().seen);
     if system.has_test() {
@@ -79,6 +80,9 @@ pub(super) fn record(
         std::fs::write(trial.folder.join(COMMANDS), commands).context("cannot write the history")?;
     }
     let evidence = stages.evidence(&mut seen);
+    if let Some(test) = evidence.failed_tests().next() {
+        threads.narrow_to_test(|hold| is_hold_of(test, &evidence.tests, hold));
+    }
     let (crash_points_tried, crash_points) = stages.crash_points();
     let Stages { executor, tester, tape, notes, workload, began, symptom, now, .. } = stages;
     let report = verdict::judge(system, tester.seed, workload.as_ref(), &tape, &evidence);
@@ -100,6 +104,13 @@ pub(super) fn record(
     recording.happened.requests.append(&mut tester.log().requests);
     recording.happened.requests.sort_by_key(|&(_, at)| at);
     Ok(recording)
+}
+
+/// Whether a hold was during a failed test, and not in the thread of another of the `tests`.
+fn is_hold_of(test: &TestResult, tests: &[TestResult], hold: &Hold) -> bool {
+    let is_foreign = |thread: &str| !test.has_thread(thread) && tests.iter().any(|it| it.has_thread(thread));
+    test.overlaps(&(Time::from_nanos(hold.during_ns.start)..=Time::from_nanos(hold.during_ns.end)))
+        && !hold.thread.as_deref().is_some_and(is_foreign)
 }
 
 impl<'a> Stages<'a> {

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 
 use ovid_agent::time::Time;
 use ovid_cluster::{Cluster, News, Sign};
-use ovid_engine::Files;
+use ovid_engine::{BOOT_NS, Engine, Files, Incident, IncidentKind, Notice};
 use ovid_shell::{Ending, quotation};
-use ovid_suites::{FOLDER, Outputs, Phase, Reading, Suite, is_report, is_runner_report};
+use ovid_suites::{
+    Difference, DifferenceKind, FOLDER, Mark, Outputs, Phase, Reading, Suite, is_report, is_runner_report,
+};
 use serde_json::json;
 
 use super::Tester;
@@ -34,13 +36,16 @@ impl Tester<'_> {
         let (mut outside_tests, mut first_sign) = (None, None);
         for (place, part) in suite.parts().iter().enumerate() {
             self.install_part(host, suite, place)?;
-            self.log().running_part = counts.then_some((host, place));
             let began = self.now();
+            self.log().running_part = counts.then_some((host, place, began));
             let Launched { ending, sign, .. } = self.launch(host, part.command(), turn).await?;
-            let (reading, doubt) =
+            let (mut reading, doubt) =
                 part.read(suite, &HostOutputs { cluster: &self.cluster(), host }, &ending)?;
             self.log().running_part = None;
+            let goroutines = self.cluster().engine.call((), Engine::take_blocked_goroutines);
+            self.log().suite.notes.extend(goroutines);
             if counts {
+                self.date_failures(host, began, &mut reading);
                 first_sign = first_sign.or(self.sign_of_tests(host, began, &reading, &sign));
                 let failure = part.failure_outside_tests(&reading, &ending, suite);
                 outside_tests = outside_tests.or(failure.map(|failure| (failure, Some(sign))));
@@ -70,22 +75,52 @@ impl Tester<'_> {
 
     /// Takes the results of a suite that another failure has ended.
     pub(super) fn abort_suite(&self, why: &str) -> io::Result<()> {
-        let Some((host, place)) = self.log().running_part.take() else { return Ok(()) };
+        let Some((host, place, began)) = self.log().running_part.take() else { return Ok(()) };
         let suite = self.system.test.suite.as_ref().expect("it was running");
         let how = "no end before the run failed".to_owned();
         let ending = Ending { how, output: quotation(why), ..Ending::default() };
-        let outputs = HostOutputs { cluster: &self.cluster(), host };
-        let (reading, _) = suite.parts()[place].read(suite, &outputs, &ending)?;
+        let part = &suite.parts()[place];
+        let (mut reading, _) = part.read(suite, &HostOutputs { cluster: &self.cluster(), host }, &ending)?;
+        self.date_failures(host, began, &mut reading);
         self.log().suite.add(suite, reading, None);
         Ok(())
+    }
+
+    /// Finds out what may have made the tests of a part fail, which has just ended.
+    fn date_failures(&self, host: u32, began: Time, reading: &mut Reading) {
+        if !reading.has_failure() {
+            return;
+        }
+        let incidents = self.cluster().engine.call((), |engine| engine.incidents());
+        let difference = |(other, Incident { kind, during_ns, thread, .. }): (u32, Incident)| {
+            let during = Time::from_nanos(*during_ns.start())..=Time::from_nanos(*during_ns.end());
+            let is_own = other == host;
+            let text = |notice: &Notice| format!("{} {notice}.", self.system.name(other));
+            let kind = match kind {
+                // It was in an earlier command.
+                _ if is_own && *during.end() < began => return None,
+                IncidentKind::Call(it @ Notice::Missing(_)) => DifferenceKind::Missing(text(&it)),
+                IncidentKind::Call(it) if is_own => DifferenceKind::Refused(text(&it)),
+                IncidentKind::Call(it) => DifferenceKind::RefusedElsewhere(text(&it)),
+                IncidentKind::Computation if is_own => DifferenceKind::Computation,
+                _ => return None,
+            };
+            Some(Difference { kind, during, thread })
+        };
+        let differences: Vec<_> = incidents.into_iter().filter_map(difference).collect();
+        let (part, cluster) = (began..=self.now(), self.cluster());
+        let time_of = |mark| match mark {
+            Mark::Line(line) => cluster.time_of_line(host, line),
+            Mark::Clock(ns) => time_of_clock(ns),
+        };
+        reading.date(&part, time_of, &differences);
     }
 
     /// Where the first failed test of a part that has just ended shows. `end` is the sign of the part.
     fn sign_of_tests(&self, host: u32, began: Time, reading: &Reading, end: &Sign) -> Option<Sign> {
         let failed = reading.first_failure()?;
         let during = began..=self.now();
-        let reported_ns = failed.unix_ns.and_then(|ns| ns.checked_sub(self.system.layout.epoch_ns));
-        Some(match reported_ns.map(Time::from_nanos) {
+        Some(match failed.clock_ns.and_then(time_of_clock) {
             // A test may have replaced its clock.
             Some(at) if during.contains(&at) => Sign::FailedTest(host, at..=at),
             _ if failed.has_ended_part => end.clone(),
@@ -154,6 +189,10 @@ impl Outputs for HostOutputs<'_, '_> {
             paths.iter().map(|path| read_text(files.open(path)?)).collect()
         })
     }
+}
+
+fn time_of_clock(monotonic_ns: u64) -> Option<Time> {
+    monotonic_ns.checked_sub(BOOT_NS).map(Time::from_nanos)
 }
 
 /// The reports of runners that the host has written below some folders. A command may have removed these.

@@ -23,7 +23,7 @@ pub(super) use self::operand::{flags, operand};
 use super::Stepper;
 use super::signals::Frame;
 use crate::host::tracee::{Errno, Tracee};
-use crate::shared::clock::{BOOT_NS, TICK_NS};
+use crate::shared::clock::BOOT_NS;
 use crate::shared::{CODE, Context, Shared, VECTOR_WORDS, XSAVE_MASK, entry};
 
 pub(super) fn words_of(registers: &user_regs_struct) -> [u64; 27] {
@@ -197,7 +197,10 @@ impl Stepper {
             let result = cpuid::answer(registers.rax as u32, registers.rcx as u32);
             [registers.rax, registers.rbx, registers.rcx, registers.rdx] = result.map(u64::from);
         } else {
-            self.shared.clock.spend(TICK_NS);
+            let user_regs_struct { rip, rsp, rbx, rbp, r12, r13, r14, r15, .. } = *registers;
+            let kept = [rip, rsp, rbx, rbp, r12, r13, r14, r15];
+            self.shared
+                .charge_counter_reading(kept.into_iter().fold(0, |digest, it| digest.rotate_left(7) ^ it));
             let cycles = BOOT_NS + self.shared.clock.now();
             registers.rax = cycles & 0xffff_ffff;
             registers.rdx = cycles >> 32;

@@ -82,6 +82,7 @@ impl Dumper<'_> {
     /// Afterwards only a signal or a futex ends a wait. A thread that may hold one of its runtime's locks
     /// continues.
     fn freeze(&mut self) {
+        self.copy.shared.chosen.set(usize::MAX);
         for slot in self.copy.tasks.keys().copied().collect::<Vec<_>>() {
             let registers = self.copy.saved_registers(slot);
             let task = self.copy.tasks.get_mut(&slot).expect("it has been listed");
@@ -90,6 +91,11 @@ impl Dumper<'_> {
             let phase = match (&task.state, thread.phase.get()) {
                 (State::Waiting(_) | State::Syncing(_), _) => Phase::SLEEPING,
                 (State::Free, Phase::ENTERING | Phase::RETURNING) if TRANSFERS.contains(&number) => {
+                    Phase::SLEEPING
+                }
+                (State::Free, Phase::ENTERING) if number == libc::SYS_exit_group => {
+                    // After a handler, the call would be made again.
+                    thread.mask.set(u64::MAX);
                     Phase::SLEEPING
                 }
                 (State::Free, phase @ (Phase::SLEEPING | Phase::ON_FUTEX)) => phase,
@@ -120,7 +126,11 @@ impl Dumper<'_> {
         let signal = if runtime == Runtime::Java { libc::SIGQUIT } else { SIGNAL };
         if runtime == Runtime::Go {
             // Go cannot show a goroutine that runs on another thread than the signal's.
-            slots.sort_by_key(|&slot| self.copy.shared.slot(slot).phase.get() != Phase::READY);
+            // A thread that is about to exit blocks all signals.
+            slots.sort_by_key(|&slot| {
+                let thread = self.copy.shared.slot(slot);
+                (thread.mask.get() == u64::MAX, thread.phase.get() != Phase::READY)
+            });
         } else if runtime != Runtime::Java {
             write_handler(&modules, self.scope, tracee, area)?;
             self.copy.signals.set_handler(

@@ -91,6 +91,7 @@ impl Stepper {
             if found.iter().any(|&events| events != 0) { poll.store_events(&found)? } else { 0 }
         };
         if count > 0 {
+            self.shared.charge_ready_poll();
             self.store_remaining_time(poll, deadline_ns);
             return Ok(Action::Return(count as i64));
         }

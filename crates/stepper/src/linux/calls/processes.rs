@@ -172,7 +172,18 @@ impl Stepper {
         Action::Yield
     }
 
-    pub(super) fn exit_process(&self, _: &Call) -> Action {
+    pub(super) fn exit_process(&mut self, call: &Call) -> Action {
+        let is_go_test = self.process().executable.extension().is_some_and(|it| it == "test");
+        if self.program.is_users_test
+            && is_go_test
+            && call.arguments()[0] as c_int == 0
+            && !std::mem::replace(&mut self.process_mut().has_announced_exit, true)
+        {
+            (self.progress.ending_go_test, self.progress.step_end_ns) = (Some(self.task().process), 0);
+            // No other thread runs before the exit.
+            self.shared.chosen.set(self.current);
+            return self.suspend(Phase::ENTERING, 0, 0);
+        }
         self.release_robust_mutexes(self.task().process);
         Action::Pass
     }

@@ -212,16 +212,16 @@ impl Counters {
         registers.rax = saved;
         registers.rsp += 8;
         registers.rip = handler;
-        let ((place, is_own), gil) = match self.interpreter.clone() {
-            Interpreter::Python(python) => (python.locate(tracee, registers, opcode), python.gil.clone()),
+        let visit = match self.interpreter.clone() {
+            Interpreter::Python(python) => python.locate(tracee, registers, opcode),
             Interpreter::HotSpot(jvm) => match self.locate_in_java(&jvm, tracee, registers) {
-                Some(found) => (found, 0..0),
+                Some((place, is_own)) => Visit { place, is_own, ..Visit::default() },
                 None => return Trap::Passed,
             },
         };
         let visits = self.visits.get(&index).copied().unwrap_or_else(|| self.first_value(index).into());
-        let value = countdown(visits, self.stride() * if is_own { 1 } else { LIBRARY_FACTOR }, random);
-        if self.focused.len() < ENTRIES_MAX && self.focus.is_some_and(|it| it.covers(&place)) {
+        let value = countdown(visits, self.stride() * if visit.is_own { 1 } else { LIBRARY_FACTOR }, random);
+        if self.focused.len() < ENTRIES_MAX && self.focus.is_some_and(|it| it.covers(&visit.place)) {
             self.focused.insert(index);
         }
         if self.focused.contains(&index) {
@@ -231,11 +231,11 @@ impl Counters {
             self.visits.insert(index, visits + u64::from(value) + 1);
             self.resting.push_back((index, value));
         }
-        if !self.provoked.remove(&index) && is_own {
+        if !self.provoked.remove(&index) && visit.is_own {
             self.recent.push_front(index);
             self.recent.truncate(RECENT_COUNTERS);
         }
-        Trap::Place(Visit { place, is_own, familiarity: visits.isqrt() / 2, gil, ..Visit::default() })
+        Trap::Place(Visit { familiarity: visits.isqrt() / 2, ..visit })
     }
 
     /// Sets the counters of a method that runs for the first time.

@@ -11,6 +11,7 @@ use super::elf::Loaded;
 use super::{Table, describe, read_text, read_word};
 use crate::files::PAGE;
 use crate::host::tracee::Tracee;
+use crate::linux::visits::Visit;
 
 pub(super) struct Python {
     pub(super) table: Table,
@@ -42,8 +43,8 @@ impl Python {
         })
     }
 
-    /// Describes the bytecode that is about to run, and says whether it is outside the standard library.
-    pub(super) fn locate(&self, tracee: Tracee, r: &user_regs_struct, opcode: u8) -> (String, bool) {
+    /// Describes the bytecode that is about to run. Only the standard library is not the program's own.
+    pub(super) fn locate(&self, tracee: Tracee, r: &user_regs_struct, opcode: u8) -> Visit {
         let registers = [r.r15, r.r14, r.r13, r.r12, r.rbx, r.rbp, r.r11, r.r10, r.r9, r.r8, r.rdi, r.rsi];
         let in_stack = std::iter::once_with(|| tracee.read_words::<32>(r.rsp).ok()).flatten().flatten();
         let mut candidates =
@@ -56,9 +57,12 @@ impl Python {
             let file = self.text(tracee, code, "co_filename")?;
             let is_standard = crate::Frame::is_standard_python(&file);
             let line = self.line(tracee, code, offset).and_then(|it| it.try_into().ok()).unwrap_or(0);
-            Some((describe(&file, line, &self.text(tracee, code, "co_name")?), !is_standard))
+            let place = describe(&file, line, &self.text(tracee, code, "co_name")?);
+            Some((place, !is_standard, file.contains("-packages/")))
         });
-        found.unwrap_or_else(|| ("a line of Python".to_owned(), true))
+        let (place, is_own, is_in_package) =
+            found.unwrap_or_else(|| ("a line of Python".to_owned(), true, true));
+        Visit { place, is_own, is_in_package, gil: self.gil.clone(), ..Visit::default() }
     }
 
     /// The code object and the offset in its bytecode, if `pointer` is at an instruction with this opcode.

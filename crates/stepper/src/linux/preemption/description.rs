@@ -37,7 +37,14 @@ impl Held {
             let _ = write!(text, ". Meanwhile {}", others[..others.len().min(OTHERS_MAX)].join(", and "));
         }
         let during_ns = self.during_ns.start..self.during_ns.start + duration_ns;
-        Hold { number: self.number, during_ns, place: self.visit.place.clone(), text }
+        Hold {
+            number: self.number,
+            during_ns,
+            place: self.visit.place.clone(),
+            is_users_code: self.visit.is_own && !self.visit.is_in_package,
+            thread: threads[slot].name.clone(),
+            text,
+        }
     }
 }
 

@@ -1,0 +1,45 @@
+//! What may explain the result of a test, with the time at which it has happened.
+
+use std::mem::discriminant;
+use std::ops::RangeInclusive;
+
+use crate::Notice;
+
+/// A [`Notice`] is given once, but there is an incident for each occasion.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Incident {
+    /// What has happened.
+    pub kind: IncidentKind,
+    /// By the program's clock. It is longer than a moment if several have been merged.
+    pub during_ns: RangeInclusive<u64>,
+    /// The thread's name, if it has one of its own.
+    pub thread: Option<String>,
+}
+
+/// What has happened in an [`Incident`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IncidentKind {
+    /// A [`Notice::Refused`] or a [`Notice::Missing`].
+    Call(Notice),
+    /// A thread has computed for milliseconds without a system call. Only the real clock shows that, so it
+    /// must not decide a verdict.
+    Computation,
+}
+
+impl Incident {
+    /// Whether both are computations, or refused calls, or missing ones.
+    pub fn is_like(&self, other: &Self) -> bool {
+        match (&self.kind, &other.kind) {
+            (IncidentKind::Call(one), IncidentKind::Call(other)) => discriminant(one) == discriminant(other),
+            (one, other) => one == other,
+        }
+    }
+
+    /// Covers a later incident too.
+    pub fn absorb(&mut self, later: &Self) {
+        self.during_ns = *self.during_ns.start()..=*later.during_ns.end().max(self.during_ns.end());
+        self.thread.take_if(|thread| Some(&*thread) != later.thread.as_ref());
+    }
+}

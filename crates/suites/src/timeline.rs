@@ -1,0 +1,167 @@
+//! When each test has run, and which tests an incident of the run concerns.
+//!
+//! A reader knows places in a runner's output or readings of its clock, which the caller turns into times. A
+//! test without a known span may have run at any time during its part.
+
+use std::ops::RangeInclusive;
+
+use ovid_agent::sorted::SortedMap;
+use ovid_agent::time::Time;
+
+use crate::reading::{Outcome, Reading, TestResult};
+
+/// A moment in a runner's report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mark {
+    /// When this line of standard output was complete. They count from 0.
+    Line(usize),
+    /// A reading of the monotonic clock, in nanoseconds.
+    Clock(u64),
+}
+
+/// A stretch in which a test has run. `None` is the start or the end of the part.
+pub(crate) struct Span {
+    pub(crate) test: String,
+    pub(crate) from: Option<Mark>,
+    pub(crate) to: Option<Mark>,
+}
+
+/// Something that virtual time has done differently from Linux.
+pub struct Difference {
+    pub kind: DifferenceKind,
+    pub during: RangeInclusive<Time>,
+    pub thread: Option<String>,
+}
+
+pub enum DifferenceKind {
+    /// A call of the suite has been refused, as this sentence says.
+    Refused(String),
+    /// The same on another host, which any later test may depend on.
+    RefusedElsewhere(String),
+    /// A call has failed that most programs only probe for.
+    Missing(String),
+    Computation,
+}
+
+/// Whose a difference is.
+#[derive(Clone, Copy)]
+enum Owner<'a> {
+    /// The tests after which this thread is named.
+    Thread(&'a str),
+    /// The tests that ran at its time.
+    Running,
+    /// No test ran, so it was in an import or a fixture, which any later test may depend on.
+    Setup,
+}
+
+impl Reading {
+    /// Gives each failed test its times, and the differences that concern it. `part` is the time of the whole
+    /// command.
+    pub fn date(
+        &mut self,
+        part: &RangeInclusive<Time>,
+        time_of: impl Fn(Mark) -> Option<Time>,
+        differences: &[Difference],
+    ) {
+        // A test may have replaced its clock.
+        let time = |mark: Option<Mark>| mark.and_then(&time_of).filter(|at| part.contains(at));
+        let mut times = SortedMap::<_, Vec<_>>::new();
+        for Span { test, from, to } in &self.spans {
+            let during = time(*from).unwrap_or(*part.start())..=time(*to).unwrap_or(*part.end());
+            times.entry(test.as_str()).or_default().push(during);
+        }
+        let busy = merged(times.values().flatten());
+        let mut names_tests = SortedMap::new();
+        let mut owners = Vec::new();
+        for Difference { during, thread, .. } in differences {
+            let thread = thread.as_deref().filter(|&thread| {
+                *names_tests
+                    .entry(thread)
+                    .or_insert_with(|| self.tests.iter().any(|it| it.has_thread(thread)))
+            });
+            let next = busy.get(busy.partition_point(|it| it.end() < during.start()));
+            let is_in_test = next.is_some_and(|it| it.contains(during.start()) && it.contains(during.end()));
+            owners.push(thread.map_or(if is_in_test { Owner::Running } else { Owner::Setup }, Owner::Thread));
+        }
+        for test in self.tests.iter_mut().filter(|it| it.outcome == Outcome::Failed) {
+            test.times = times.get(test.name.as_str()).cloned().unwrap_or_else(|| vec![part.clone()]);
+            let names_refusal = test.names_refusal();
+            for (difference, &owner) in differences.iter().zip(&owners) {
+                test.weigh(difference, owner, names_refusal);
+            }
+        }
+    }
+
+    pub(crate) fn begin_span(&mut self, test: &str, from: Option<Mark>) {
+        self.open_spans.insert(test.to_owned(), self.spans.len());
+        self.spans.push(Span { test: test.to_owned(), from, to: None });
+    }
+
+    pub(crate) fn end_span(&mut self, test: &str, to: Option<Mark>) {
+        if let Some(place) = self.open_spans.remove(test) {
+            self.spans[place].to = to;
+        }
+    }
+}
+
+impl TestResult {
+    /// Whether a failed test has run at some time of `during`.
+    pub fn overlaps(&self, during: &RangeInclusive<Time>) -> bool {
+        self.times.iter().any(|own| own.start() <= during.end() && during.start() <= own.end())
+    }
+
+    /// Rust's runner names a thread after its test, and Linux keeps the first bytes of that name.
+    pub fn has_thread(&self, thread: &str) -> bool {
+        let starts = self.name.match_indices([':', '.']).map(|(at, _)| at + 1);
+        let mut ends = [0].into_iter().chain(starts).map(|at| &self.name[at..]);
+        ends.any(|end| end == thread || thread.len() >= THREAD_NAME_BYTES && end.starts_with(thread))
+    }
+
+    /// Whether its message has the words with which programs report a refused call.
+    fn names_refusal(&self) -> bool {
+        let message = self.message.to_lowercase();
+        REFUSALS.iter().any(|words| message.contains(words))
+    }
+
+    fn weigh(&mut self, Difference { kind, during, .. }: &Difference, owner: Owner<'_>, names_refusal: bool) {
+        let is_earlier = self.times.iter().any(|own| during.start() <= own.end());
+        let is_own = self.overlaps(during) && !matches!(owner, Owner::Thread(name) if !self.has_thread(name));
+        let refusal = match kind {
+            DifferenceKind::Computation => return self.computes |= is_own,
+            // A fixture that an earlier test has begun may be broken for this one too.
+            DifferenceKind::Refused(text) => {
+                (is_own || is_earlier && (names_refusal || matches!(owner, Owner::Setup))).then_some(text)
+            }
+            DifferenceKind::RefusedElsewhere(text) => is_earlier.then_some(text),
+            DifferenceKind::Missing(text) => (is_earlier && names_refusal).then_some(text),
+        };
+        if self.refusal.is_none() || is_own && refusal.is_some() {
+            self.refusal = refusal.cloned();
+        }
+    }
+}
+
+/// The union of some times, in order.
+fn merged<'a>(times: impl Iterator<Item = &'a RangeInclusive<Time>>) -> Vec<RangeInclusive<Time>> {
+    let mut times: Vec<_> = times.cloned().collect();
+    times.sort_by_key(|it| *it.start());
+    times.dedup_by(|next, last| {
+        let touches = next.start() <= last.end();
+        if touches {
+            *last = *last.start()..=*last.end().max(next.end());
+        }
+        touches
+    });
+    times
+}
+
+const THREAD_NAME_BYTES: usize = 15;
+const REFUSALS: [&str; 7] = [
+    "not supported",
+    "unsupported",
+    "not implemented",
+    "protocol not available",
+    "enosys",
+    "enotsup",
+    "eopnotsupp",
+];

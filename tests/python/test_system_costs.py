@@ -1,5 +1,6 @@
 """`ovid test`: the virtual time that work takes, and what the clocks show."""
 
+import platform
 import subprocess
 
 import restricted
@@ -54,6 +55,46 @@ assert count_for(0.1, dial) > 5
 signal.setitimer(signal.ITIMER_REAL, 0)
 """)
         self.assertIn("dials a closed port in a loop without a pause", report)
+
+    def test_a_ready_descriptor_that_is_ignored_is_no_progress(self):
+        self.holds("""
+near, far = socket.socketpair()
+poll, epoll = select.poll(), select.epoll()
+poll.register(near, select.POLLOUT), epoll.register(near, select.EPOLLOUT)
+for wait in lambda: select.select([], [near], []), poll.poll, epoll.poll:
+    count = count_for(0.2, wait)
+    assert 500 < count < 1200, count
+count = count_for(0.2, lambda: (epoll.poll(), near.send(b"x"), far.recv(1)))
+assert count > 10000, count
+""")
+
+    def holds_in_c(self, source):
+        if platform.machine() != "x86_64":
+            self.skipTest("the instructions are those of x86-64")
+        self.put("spin.c", "#include <x86intrin.h>\n" + source)
+        subprocess.run(["cc", "-O1", "spin.c"], cwd=self.folder, check=True)
+        self.assertIn("the same transcript", self.holds('os.execl("a.out", "a.out")'))
+
+    def test_waiting_for_the_cpus_counter_takes_few_rounds_but_timing_work_takes_little_time(self):
+        self.holds_in_c("""
+static volatile long rounds;
+__attribute__((noipa)) long counter(void) { return __rdtsc(); }
+int main(void) {
+    for (long start = counter(); counter() - start < 1 << 26;) rounds++;
+    long start = counter();
+    for (int item = 0; item < 2000; item++) counter();
+    return rounds > 500 || counter() - start > 3000000;
+}""")
+
+    def test_pause_is_taken_out_of_a_loop_that_spends_its_time_there(self):
+        self.holds_in_c("""
+#include <sched.h>
+extern volatile unsigned char instruction;
+int main(void) {
+    for (int wait = 0; wait < 10; wait++, sched_yield())
+        for (int round = 0; round < 10000000; round++) __asm__ volatile(".globl instruction; instruction: pause");
+    return instruction == 0xf3;
+}""")
 
     def test_every_reading_of_the_monotonic_clock_is_later(self):
         self.holds("""

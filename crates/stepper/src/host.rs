@@ -93,6 +93,10 @@ pub(crate) trait ProcessIds {
     fn loaded_program(&self, _: Tracee) -> Option<std::path::PathBuf> {
         None
     }
+    /// The real folder that stands for /proc/ID, if that process is a zombie.
+    fn zombie_folder(&self, _id: i32) -> Option<std::path::PathBuf> {
+        None
+    }
     /// Whether the caller may follow a process's links in /proc, as far as the kernel does not decide that.
     fn may_inspect(&self, _: Tracee) -> bool {
         true

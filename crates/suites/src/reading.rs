@@ -17,7 +17,7 @@ pub struct TestResult {
     /// A call that virtual time lacks and that may have made it fail, as a sentence. It is then inconclusive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
-    /// For a failed test: when it has run, and whether it was seen to compute for long without a call.
+    /// For a failed test: when it has run, and whether it may have timed a long computation.
     #[serde(skip)]
     pub(crate) times: Vec<RangeInclusive<Time>>,
     #[serde(skip)]

@@ -1,7 +1,10 @@
 //! Reads the Test Anything Protocol, which a command may print for an unknown runner.
 //!
 //! Only lines that are not indented are results, so a subtest belongs to its parent. The plans must agree
-//! with the number of results.
+//! with the number of results. If a description occurs again, as tape's `should be equal` does, its number
+//! tells the results apart.
+
+use ovid_agent::sorted::SortedMap;
 
 use crate::reading::{Outcome, Reading};
 
@@ -9,12 +12,14 @@ use crate::reading::{Outcome, Reading};
 pub(crate) fn read(output: &str) -> Reading {
     let mut reading = Reading::default();
     let (mut planned, mut has_version) = (None::<usize>, false);
-    let mut lines = output.lines().peekable();
+    let (mut lines, mut counts) = (output.lines().peekable(), SortedMap::<String, usize>::new());
     while let Some(line) = lines.next() {
         if let Some(count) = plan(line) {
             planned = Some(planned.unwrap_or(0).saturating_add(count));
         } else if let Some((name, outcome)) = result(line, reading.tests.len() + 1) {
             let details = std::iter::from_fn(|| lines.next_if(|it| it.starts_with([' ', '#'])));
+            let count = counts.entry(name.clone()).and_modify(|count| *count += 1).or_insert(1);
+            let name = if *count == 1 { name } else { format!("{name}[{count}]") };
             reading.add(&name, outcome, &details.collect::<Vec<_>>().join("\n"));
         } else if line.starts_with("Bail out!") {
             reading.error = Some(line.to_owned());

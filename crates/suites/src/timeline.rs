@@ -85,7 +85,7 @@ impl Reading {
         }
         for test in self.tests.iter_mut().filter(|it| it.outcome == Outcome::Failed) {
             test.times = times.get(test.name.as_str()).cloned().unwrap_or_else(|| vec![part.clone()]);
-            let names_refusal = test.names_refusal();
+            let names_refusal = test.names_any(&REFUSALS);
             for (difference, &owner) in differences.iter().zip(&owners) {
                 test.weigh(difference, owner, names_refusal);
             }
@@ -117,17 +117,16 @@ impl TestResult {
         ends.any(|end| end == thread || thread.len() >= THREAD_NAME_BYTES && end.starts_with(thread))
     }
 
-    /// Whether its message has the words with which programs report a refused call.
-    fn names_refusal(&self) -> bool {
+    fn names_any(&self, phrases: &[&str]) -> bool {
         let message = self.message.to_lowercase();
-        REFUSALS.iter().any(|words| message.contains(words))
+        phrases.iter().any(|words| message.contains(words))
     }
 
     fn weigh(&mut self, Difference { kind, during, .. }: &Difference, owner: Owner<'_>, names_refusal: bool) {
         let is_earlier = self.times.iter().any(|own| during.start() <= own.end());
         let is_own = self.overlaps(during) && !matches!(owner, Owner::Thread(name) if !self.has_thread(name));
         let refusal = match kind {
-            DifferenceKind::Computation => return self.computes |= is_own,
+            DifferenceKind::Computation => return self.computes |= is_own && self.names_any(&CLOCKS),
             // A fixture that an earlier test has begun may be broken for this one too.
             DifferenceKind::Refused(text) => {
                 (is_own || is_earlier && (names_refusal || matches!(owner, Owner::Setup))).then_some(text)
@@ -156,6 +155,9 @@ fn merged<'a>(times: impl Iterator<Item = &'a RangeInclusive<Time>>) -> Vec<Rang
 }
 
 const THREAD_NAME_BYTES: usize = 15;
+/// Runners also compute in order to describe a failure, so a computation matters only beside such words.
+const CLOCKS: [&str; 7] = ["time", "deadline", "elapsed", "duration", "clock", "perf_counter", "seconds"];
+/// How programs report a refused call.
 const REFUSALS: [&str; 7] = [
     "not supported",
     "unsupported",

@@ -165,6 +165,9 @@ fn find_steady(
     }
     let seeds: Vec<_> = summaries.iter().map(|summary| &summary.evidence).collect();
     let mut steady = Steady::find(session, shown, &seeds, args.compare)?;
+    if steady.explains(&shown.evidence) {
+        shown.threads.forget_holds();
+    }
     if args.compare {
         steady.compare(session, &shown.evidence, &session.subject.folders().source)?;
         steady.excuse(&mut shown.validity, &mut shown.evidence);

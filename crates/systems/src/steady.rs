@@ -31,7 +31,7 @@ struct Failure {
     /// Why it may pass only there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     difference: Option<String>,
-    /// Whether it was seen to compute for long.
+    /// Whether it may have timed a long computation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     computes: bool,
 }
@@ -63,7 +63,7 @@ impl Steady {
             name: test.name.clone(),
             linux: None,
             difference: None,
-            computes: test.computes,
+            computes: test.computes && test.refusal.is_none(),
         };
         Ok(Self(in_order.map(failure).collect()))
     }

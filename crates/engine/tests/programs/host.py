@@ -230,6 +230,27 @@ def case_a_timer_measures_cpu_time():
     yield fired
 
 
+def case_a_zombie_is_in_proc_until_it_is_reaped():
+    child = subprocess.Popen(["false"])
+    os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+    folder = Path(f"/proc/{child.pid}")
+    fields = (folder / "stat").read_text().split()
+    yield str(child.pid) in os.listdir("/proc"), folder.is_dir(), (folder / "cmdline").read_text()
+    yield len(fields), fields[1:3], int(fields[3]) == os.getpid(), fields[19], fields[37], fields[51]
+    status = os.open("status", os.O_RDONLY, dir_fd=os.open(folder, os.O_DIRECTORY))
+    yield b"State:\tZ (zombie)" in os.read(status, 9999)
+    child.wait()
+    yield str(child.pid) in os.listdir("/proc"), folder.exists()
+
+
+def case_a_file_is_older_than_the_next_reading_of_the_calendar():
+    time.sleep(0.01)
+    path = Path("touched")
+    path.touch()
+    yield path.stat().st_mtime_ns < time.time_ns()
+    path.unlink()
+
+
 def case_proc_lists_processes_threads_and_sockets():
     child = subprocess.Popen(["sleep", "99"])
     yield str(child.pid) in os.listdir("/proc"), Path(f"/proc/{child.pid}/comm").read_text()

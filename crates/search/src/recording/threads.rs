@@ -39,6 +39,11 @@ impl Threads {
         self.of_test = Some(Some(latest(true)).filter(|it| !it.is_empty()).unwrap_or_else(|| latest(false)));
     }
 
+    /// For a failure that needs no hold.
+    pub fn forget_holds(&mut self) {
+        (self.holds, self.of_test) = Default::default();
+    }
+
     /// The latest holds, in order.
     pub fn holds(&self) -> impl DoubleEndedIterator<Item = &Hold> {
         self.holds.iter().map(|(_, hold)| hold)

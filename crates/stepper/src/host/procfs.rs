@@ -23,8 +23,13 @@ impl Procfs<'_> {
         let mut real = PathBuf::new();
         for part in &path {
             let is_id = real == Path::new("/proc") || real.ends_with("task");
-            match part.to_str().and_then(|text| text.parse().ok()).filter(|_| is_id) {
-                Some(id) => real.push(self.ids.real(id).ok_or(Errno(libc::ENOENT))?.0.to_string()),
+            let id = part.to_str().and_then(|text| text.parse().ok()).filter(|_| is_id);
+            match id.map(|id| (id, self.ids.real(id))) {
+                Some((_, Some(tracee))) => real.push(tracee.0.to_string()),
+                Some((id, None)) => {
+                    let folder = (real == Path::new("/proc")).then(|| self.ids.zombie_folder(id));
+                    real = folder.flatten().ok_or(Errno(libc::ENOENT))?;
+                }
                 None => real.push(part),
             }
         }

@@ -39,6 +39,7 @@ mod terminals;
 mod timers;
 mod transfers;
 mod users;
+mod zombies;
 
 use super::Stepper;
 use super::arch::libc;

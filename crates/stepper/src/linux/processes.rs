@@ -100,8 +100,10 @@ pub(super) struct Relations {
 pub(super) struct Zombie {
     pub(super) id: i32,
     pub(super) status: c_int,
-    user: u32,
-    relations: Relations,
+    pub(super) user: u32,
+    pub(super) relations: Relations,
+    /// The first bytes of its program's name, padded with zeros.
+    name: [u8; 15],
 }
 
 impl Processes {
@@ -161,8 +163,10 @@ impl Processes {
             zombie.relations.parent = adopter;
             dead.push((zombie, SIGCHLD));
         }
+        let program = process.executable.file_name().unwrap_or_default().as_encoded_bytes();
+        let name = std::array::from_fn(|place| program.get(place).copied().unwrap_or(0));
         dead.push((
-            Zombie { id, status, user: process.user, relations: process.relations },
+            Zombie { id, status, user: process.user, relations: process.relations, name },
             process.exit_signal,
         ));
         let mut signals = Vec::new();
@@ -217,6 +221,10 @@ impl Processes {
     /// Without the zombies.
     pub(super) fn ids(&self) -> impl Iterator<Item = i32> {
         self.alive.keys().copied()
+    }
+
+    pub(super) fn zombies(&self) -> impl Iterator<Item = Zombie> {
+        self.zombies.iter().copied()
     }
 
     pub(super) fn tracees(&self) -> impl Iterator<Item = Tracee> {
@@ -402,6 +410,10 @@ impl Process {
 }
 
 impl Zombie {
+    pub(super) fn name(self) -> String {
+        String::from_utf8_lossy(&self.name).trim_end_matches('\0').to_owned()
+    }
+
     pub(super) fn info(self, signal: c_int) -> Info {
         let (code, status) = match libc::WTERMSIG(self.status) {
             0 => (libc::CLD_EXITED, libc::WEXITSTATUS(self.status)),

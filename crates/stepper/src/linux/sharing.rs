@@ -15,6 +15,7 @@ use crate::host::call::Call;
 use crate::host::tracee::{Errno, Tracee};
 use crate::maps::Mapping;
 use crate::shared::STATE;
+use crate::shared::clock::TICK_NS;
 use crate::sys::{self, Descriptor};
 use crate::{Error, Resource};
 
@@ -29,7 +30,9 @@ impl Stepper {
     pub(super) fn prepare_files(&mut self) {
         self.report_closes();
         let (id, tracee) = (self.task().process, self.task().tracee);
-        let now_ns = self.shared.clock.epoch_ns.get().saturating_add(self.shared.clock.now());
+        // Linux dates files by a coarse clock, so any later reading of the calendar is later than their times.
+        let lagging_ns = self.shared.clock.now().saturating_sub(TICK_NS);
+        let now_ns = self.shared.clock.epoch_ns.get().saturating_add(lagging_ns);
         self.host.caller = self.storage.caller(id, now_ns.into(), || tracee.proc_file("status"));
         if let Some(credentials) = &self.tasks[&self.current].credentials {
             credentials.apply_to(&mut self.host.caller);

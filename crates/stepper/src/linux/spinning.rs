@@ -11,6 +11,9 @@
 //! also deterministic. The breakpoint sees too little to prove that the thread is idle, so the thread is
 //! probed again if nothing wakes it for a while.
 //!
+//! A loop that gives up after some rounds, as in OpenMP, spends nearly all its time in `pause`. Once a thread
+//! is found there, the instruction is replaced by one that does nothing. That changes only the real time.
+//!
 //! A thread whose state keeps changing is preempted only when it has used the program's `stall_limit` of CPU
 //! time, at an instruction that the real clock decides. The run may then not repeat, which its hash shows.
 
@@ -53,6 +56,8 @@ enum Probe {
         /// The first length at which to look for a loop.
         window: usize,
     },
+    /// The thread was interrupted near what looks like `pause`. Only stepping shows where instructions begin.
+    FindingPause { left: usize },
     /// `left` is the number of instructions up to the chosen point.
     Seeking { left: usize, period: usize, counters: Vec<Counter> },
 }
@@ -223,6 +228,14 @@ impl Stepper {
         // A second probe of the same loop would draw a second random number.
         if is_in_guest(registers) || pursuit.probe.is_some() || pursuit.is_stepping_over {
             return Turn::Continues;
+        } else if let Busy::Briefly = busy {
+            // A parked thread remembers the code of its loop.
+            let may_patch =
+                !self.observers.need_original_code() && self.tasks.values().all(|it| it.spin.is_none());
+            if may_patch && arch::may_be_near_pause(tracee, *call::pc(&mut registers)) {
+                pursuit.probe = Some(Probe::FindingPause { left: PAUSE_LOOP_MAX });
+            }
+            return Turn::Continues;
         } else if let Busy::For(busy) = busy {
             self.note_incident(IncidentKind::Computation);
             if busy < THOROUGH_AFTER && (pursuit.trap.is_none() || pursuit.is_sampling) {
@@ -284,6 +297,14 @@ impl Stepper {
                     })
                 }
             }
+            Probe::FindingPause { left } => match arch::without_pause(tracee, address) {
+                Some(code) => {
+                    let is_patched = tracee.patch(address, code).is_ok();
+                    log::debug!("stepper: pause in a loop address={address:#x} patched={is_patched}");
+                    None
+                }
+                None => (left > 0).then(|| Probe::FindingPause { left: left - 1 }),
+            },
             Probe::Seeking { left: 0, period, counters } => {
                 counters::skip_rounds(tracee, &counters, pursuit.was_interrupted);
                 let spin = Spin::new(tracee, address, period, 0);
@@ -352,6 +373,7 @@ const LONG_WINDOW: usize = 5001;
 const LONG_WINDOW_AFTER: Duration = Duration::from_secs(1);
 /// A sample misses a loop that passes its point more often than this in one round.
 const SAMPLES_MAX: usize = 40;
+const PAUSE_LOOP_MAX: usize = 32;
 const THOROUGH_AFTER: Duration = Duration::from_millis(200);
 const BREAKPOINT: &[u8] = arch::BREAKPOINT.0;
 /// A thread that passes its point this often in different states is making progress.

@@ -44,6 +44,8 @@ struct Rest {
 
 #[derive(Clone, Copy)]
 pub(super) enum Busy {
+    /// For a few milliseconds, which is too common to be worth a probe.
+    Briefly,
     For(Duration),
     Overdue,
 }
@@ -58,7 +60,7 @@ struct Stall {
     cpu_time_at_start: Option<Duration>,
     /// The CPU time since then, and its value at the last interruption.
     busy: Duration,
-    interrupted_at: Duration,
+    interrupted_at: Option<Duration>,
     asleep: Duration,
 }
 
@@ -81,7 +83,9 @@ impl Watchdog {
                     rest.verdict = Some(Error::Cancelled);
                     Tracee(moment.0 as i32).kill();
                 } else if moment.0 == 0 || moment != stall.moment {
-                    stall = Stall { moment, ..Stall::default() };
+                    let cpu_time_at_start =
+                        (moment.0 != 0).then(|| Tracee(moment.0 as i32).cpu_time()).flatten();
+                    stall = Stall { moment, cpu_time_at_start, ..Stall::default() };
                 } else {
                     drop(rest);
                     stall.check(&shared);
@@ -153,13 +157,22 @@ impl Stall {
             rest.verdict =
                 Some(Error::Blocked(number.map_or_else(|| "that it made last".to_owned(), table::name)));
             tracee.kill();
-        } else if is_overdue || self.busy >= self.interrupted_at * 4 + BUSY_MIN && !is_short(shared) {
-            self.interrupted_at = self.busy;
-            rest.interruption =
-                Some((self.moment, if is_overdue { Busy::Overdue } else { Busy::For(self.busy) }));
+        } else if is_overdue || self.busy >= self.next_interruption() && !is_short(shared) {
+            let busy = match self.interrupted_at {
+                _ if is_overdue => Busy::Overdue,
+                None => Busy::Briefly,
+                Some(_) => Busy::For(self.busy),
+            };
+            self.interrupted_at =
+                Some(if self.interrupted_at.is_some() { self.busy } else { Duration::ZERO });
+            rest.interruption = Some((self.moment, busy));
             tracee.signal(libc::SIGSTOP);
         }
         Some(())
+    }
+
+    fn next_interruption(&self) -> Duration {
+        self.interrupted_at.map_or(BUSY_MIN, |latest| latest * 4 + BUSY_MIN + CHECK_EVERY)
     }
 }
 

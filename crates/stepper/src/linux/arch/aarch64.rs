@@ -161,6 +161,15 @@ pub(super) fn can_step(code: [u8; 4]) -> bool {
 /// No setting makes a switch between the stepper and a program slow here.
 pub(super) fn match_programs() {}
 
+/// `yield` takes no time.
+pub(super) fn may_be_near_pause(_: Tracee, _: u64) -> bool {
+    false
+}
+
+pub(super) fn without_pause(_: Tracee, _: u64) -> Option<&'static [u8]> {
+    None
+}
+
 #[expect(clippy::unused_self, reason = "x86-64 needs the stepper")]
 impl Stepper {
     pub(super) fn trap_instructions(&self, _: Tracee) {}

@@ -169,6 +169,18 @@ pub(super) fn jump_to(offset: u64) -> Vec<u8> {
     [&[0xb8][..], &((CODE + offset) as u32).to_le_bytes(), &[0xff, 0xe0]].concat()
 }
 
+/// Whether the bytes of `pause` are within the reach of a short loop.
+pub(super) fn may_be_near_pause(tracee: Tracee, address: u64) -> bool {
+    let code = tracee.read(address.wrapping_sub(32), 64).unwrap_or_default();
+    code.windows(PAUSE.len()).any(|bytes| bytes == PAUSE)
+}
+
+/// The code that takes the place of a `pause` at this address, if its bytes are there.
+pub(super) fn without_pause(tracee: Tracee, address: u64) -> Option<&'static [u8]> {
+    // `66 90` is a `nop` of the same length.
+    tracee.read(address, PAUSE.len()).is_ok_and(|code| code == PAUSE).then_some(&[0x66])
+}
+
 /// A stepped `pushf` would save the trap flag. After a stepped `popf`, the kernel takes the flag for the
 /// program's own and leaves it set.
 pub(super) fn can_step(code: [u8; 4]) -> bool {
@@ -260,5 +272,6 @@ pub(super) const TIME_PADDING: &[u64] = &[0];
 const NT_X86_XSTATE: usize = 0x202;
 const CODE_SEGMENT: u64 = 0x33;
 const CPUID: &[u8] = &[0x0f, 0xa2];
+const PAUSE: &[u8] = &[0xf3, 0x90];
 const RDTSC: &[u8] = &[0x0f, 0x31];
 const RDTSCP: &[u8] = &[0x0f, 0x01, 0xf9];

@@ -44,6 +44,11 @@ impl ProcessIds for Stepper {
         process.mappings().into_iter().find(|it| it.range.contains(&address)).map(|it| it.path)
     }
 
+    fn zombie_folder(&self, id: i32) -> Option<PathBuf> {
+        let folder = self.write_zombie_folder(self.processes.zombies().find(|it| it.id == id)?);
+        folder.inspect_err(|error| log::warn!("stepper: no folder for a zombie id={id}: {error}")).ok()
+    }
+
     fn may_inspect(&self, process: Tracee) -> bool {
         let Some(own) = self.task().credentials.as_ref().filter(|_| process != self.task().tracee) else {
             return true;

@@ -76,7 +76,7 @@ impl Stepper {
     fn proc_entries(&self, real: &Path) -> Option<Vec<Listed>> {
         let parts: Vec<&str> = real.strip_prefix("/proc").ok()?.iter().filter_map(|it| it.to_str()).collect();
         let mut ids: Vec<i32> = match parts[..] {
-            [] => self.processes.ids().chain([1]).collect(),
+            [] => self.processes.ids().chain(self.processes.zombies().map(|it| it.id)).chain([1]).collect(),
             [owner, "task"] => {
                 let owner = Tracee(owner.parse().ok()?);
                 self.tasks.values().filter(|task| task.tracee == owner).map(|task| task.id).collect()

@@ -107,6 +107,15 @@ class Verdicts(WithSuite):
             verdicts(report), {"test_t.T.test_broken": "failed", "test_t.T.test_outside": "unknown"}
         )
 
+    def test_the_run_on_linux_has_its_own_reports_of_maven(self):
+        xml = "<testsuite><testcase classname='A' name='b'><failure/></testcase></testsuite>"
+        self.put("new", xml)
+        self.put(
+            "mvnw", "#!/bin/sh\nmkdir -p target/surefire-reports; cp new target/surefire-reports/TEST-A.xml\n"
+        )
+        report = self.search("--compare", "--", "./mvnw", "test", status=1)
+        self.assertEqual(report["not_flaky"], [{"name": "A.b", "linux": "failed"}])
+
     def test_a_refused_call_does_not_end_the_search(self):
         self.suite(URGENT, SOUND)
         report = self.search("--", *UNITTEST, status=2, seeds=3)
@@ -132,7 +141,12 @@ class Verdicts(WithSuite):
         self.put("a_test.go", GO)
         self.assertEqual(
             verdicts(self.search("--", "go", "test", status=1, seeds=1)),
-            dict(TestEarlyWrong="failed", TestQueue="unknown", TestLateWrong="failed", TestLeak="passed"),
+            {
+                "TestEarlyWrong": "failed",
+                "TestQueue": "unknown",
+                "TestLateWrong": "failed",
+                "TestLeak": "passed",
+            },
         )
         self.search("--test", "TestLeak", "--", "go", "test", status=0)
         self.assertRegex(self.text, r"still blocked in `chan send` .*\n +a_test\.go:10 in a\.TestLeak")

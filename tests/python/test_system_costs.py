@@ -91,8 +91,8 @@ int main(void) {
 #include <sched.h>
 extern volatile unsigned char instruction;
 int main(void) {
-    for (int wait = 0; wait < 10; wait++, sched_yield())
-        for (int round = 0; round < 10000000; round++) __asm__ volatile(".globl instruction; instruction: pause");
+    for (int wait = 0; wait < 400; wait++, sched_yield())
+        for (int round = 0; round < 300000; round++) __asm__ volatile(".globl instruction; instruction: pause");
     return instruction == 0xf3;
 }""")
 

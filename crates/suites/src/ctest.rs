@@ -2,8 +2,7 @@
 
 use ovid_agent::sorted::SortedMap;
 
-use crate::reading::Reading;
-use crate::timeline::Mark;
+use crate::reading::{Mark, Reading};
 
 /// Reads lines such as `    Start 1: name` and `1/2 Test #1: name ....   Passed`.
 pub(crate) fn add_spans(reading: &mut Reading, output: &str) {

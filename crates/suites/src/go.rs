@@ -7,8 +7,7 @@ use std::path::Path;
 
 use ovid_agent::sorted::{SortedMap, SortedSet};
 
-use crate::reading::{Outcome, Reading};
-use crate::timeline::Mark;
+use crate::reading::{Mark, Outcome, Reading};
 
 /// The output of one binary.
 #[derive(Default)]

@@ -1,10 +1,12 @@
 //! Reads `JUnit` XML. The format has no standard, so only `testcase` and the elements of a result matter.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use anyhow::{Context as _, ensure};
 use quick_xml::events::{BytesStart, Event};
 use quick_xml::{Reader, XmlVersion, escape};
+use regex_lite::Regex;
 
 use crate::reading::{Outcome, Reading, TestResult};
 
@@ -81,7 +83,7 @@ pub(crate) fn is_xml(path: &Path) -> bool {
 }
 
 fn begin(element: &BytesStart<'_>) -> anyhow::Result<TestResult> {
-    let mut name = attribute(element, "name")?.context("a testcase has no name")?;
+    let mut name = without_identities(&attribute(element, "name")?.context("a testcase has no name")?);
     if let Some(class) = attribute(element, "classname")?.filter(|class| *class != name) {
         name = format!("{class}.{name}");
     }
@@ -91,6 +93,13 @@ fn begin(element: &BytesStart<'_>) -> anyhow::Result<TestResult> {
         _ => Outcome::Passed,
     };
     Ok(TestResult::new(name, outcome, String::new()))
+}
+
+/// Java prints a parameter without a `toString` of its own as `Class@1b6d3586`, which differs between seeds.
+fn without_identities(name: &str) -> String {
+    static IDENTITY: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"([A-Z][\w$]*;?)@[0-9a-f]{5,8}([\]),]|$)").expect("it is valid"));
+    IDENTITY.replace_all(name, "$1$2").into_owned()
 }
 
 /// Reports quote the end of a message, so a long stack loses its outer frames. A failure without details, as

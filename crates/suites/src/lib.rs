@@ -34,9 +34,9 @@ use regex_lite::Regex;
 pub use self::part::{Installation, Outputs, Part, is_report, is_runner_report};
 pub use self::preparation::{BuildFailure, build};
 pub use self::progress::Progress;
-pub use self::reading::{Failure, FirstFailure, Outcome, Reading, TestResult, failed_tests};
+pub use self::reading::{Failure, FirstFailure, Mark, Outcome, Reading, TestResult, failed_tests};
 pub use self::runner::ends_with_runner;
-pub use self::timeline::{Difference, DifferenceKind, Mark};
+pub use self::timeline::{Difference, DifferenceKind};
 
 #[derive(Debug, Default)]
 pub struct Suite {

@@ -7,8 +7,6 @@ use ovid_agent::time::Time;
 use ovid_shell::excerpt;
 use serde::{Deserialize, Serialize};
 
-use crate::timeline::{Mark, Span};
-
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TestResult {
     pub name: String,
@@ -54,6 +52,22 @@ pub struct Reading {
     pub(crate) open_spans: SortedMap<String, usize>,
 }
 
+/// A moment in a runner's report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mark {
+    /// When this line of standard output was complete. They count from 0.
+    Line(usize),
+    /// A reading of the monotonic clock, in nanoseconds.
+    Clock(u64),
+}
+
+/// A stretch in which a test has run. `None` is the start or the end of the part.
+pub(crate) struct Span {
+    pub(crate) test: String,
+    pub(crate) from: Option<Mark>,
+    pub(crate) to: Option<Mark>,
+}
+
 /// When the first test of a part has failed, as far as its runner shows that.
 pub struct FirstFailure {
     /// The runner's reading of the monotonic clock.
@@ -96,6 +110,17 @@ impl Reading {
         self.unfinished.remove(name);
         let message = if outcome == Outcome::Passed { String::new() } else { excerpt(message) };
         self.tests.push(TestResult::new(name.to_owned(), outcome, message));
+    }
+
+    pub(crate) fn begin_span(&mut self, test: &str, from: Option<Mark>) {
+        self.open_spans.insert(test.to_owned(), self.spans.len());
+        self.spans.push(Span { test: test.to_owned(), from, to: None });
+    }
+
+    pub(crate) fn end_span(&mut self, test: &str, to: Option<Mark>) {
+        if let Some(place) = self.open_spans.remove(test) {
+            self.spans[place].to = to;
+        }
     }
 
     /// Whether nothing shows that a runner has started.

@@ -8,9 +8,8 @@
 use ovid_shell::{self as shell, Command, excerpt, quotation};
 use serde::Deserialize;
 
-use crate::reading::{Outcome, Reading};
+use crate::reading::{Mark, Outcome, Reading};
 use crate::runner::Runner;
-use crate::timeline::Mark;
 use crate::{FOLDER, junit};
 
 /// A line that a reporter writes.

@@ -8,23 +8,7 @@ use std::ops::RangeInclusive;
 use ovid_agent::sorted::SortedMap;
 use ovid_agent::time::Time;
 
-use crate::reading::{Outcome, Reading, TestResult};
-
-/// A moment in a runner's report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
-    /// When this line of standard output was complete. They count from 0.
-    Line(usize),
-    /// A reading of the monotonic clock, in nanoseconds.
-    Clock(u64),
-}
-
-/// A stretch in which a test has run. `None` is the start or the end of the part.
-pub(crate) struct Span {
-    pub(crate) test: String,
-    pub(crate) from: Option<Mark>,
-    pub(crate) to: Option<Mark>,
-}
+use crate::reading::{Mark, Outcome, Reading, Span, TestResult};
 
 /// Something that virtual time has done differently from Linux.
 pub struct Difference {
@@ -89,17 +73,6 @@ impl Reading {
             for (difference, &owner) in differences.iter().zip(&owners) {
                 test.weigh(difference, owner, names_refusal);
             }
-        }
-    }
-
-    pub(crate) fn begin_span(&mut self, test: &str, from: Option<Mark>) {
-        self.open_spans.insert(test.to_owned(), self.spans.len());
-        self.spans.push(Span { test: test.to_owned(), from, to: None });
-    }
-
-    pub(crate) fn end_span(&mut self, test: &str, to: Option<Mark>) {
-        if let Some(place) = self.open_spans.remove(test) {
-            self.spans[place].to = to;
         }
     }
 }

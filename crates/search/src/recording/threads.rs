@@ -28,8 +28,8 @@ impl Threads {
         Self { holds, deadlocks, of_test: None }
     }
 
-    /// Makes the notes name only the holds of a failed test, and of those the ones in the user's code if there
-    /// are any.
+    /// Makes the notes name only the holds of a failed test, and of those the ones in the user's code if
+    /// there are any.
     pub fn narrow_to_test(&mut self, is_of_test: impl Fn(&Hold) -> bool) {
         let latest = |must_be_users: bool| {
             let is_wanted = |hold: &Hold| (hold.is_users_code || !must_be_users) && is_of_test(hold);

@@ -61,9 +61,14 @@ pub fn repeatability<E>(
         ],
         Some(difference) => vec![
             format!("NOT REPEATABLE: a second run with the same seed differs. {difference}"),
-            "The program depends on something that virtual time does not control, such as a file outside its \
-             working directory."
-                .to_owned(),
+            recording.leaks().next().map_or_else(
+                || {
+                    "The program depends on something that virtual time does not control, such as a file \
+                     outside its working directory."
+                        .to_owned()
+                },
+                |leak| format!("The likely cause: {leak}"),
+            ),
         ],
     }
 }

@@ -30,7 +30,7 @@ impl Stepper {
     pub(super) fn prepare_files(&mut self) {
         self.report_closes();
         let (id, tracee) = (self.task().process, self.task().tracee);
-        // Linux dates files by a coarse clock, so any later reading of the calendar is later than their times.
+        // Linux dates files by a coarse clock, so the next reading of the calendar is later.
         let lagging_ns = self.shared.clock.now().saturating_sub(TICK_NS);
         let now_ns = self.shared.clock.epoch_ns.get().saturating_add(lagging_ns);
         self.host.caller = self.storage.caller(id, now_ns.into(), || tracee.proc_file("status"));

@@ -44,7 +44,7 @@ struct Rest {
 
 #[derive(Clone, Copy)]
 pub(super) enum Busy {
-    /// For a few milliseconds, which is too common to be worth a probe.
+    /// It makes few calls for its CPU time. That is too common to be worth a probe.
     Briefly,
     For(Duration),
     Overdue,
@@ -60,8 +60,15 @@ struct Stall {
     cpu_time_at_start: Option<Duration>,
     /// The CPU time since then, and its value at the last interruption.
     busy: Duration,
-    interrupted_at: Option<Duration>,
+    interrupted_at: Duration,
     asleep: Duration,
+}
+
+/// The running process at an earlier check, with the host's number of calls and its own CPU time.
+#[derive(Default)]
+struct Pace {
+    earlier: Option<(Tracee, u64, Duration)>,
+    checks: u32,
 }
 
 impl Watchdog {
@@ -75,17 +82,16 @@ impl Watchdog {
         let watchdog = Rc::new(Self { shared: Arc::default(), resumptions: Cell::new(0), _alive: alive });
         let shared = Arc::clone(&watchdog.shared);
         let watch = move || {
-            let mut stall = Stall::default();
+            let (mut stall, mut pace) = (Stall::default(), Pace::default());
             while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                pace.check(&shared);
                 let mut rest = shared.lock();
                 let moment = shared.moment(&rest);
                 if moment.0 != 0 && moment.0 == stall.moment.0 && rest.cancel.load(Ordering::Relaxed) {
                     rest.verdict = Some(Error::Cancelled);
                     Tracee(moment.0 as i32).kill();
                 } else if moment.0 == 0 || moment != stall.moment {
-                    let cpu_time_at_start =
-                        (moment.0 != 0).then(|| Tracee(moment.0 as i32).cpu_time()).flatten();
-                    stall = Stall { moment, cpu_time_at_start, ..Stall::default() };
+                    stall = Stall { moment, ..Stall::default() };
                 } else {
                     drop(rest);
                     stall.check(&shared);
@@ -157,22 +163,41 @@ impl Stall {
             rest.verdict =
                 Some(Error::Blocked(number.map_or_else(|| "that it made last".to_owned(), table::name)));
             tracee.kill();
-        } else if is_overdue || self.busy >= self.next_interruption() && !is_short(shared) {
-            let busy = match self.interrupted_at {
-                _ if is_overdue => Busy::Overdue,
-                None => Busy::Briefly,
-                Some(_) => Busy::For(self.busy),
-            };
-            self.interrupted_at =
-                Some(if self.interrupted_at.is_some() { self.busy } else { Duration::ZERO });
-            rest.interruption = Some((self.moment, busy));
+        } else if is_overdue || self.busy >= self.interrupted_at * 4 + BUSY_MIN && !is_short(shared) {
+            self.interrupted_at = self.busy;
+            rest.interruption =
+                Some((self.moment, if is_overdue { Busy::Overdue } else { Busy::For(self.busy) }));
             tracee.signal(libc::SIGSTOP);
         }
         Some(())
     }
+}
 
-    fn next_interruption(&self) -> Duration {
-        self.interrupted_at.map_or(BUSY_MIN, |latest| latest * 4 + BUSY_MIN + CHECK_EVERY)
+impl Pace {
+    /// Now and then interrupts a process whose stretches between calls are too short for a [`Stall`].
+    fn check(&mut self, shared: &Shared) -> Option<()> {
+        self.checks = self.checks.wrapping_add(1);
+        let moment = shared.moment(&shared.lock());
+        if !self.checks.is_multiple_of(CHECKS_PER_SAMPLE) || moment.0 == 0 {
+            return None;
+        }
+        let tracee = Tracee(moment.0 as i32);
+        let cpu_time = tracee.cpu_time()?;
+        let (_, calls, earlier) =
+            self.earlier.replace((tracee, moment.1, cpu_time)).filter(|it| it.0 == tracee)?;
+        let per_call =
+            cpu_time.saturating_sub(earlier) / u32::try_from(moment.1.wrapping_sub(calls)).ok()?.max(1);
+        let is_running =
+            || tracee.proc_file("stat").rsplit_once(") ").is_some_and(|it| it.1.starts_with('R'));
+        if per_call >= SAMPLED_STRETCH_MIN && is_running() {
+            let mut rest = shared.lock();
+            let is_interrupted = rest.interruption.is_some_and(|(other, _)| other == moment);
+            if shared.moment(&rest) == moment && !is_interrupted {
+                rest.interruption = Some((moment, Busy::Briefly));
+                tracee.signal(libc::SIGSTOP);
+            }
+        }
+        Some(())
     }
 }
 
@@ -183,4 +208,6 @@ fn is_short(shared: &Shared) -> bool {
 
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 const BUSY_MIN: Duration = Duration::from_millis(4);
+const CHECKS_PER_SAMPLE: u32 = 10;
+const SAMPLED_STRETCH_MIN: Duration = Duration::from_micros(400);
 const SHORT_SLICE_MS: u64 = 40;

@@ -53,7 +53,9 @@ class Run:
 
     def emit(self, event: str, **fields: str | int) -> None:
         if getpid() == self.process:
-            line = dumps({"event": event, "ns": clock_gettime_ns(CLOCK_MONOTONIC), **fields}, ensure_ascii=False)
+            line = dumps(
+                {"event": event, "ns": clock_gettime_ns(CLOCK_MONOTONIC), **fields}, ensure_ascii=False
+            )
             write(self.events, line.encode(errors="replace") + b"\n")
 
     def result(self, name: str, outcome: str, message: str = "") -> None:

@@ -3,7 +3,12 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::{Outcome, Reading, go, is_runner_report, libtest, reporters, tap};
+use ovid_agent::time::Time;
+
+use crate::{
+    Difference, DifferenceKind, Mark, Outcome, Reading, ctest, go, is_runner_report, junit, libtest,
+    reporters, tap,
+};
 
 /// Each test with a sign for its outcome, and `!` for a failure outside the tests.
 fn outline(reading: &Reading) -> String {
@@ -83,6 +88,26 @@ fn a_launched_runner_must_report() {
     ] {
         assert_eq!(reporters::read(&events).has_silent_runner, is_silent, "{events}");
     }
+}
+
+#[test]
+fn a_name_is_the_same_in_all_seeds_and_differs_within_one() {
+    let xml = "<testsuite><testcase name='a[x.Upload@2f0a87b3]'/><testcase name='b[me@decade]'/></testsuite>";
+    assert_eq!(outline(&junit::read(xml).unwrap()), "+a[x.Upload] +b[me@decade]");
+    assert_eq!(outline(&tap::read("ok 1 equal\nnot ok 2 equal\n1..2\n")), "+equal -equal[2]");
+}
+
+#[test]
+fn ctest_shows_which_test_has_made_a_refused_call() {
+    let failed = |name| format!("<testcase name='{name}' status='fail'/>");
+    let mut reading = junit::read(&format!("<testsuite>{}{}</testsuite>", failed("a"), failed("b"))).unwrap();
+    let output = "    Start 1: a\n1/2 Test #1: a ...***Failed\n    Start 2: b\n2/2 Test #2: b ...***Failed\n";
+    ctest::add_spans(&mut reading, output);
+    let at = Time::from_nanos;
+    let kind = DifferenceKind::Refused("It is refused.".to_owned());
+    let time_of = |mark| if let Mark::Line(line) = mark { Some(at(10 * line as u64)) } else { None };
+    reading.date(&(at(0)..=at(30)), time_of, &[Difference { kind, during: at(5)..=at(5), thread: None }]);
+    assert_eq!(reading.tests.iter().map(|it| it.refusal.is_some()).collect::<Vec<_>>(), [true, false]);
 }
 
 #[test]

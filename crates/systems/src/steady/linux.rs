@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use ovid_agent::text::print_note;
 use ovid_search::real_now;
-use ovid_shell::{Ending, describe_exit};
+use ovid_shell::{Ending, describe_exit, quoted};
 use ovid_suites::{FOLDER, Outputs, Part, Progress, Suite, TestResult};
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -78,6 +78,9 @@ impl Workspace {
         DirBuilder::new().mode(0o700).create(&home)?;
         let mut workspace = Self { is_isolated: !home.starts_with(folder), home, folder: folder.to_owned() };
         fs::create_dir(workspace.home.join("layers"))?;
+        // The times of files are coarse.
+        File::create(workspace.home.join(STAMP))?
+            .set_modified(workspace.home.metadata()?.modified()? - POLL_INTERVAL)?;
         if workspace.is_isolated {
             let probe = workspace.command("true").stdout(Stdio::null()).stderr(Stdio::null()).status();
             workspace.is_isolated = probe.is_ok_and(|status| status.success());
@@ -93,7 +96,8 @@ impl Workspace {
         fs::create_dir(&own)?;
         // A part names this folder by its path on a host.
         let relocated = |text: &str| text.replace(&format!("/tmp/{FOLDER}"), &own.to_string_lossy());
-        for (name, bytes, mode) in part.installation(suite).files()? {
+        let installation = part.installation(suite);
+        for (name, bytes, mode) in installation.files()? {
             let path = own.join(name);
             fs::create_dir_all(ovid_shell::parent(&path))?;
             fs::write(
@@ -102,7 +106,16 @@ impl Workspace {
             )?;
             fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
         }
-        self.command(&relocated(&part.command().text))
+        let mut line = relocated(&part.command().text);
+        if installation.has_runner_reports() {
+            // Maven and Gradle write theirs into the suite's folder, whose changes are discarded.
+            let [own, older] = [&own, &self.home.join(STAMP)].map(|it| quoted(&it.to_string_lossy()));
+            let copy = format!(
+                "find . -type f -name 'TEST-*.xml' -newer {older} -exec cp --parents -t {own} {{}} +"
+            );
+            line = format!("({line}\n); status=$?; {copy}; exit $status");
+        }
+        self.command(&line)
             .envs(part.command().env.iter().map(|(name, value)| (name, relocated(value))))
             .stdout(File::create(self.home.join("out"))?)
             .stderr(File::create(self.home.join("err"))?)
@@ -152,14 +165,18 @@ impl Outputs for Workspace {
         Ok(Vec::new())
     }
 
-    /// The reports of Maven and Gradle are in the suite's folder, whose changes are discarded.
     fn runner_reports(&self) -> io::Result<Vec<String>> {
-        let inside = |folder: &Path| -> Vec<_> {
-            folder.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()).collect()
-        };
-        let paths =
-            inside(&self.home.join(FOLDER)).into_iter().flat_map(|path| [inside(&path), vec![path]].concat());
-        paths.filter(|path| ovid_suites::is_runner_report(path)).map(|path| read(&path)).collect()
+        let (mut paths, mut reports) = (vec![self.home.join(FOLDER)], Vec::new());
+        while let Some(path) = paths.pop() {
+            if path.symlink_metadata()?.is_dir() {
+                for entry in path.read_dir()? {
+                    paths.push(entry?.path());
+                }
+            } else if ovid_suites::is_runner_report(&path) {
+                reports.push(read(&path)?);
+            }
+        }
+        Ok(reports)
     }
 }
 
@@ -185,4 +202,6 @@ exec 9<&-
 cd "$2"
 setpriv --inh-caps=-all /bin/sh -c "$4"
 "#;
+/// A file that is older than whatever the suite writes.
+const STAMP: &str = "start";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -22,7 +22,7 @@ HANGING = """    def test_hanging(self):
 def sleep_forever():
     threading.Event().wait()
 """
-WRONG = "    def test_wrong(self):\n        self.assertEqual(1, 2)\n"
+WRONG = "    def test_wrong(self):\n        self.fail('unsupported operand, not implemented')\n"
 COMPUTING = """    def test_computing(self):
         deadline = time.monotonic() + 0.001
         sum(range(20_000_000))
@@ -130,6 +130,16 @@ class Verdicts(WithSuite):
         names = [f"test_t.T.test_{name}" for name in ("broken", "urgent", "wrong")]
         self.assertEqual([found[name] for name in names], ["failed", "unknown", "failed"])
         self.assertIn("urgent TCP data", self.text)
+
+    def test_a_missing_call_excuses_only_a_test_that_names_its_error(self):
+        openat2 = """    def test_missing(self):
+        libc = __import__("ctypes").CDLL(None, use_errno=True)
+        libc.syscall(437, 0, 0, 0, 0)
+        self.fail(os.strerror(__import__("ctypes").get_errno()))
+"""
+        self.suite(openat2, WRONG)
+        found = verdicts(self.search("--", *UNITTEST, status=1, seeds=1))
+        self.assertEqual(found, {"test_t.T.test_missing": "unknown", "test_t.T.test_wrong": "failed"})
 
     def test_a_refused_call_in_an_import_excuses_all_later_tests(self):
         self.suite(WRONG, URGENT.replace("test_urgent", "send"), "try: T().send()\nexcept OSError: pass\n")

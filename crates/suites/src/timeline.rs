@@ -130,12 +130,12 @@ fn merged<'a>(times: impl Iterator<Item = &'a RangeInclusive<Time>>) -> Vec<Rang
 const THREAD_NAME_BYTES: usize = 15;
 /// Runners also compute in order to describe a failure, so a computation matters only beside such words.
 const CLOCKS: [&str; 7] = ["time", "deadline", "elapsed", "duration", "clock", "perf_counter", "seconds"];
-/// How programs report a refused call.
-const REFUSALS: [&str; 7] = [
-    "not supported",
-    "unsupported",
-    "not implemented",
-    "protocol not available",
+/// The C library's names for the errors of a refused call. Looser words, such as "unsupported", also occur in
+/// ordinary failures.
+const REFUSALS: [&str; 6] = [
+    "operation not supported",
+    "function not implemented",
+    "not supported by protocol",
     "enosys",
     "enotsup",
     "eopnotsupp",

@@ -18,10 +18,9 @@ pub(super) struct Incidents {
 impl Incidents {
     pub(super) fn add(&mut self, host: u32, incidents: Vec<Incident>) {
         for incident in incidents {
-            let is_full = self.all.len() >= INCIDENTS_MAX;
-            let mut own = self.all.iter_mut().rev().filter(|it| is_full && it.0 == host).map(|it| &mut it.1);
-            match own.find(|it| it.is_like(&incident)) {
-                Some(earlier) => earlier.absorb(&incident),
+            let mut alike = self.all.iter_mut().filter(|(other, it)| *other == host && it.is_like(&incident));
+            match alike.nth(INCIDENTS_MAX - 1) {
+                Some((_, latest)) => latest.absorb(&incident),
                 None => self.all.push((host, incident)),
             }
         }
@@ -68,7 +67,7 @@ fn describe(stack: &Backtrace) -> String {
     format!("A goroutine is still blocked in `{state:.40}` when the tests end:\n  {}", lines.join("\n  "))
 }
 
-/// Beyond this, an incident is merged into the latest of its kind.
-const INCIDENTS_MAX: usize = 2000;
+/// For each host and kind, so that computations crowd out no call. Further ones are merged into the last.
+const INCIDENTS_MAX: usize = 1000;
 const GOROUTINES_MAX: usize = 3;
 const FRAMES_MAX: usize = 4;

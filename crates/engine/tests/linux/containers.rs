@@ -314,7 +314,8 @@ fn a_command_ends_once_or_does_not_start() {
     container.wait(1);
     container.engine.kill_command(1, number);
     assert_eq!(container.wait(1).1, Some(-9));
-    container.check("", &[("grep -l sleep /proc/[0-9]*/comm", "/proc/1/comm")]);
+    // The first process is a `sleep` too, and reaps no orphans.
+    container.check("", &[("grep -ho '(sleep) .' /proc/[0-9]*/stat", "(sleep) S (sleep) Z")]);
     container.spawn("", IDLE);
     container.engine.kill(1);
     assert_eq!([container.wait(1).1, container.wait(1).1], [Some(-9), None]);

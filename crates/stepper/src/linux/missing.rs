@@ -51,9 +51,8 @@ impl Stepper {
         let (now_ns, task) = (self.shared.clock.between_readings(), self.tasks.get(&self.current));
         let incident =
             Incident { kind, during_ns: now_ns..=now_ns, thread: task.and_then(|it| it.name.clone()) };
-        let is_full = self.incidents.len() >= INCIDENTS_PER_STEP_MAX;
-        match self.incidents.iter_mut().rev().find(|it| is_full && it.is_like(&incident)) {
-            Some(earlier) => earlier.absorb(&incident),
+        match self.incidents.iter_mut().filter(|it| it.is_like(&incident)).nth(INCIDENTS_PER_STEP_MAX - 1) {
+            Some(latest) => latest.absorb(&incident),
             None => self.incidents.push(incident),
         }
     }
@@ -75,6 +74,7 @@ impl Stepper {
     }
 }
 
+/// For each kind.
 const INCIDENTS_PER_STEP_MAX: usize = 100;
 
 /// If the machine lacks it too, virtual time is not to blame. A stop would then also let a container's filter

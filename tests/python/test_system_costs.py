@@ -86,15 +86,83 @@ int main(void) {
     return rounds > 500 || counter() - start > 3000000;
 }""")
 
-    def test_pause_is_taken_out_of_a_loop_that_spends_its_time_there(self):
-        self.holds_in_c("""
+    def test_a_loop_of_pauses_gets_faster_and_ends_in_the_same_state(self):
+        # The second loop also stores, so it must make all its rounds.
+        self.holds_in_c(r"""
 #include <sched.h>
-extern volatile unsigned char instruction;
+extern volatile unsigned char skipped, kept;
+volatile int flag; volatile long stored;
+#define SPIN(name, extra) __asm__ volatile(".globl " name "; " name ": pause;" extra \
+    "add $1, %0; cmp %3, %0; je 1f; cmpl $0, %2; je " name "; 1:" \
+    : "+&r"(round), "+m"(stored) : "m"(flag), "r"(limit) : "cc")
 int main(void) {
-    for (int wait = 0; wait < 400; wait++, sched_yield())
-        for (int round = 0; round < 300000; round++) __asm__ volatile(".globl instruction; instruction: pause");
-    return instruction == 0xf3;
+    long limit = 300000, sum = 0, expected = 0;
+    for (int wait = 0; wait < 400; wait++, sched_yield()) {
+        long round = 0;
+        flag = wait % 8 == 7;
+        SPIN("skipped", "");
+        sum += round, expected += flag ? 1 : limit;
+    }
+    flag = 0;
+    for (int wait = 0; wait < 400; wait++, sched_yield()) {
+        long round = 0;
+        SPIN("kept", "addq $1, %1;");
+    }
+    return sum != expected || stored != 400 * limit || skipped != 0xcc || kept != 0x66;
 }""")
+
+    def test_a_thread_that_polls_delays_no_thread_that_works(self):
+        self.holds_in_c("""
+#include <pthread.h>
+#include <sched.h>
+#include <time.h>
+#include <unistd.h>
+void *spin(void *unused) { for (;;) sched_yield(); }
+long now(void) { struct timespec it; clock_gettime(CLOCK_MONOTONIC, &it); return it.tv_sec * 1000000000 + it.tv_nsec; }
+int main(void) {
+    pthread_t thread; int ends[2]; char byte;
+    pthread_create(&thread, 0, spin, 0), pipe(ends), usleep(100000);
+    long start = now();
+    for (int round = 0; round < 1000; round++) write(ends[1], "x", 1), read(ends[0], &byte, 1);
+    return now() - start > 20000000;
+}""")
+
+    def test_a_goroutine_that_polls_yields_after_few_rounds_and_repeats(self):
+        if platform.machine() != "x86_64":
+            self.skipTest("only x86-64 has the patches")
+        self.put(
+            "spin.go",
+            """package main
+import ("fmt"; "time")
+func poll(name string, isDone func(<-chan time.Time) bool) {
+    start, done, rounds := time.Now(), time.After(100 * time.Millisecond), 0
+    for ; !isDone(done); rounds++ {}
+    fmt.Println(name, rounds)
+    if rounds > 2048 * 1000 || time.Since(start) > 125 * time.Millisecond { panic(name) }
+}
+func main() {
+    never, jobs := make(chan int), map[int]int{1: 1, 2: 2}
+    poll("one case", func(done <-chan time.Time) bool { select { case <-done: return true; default: return false } })
+    poll("two cases", func(done <-chan time.Time) bool {
+        select { case <-done: return true; case <-never: return true; default: return false }
+    })
+    poll("a map", func(done <-chan time.Time) bool { for range jobs {}; return len(done) > 0 })
+}""",
+        )
+        subprocess.run(["go", "build", "spin.go"], cwd=self.folder, check=True)
+        report = self.holds('os.execl("spin", "spin")')
+        self.assertIn("the same transcript", report)
+        self.assertNotIn("real clock", report)
+
+    def test_cpuid_traps_before_any_code_of_the_program_runs(self):
+        self.holds_in_c("""
+#include <cpuid.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+static int sees_core(void) { unsigned a, b, c, d; __cpuid(1, a, b, c, d); return b >> 24 || c >> 30 & 1; }
+static int early;
+__attribute__((constructor)) static void before_main(void) { early = sees_core(); }
+int main(void) { return syscall(SYS_arch_prctl, 0x1012, 0) == 0 && early; }""")
 
     def test_every_reading_of_the_monotonic_clock_is_later(self):
         self.holds("""

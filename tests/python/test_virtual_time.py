@@ -19,6 +19,8 @@ from grading_support import CHECKOUT, DEFAULT_CLOCK, grade, write_submission
 from probe_support import START, WithProbes
 from test_relay import CONNECT
 
+from ovid_grader.judge.power_loss import other_extremes
+
 OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
 # Virtual time cannot wait for a lease on a file to end.
 BLOCK = """0 do import fcntl; leased = open(path := f"/dev/fd/{os.memfd_create('leased')}")
@@ -288,6 +290,32 @@ class PowerLoss(InVirtualTime):
             steps = f"{write}\n0 crash\n0 start 10003\n0 show {kept} == {count} -> False"
             said = self.grade_steps(steps, "--virtual-time", "--power-loss").stdout
             self.assertRegex(said, f"(?s)^test wrong .*each crash took {loss} of the unsynced writes")
+
+    def test_the_grader_leaves_out_an_extreme_that_changes_nothing(self):
+        def extremes(*losses):
+            starts = [
+                {"event": "start", "server": server, "at": at} for server, at in ((0, 0), (1, 0), (0, 5))
+            ]
+            keys = ("server", "at", "has_taken", "has_spared")
+            return other_extremes(starts + [dict(zip(keys, it), event="power_loss") for it in losses])
+
+        self.assertEqual(extremes((0, 4, False, False), (1, 4, True, True), (0, 6, True, True)), [])
+        self.assertEqual(extremes((0, 4, True, False)), ["none"])
+        self.assertEqual(extremes((0, 4, False, True), (0, 5, False, False)), ["all"])
+        self.assertEqual(extremes(), ["all", "none"])
+
+    def test_a_lone_write_survives_a_crash_during_its_sync_unless_the_server_has_sent_something(self):
+        def outcomes(*lines):
+            first = '0 do import threading; f = os.open("log", os.O_WRONLY | os.O_CREAT)'
+            script = self.split("\n".join([first, *lines, "0 start 10003", '0 show open("log").read()']))[0]
+            runs = (self.master(script, "--power-loss", f"--seed={seed}") for seed in range(1, 7))
+            return {run.stdout.splitlines()[-1] for run in runs}
+
+        later = "0 do threading.Timer(0.1, lambda: ({})).start()".format
+        write, sync = "os.write(f, b'a')", "os.fsync(f)"
+        self.assertEqual(outcomes(later(f"{write}, {sync}"), "kill 0 after 2"), {"'a'"})
+        self.assertEqual(outcomes(f"0 do {write}", later(sync), "kill 0 after 1"), {"'a'", "''"})
+        self.assertEqual(outcomes(later(write), "sleep 200", "0 crash"), {"'a'", "''"})
 
     def test_the_grader_applies_it_and_never_falls_back_to_real_time(self):
         options = ("--virtual-time", "--power-loss")

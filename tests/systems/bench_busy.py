@@ -1,21 +1,18 @@
-#!/usr/bin/env python3
-"""Measures the CPU time of busy programs in virtual time, against the same work on Linux.
+"""Measures the CPU time of busy programs in virtual time, and of the same work on Linux, for `bench_costs.py`.
 
 Each file in `busy/` is a row. Both sides count the test's command and the server's work for it, but not the
 server's start: in virtual time, that is the cost of a further seed, including the restoring of its snapshot.
 
 It needs root for a control group, whose CPU time leaves out other jobs on the machine. The programs run as an
-ordinary user. docs/results/systems.md has the results.
+ordinary user.
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
 import re
 import shutil
-import statistics
 import subprocess
 import tempfile
 import time
@@ -59,12 +56,12 @@ class Bench:
 
 
 @contextlib.contextmanager
-def new_bench(wrapper: Sequence[str] = ()) -> Iterator[Bench]:
+def new_bench(wrapper: Sequence[str] = (), files: Path = ROWS) -> Iterator[Bench]:
     """The wrapper starts each command, and still runs as root."""
     root = re.findall(r"^\S+ (\S+) cgroup2 ", Path("/proc/mounts").read_text(), re.MULTILINE)[0]
-    group = Path(root, f"ovid-bench-{os.getpid()}")
     with tempfile.TemporaryDirectory() as folder:
-        shutil.copytree(ROWS, folder, dirs_exist_ok=True)
+        group = Path(root, f"ovid-bench-{Path(folder).name}")
+        shutil.copytree(files, folder, dirs_exist_ok=True)
         os.chown(folder, USER, USER)
         group.mkdir()
         try:
@@ -94,46 +91,16 @@ def in_virtual_time(row: Path, ovid: str) -> float:
         return further_seed(bench, ovid, row.name)
 
 
-def further_seed(bench: Bench, ovid: str, file: str) -> float:
-    process = bench.start(f"{ovid} test {file} --jobs 1 --seeds {2 + FURTHER_SEEDS}")
+def further_seed(bench: Bench, ovid: str, file: str, count: int = FURTHER_SEEDS) -> float:
+    """`file` can also be `--` with a command."""
+    process = bench.start(f"{ovid} test --jobs 1 --seeds {2 + count} {file}")
     assert process.stdout is not None
     lines, ends = [], []
     for line in process.stdout:
         lines.append(line)
         if line.startswith("seed "):
             ends.append(bench.cpu_seconds())
-    if process.wait() != 0 or len(ends) != 2 + FURTHER_SEEDS:
+    if process.wait() != 0 or len(ends) != 2 + count:
         raise SystemExit(f"{file} has failed:\n{''.join(lines)}")
     # The first two seeds also start the server, save it, and check that a run repeats.
-    return (ends[-1] - ends[1]) / FURTHER_SEEDS
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("ovid", type=os.path.abspath, help="a release build that any user can run")
-    parser.add_argument("--old", type=os.path.abspath, help="another one, to measure beside it")
-    parser.add_argument("--rounds", type=int, default=3, help="how often all modes take turns")
-    parser.add_argument("--only", default="", help="measure only the rows that match this pattern")
-    options = parser.parse_args()
-    if os.geteuid() != 0:
-        parser.error("run this as root")
-    builds = [options.ovid] + [options.old] * bool(options.old)
-    print(
-        "| medians | CPU seconds on Linux | ratio in virtual time | with the other ovid |\n|---|---|---|---|"
-    )
-    table = []
-    for row in sorted(ROWS.glob("*.toml")):
-        if re.search(options.only, row.stem):
-            rounds = [
-                [on_linux(row), *(in_virtual_time(row, ovid) for ovid in builds)]
-                for _ in range(options.rounds)
-            ]
-            linux, *virtual = map(statistics.median, zip(*rounds))
-            table.append([seconds / linux for seconds in virtual])
-            print(f"| {row.stem} | {linux:.2f} | {' | '.join(f'{it:.2f}' for it in table[-1])} |", flush=True)
-    means = (f"{statistics.geometric_mean(column):.2f}" for column in zip(*table))
-    print(f"| geometric mean | | {' | '.join(means)} |")
-
-
-if __name__ == "__main__":
-    main()
+    return (ends[-1] - ends[1]) / count

@@ -380,7 +380,7 @@ impl Engine {
         Interface::of_master(&self.network, host)
     }
 
-    fn files_of(&self, host: u32) -> Option<&Files> {
+    pub(crate) fn files_of(&self, host: u32) -> Option<&Files> {
         self.files.get(self.places.get(&host)?)
     }
 

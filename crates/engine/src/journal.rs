@@ -177,6 +177,12 @@ impl Journal {
         state.error.clone().map_or(Ok(()), Err)
     }
 
+    /// Looks at the programs, unless they are not running because the run repeats an earlier one. Nothing is
+    /// recorded, so `look` must not affect the run.
+    pub fn inspect<T>(&self, look: impl FnOnce(&mut Engine) -> T) -> Option<T> {
+        self.0.borrow_mut().engine.as_mut().map(look)
+    }
+
     /// Whether there is a snapshot.
     pub fn is_saved(&self) -> bool {
         !self.0.borrow().checkpoints.is_empty()

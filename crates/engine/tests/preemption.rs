@@ -161,5 +161,20 @@ fn in_python_only_where_it_can_switch_and_beside_a_busy_loop() {
     assert_eq!(subject.run("spinning", 1, u64::MAX), spinning);
 }
 
+#[test]
+fn the_busiest_thread_is_named_with_its_stack() {
+    let Some(subject) = Subject::build("busy.c", "cc -g -pthread -o OUT/busy SOURCE", "OUT/busy") else {
+        return;
+    };
+    let mut engine = subject.start("", 1, 0, true);
+    while engine.now() < Time::ZERO + Duration::from_millis(300) {
+        engine.advance(Time::ZERO + Duration::from_millis(300));
+        while engine.take_event().is_some() {}
+    }
+    let text = engine.describe_busiest(|host| format!("n{host}")).join("\n");
+    assert!(text.starts_with("The busiest is thread 2 of `busy` (counted by age) on n0."), "{text}");
+    assert!(text.contains("in poll_for_ever") && !text.contains("in main"), "{text}");
+}
+
 const CORRECT: &str = "200\n";
 const SEEDS: std::ops::Range<u64> = 1..30;

@@ -39,7 +39,7 @@ pub use self::results::Results;
 pub use self::scratch::Scratch;
 pub use self::session::seeds::{Found, Seeds, Shard};
 pub use self::session::{Recorded, Session, Settings};
-pub use self::subject::{Subject, Trial};
+pub use self::subject::{GoesOn, Subject, Trial};
 pub use self::tape::{Entry, Tape};
 pub use self::visit::{Agent, DebugArgs, NEEDS_ONE_RUN, STOP_FOLDER, Site, Visit};
 

@@ -90,13 +90,13 @@ impl<'a, S: Subject> Session<'a, S> {
         let workers =
             ThreadPoolBuilder::new().num_threads(jobs).start_handler(ovid_engine::pin_thread).build()?;
         Ok(Self {
+            log: ProgressLog::new(settings.logs_progress),
             settings,
             subject,
             scratch,
             jobs,
             workers,
             stop,
-            log: ProgressLog::new(),
             can_rewind: true.into(),
             agent: Mutex::default(),
         })
@@ -229,10 +229,10 @@ impl<'a, S: Subject> Session<'a, S> {
         let (seed, began) = (case.seed, real_now());
         let visit = if let Mode::Visited(visit) = mode { Some(visit) } else { None };
         // `loaded` counts from the start of the load.
-        let mut goes_on = |now: Time, loaded: Duration| {
+        let mut goes_on = |now: Time, loaded: Duration, busiest: &mut dyn FnMut() -> Vec<String>| {
             let seconds = loaded.as_secs().min(length_s);
-            if self.settings.logs_progress && bar.is_hidden() && visit.is_none() {
-                self.log.write(bar, seed, now, began);
+            if visit.is_none() {
+                self.log.write(bar, seed, now, began, busiest);
             }
             if seconds > shown_s {
                 bar.inc(seconds - std::mem::replace(&mut shown_s, seconds));

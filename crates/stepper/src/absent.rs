@@ -32,6 +32,11 @@ impl Keyboard {
 }
 
 impl Stepper {
+    /// Cannot be called.
+    pub fn busiest_thread(&self) -> Option<crate::BusyThread> {
+        match self.0 {}
+    }
+
     /// Always fails with [`Error::Unavailable`].
     pub fn start(_: &Program, _: Files, _: Option<Box<dyn Network>>) -> Result<Self, Error> {
         Err(Error::Unavailable(

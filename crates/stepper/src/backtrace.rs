@@ -16,6 +16,20 @@ pub struct ProcessStacks {
     pub is_cut: bool,
 }
 
+/// A thread that costs much real time.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BusyThread {
+    /// The id that the program sees.
+    pub id: i32,
+    /// The same for its process.
+    pub process: i32,
+    /// Such as "the main thread of `python3`".
+    pub name: String,
+    /// How long its turns have taken.
+    pub real_time: std::time::Duration,
+}
+
 /// How much of a program's stacks is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StackScope {

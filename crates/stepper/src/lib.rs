@@ -77,7 +77,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-pub use self::backtrace::{Backtrace, Dumps, Frame, ProcessStacks, Runtime, StackScope};
+pub use self::backtrace::{Backtrace, BusyThread, Dumps, Frame, ProcessStacks, Runtime, StackScope};
 pub use self::command::Command;
 pub use self::debug_port::DebugPort;
 pub use self::file_attributes::FileAttributes;

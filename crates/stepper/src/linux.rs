@@ -6,7 +6,7 @@
 //! it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it, or
 //! holds the thread until the call can finish without blocking. A process therefore never sleeps in the
 //! kernel; if one does, the [`watchdog`] ends the run. A thread that makes no calls is preempted by
-//! [`spinning`].
+//! [`spinning`], or by a patch to one of its [`loops`].
 //!
 //! These report events to the [`observers`], and know none of them: [`preemption`] holds threads between
 //! their calls, at [`places`] in their code, [`agents`] and [`gdb`] serve debuggers, and [`call_log`] lists
@@ -71,6 +71,8 @@ mod language;
 mod lifecycle;
 mod limits;
 mod loading;
+#[cfg_attr(not(all(target_arch = "x86_64", feature = "preemption")), path = "linux/loops/absent.rs")]
+mod loops;
 mod mailboxes;
 mod memory;
 mod missing;
@@ -210,9 +212,10 @@ impl Stepper {
         shared.schedule.0.set(program.seed);
         let watchdog = Watchdog::of_this_thread()?;
         watchdog.begin(&program.cancel, program.stall_limit, shared.mapping());
-        let host = private.host(program).map_err(unavailable)?;
+        let (host, unwritten) = private.host(program).map_err(unavailable)?;
         let program = &setup::with_real_paths(program, &host, &files).map_err(unavailable)?;
         let host = Interceptor::new(&host, false, Some(files.clone())).map_err(unavailable)?;
+        host.view.unwritten.replace(unwritten);
         let (streams, standard_files) = Streams::open(program).map_err(unavailable)?;
         let first_id = match program.host.as_ref().and_then(|host| host.root.as_ref()) {
             Some(root) => 1 + i32::from(root.has_init),

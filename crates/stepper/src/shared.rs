@@ -17,7 +17,7 @@
 pub(crate) mod clock;
 pub(crate) mod costs;
 pub(crate) mod epolls;
-mod idling;
+pub(crate) mod idling;
 pub(crate) mod mailboxes;
 pub(crate) mod quick;
 pub(crate) mod random;

@@ -29,6 +29,7 @@ FAILED_CALLS = "failed_calls"
 # A server has called `breakpoint()` without a terminal, or has had a debugger's agent.
 BREAKPOINT, AGENT = "breakpoint", "agent"
 # The events about the servers' threads.
+POWER_LOSS = "power_loss"
 LAST_HOLD, DEADLOCK, UNPREEMPTED = "last_hold", "deadlock", "unpreempted"
 
 

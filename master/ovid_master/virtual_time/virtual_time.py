@@ -182,6 +182,8 @@ class VirtualTime(Clock):
             self._is_interrupted |= self.watcher(Activity(server, *value))
         elif name == "held":
             self.is_hold_awaited, self._is_interrupted = False, True
+        elif name == report.POWER_LOSS:
+            self._out.event(name, server=server, has_taken=value[0], has_spared=value[1])
         elif name == "exited":
             process.exit_code = value
         elif name == "ended":

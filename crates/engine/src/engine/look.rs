@@ -65,7 +65,31 @@ impl Engine {
     /// The stacks of all threads of a host, as lines for a report. They lack the frames whose place contains
     /// `hidden`, and all variables, which may hold secrets. The run is not affected.
     pub fn describe_stacks(&mut self, host: NamedHost, hidden: &str) -> Vec<String> {
-        let mut stacks = self.stacks(&[host.number], ovid_stepper::StackScope::All);
+        let stacks = self.stacks(&[host.number], ovid_stepper::StackScope::All);
+        self.describe(host, stacks, hidden, None)
+    }
+
+    /// Names the thread that has cost the most real time, and shows its stack in the same way. `name` gives
+    /// those of the hosts.
+    pub fn describe_busiest(&mut self, name: impl Fn(u32) -> String) -> Vec<String> {
+        let threads =
+            self.running.iter().filter_map(|(&host, it)| Some((host, it.stepper.busiest_thread()?)));
+        let Some((number, busiest)) = threads.max_by_key(|(_, it)| it.real_time) else { return Vec::new() };
+        let host = NamedHost { number, name: name(number), is_server: true };
+        let heading = format!("The busiest is {} on {}.", printable(&busiest.name, ""), host.name);
+        let mut stacks = self.stacks(&[number], ovid_stepper::StackScope::All);
+        stacks.retain(|it| it.process.id == busiest.process);
+        [vec![heading], self.describe(host, stacks, "\0", Some(busiest.id))].concat()
+    }
+
+    /// Shows all threads unless the runtime tells which one has the id `only`.
+    fn describe(
+        &mut self,
+        host: NamedHost,
+        mut stacks: Vec<Stacks>,
+        hidden: &str,
+        only: Option<i32>,
+    ) -> Vec<String> {
         let mut lines = Vec::new();
         if stacks.iter().any(|it| it.lacks_dump) {
             match self.scratch_copy() {
@@ -73,6 +97,11 @@ impl Engine {
                 Err(error) => {
                     lines.push(format!("The run cannot be copied to ask its runtimes for stacks: {error}."));
                 }
+            }
+        }
+        for threads in stacks.iter_mut().map(|it| &mut it.process.threads) {
+            if only.is_some() && threads.iter().any(|it| it.id == only) {
+                threads.retain(|it| it.id == only);
             }
         }
         for thread in stacks.iter_mut().flat_map(|it| &mut it.process.threads) {

@@ -78,15 +78,15 @@ impl<'a> Master<'a> {
                     .inspect(|&port| engine.network().hide_port(host, port));
             }
             ("start", [program]) => {
-                engine.lose_power(host);
-                return Some(match engine.start(host, program_of(program)?) {
+                self.lose_power(host);
+                return Some(match self.engine.start(host, program_of(program)?) {
                     Ok(()) => Value::Null,
                     Err(Error::Unavailable(why)) => json!(["unavailable", why]),
                     Err(error @ Error::Start(_)) => json!(["unstartable", error.to_string()]),
                     Err(error) => json!(["failed", error.to_string()]),
                 });
             }
-            ("kill", []) => drop(engine.lose_power(host)),
+            ("kill", []) => self.lose_power(host),
             ("pause", [is_paused]) => engine.set_paused(host, is_paused.as_bool()?),
             ("killed", []) => engine.network().interrupt_writes(host),
             ("died", []) => engine.network().lose_held_data(host),
@@ -122,6 +122,15 @@ impl<'a> Master<'a> {
             (name, []) => return self.inspect(name, host),
         }
         Some(Value::Null)
+    }
+
+    /// Tells the master whether the loss has taken anything, and whether it has spared anything.
+    fn lose_power(&mut self, host: u32) {
+        let has_taken = !self.engine.lose_power(host).is_empty();
+        if let Some(has_spared) = self.engine.files_of(host).and_then(crate::Files::has_spared) {
+            let value = [has_taken, has_spared];
+            self.events.push(json!([micros(self.engine.now()), host, "power_loss", value]));
+        }
     }
 
     /// Answers a question about the programs.
@@ -212,7 +221,7 @@ impl<'a> Master<'a> {
                 | Event::ReplacingFile => continue,
                 Event::Ended => {
                     // Where a lab's servers can lose power, every end of a server is such a loss.
-                    self.engine.lose_power(host);
+                    self.lose_power(host);
                     ("ended", Value::Null)
                 }
                 Event::Notice(notice @ Notice::Refused(_)) => ("refused", notice.to_string().into()),

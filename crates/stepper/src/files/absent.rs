@@ -133,6 +133,11 @@ impl Files {
     }
 
     /// Cannot be called.
+    pub fn has_spared(&self) -> Option<bool> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn clear_memory(&self) -> io::Result<Vec<PathBuf>> {
         match self.0 {}
     }

@@ -1,7 +1,7 @@
 //! The contents of files: opening, copying on write, lengths and space.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -150,6 +150,7 @@ impl FileSystem {
         let length = match (file.kind, &file.content) {
             (Kind::Folder, _) => Ok(PAGE),
             (Kind::Regular, Content::Own) => self.store.path(inode).metadata().map(|it| it.len()),
+            (Kind::Regular, Content::Pending(bytes)) => Ok(bytes.len() as u64),
             (Kind::Regular, Content::Shared { source, .. }) => source.length(inode),
             _ => Ok(file.target.as_ref().map_or(0, |target| target.len() as u64)),
         };
@@ -187,7 +188,8 @@ impl FileSystem {
         change: &Change,
         length: u64,
     ) -> Result<(), Errno> {
-        assert!(matches!(self.inode(inode).content, Content::Own), "only an own file is open for writing");
+        let is_own = matches!(self.inode(inode).content, Content::Own | Content::Pending(_));
+        assert!(is_own, "only an own file is open for writing");
         let range = change.range();
         if range.is_empty() {
             return Ok(());
@@ -327,6 +329,7 @@ impl FileSystem {
             (Content::Absent, Kind::Pipe) => store::create_pipe(&path)?,
             // A link or a socket can be opened only with `O_PATH`, for which any file will do.
             (Content::Absent, _) => drop(store::create_file(&path)?),
+            (Content::Pending(bytes), _) => store::create_file(&path)?.write_all(bytes)?,
             (Content::Shared { source, is_lent }, _) => {
                 store::copy_file(&source.path(inode)?, &path)?;
                 if *is_lent {

@@ -19,7 +19,7 @@ use ovid_sorted::SortedMap;
 use super::inode::{Caller, Kind};
 use super::journal::{self, Journal, Transaction, Undo, What};
 use super::page_cache::{Page, PageCache, Write, pages_of};
-use super::{FileSystem, Ino, PAGE, sparse, store};
+use super::{FileSystem, Ino, PAGE, SECTOR_BYTES, sparse, store};
 use crate::PowerLoss;
 use crate::errno::Errno;
 use crate::shared::random::Random;
@@ -37,6 +37,16 @@ pub(super) struct Disk {
     /// Virtual time, which unlike the calendar never jumps.
     now_ns: u64,
     next_writeback_ns: u64,
+    lone_write: Option<LoneWrite>,
+    /// Whether the latest power loss may have left something that it could have taken.
+    pub(super) has_spared: Option<bool>,
+}
+
+/// All that is not durable is one write within a sector of this file, and nothing has been sent since.
+#[derive(Clone, Copy)]
+struct LoneWrite {
+    inode: Ino,
+    is_syncing: bool,
 }
 
 #[derive(Clone)]
@@ -105,6 +115,7 @@ impl Disk {
         program: u64,
         work: impl FnOnce(&mut PageCache) -> T,
     ) -> T {
+        self.lone_write = None;
         let is_in_order = self.is_in_order();
         let clean = || Cached { cache: PageCache::new(length, is_in_order), dirty_since_ns: 0, program };
         let cached = self.caches.entry(inode).or_insert_with(clean);
@@ -176,6 +187,9 @@ impl FileSystem {
             }
             return Barrier { inode: None, pages: (0, u64::MAX), stamp, position: end };
         };
+        if let Some(lone) = self.disk.lone_write.as_mut().filter(|it| it.inode == inode && *range == WHOLE) {
+            lone.is_syncing = true;
+        }
         let pages = pages_of(range);
         let allocates = self.disk.update(inode, |cache| cache.begin_sync(stamp, &pages)) == Some(true);
         let file = self.inode(inode);
@@ -227,6 +241,10 @@ impl FileSystem {
     /// Undoes some or all of the changes that are not durable, and describes them. If several hosts share the
     /// files, the changes of the programs that still run stay.
     pub(super) fn lose_power(&mut self, random: &Random) -> io::Result<Vec<String>> {
+        // Losing it would be the same as a crash just before the write, which needs no power loss.
+        if self.disk.model == PowerLoss::InOrder && self.disk.lone_write.is_some_and(|it| it.is_syncing) {
+            self.assume_durable();
+        }
         let is_total = self.disk.model == PowerLoss::Total;
         let journal = &mut self.disk.journal;
         journal.commit(journal.end_of(|program| self.orphans.is_running(program)));
@@ -236,6 +254,7 @@ impl FileSystem {
             1 => journal.committed() + random.below(journal.end() - journal.committed() + 1),
             _ => journal.committed(),
         };
+        let mut has_spared = position > journal.committed();
         journal.commit(position);
         let lost = journal.abort();
         let descriptions: Vec<_> = lost.iter().map(|transaction| transaction.what.to_string()).collect();
@@ -251,7 +270,9 @@ impl FileSystem {
             }
             let file = self.open_own(inode)?;
             let length = file.metadata()?.len();
-            let bytes = cached.cache.lose_power(&file, position, is_total, random)?;
+            let takes_all = is_total || random.one_in(2);
+            has_spared |= !takes_all && cached.cache.bytes() > 0;
+            let bytes = cached.cache.lose_power(&file, position, takes_all, random)?;
             self.release_pages(inode, file.metadata()?.len().div_ceil(PAGE)..length.div_ceil(PAGE));
             if bytes > 0 {
                 let unit = if bytes == 1 { "byte" } else { "bytes" };
@@ -259,7 +280,13 @@ impl FileSystem {
             }
         }
         losses.extend(descriptions);
+        self.disk.has_spared = (self.disk.model != PowerLoss::Harmless).then_some(has_spared);
         Ok(losses)
+    }
+
+    /// Call this when a program sends something.
+    pub(crate) fn note_message(&mut self) {
+        self.disk.lone_write = None;
     }
 
     /// Whether a power loss can take changes to a file.
@@ -272,6 +299,7 @@ impl FileSystem {
         if !self.is_volatile(inodes[0]) {
             return;
         }
+        self.disk.lone_write = None;
         if self.disk.is_in_order() {
             self.disk.commit();
             if !matches!(what, What::Rename(..)) || self.kind(inodes[0]) != Kind::Regular {
@@ -311,6 +339,9 @@ impl FileSystem {
         if self.disk.cached_bytes > CACHED_BYTES_MAX {
             self.sync_now(&Scope::Everything);
         }
+        let is_lone = self.disk.caches.is_empty()
+            && self.disk.journal.committed() == self.disk.journal.end()
+            && range.start / SECTOR_BYTES == range.end.saturating_sub(1) / SECTOR_BYTES;
         let write = self.disk.next_write(range.clone());
         let (path, written) = (self.store.path(inode), &self.inodes[&inode].written);
         let mut file = None;
@@ -326,8 +357,10 @@ impl FileSystem {
                 let needs_space = !written.contains(page) || range.end.min((page + 1) * PAGE) > length;
                 cache.soil(page, &write, needs_space, || read(page))?;
             }
-            Ok(())
-        })
+            io::Result::Ok(())
+        })?;
+        self.disk.lone_write = is_lone.then_some(LoneWrite { inode, is_syncing: false });
+        Ok(())
     }
 
     /// The same for a range that becomes a hole, which a comparison with the shadow would skip.

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use super::contents::Change;
 use super::durability::Scope;
-use super::inode::Kind;
+use super::inode::{Content, Kind};
 use super::names::Entry;
 use super::{FileSystem, Image, Ino, Trouble};
 use crate::channels::Channels;
@@ -103,12 +103,19 @@ impl Files {
                     table.create(&table.operator(), &Entry { inode: None, ..entry }, Kind::Regular, mode)?
                 }
             };
-            table.own_path(inode)?;
+            let content = &mut table.inode_mut(inode).content;
+            if matches!(content, Content::Absent) && bytes.len() <= PENDING_BYTES_MAX {
+                *content = Content::Pending(bytes.into());
+            } else {
+                table.own_path(inode)?;
+            }
             table.change(&table.operator(), inode, &Change::Write(0..bytes.len() as u64), 0)?;
             Ok(inode)
         })?;
         let mut table = self.table();
-        table.open_own(inode)?.write_all(bytes)?;
+        if matches!(table.inode(inode).content, Content::Own) {
+            table.open_own(inode)?.write_all(bytes)?;
+        }
         table.sync_now(&Scope::File { inode, range: 0..bytes.len() as u64, is_data_only: false });
         Ok(())
     }
@@ -167,6 +174,12 @@ impl Files {
         self.table().advance_to(now_ns);
         let losses = self.table().lose_power(&Random::new(seed))?;
         self.with(|_| Ok(losses))
+    }
+
+    /// Whether the latest power loss may have left something that it could have taken. `None` if the
+    /// host cannot lose anything.
+    pub fn has_spared(&self) -> Option<bool> {
+        self.table().disk.has_spared
     }
 
     /// Deletes what programs have put into /dev/shm, and returns its names.
@@ -286,3 +299,5 @@ fn remove_tree(table: &mut FileSystem, entry: &Entry) -> Result<(), Errno> {
     }
     Ok(())
 }
+
+const PENDING_BYTES_MAX: usize = 64 << 10;

@@ -78,6 +78,8 @@ pub(crate) struct Attributes {
 pub(super) enum Content {
     /// None has been needed yet. A regular file is empty.
     Absent,
+    /// The same for a small file that ovid has written. Most of those are never read.
+    Pending(Rc<[u8]>),
     /// `is_lent` says whether a program may have it open.
     Shared { source: Source, is_lent: bool },
     /// In the store.

@@ -206,12 +206,12 @@ impl PageCache {
         mut self,
         file: &File,
         position: u64,
-        is_total: bool,
+        takes_all: bool,
         random: &Random,
     ) -> io::Result<u64> {
         let length = file.metadata()?.len();
         let mut pages = std::mem::take(&mut self.unwritten);
-        let disk_length = if is_total || random.one_in(2) {
+        let disk_length = if takes_all {
             pages.extend(self.dirty.iter().map(|(&page, versions)| (page, versions[0].before.clone())));
             self.disk_length
         } else if self.is_in_order {

@@ -3,6 +3,7 @@
 //! A thread can be killed at any time, and ptrace requests then fail. Most methods ignore that, because the
 //! next wait reports the death.
 
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -152,6 +153,18 @@ impl Tracee {
         })
     }
 
+    /// Patches one byte if it has the `old` value, and returns whether it has done so.
+    #[cfg(all(target_arch = "x86_64", feature = "preemption"))]
+    pub(crate) fn swap_byte(self, address: u64, old: u8, new: u8) -> bool {
+        let Ok(mut word) = self.peek_word(address & !7) else { return false };
+        if std::mem::replace(&mut word[(address % 8) as usize], new) != old {
+            return false;
+        }
+        // SAFETY: the address is in the tracee, and the data is passed by value.
+        unsafe { self.request(libc::PTRACE_POKETEXT, address as usize & !7, usize::from_ne_bytes(word)) }
+            .is_ok()
+    }
+
     /// # Safety
     /// If the request treats `data` as a pointer, it must be valid for that access.
     unsafe fn request(self, request: c_uint, address: usize, data: usize) -> io::Result<()> {
@@ -188,14 +201,17 @@ impl Tracee {
     fn peek_words(self, address: u64, length: usize) -> Result<Vec<u8>, Errno> {
         let mut bytes = Vec::new();
         for at in (address & !7..address.saturating_add(length as u64)).step_by(8) {
-            let mut word = 0_u64;
-            // SAFETY: unlike the C library's wrapper, the call stores the word that it has read.
-            let result =
-                unsafe { libc::syscall(libc::SYS_ptrace, libc::PTRACE_PEEKDATA, self.0, at, &raw mut word) };
-            check(result).map_err(|_| Errno(libc::EFAULT))?;
-            bytes.extend(word.to_ne_bytes());
+            bytes.extend(self.peek_word(at)?);
         }
         Ok(bytes)
+    }
+
+    fn peek_word(self, address: u64) -> Result<[u8; 8], Errno> {
+        let mut word = 0_u64;
+        // SAFETY: unlike the C library's wrapper, the call stores the word that it has read.
+        let result =
+            unsafe { libc::syscall(libc::SYS_ptrace, libc::PTRACE_PEEKDATA, self.0, address, &raw mut word) };
+        check(result).map(|_| word.to_ne_bytes()).map_err(|_| Errno(libc::EFAULT))
     }
 
     pub(crate) fn read_words<const N: usize>(self, address: u64) -> Result<[u64; N], Errno> {
@@ -245,7 +261,14 @@ impl Tracee {
     }
 
     pub(crate) fn proc_file(self, name: &str) -> String {
-        let bytes = fs::read(self.proc_path(name)).unwrap_or_default();
+        // These files claim to be empty, so `fs::read` would begin with many tiny reads.
+        let mut bytes = Vec::with_capacity(4096);
+        if fs::File::open(self.proc_path(name))
+            .and_then(|it| it.take(u64::MAX).read_to_end(&mut bytes))
+            .is_err()
+        {
+            bytes.clear();
+        }
         String::from_utf8_lossy(&bytes).into_owned()
     }
 

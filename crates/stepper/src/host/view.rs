@@ -9,6 +9,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use ovid_sorted::{SortedMap, SortedSet};
 
@@ -29,6 +30,8 @@ pub(crate) struct View {
     /// Real paths in read-only mounts that are known to be no links.
     plain: RefCell<SortedSet<Vec<u8>>>,
     pub(super) files: Option<Files>,
+    /// The texts of real files that are written only when a path leads into their mount. Copies share them.
+    pub(crate) unwritten: Rc<RefCell<Vec<(PathBuf, String)>>>,
 }
 
 /// Where a path leads.
@@ -87,7 +90,7 @@ impl View {
         }
         let places = mounts.iter().enumerate().rev();
         let by_shown = places.map(|(place, (mount, _))| (bytes(&mount.shown).to_vec(), place)).collect();
-        Self { mounts, by_shown, plain: RefCell::default(), files }
+        Self { mounts, by_shown, plain: RefCell::default(), files, unwritten: Rc::default() }
     }
 
     pub(super) fn has_root(&self) -> bool {
@@ -193,6 +196,15 @@ impl View {
         }
     }
 
+    fn write_files_of(&self, mount: usize) -> std::io::Result<()> {
+        let top = bytes(&self.mounts[mount].0.real);
+        for (real, text) in self.unwritten.borrow_mut().extract_if(.., |it| is_within(bytes(&it.0), top)) {
+            fs::create_dir_all(real.parent().expect("it is in a folder"))?;
+            fs::write(real, text)?;
+        }
+        Ok(())
+    }
+
     fn own_file(&self, real: &Path) -> Option<(&Files, Ino)> {
         let files = self.files.as_ref()?;
         Some((files, files.table().inode_of(real)?))
@@ -278,6 +290,9 @@ impl Walk<'_> {
                     && let Err(errno) = self.place
                 {
                     return Err(errno);
+                }
+                if self.mount != before && view.mounts[self.mount].0.is_moved() {
+                    view.write_files_of(self.mount)?;
                 }
             }
         }

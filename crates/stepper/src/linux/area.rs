@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::vdso;
+use crate::shared::clock::READS_MAX;
 use crate::shared::{BASE, CODE, STATE, Shared};
 use crate::sys;
 
@@ -25,7 +26,7 @@ pub(super) struct Area {
 /// The part of an [`Area`] that another thread may read.
 pub(super) struct Mapping(*const Shared);
 
-// SAFETY: its only method reads an atomic.
+// SAFETY: its methods only read single words, without references to the rest.
 unsafe impl Send for Mapping {}
 // SAFETY: as above.
 unsafe impl Sync for Mapping {}
@@ -73,6 +74,12 @@ impl Mapping {
         // SAFETY: the field is mapped, and no reference to the others is created.
         let calls: &AtomicU64 = unsafe { &(*self.0).calls };
         calls.load(Ordering::Relaxed)
+    }
+
+    /// How often a clock has been read since the latest call.
+    pub(super) fn clock_readings(&self) -> u64 {
+        // SAFETY: the field is mapped and aligned, and any value is valid. Another process writes it anyway.
+        READS_MAX.wrapping_sub(unsafe { (&raw const (*self.0).clock.budget).cast::<u64>().read_volatile() })
     }
 }
 

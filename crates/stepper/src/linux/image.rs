@@ -101,13 +101,14 @@ impl Stepper {
             }
         }
         self.inject(tracee, libc::SYS_close, &[file])?;
+        let has_loader = numbers.len() > 1 || vector.iter().any(|it| it.1 == libc::AT_BASE && it.2 != 0);
         if let Some(execution) = execution {
             self.finish_execution(tracee, execution, numbers.get(1).copied(), &vector)?;
         }
         // Where this is refused, a program that reads the CPU's counter gives different runs, which the
         // callers detect. On aarch64, it does not outlast an `execve`.
         self.try_inject(tracee, libc::SYS_prctl, &[libc::PR_SET_TSC as u64, libc::PR_TSC_SIGSEGV as u64]);
-        self.trap_instructions(tracee);
+        self.trap_instructions(tracee, has_loader);
         self.save_registers(self.current, &registers);
         self.process_of(tracee)?.loaded = Some(self.current);
         self.progress.is_kernel_due = false;
@@ -162,16 +163,24 @@ impl Stepper {
 
 /// The address, kind and value of the entries that follow the arguments and the environment on a new stack.
 pub(super) fn auxiliary_vector(tracee: Tracee, stack: u64) -> Result<Vec<(u64, u64, u64)>, Errno> {
-    let [count] = tracee.read_words(stack)?;
-    let mut address = stack + 8 * (count + 2);
+    // The stack ends with a page, so no read goes beyond one.
+    let mut block = (0, Vec::new());
+    let mut word = |address: u64| {
+        if address.wrapping_sub(block.0) >= block.1.len() as u64 {
+            block = (address, tracee.read(address, (4096 - address % 4096).max(8) as usize)?);
+        }
+        let bytes = block.1[(address - block.0) as usize..].first_chunk().ok_or(Errno::FAULT)?;
+        Ok::<_, Errno>(u64::from_le_bytes(*bytes))
+    };
+    let mut address = stack + 8 * (word(stack)? + 2);
     let mut entries = Vec::new();
-    while tracee.read_words(address)? != [0] {
+    while word(address)? != 0 {
         address += 8;
     }
     for entry in (address + 8..).step_by(16) {
-        match tracee.read_words(entry)? {
-            [libc::AT_NULL, _] => break,
-            [kind, value] => entries.push((entry, kind, value)),
+        match word(entry)? {
+            libc::AT_NULL => break,
+            kind => entries.push((entry, kind, word(entry + 8)?)),
         }
     }
     Ok(entries)

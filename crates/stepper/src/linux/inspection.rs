@@ -9,6 +9,7 @@ use super::signals::Info;
 use super::table::{self, Flag};
 use super::threads::{Interest, State, Task, Until, Wait};
 use super::{Stepper, core_file};
+use crate::BusyThread;
 use crate::channels::Side;
 use crate::net::Protocol;
 use crate::shared::{NEVER, Phase};
@@ -44,11 +45,16 @@ impl Stepper {
         thread.phase.get() == Phase::ON_FUTEX && thread.due_ns.get() == NEVER
     }
 
-    /// Names the running thread as the program's author would. Some runtimes, such as Java's, give each
-    /// thread a name.
-    pub(super) fn describe_thread(&self) -> String {
-        let task = self.task();
-        let comm = self.task().tracee.proc_file("comm");
+    /// The thread whose turns have taken the most real time.
+    pub fn busiest_thread(&self) -> Option<BusyThread> {
+        let task = self.tasks.values().max_by_key(|task| task.real_time)?;
+        let &Task { id, process, real_time, .. } = task;
+        Some(BusyThread { id, process, name: self.describe_thread(task), real_time })
+    }
+
+    /// Names a thread as the program's author would. Some runtimes, such as Java's, give each thread a name.
+    pub(super) fn describe_thread(&self, task: &Task) -> String {
+        let comm = task.tracee.proc_file("comm");
         let name = task.name();
         let program = comm.trim_end();
         match self.slots_of(task.process).filter(|slot| self.tasks[slot].id < task.id).count() {

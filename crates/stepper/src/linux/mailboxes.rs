@@ -78,6 +78,7 @@ impl Stepper {
             (File::Socket(it), _) => {
                 let bytes = sent()?;
                 self.streams.record_sent(at_ns, &bytes);
+                self.storage.files.table().note_message();
                 self.stack.network().send(it.id, &bytes, None).ok()
             }
             (File::Channel(it), number::READ) => Some(it.table().read_bytes(it.id, length).ok()?.len()),

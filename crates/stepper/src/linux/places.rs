@@ -194,6 +194,24 @@ impl Kind {
     }
 }
 
+/// The addresses of the functions through which a Go program can poll without a call. `executable` is as for
+/// [`Places::of`].
+pub(super) fn polling_functions(tracee: Tracee, (link, path): &(PathBuf, PathBuf)) -> Vec<u64> {
+    let find = || {
+        let program = Loaded::open(link, tracee.mappings().iter().find(|it| it.path == *path)?)?;
+        program.section(language::GO_SECTION)?;
+        Some(
+            program
+                .executable()?
+                .polling_functions()
+                .iter()
+                .map(|it| it.wrapping_add(program.bias))
+                .collect(),
+        )
+    };
+    find().unwrap_or_default()
+}
+
 /// Whether a JVM has a thread that is younger than those of its own start, during which each method would
 /// trap in vain. Java 8 has no thread that marks the end of the start.
 fn has_java_threads(threads: ThreadTable<'_>, tracee: Tracee, ticks: u64) -> bool {

@@ -19,6 +19,7 @@ use ovid_sorted::SortedMap;
 use super::ids::INIT;
 use super::language::Language;
 use super::limits::Limits;
+use super::loops::Loops;
 use super::signals::Info;
 use crate::files::Ino;
 use crate::host::tracee::{Errno, Tracee};
@@ -84,6 +85,9 @@ pub(super) struct Process {
     pub(super) sites: SortedMap<u64, u8>,
     /// The address of each patch, with the code before and after it.
     pub(super) patches: Vec<(u64, [Vec<u8>; 2])>,
+    pub(super) loops: Loops,
+    /// Whether its loader has yet to make a call.
+    pub(super) is_loader_starting: bool,
     /// The address below which `layout` puts its mappings.
     pub(super) mapping_ceiling: u64,
 }
@@ -133,6 +137,7 @@ impl Processes {
             auxiliary_vector: self.alive[&creator].auxiliary_vector.clone(),
             language: self.alive[&creator].language,
             patches: self.alive[&creator].patches.clone(),
+            loops: self.alive[&creator].loops.clone(),
             mapping_ceiling,
             stops_at_ioctl: self.alive[&creator].stops_at_ioctl,
             is_dumpable,
@@ -378,6 +383,8 @@ impl Process {
             auxiliary_vector: 0..0,
             language: Language::Compiled,
             patches: Vec::new(),
+            loops: Loops::default(),
+            is_loader_starting: false,
             fatal_signal: None,
             is_dumpable: true,
             limits: Limits::default(),
@@ -404,6 +411,7 @@ impl Process {
         self.needs_io_uring = false;
         self.sites.clear();
         self.patches.clear();
+        self.loops = Loops::default();
         self.program_address = None;
         self.is_dumpable = true;
     }

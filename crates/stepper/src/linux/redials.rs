@@ -1,12 +1,13 @@
-//! Slows down a program that dials a closed port again and again without a pause.
+//! Counts the [rounds](crate::shared::idling) of a program that dials a closed port without a pause.
 //!
-//! After thousands of refusals, each takes a little longer than the last, up to a limit. An endless loop then
-//! makes only about a hundred attempts per virtual second. Its thread waits without using the CPU, so the
-//! others keep their deadlines.
+//! They belong to the host, because each attempt may have a thread of its own. An endless loop makes only
+//! about a hundred attempts per virtual second.
 
 use std::net::SocketAddr;
 
 use ovid_sorted::SortedSet;
+
+use crate::shared::idling::Ramp;
 
 #[derive(Clone, Default)]
 pub(super) struct Redials {
@@ -29,8 +30,8 @@ impl Redials {
         }
         // A stall of the thread or of its host also looks like a pause, so a short one only lowers the count.
         let pause_ns = now_ns.saturating_sub(self.latest_ns);
-        self.count = COUNT_MAX.min(self.count.saturating_sub(pause_ns / PAUSE_NS) + 1);
-        let delay_ns = self.count.saturating_sub(FREE_ATTEMPTS) * DELAY_STEP_NS;
+        self.count = Ramp::REDIAL.rounds_max().min(self.count.saturating_sub(pause_ns / PAUSE_NS) + 1);
+        let delay_ns = Ramp::REDIAL.duration_ns(self.count);
         self.latest_ns = self.latest_ns.max(now_ns + delay_ns);
         delay_ns
     }
@@ -38,10 +39,6 @@ impl Redials {
 
 /// A pause of this length makes up for one refusal.
 const PAUSE_NS: u64 = 200_000;
-const FREE_ATTEMPTS: u64 = 2000;
-const DELAY_STEP_NS: u64 = 5_000;
-const DELAY_NS_MAX: u64 = 8_000_000;
-const COUNT_MAX: u64 = FREE_ATTEMPTS + DELAY_NS_MAX / DELAY_STEP_NS;
 const ADDRESSES_MAX: usize = 1024;
 
 #[cfg(test)]

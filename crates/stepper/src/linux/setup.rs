@@ -107,8 +107,9 @@ impl Private {
         fs::write(&path, text).map(|()| path)
     }
 
-    /// The program's host, with the mounts that virtual time adds.
-    pub(super) fn host(&self, program: &Program) -> io::Result<Host> {
+    /// The program's host, with the mounts that virtual time adds, and the files that those still lack.
+    pub(super) fn host(&self, program: &Program) -> io::Result<(Host, Vec<(PathBuf, String)>)> {
+        let mut unwritten = Vec::new();
         let mut host = program.host.clone().unwrap_or_default();
         if program.host.is_none() {
             let shared_memory = self.0.join("shm");
@@ -138,23 +139,21 @@ impl Private {
                 continue;
             }
             let copy = self.0.join(path.replace('/', "-"));
-            fs::write(&copy, text)?;
+            unwritten.push((copy.clone(), text));
             host.mounts.push(Mount::new(path, copy, false));
         }
         if host.root.as_ref().is_some_and(|root| !root.has_init) {
-            return Ok(host);
+            return Ok((host, unwritten));
         }
         let init = self.0.join("init");
-        fs::create_dir(&init)?;
-        for (name, text) in INIT {
-            fs::write(init.join(name), text)?;
-        }
+        unwritten.extend(INIT.map(|(name, text)| (init.join(name), text.to_owned())));
         if host.root.is_some() {
+            fs::create_dir(&init)?;
             // Programs log to the streams of a container's init, which its child has inherited.
             std::os::unix::fs::symlink("../2/fd", init.join("fd"))?;
         }
         host.mounts.push(Mount::new("/proc/1", init, false));
-        Ok(host)
+        Ok((host, unwritten))
     }
 }
 

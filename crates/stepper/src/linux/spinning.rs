@@ -11,11 +11,12 @@
 //! also deterministic. The breakpoint sees too little to prove that the thread is idle, so the thread is
 //! probed again if nothing wakes it for a while.
 //!
-//! A loop that gives up after some rounds, as in OpenMP, spends nearly all its time in `pause`. Once a thread
-//! is found there, the instruction is replaced by one that does nothing. That changes only the real time.
+//! The watchdog also samples threads that make few calls, and hands their [`loops`](super::loops) over if
+//! these have a `pause`.
 //!
 //! A thread whose state keeps changing is preempted only when it has used the program's `stall_limit` of CPU
 //! time, at an instruction that the real clock decides. The run may then not repeat, which its hash shows.
+//! A thread that times ever longer computations would get there anyway, and is preempted sooner.
 
 use std::hash::{Hash as _, Hasher as _};
 use std::time::Duration;
@@ -57,7 +58,7 @@ enum Probe {
         window: usize,
     },
     /// The thread was interrupted near what looks like `pause`. Only stepping shows where instructions begin.
-    FindingPause { left: usize },
+    FindingPause { trace: Vec<u64> },
     /// `left` is the number of instructions up to the chosen point.
     Seeking { left: usize, period: usize, counters: Vec<Counter> },
 }
@@ -171,10 +172,15 @@ impl Stepper {
 
     /// Handles a stop for SIGTRAP, if the pursuit has caused it.
     pub(super) fn trapped(&mut self, tracee: Tracee, pursuit: &mut Pursuit) -> Option<Turn> {
-        if std::mem::take(&mut pursuit.is_stepping_over) {
+        let mut registers = tracee.registers()?;
+        let is_probed = pursuit.is_stepping_over
+            || pursuit.probe.as_ref().is_some_and(|it| !matches!(it, Probe::FindingPause { .. }));
+        if self.skips_countdown(tracee, &mut registers, is_probed) {
+            pursuit.probe = None;
+            return Some(Turn::Continues);
+        } else if std::mem::take(&mut pursuit.is_stepping_over) {
             return Some(Turn::Continues);
         }
-        let mut registers = tracee.registers()?;
         let address = *call::pc(&mut registers);
         if let Some(probe) = pursuit.probe.take() {
             // When the watchdog's probe began must not decide how often the breakpoint is reached.
@@ -229,11 +235,8 @@ impl Stepper {
         if is_in_guest(registers) || pursuit.probe.is_some() || pursuit.is_stepping_over {
             return Turn::Continues;
         } else if let Busy::Briefly = busy {
-            // A parked thread remembers the code of its loop.
-            let may_patch =
-                !self.observers.need_original_code() && self.tasks.values().all(|it| it.spin.is_none());
-            if may_patch && arch::may_be_near_pause(tracee, *call::pc(&mut registers)) {
-                pursuit.probe = Some(Probe::FindingPause { left: PAUSE_LOOP_MAX });
+            if self.is_near_pause(tracee, *call::pc(&mut registers)) {
+                pursuit.probe = Some(Probe::FindingPause { trace: Vec::new() });
             }
             return Turn::Continues;
         } else if let Busy::For(busy) = busy {
@@ -251,10 +254,14 @@ impl Stepper {
         let slices = task.spin.map_or(0, |spin| spin.slices) + 1;
         task.spin = Some(Spin::new(tracee, *call::pc(&mut registers), 0, slices));
         if slices == 1 {
-            let what = format!("used {} s of CPU time without a system call", limit.as_secs_f64());
+            let what = if let Busy::Calibrating = busy {
+                "timed ever longer computations".to_owned()
+            } else {
+                format!("used {} s of CPU time without a system call", limit.as_secs_f64())
+            };
             self.notice(Notice::Leak(format!(
                 "was preempted by the real clock when {} {what}",
-                self.describe_thread()
+                self.describe_thread(self.task())
             )));
         }
         // A long computation first takes as much virtual time as real time. An endless one must get cheaper.
@@ -297,14 +304,11 @@ impl Stepper {
                     })
                 }
             }
-            Probe::FindingPause { left } => match arch::without_pause(tracee, address) {
-                Some(code) => {
-                    let is_patched = tracee.patch(address, code).is_ok();
-                    log::debug!("stepper: pause in a loop address={address:#x} patched={is_patched}");
-                    None
-                }
-                None => (left > 0).then(|| Probe::FindingPause { left: left - 1 }),
-            },
+            Probe::FindingPause { mut trace } => {
+                trace.push(address);
+                let goes_on = !self.speed_up_loop(tracee, &trace) && trace.len() < 2 * PAUSE_LOOP_MAX;
+                goes_on.then_some(Probe::FindingPause { trace })
+            }
             Probe::Seeking { left: 0, period, counters } => {
                 counters::skip_rounds(tracee, &counters, pursuit.was_interrupted);
                 let spin = Spin::new(tracee, address, period, 0);

@@ -55,6 +55,8 @@ pub(super) struct Task {
     /// `None` if it has the name of its process.
     pub(super) name: Option<String>,
     pub(super) spin: Option<Spin>,
+    /// How long its turns have taken.
+    pub(super) real_time: std::time::Duration,
     pub(super) priorities: Priorities,
     /// Outside a container, the kernel has them.
     pub(super) credentials: Option<Rc<Credentials>>,
@@ -293,6 +295,7 @@ impl Task {
             robust_list: 0,
             name: None,
             spin: None,
+            real_time: std::time::Duration::ZERO,
             priorities: Priorities::DEFAULT,
             credentials: None,
         }

@@ -1,7 +1,7 @@
 //! Gives a thread its turn, and follows its process from stop to stop.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use libc::c_int;
 use log::{debug, trace};
@@ -31,9 +31,14 @@ pub(super) enum Resumption {
 impl Stepper {
     /// Runs a thread, and then the threads that the guest switches to, until the stepper has to choose.
     pub(super) fn run(&mut self, slot: usize, is_signalled: bool) {
+        #[expect(clippy::disallowed_methods, reason = "only the report on a slow run uses it")]
+        let began = Instant::now();
         if let Err(error) = self.take_turn(slot, is_signalled) {
             // A death or a failure has been recorded where it was noticed.
             debug!("stepper: turn cut short slot={slot}: {error}");
+        }
+        if let Some(task) = self.tasks.get_mut(&self.current) {
+            task.real_time += began.elapsed();
         }
     }
 
@@ -229,6 +234,7 @@ impl Stepper {
             return Ok(Turn::Ends);
         }
         trace!("stepper: stop call={}", table::name(call.number()));
+        self.finish_traps(&call)?;
         self.on_call_entered(&call);
         if self.program.patches_calls
             && !self.observers.need_original_code()
@@ -328,7 +334,9 @@ impl Stepper {
             self.switch_to(tracee)?;
             return self.return_from(&call, -i64::from(libc::EFAULT));
         }
-        if self.emulate_instruction(tracee, &mut registers) {
+        if self.ends_go_round(tracee, &registers) {
+            return Ok(Turn::Ends);
+        } else if self.emulate_instruction(tracee, &mut registers) {
             self.continue_at(tracee, registers)?;
         } else if self.on_fault(fault.signal()) {
             *is_same_stretch = true;
@@ -336,8 +344,8 @@ impl Stepper {
         } else {
             self.raise_fault(tracee, registers, fault)?;
         }
-        // A loop of faults makes no call at which the step could end.
-        if self.is_step_over()
+        // A loop of faults makes no call at which the turn could end.
+        if (self.is_step_over() || self.shared.is_in_the_way())
             && let Some(registers) = tracee.registers()
         {
             self.save_registers(self.current, &registers);

@@ -47,6 +47,8 @@ pub(super) enum Busy {
     /// It makes few calls for its CPU time. That is too common to be worth a probe.
     Briefly,
     For(Duration),
+    /// It times ever longer computations, as `timeit` does until one takes long enough.
+    Calibrating,
     Overdue,
 }
 
@@ -62,6 +64,17 @@ struct Stall {
     busy: Duration,
     interrupted_at: Duration,
     asleep: Duration,
+    laps: Laps,
+}
+
+/// The CPU times between a stalled thread's readings of a clock.
+#[derive(Default)]
+struct Laps {
+    readings: u64,
+    began: Duration,
+    latest: Duration,
+    /// How many in a row were much longer than the one before.
+    growing: u32,
 }
 
 /// The running process at an earlier check, with the host's number of calls and its own CPU time.
@@ -154,8 +167,10 @@ impl Stall {
         let is_asleep = std::mem::replace(&mut self.busy, busy) == busy
             && tracee.proc_file("stat").rsplit_once(") ")?.1.starts_with('S');
         self.asleep = if is_asleep { self.asleep + CHECK_EVERY } else { Duration::ZERO };
-        let is_overdue = self.busy.as_millis() >= shared.slice_ms.load(Ordering::Relaxed).into();
+        let slice = Duration::from_millis(shared.slice_ms.load(Ordering::Relaxed));
+        let is_overdue = self.busy >= slice;
         let mut rest = shared.lock();
+        self.laps.note(rest.mapping.as_ref()?.clock_readings(), busy);
         if shared.moment(&rest) != self.moment {
             return None;
         } else if self.asleep >= rest.blocked_limit {
@@ -163,6 +178,9 @@ impl Stall {
             rest.verdict =
                 Some(Error::Blocked(number.map_or_else(|| "that it made last".to_owned(), table::name)));
             tracee.kill();
+        } else if !is_overdue && !is_short(shared) && self.laps.is_calibration(busy, slice) {
+            rest.interruption = Some((self.moment, Busy::Calibrating));
+            tracee.signal(libc::SIGSTOP);
         } else if is_overdue || self.busy >= self.interrupted_at * 4 + BUSY_MIN && !is_short(shared) {
             self.interrupted_at = self.busy;
             rest.interruption =
@@ -170,6 +188,21 @@ impl Stall {
             tracee.signal(libc::SIGSTOP);
         }
         Some(())
+    }
+}
+
+impl Laps {
+    fn note(&mut self, readings: u64, busy: Duration) {
+        if std::mem::replace(&mut self.readings, readings) != readings {
+            let lap = busy.saturating_sub(std::mem::replace(&mut self.began, busy));
+            self.growing = if 2 * lap >= 3 * self.latest { self.growing + 1 } else { 0 };
+            self.latest = lap;
+        }
+    }
+
+    fn is_calibration(&self, busy: Duration, slice: Duration) -> bool {
+        let lap = busy.saturating_sub(self.began);
+        self.readings >= CALIBRATION_READINGS_MIN && self.growing >= 2 && lap >= self.latest.max(slice / 10)
     }
 }
 
@@ -211,3 +244,27 @@ const BUSY_MIN: Duration = Duration::from_millis(4);
 const CHECKS_PER_SAMPLE: u32 = 10;
 const SAMPLED_STRETCH_MIN: Duration = Duration::from_micros(400);
 const SHORT_SLICE_MS: u64 = 40;
+/// Two for each of eight sizes. A test that only compares a few sizes stays deterministic.
+const CALIBRATION_READINGS_MIN: u64 = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_calibration(laps_ms: &[u64], readings_before: u64, current_ms: u64) -> bool {
+        let (mut laps, mut busy) = (Laps::default(), Duration::ZERO);
+        for (count, &lap_ms) in (1..).zip(laps_ms) {
+            busy += Duration::from_millis(lap_ms);
+            laps.note(readings_before + 2 * count, busy);
+        }
+        laps.is_calibration(busy + Duration::from_millis(current_ms), Duration::from_secs(3))
+    }
+
+    #[test]
+    fn only_many_growing_laps_are_a_calibration() {
+        assert!(is_calibration(&[20, 50, 100, 200], 20, 300));
+        assert!(!is_calibration(&[20, 50, 100, 200], 20, 250));
+        assert!(!is_calibration(&[20, 50, 100, 200], 0, 2000));
+        assert!(!is_calibration(&[200, 210, 190, 200], 20, 2000));
+    }
+}

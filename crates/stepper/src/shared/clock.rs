@@ -28,6 +28,8 @@ pub(crate) struct Clock {
     now_ns: Cell<u64>,
     /// The reads that are left. It wraps around when there are none.
     pub(crate) budget: Cell<u64>,
+    /// The passes of Go's loops that are left until the thread yields.
+    pub(crate) passes: Cell<u64>,
     /// The virtual time of the last reading of the calendar.
     calendar_ns: Cell<u64>,
     /// The same for the monotonic clocks.
@@ -61,6 +63,7 @@ impl Clock {
 
     pub(crate) fn refill_budget(&self) {
         self.budget.set(READS_MAX);
+        self.passes.set(PASSES_MAX);
     }
 
     /// Lets time pass for a thread that has used up the budget, and so polls the clock.
@@ -152,6 +155,8 @@ impl Layout {
     }
 }
 
-const READS_MAX: u64 = 64;
+pub(crate) const READS_MAX: u64 = 64;
+/// Code that does more than poll takes about as long for these as the longest round.
+const PASSES_MAX: u64 = 2048;
 const FREE_READS: u64 = 32;
 const COUNTED_NS_MAX: u64 = 400;

@@ -1,21 +1,45 @@
 //! Waiting is not work: the longer a thread goes without progress, the more time each of its rounds takes.
 //!
-//! A *round* is a call that only looks for news, such as a `poll`, a read of nothing, `sched_yield` or many
-//! readings of a clock. *Progress* is moving data or really waiting. A ready descriptor that the thread then
-//! ignores is none.
+//! A *round* only looks for news: a `poll`, a read of nothing, `sched_yield`, many readings of a clock, many
+//! passes of one of Go's loops, or a dial that is refused. *Progress* is moving data or really waiting. A
+//! ready descriptor that the thread then ignores is none.
 //!
-//! **Invariant.** A round takes at most [`ROUND_TICKS_MAX`], which is less than a timer may be late. Spinning
-//! therefore makes no thread miss a deadline that it would keep by sleeping.
+//! **Invariant.** A round that keeps the CPU takes less than a timer may be late, and it ends when a thread
+//! that works is due. Spinning therefore makes no thread miss a deadline that it would keep by sleeping.
 
-use super::Shared;
 use super::clock::TICK_NS;
+use super::{Phase, Shared, Thread};
+
+/// How the duration of a round grows with the number of rounds.
+#[derive(Clone, Copy)]
+pub(crate) struct Ramp {
+    free_rounds: u64,
+    step_ns: u64,
+    steps_max: u64,
+}
+
+impl Ramp {
+    const POLL: Self = Self { free_rounds: 32, step_ns: TICK_NS, steps_max: 250 };
+    /// A dial costs as much as many polls, and its thread gives up the CPU.
+    pub(crate) const REDIAL: Self = Self { free_rounds: 2000, step_ns: 5_000, steps_max: 1600 };
+
+    /// `rounds` includes this one.
+    pub(crate) fn duration_ns(self, rounds: u64) -> u64 {
+        rounds.saturating_sub(self.free_rounds).min(self.steps_max) * self.step_ns
+    }
+
+    /// The number of rounds after which they get no longer.
+    pub(crate) fn rounds_max(self) -> u64 {
+        self.free_rounds + self.steps_max
+    }
+}
 
 impl Shared {
     /// Charges for a round that has found nothing.
     pub(crate) fn charge_poll(&self) {
         let polls = &self.thread().polls;
         polls.set(polls.get().saturating_add(1));
-        self.clock.spend(ticks_of_round(polls.get()).max(1) * TICK_NS);
+        self.clock.spend(self.round_ns(polls.get()).max(TICK_NS));
     }
 
     /// Charges for a `poll` that has found ready files, beyond the price of the call. A thread that hands
@@ -23,7 +47,7 @@ impl Shared {
     pub(crate) fn charge_ready_poll(&self) {
         let polls = &self.thread().ready_polls;
         polls.set(polls.get().saturating_add(1));
-        self.clock.spend(ticks_of_round(polls.get()) * TICK_NS);
+        self.clock.spend(self.round_ns(polls.get()));
     }
 
     /// Charges for a reading of the CPU's counter. `state` is a digest of the registers that would change if
@@ -58,13 +82,27 @@ impl Shared {
     pub(super) fn note_handover(&self) {
         self.thread().ready_polls.set(0);
     }
+
+    /// Whether the running thread polls while another one has work. At a call, the seed decides instead.
+    pub(crate) fn is_in_the_way(&self) -> bool {
+        self.thread().is_polling() && self.round_ns(u64::MAX) == 0
+    }
+
+    fn round_ns(&self, rounds: u64) -> u64 {
+        let duration_ns = Ramp::POLL.duration_ns(rounds);
+        if duration_ns == 0 {
+            return 0;
+        }
+        // The guest and the stepper may learn at different moments that any other wait is over.
+        let workers = self.threads().iter().filter(|it| it.phase.get() != Phase::READY && !it.is_polling());
+        workers.map(|it| it.due_ns.get().saturating_sub(self.clock.now())).fold(duration_ns, u64::min)
+    }
 }
 
-/// `rounds` includes this one.
-fn ticks_of_round(rounds: u64) -> u64 {
-    rounds.saturating_sub(ROUNDS_AT_FULL_SPEED).min(ROUND_TICKS_MAX)
+impl Thread {
+    fn is_polling(&self) -> bool {
+        self.polls.get().max(self.ready_polls.get()) > Ramp::POLL.free_rounds
+    }
 }
 
-const ROUNDS_AT_FULL_SPEED: u64 = 32;
-const ROUND_TICKS_MAX: u64 = 250;
 pub(super) const FREE_FILE_CALLS: u64 = 20_000;

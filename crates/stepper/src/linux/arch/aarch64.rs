@@ -161,18 +161,17 @@ pub(super) fn can_step(code: [u8; 4]) -> bool {
 /// No setting makes a switch between the stepper and a program slow here.
 pub(super) fn match_programs() {}
 
-/// `yield` takes no time.
-pub(super) fn may_be_near_pause(_: Tracee, _: u64) -> bool {
-    false
-}
-
-pub(super) fn without_pause(_: Tracee, _: u64) -> Option<&'static [u8]> {
-    None
-}
-
 #[expect(clippy::unused_self, reason = "x86-64 needs the stepper")]
 impl Stepper {
-    pub(super) fn trap_instructions(&self, _: Tracee) {}
+    pub(super) fn trap_instructions(&self, _: Tracee, _has_loader: bool) {}
+
+    #[expect(clippy::unnecessary_wraps, reason = "it can fail on x86-64")]
+    pub(super) fn finish_traps(
+        &self,
+        _: &crate::host::call::Call,
+    ) -> Result<(), super::trace_error::TraceError> {
+        Ok(())
+    }
 
     /// Emulates `mrs` for the counter, which runs at 1 GHz.
     pub(super) fn emulate_instruction(&mut self, tracee: Tracee, registers: &mut user_regs_struct) -> bool {

@@ -20,8 +20,12 @@ use libc::user_regs_struct;
 pub(super) use self::cpuid::{match_programs, shows_feature};
 pub(super) use self::hardware_random::IS_VISIBLE as SHOWS_HARDWARE_RANDOM;
 pub(super) use self::operand::{flags, operand};
+#[cfg(feature = "preemption")]
+pub(super) use self::patching::is_in_stub;
 use super::Stepper;
 use super::signals::Frame;
+use super::trace_error::TraceError;
+use crate::host::call::Call;
 use crate::host::tracee::{Errno, Tracee};
 use crate::shared::clock::BOOT_NS;
 use crate::shared::{CODE, Context, Shared, VECTOR_WORDS, XSAVE_MASK, entry};
@@ -108,6 +112,16 @@ pub(super) fn values(registers: &user_regs_struct) -> Vec<u64> {
     in_frame(&mut { *registers })[..17].iter().map(|it| **it).collect()
 }
 
+/// The general register that instructions name by this number.
+#[rustfmt::skip]
+pub(super) fn numbered(registers: &mut user_regs_struct, number: usize) -> &mut u64 {
+    let user_regs_struct {
+        rax, rcx, rdx, rbx, rsp, rbp, rsi, rdi, r8, r9, r10, r11, r12, r13, r14, r15, ..
+    } = registers;
+    let all = [rax, rcx, rdx, rbx, rsp, rbp, rsi, rdi, r8, r9, r10, r11, r12, r13, r14, r15];
+    all.into_iter().nth(number).expect("there are 16 general registers")
+}
+
 /// The registers in the order of `struct sigcontext`.
 #[rustfmt::skip]
 fn in_frame(registers: &mut user_regs_struct) -> [&mut u64; 18] {
@@ -169,18 +183,6 @@ pub(super) fn jump_to(offset: u64) -> Vec<u8> {
     [&[0xb8][..], &((CODE + offset) as u32).to_le_bytes(), &[0xff, 0xe0]].concat()
 }
 
-/// Whether the bytes of `pause` are within the reach of a short loop.
-pub(super) fn may_be_near_pause(tracee: Tracee, address: u64) -> bool {
-    let code = tracee.read(address.wrapping_sub(32), 64).unwrap_or_default();
-    code.windows(PAUSE.len()).any(|bytes| bytes == PAUSE)
-}
-
-/// The code that takes the place of a `pause` at this address, if its bytes are there.
-pub(super) fn without_pause(tracee: Tracee, address: u64) -> Option<&'static [u8]> {
-    // `66 90` is a `nop` of the same length.
-    tracee.read(address, PAUSE.len()).is_ok_and(|code| code == PAUSE).then_some(&[0x66])
-}
-
 /// A stepped `pushf` would save the trap flag. After a stepped `popf`, the kernel takes the flag for the
 /// program's own and leaves it set.
 pub(super) fn can_step(code: [u8; 4]) -> bool {
@@ -189,12 +191,30 @@ pub(super) fn can_step(code: [u8; 4]) -> bool {
 
 impl Stepper {
     /// Makes the instructions trap that reveal or produce random numbers.
-    pub(super) fn trap_instructions(&mut self, tracee: Tracee) {
+    ///
+    /// The C library's loader begins with up to hundreds of `cpuid`, from which it only chooses its routines.
+    /// So in a program that has a loader, that instruction traps from the first call on.
+    pub(super) fn trap_instructions(&mut self, tracee: Tracee, has_loader: bool) {
         if *SHOWS_HARDWARE_RANDOM {
             hardware_random::prepare_executable(tracee, self.executable_of(tracee));
+        } else if has_loader {
+            self.process_mut().is_loader_starting = true;
         } else {
-            self.try_inject(tracee, libc::SYS_arch_prctl, &[hardware_random::ARCH_SET_CPUID]);
+            self.trap_cpuid(tracee);
         }
+    }
+
+    /// Call this at the entry of each call, where the thread ends up again.
+    pub(super) fn finish_traps(&mut self, call: &Call) -> Result<(), TraceError> {
+        if !std::mem::take(&mut self.process_mut().is_loader_starting) {
+            return Ok(());
+        }
+        self.trap_cpuid(call.tracee);
+        self.load(call)
+    }
+
+    fn trap_cpuid(&mut self, tracee: Tracee) {
+        self.try_inject(tracee, libc::SYS_arch_prctl, &[hardware_random::ARCH_SET_CPUID]);
     }
 
     /// Emulates the instruction at which a thread has faulted, if it is one that was set to trap.
@@ -272,6 +292,5 @@ pub(super) const TIME_PADDING: &[u64] = &[0];
 const NT_X86_XSTATE: usize = 0x202;
 const CODE_SEGMENT: u64 = 0x33;
 const CPUID: &[u8] = &[0x0f, 0xa2];
-const PAUSE: &[u8] = &[0xf3, 0x90];
 const RDTSC: &[u8] = &[0x0f, 0x31];
 const RDTSCP: &[u8] = &[0x0f, 0x01, 0xf9];

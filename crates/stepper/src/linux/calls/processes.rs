@@ -73,6 +73,9 @@ impl Stepper {
         let name = self.task().name.clone();
         let signal_stack = self.task().stack;
         let tracee = if has(CLONE_THREAD) {
+            self.count_go_loops(call.tracee);
+            // It may have died meanwhile.
+            self.process_of(call.tracee).map_err(|_| Errno(ESRCH))?;
             call.tracee
         } else {
             let kept = flags & (CLONE_VM | libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_PIDFD) as u64;

@@ -111,6 +111,7 @@ impl Stepper {
         self.shared.note_transfer(bytes.len());
         if !self.observers.own_thread(self.current) {
             self.streams.record_sent(self.shared.clock.now(), bytes);
+            self.storage.files.table().note_message();
         }
     }
 

@@ -168,8 +168,7 @@ impl Breakpoints {
 
     /// Changes a place's first byte, unless the program has changed its code.
     fn replace(&self, tracee: Tracee, place: Place, old: u8, new: u8) -> bool {
-        let address = place.address.wrapping_add(self.bias);
-        tracee.read(address, 1).is_ok_and(|byte| byte == [old]) && tracee.patch(address, &[new]).is_ok()
+        tracee.swap_byte(place.address.wrapping_add(self.bias), old, new)
     }
 
     fn plan(&mut self, index: usize, due: u64) {

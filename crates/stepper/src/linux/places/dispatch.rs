@@ -55,6 +55,7 @@ pub(super) struct Counters {
     /// The JVM's methods that have run.
     methods: SortedSet<u64>,
     methods_with_places: u64,
+    known: hotspot::Known,
     focus: Option<Focus>,
     /// The counters that have trapped in the focus, and those of them that are inert, with their next values.
     focused: SortedSet<u64>,
@@ -147,6 +148,7 @@ impl Stubs {
             provoked: SortedSet::new(),
             methods: SortedSet::new(),
             methods_with_places: 0,
+            known: hotspot::Known::default(),
             focus,
             focused: SortedSet::new(),
             spent: SortedMap::new(),
@@ -245,7 +247,7 @@ impl Counters {
         tracee: Tracee,
         registers: &user_regs_struct,
     ) -> Option<(String, bool)> {
-        let method = jvm.running_method(tracee, registers)?;
+        let method = jvm.running_method(tracee, &mut self.known, registers)?;
         let has_places = method.has_places();
         if self.methods.len() < ENTRIES_MAX && self.methods.insert(method.code.start) {
             self.methods_with_places += u64::from(has_places);
@@ -256,7 +258,7 @@ impl Counters {
                 tracee.write(COUNTERS + 2 * first, &values.flat_map(u16::to_le_bytes).collect::<Vec<_>>());
             return None;
         }
-        has_places.then(|| jvm.locate(tracee, registers, &method))
+        has_places.then(|| jvm.locate(tracee, &mut self.known, registers, &method))
     }
 
     fn first_value(&self, index: u64) -> u16 {

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use std::rc::Rc;
 
 use object::{LittleEndian, Object as _, ObjectSection as _, ObjectSymbol as _, ReadCache, SymbolKind};
+use ovid_sorted::SortedMap;
 
 use super::instructions::{self, Callee, Place};
 use super::{describe, go};
@@ -22,6 +23,7 @@ pub(super) struct Executable {
     functions: Vec<Function>,
     go: Option<go::Table>,
     lines: OnceCell<Option<Lines>>,
+    descriptions: RefCell<SortedMap<u64, String>>,
     /// The latest result of [`Self::places_in`], which each start of a server needs.
     focused: RefCell<Option<(Focus, Rc<[Place]>)>>,
 }
@@ -73,6 +75,7 @@ impl Executable {
             functions,
             go,
             lines: OnceCell::new(),
+            descriptions: RefCell::default(),
             focused: RefCell::default(),
         })
     }
@@ -114,6 +117,10 @@ impl Executable {
         Some((places[index], function.offset_of(address)))
     }
 
+    pub(super) fn polling_functions(&self) -> &[u64] {
+        self.go.as_ref().map_or(&[], go::Table::polling_functions)
+    }
+
     /// Whether the code is a library's container, which matters only if the program's own code has called it.
     pub(super) fn is_container(&self, address: u64) -> bool {
         self.go.as_ref().and_then(|table| table.name_at(address)).is_some_and(go::is_container)
@@ -124,6 +131,14 @@ impl Executable {
     }
 
     pub(super) fn describe(&self, address: u64) -> String {
+        let mut known = self.descriptions.borrow_mut();
+        if known.len() == DESCRIPTIONS_MAX {
+            known.clear();
+        }
+        known.entry(address).or_insert_with(|| self.find_description(address)).clone()
+    }
+
+    fn find_description(&self, address: u64) -> String {
         let name = self.function_at(address).map_or("", |it| &it.name);
         let line = match &self.go {
             Some(table) => table.describe(address),
@@ -180,4 +195,5 @@ fn is_own(symbol: &str) -> bool {
 
 const FUNCTION_BYTES_MAX: u64 = 1 << 20;
 const SMALL_BYTES_MAX: u64 = 256 << 10;
+const DESCRIPTIONS_MAX: usize = 50_000;
 const FUNCTIONS_MAX: usize = 200_000;

@@ -1,6 +1,7 @@
 //! Go's table of functions and lines, which even a stripped program has. The format is that of Go 1.18 and
 //! later: see `pcHeader` and `_func` in the package `runtime`.
 
+use std::cell::OnceCell;
 use std::ops::Range;
 
 use object::{Object as _, ObjectSection as _};
@@ -19,6 +20,7 @@ pub(super) struct Table {
     values: usize,
     /// Pairs of a function's start and the position of its record. The last pair ends the last function.
     index: Range<usize>,
+    polling: OnceCell<Vec<u64>>,
 }
 
 impl Table {
@@ -51,6 +53,7 @@ impl Table {
             files,
             values,
             index,
+            polling: OnceCell::new(),
         })
     }
 
@@ -60,6 +63,15 @@ impl Table {
             let name = self.name(record)?;
             let is_own = is_container(name) || !is_standard(name) && name.rsplit('.').next() != Some("init");
             is_own.then(|| start..self.decode(pairs[1]).0)
+        })
+    }
+
+    /// Where the [`POLLING`] functions begin.
+    pub(super) fn polling_functions(&self) -> &[u64] {
+        self.polling.get_or_init(|| {
+            let functions = self.pairs().windows(2).map(|pairs| self.decode(pairs[0]));
+            let is_polling = |record| self.name(record).is_some_and(|name| POLLING.contains(&name));
+            functions.filter(|it| is_polling(it.1)).map(|it| it.0).take(2 * POLLING.len()).collect()
         })
     }
 
@@ -155,6 +167,14 @@ fn varint(rest: &mut &[u8]) -> Option<u32> {
     Some(rest.split_off(..length)?.iter().rev().fold(0, |value, byte| value << 7 | u32::from(byte & 0x7f)))
 }
 
+/// Go 1.24 has replaced `mapiterinit`.
+const POLLING: [&str; 5] = [
+    "runtime.selectgo",
+    "runtime.selectnbrecv",
+    "runtime.selectnbsend",
+    "runtime.mapiterinit",
+    "runtime.mapIterStart",
+];
 const CONTAINERS: [&str; 7] = [
     "runtime.mapassign",
     "runtime.mapdelete",

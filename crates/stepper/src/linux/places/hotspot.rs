@@ -4,6 +4,7 @@
 //! no places, but a method is compiled only after thousands of calls.
 
 use std::ops::Range;
+use std::rc::Rc;
 
 use libc::user_regs_struct;
 use ovid_sorted::{SortedMap, SortedSet};
@@ -17,12 +18,22 @@ pub(super) struct HotSpot {
     layout: SortedMap<String, u64>,
 }
 
+/// What has been read from one JVM. It moves neither methods nor classes, and it hardly ever unloads one.
+#[derive(Clone, Default)]
+pub(super) struct Known {
+    /// By their addresses, and by those of the classes' pools and of the bytecodes.
+    methods: SortedMap<u64, Method>,
+    classes: SortedMap<u64, Rc<str>>,
+    places: SortedMap<u64, Rc<str>>,
+}
+
+#[derive(Clone)]
 pub(super) struct Method {
     /// The addresses of its `ConstMethod`, its `ConstantPool` and its bytecodes.
     constants: u64,
     pool: u64,
     pub(super) code: Range<u64>,
-    class: String,
+    class: Rc<str>,
 }
 
 impl Method {
@@ -88,45 +99,74 @@ impl HotSpot {
         tables.collect()
     }
 
-    pub(super) fn running_method(&self, tracee: Tracee, registers: &user_regs_struct) -> Option<Method> {
-        self.method_of(tracee, registers.rbp, registers.r13)
+    pub(super) fn running_method(
+        &self,
+        tracee: Tracee,
+        known: &mut Known,
+        r: &user_regs_struct,
+    ) -> Option<Method> {
+        if known.methods.len().max(known.places.len()) >= KNOWN_MAX {
+            *known = Known::default();
+        }
+        self.method_of(tracee, known, read_word(tracee, r.rbp, METHOD_IN_FRAME)?, r.r13)
     }
 
     /// Describes the bytecode that is about to run, and says whether the program's own code has led there.
-    pub(super) fn locate(&self, tracee: Tracee, r: &user_regs_struct, method: &Method) -> (String, bool) {
-        let here = self.describe(tracee, method, r.r13);
+    pub(super) fn locate(
+        &self,
+        tracee: Tracee,
+        known: &mut Known,
+        r: &user_regs_struct,
+        method: &Method,
+    ) -> (String, bool) {
+        let here = self.place(tracee, known, method, r.r13);
         if method.is_own() {
-            return (here, true);
+            return (here.to_string(), true);
         }
-        match self.own_caller(tracee, r.rbp) {
+        match self.own_caller(tracee, known, r.rbp) {
             Some(caller) => (format!("{caller}, inside {here}"), true),
-            None => (here, false),
+            None => (here.to_string(), false),
         }
     }
 
-    fn own_caller(&self, tracee: Tracee, mut frame: u64) -> Option<String> {
+    fn own_caller(&self, tracee: Tracee, known: &mut Known, frame: u64) -> Option<Rc<str>> {
+        let mut frame = read_word(tracee, frame, 0)?;
         for _ in 0..CALLERS_MAX {
-            frame = read_word(tracee, frame, 0)?;
-            let bytecode = read_word(tracee, frame, BYTECODE_IN_FRAME)?;
-            let method = self.method_of(tracee, frame, bytecode)?;
+            // The words from the bytecode's address up to the caller's frame pointer.
+            let [bytecode, .., method, _, _, outer]: [u64; 9] =
+                tracee.read_words(frame.wrapping_add(BYTECODE_IN_FRAME)).ok()?;
+            let method = self.method_of(tracee, known, method, bytecode)?;
             if method.is_own() {
-                return Some(self.describe(tracee, &method, bytecode));
+                return Some(self.place(tracee, known, &method, bytecode));
             }
+            frame = outer;
         }
         None
     }
 
-    /// `None` unless the frame is the interpreter's, at this bytecode.
-    fn method_of(&self, tracee: Tracee, frame: u64, bytecode: u64) -> Option<Method> {
-        let method = read_word(tracee, frame, METHOD_IN_FRAME)?;
-        let constants = self.field(tracee, method, "Method::_constMethod")?;
+    /// `None` unless the address is that of a method with this bytecode.
+    fn method_of(&self, tracee: Tracee, known: &mut Known, address: u64, bytecode: u64) -> Option<Method> {
+        if let Some(method) = known.methods.get(&address).filter(|it| it.code.contains(&bytecode)) {
+            return Some(method.clone());
+        }
+        let constants = self.field(tracee, address, "Method::_constMethod")?;
         let start = constants.checked_add(*self.layout.get("ConstMethod")?)?;
         let bytes = self.field(tracee, constants, "ConstMethod::_code_size")? & 0xffff;
         let code = Some(start..start.checked_add(bytes)?).filter(|it| it.contains(&bytecode))?;
         let pool = self.field(tracee, constants, "ConstMethod::_constants")?;
-        let class = self.field(tracee, pool, "ConstantPool::_pool_holder")?;
-        let class = self.symbol(tracee, self.field(tracee, class, "Klass::_name")?)?;
-        Some(Method { constants, pool, code, class })
+        if !known.classes.contains_key(&pool) {
+            let class = self.field(tracee, pool, "ConstantPool::_pool_holder")?;
+            let name = self.symbol(tracee, self.field(tracee, class, "Klass::_name")?)?;
+            known.classes.insert(pool, name.into());
+        }
+        let method = Method { constants, pool, code, class: Rc::clone(&known.classes[&pool]) };
+        known.methods.insert(address, method.clone());
+        Some(method)
+    }
+
+    fn place(&self, tracee: Tracee, known: &mut Known, method: &Method, bytecode: u64) -> Rc<str> {
+        let describe = || self.describe(tracee, method, bytecode).into();
+        Rc::clone(known.places.entry(bytecode).or_insert_with(describe))
     }
 
     fn describe(&self, tracee: Tracee, method: &Method, bytecode: u64) -> String {
@@ -197,6 +237,7 @@ pub(super) const NAME: &str = "Java";
 const METHOD_IN_FRAME: u64 = -24_i64 as u64;
 const BYTECODE_IN_FRAME: u64 = -64_i64 as u64;
 const CALLERS_MAX: usize = 4;
+const KNOWN_MAX: usize = 100_000;
 const ENTRIES_MAX: u64 = 10_000;
 const TABLES_MAX: usize = 32;
 #[rustfmt::skip]

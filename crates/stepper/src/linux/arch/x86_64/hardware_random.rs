@@ -57,28 +57,7 @@ impl Stepper {
             [prefix @ (0x40..=0x4f | 0x66), TRAP, 0xc7, operand @ 0xf0..=0xff] => (prefix, operand, 4),
             _ => return None,
         };
-        let user_regs_struct {
-            rax,
-            rcx,
-            rdx,
-            rbx,
-            rsp,
-            rbp,
-            rsi,
-            rdi,
-            r8,
-            r9,
-            r10,
-            r11,
-            r12,
-            r13,
-            r14,
-            r15,
-            eflags,
-            ..
-        } = r;
-        let registers = [rax, rcx, rdx, rbx, rsp, rbp, rsi, rdi, r8, r9, r10, r11, r12, r13, r14, r15];
-        let target = registers.into_iter().nth(usize::from(operand & 7 | (prefix & 1) << 3))?;
+        let target = super::numbered(r, usize::from(operand & 7 | (prefix & 1) << 3));
         let value = self.entropy.number();
         *target = match prefix {
             0x66 => *target & !0xffff | value & 0xffff,
@@ -86,7 +65,7 @@ impl Stepper {
             _ => value & 0xffff_ffff,
         };
         // Success sets the carry flag and clears the other arithmetic flags.
-        *eflags = *eflags & !0x8d4 | 1;
+        r.eflags = r.eflags & !0x8d4 | 1;
         Some(length)
     }
 }

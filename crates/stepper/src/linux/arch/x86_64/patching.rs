@@ -45,18 +45,30 @@ impl Stepper {
         if self.tasks.keys().any(is_inside) {
             return None;
         }
-        let pool = sites::POOLS.into_iter().find(|pool| pool.abs_diff(end) < sites::JUMP_BYTES_MAX)?;
+        let address = self.add_stub(tracee, end, |address| sites::redirection(replaced, end, address).1)?;
+        let (jump, _) = sites::redirection(replaced, end, address);
+        tracee.patch(start, &jump).ok()?;
+        self.process_of(tracee).ok()?.patches.push((start, [replaced[..jump.len()].to_vec(), jump]));
+        Some(())
+    }
+
+    /// Puts code within a jump's reach of `near`. `assemble` gets its address, which is also returned.
+    pub(in crate::linux) fn add_stub(
+        &mut self,
+        tracee: Tracee,
+        near: u64,
+        assemble: impl FnOnce(u64) -> Vec<u8>,
+    ) -> Option<u64> {
+        let pool = sites::POOLS.into_iter().find(|pool| pool.abs_diff(near) < sites::JUMP_BYTES_MAX)?;
         let used = self.used_bytes_of_pool(tracee, pool)?;
-        let (jump, stub) = sites::redirection(replaced, end, pool + used);
+        let stub = assemble(pool + used);
         let used_now = used + stub.len().next_multiple_of(8) as u64;
         if used_now > POOL_BYTES {
             return None;
         }
         tracee.patch(pool + used, &stub).ok()?;
         tracee.patch(pool + 8, &used_now.to_ne_bytes()).ok()?;
-        tracee.patch(start, &jump).ok()?;
-        self.process_of(tracee).ok()?.patches.push((start, [replaced[..jump.len()].to_vec(), jump]));
-        Some(())
+        Some(pool + used)
     }
 
     /// A pool describes itself, so it needs no bookkeeping when a process is copied.
@@ -74,6 +86,11 @@ impl Stepper {
         }
         tracee.patch(pool, &MARK.to_ne_bytes()).ok().map(|()| 16)
     }
+}
+
+#[cfg(feature = "preemption")]
+pub(in crate::linux) fn is_in_stub(address: u64) -> bool {
+    sites::POOLS.into_iter().any(|pool| address.wrapping_sub(pool) < POOL_BYTES)
 }
 
 const CALLS_BEFORE_PATCH: u8 = 8;

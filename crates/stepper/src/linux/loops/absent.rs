@@ -1,0 +1,30 @@
+//! Replaces `loops.rs` on aarch64, and without the feature `preemption`. Such loops run as they are.
+
+use libc::user_regs_struct;
+
+use super::Stepper;
+use crate::host::tracee::Tracee;
+
+#[derive(Clone, Default)]
+pub(super) struct Loops {}
+
+#[expect(clippy::unused_self, reason = "the real module needs it")]
+impl Stepper {
+    pub(super) fn count_go_loops(&self, _: Tracee) {}
+
+    pub(super) fn ends_go_round(&self, _: Tracee, _: &user_regs_struct) -> bool {
+        false
+    }
+
+    pub(super) fn is_near_pause(&self, _: Tracee, _: u64) -> bool {
+        false
+    }
+
+    pub(super) fn speed_up_loop(&self, _: Tracee, _: &[u64]) -> bool {
+        true
+    }
+
+    pub(super) fn skips_countdown(&self, _: Tracee, _: &mut user_regs_struct, _: bool) -> bool {
+        false
+    }
+}

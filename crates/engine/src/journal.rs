@@ -30,7 +30,10 @@ pub struct Journal(Rc<RefCell<State>>);
 #[derive(Clone, Debug)]
 pub struct RewindError(String);
 
+type Onlooker = Box<dyn Fn(&mut Engine)>;
+
 struct State {
+    onlooker: Rc<RefCell<Option<Onlooker>>>,
     /// `None` while the run repeats the entries, and after an error.
     engine: Option<Engine>,
     /// The folder for the snapshots' copies of the record.
@@ -91,6 +94,7 @@ impl Journal {
             place,
             output_bytes,
             recorded_bytes: 0,
+            onlooker: Rc::default(),
             checkpoints,
             error,
         })))
@@ -139,13 +143,22 @@ impl Journal {
         result
     }
 
+    /// From now on, [`Journal::advance`] calls `look` between two steps. It must not affect the run.
+    pub fn set_onlooker(&self, look: impl Fn(&mut Engine) + 'static) {
+        self.0.borrow().onlooker.replace(Some(Box::new(look)));
+    }
+
     /// Runs until something happens, and returns the events. There are none if the time has reached `end`.
     pub fn advance(&self, end: Time, is_watching: bool) -> Result<Vec<(Time, u32, Event)>, RewindError> {
+        let onlooker = Rc::clone(&self.0.borrow().onlooker);
         let events = self.call((end.as_nanos(), is_watching), move |engine| {
             engine.set_watching(is_watching);
             let mut events = Vec::new();
             while events.is_empty() && engine.advance(end) {
                 events.extend(std::iter::from_fn(|| engine.take_event()));
+                if let Some(look) = &*onlooker.borrow() {
+                    look(engine);
+                }
             }
             events
         });
@@ -175,12 +188,6 @@ impl Journal {
         state.resume();
         state.is_recording = false;
         state.error.clone().map_or(Ok(()), Err)
-    }
-
-    /// Looks at the programs, unless they are not running because the run repeats an earlier one. Nothing is
-    /// recorded, so `look` must not affect the run.
-    pub fn inspect<T>(&self, look: impl FnOnce(&mut Engine) -> T) -> Option<T> {
-        self.0.borrow_mut().engine.as_mut().map(look)
     }
 
     /// Whether there is a snapshot.

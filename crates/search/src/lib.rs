@@ -27,7 +27,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use self::case::{CHOSEN_CRASH, Case, Choices, Happened, Numbers, Selection};
 pub use self::process::{hide_from_programs, stop_on_signals};
-pub use self::progress::{progress_bar, real_now};
+pub use self::progress::{Pace, progress_bar, real_now};
 pub use self::recording::threads::{LONGEST_HOLD, Threads};
 pub use self::recording::transcript::{earlier_transcript, repeatability};
 pub use self::recording::{Recording, Symptom, leak_notes};
@@ -39,7 +39,7 @@ pub use self::results::Results;
 pub use self::scratch::Scratch;
 pub use self::session::seeds::{Found, Seeds, Shard};
 pub use self::session::{Recorded, Session, Settings};
-pub use self::subject::{GoesOn, Subject, Trial};
+pub use self::subject::{Subject, Trial};
 pub use self::tape::{Entry, Tape};
 pub use self::visit::{Agent, DebugArgs, NEEDS_ONE_RUN, STOP_FOLDER, Site, Visit};
 

@@ -1,59 +1,65 @@
 //! Shows the progress of long work, and reads the real clock for it.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::text::print_note;
 use ovid_agent::time::Time;
+use ovid_engine::Engine;
 
-use crate::lock;
-
-/// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job. It also explains
-/// the first run that is slow.
+/// Shows progress in lines where there is no terminal for a bar, as in the log of a CI job.
 pub(crate) struct ProgressLog {
-    logs_progress: bool,
     next: Mutex<Instant>,
-    has_explained: AtomicBool,
 }
 
 impl ProgressLog {
-    pub(crate) fn new(logs_progress: bool) -> Self {
-        Self {
-            logs_progress,
-            next: Mutex::new(real_now() + LOG_INTERVAL),
-            has_explained: AtomicBool::new(false),
-        }
+    pub(crate) fn new() -> Self {
+        Self { next: Mutex::new(real_now() + LOG_INTERVAL) }
     }
 
     /// Writes a line about a run that is at the virtual time `now`, unless the last line is recent.
-    pub(crate) fn write(
-        &self,
-        bar: &ProgressBar,
-        seed: u64,
-        now: Time,
-        began: Instant,
-        busiest: &mut dyn FnMut() -> Vec<String>,
-    ) {
-        let real = real_now();
-        let (reached, took) = (now.since(Time::ZERO), real - began);
-        let line = || {
-            let (task, reached) = (bar.message(), reached.as_secs_f64());
-            format!("{task}: seed {seed} is at {reached:.1} virtual seconds after {} s", took.as_secs())
-        };
-        if took >= LOG_INTERVAL && reached * 4 < took && !self.has_explained.swap(true, Ordering::Relaxed) {
-            let why = format!("{}. Computing, and waiting in loops, are slow in virtual time.", line());
-            let text = [vec![why], busiest()].concat().join("\n");
-            bar.suspend(|| print_note(&text));
-            *lock(&self.next) = real + LOG_INTERVAL;
-        } else if self.logs_progress && bar.is_hidden() {
-            let mut next = lock(&self.next);
-            if real >= *next {
-                *next = real + LOG_INTERVAL;
-                print_note(&line());
-            }
+    pub(crate) fn write(&self, bar: &ProgressBar, seed: u64, now: Time, began: Instant) {
+        let (mut next, real) = (self.next.lock().unwrap_or_else(PoisonError::into_inner), real_now());
+        if real < *next {
+            return;
         }
+        *next = real + LOG_INTERVAL;
+        let (reached, took) = (now.since(Time::ZERO), real - began);
+        print_note(&format!(
+            "{}: seed {seed} is at {:.1} virtual seconds after {} s",
+            bar.message(),
+            reached.as_secs_f64(),
+            took.as_secs()
+        ));
+    }
+}
+
+/// Explains why a run is slow, unless another run of its session has been explained.
+#[derive(Clone)]
+pub struct Pace {
+    pub(crate) bar: ProgressBar,
+    pub(crate) seed: u64,
+    pub(crate) began: Instant,
+    pub(crate) has_explained: Arc<AtomicBool>,
+}
+
+impl Pace {
+    /// Call this between two steps. `name` gives those of the hosts. The run is not affected.
+    pub fn check(&self, engine: &mut Engine, name: impl Fn(u32) -> String) {
+        let (reached, took) = (engine.now().since(Time::ZERO), real_now() - self.began);
+        if took < LOG_INTERVAL || took <= reached * 4 || self.has_explained.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let heading = format!(
+            "Seed {} is only at {:.1} virtual seconds after {} s, because computing takes no virtual time.",
+            self.seed,
+            reached.as_secs_f64(),
+            took.as_secs()
+        );
+        let text = [vec![heading], engine.describe_busiest(name)].concat().join("\n");
+        self.bar.suspend(|| print_note(&text));
     }
 }
 

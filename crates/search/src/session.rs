@@ -24,7 +24,7 @@ use rayon_core::{ThreadPool, ThreadPoolBuilder};
 
 use crate::case::{Case, Selection};
 use crate::lock;
-use crate::progress::{ProgressLog, is_past, progress_bar, real_now};
+use crate::progress::{Pace, ProgressLog, is_past, progress_bar, real_now};
 use crate::recording::Recording;
 use crate::scratch::Scratch;
 use crate::subject::{Subject, Trial};
@@ -60,6 +60,7 @@ pub struct Session<'a, S: Subject> {
     workers: ThreadPool,
     stop: &'a Arc<AtomicBool>,
     log: ProgressLog,
+    has_explained_pace: Arc<AtomicBool>,
     /// Until a snapshot has failed.
     can_rewind: AtomicBool,
     agent: Mutex<Option<Agent>>,
@@ -90,13 +91,14 @@ impl<'a, S: Subject> Session<'a, S> {
         let workers =
             ThreadPoolBuilder::new().num_threads(jobs).start_handler(ovid_engine::pin_thread).build()?;
         Ok(Self {
-            log: ProgressLog::new(settings.logs_progress),
             settings,
             subject,
             scratch,
             jobs,
             workers,
             stop,
+            log: ProgressLog::new(),
+            has_explained_pace: Arc::default(),
             can_rewind: true.into(),
             agent: Mutex::default(),
         })
@@ -229,16 +231,19 @@ impl<'a, S: Subject> Session<'a, S> {
         let (seed, began) = (case.seed, real_now());
         let visit = if let Mode::Visited(visit) = mode { Some(visit) } else { None };
         // `loaded` counts from the start of the load.
-        let mut goes_on = |now: Time, loaded: Duration, busiest: &mut dyn FnMut() -> Vec<String>| {
+        let mut goes_on = |now: Time, loaded: Duration| {
             let seconds = loaded.as_secs().min(length_s);
-            if visit.is_none() {
-                self.log.write(bar, seed, now, began, busiest);
+            if self.settings.logs_progress && bar.is_hidden() && visit.is_none() {
+                self.log.write(bar, seed, now, began);
             }
             if seconds > shown_s {
                 bar.inc(seconds - std::mem::replace(&mut shown_s, seconds));
             }
             !self.is_stopped() && is_needed()
         };
+        let has_explained = Arc::clone(&self.has_explained_pace);
+        // A person's time at a debugger is no slowness.
+        let pace = visit.is_none().then(|| Pace { bar: bar.clone(), seed, began, has_explained });
         let logs_calls = matches!(mode, Mode::Logged) || self.settings.logs_calls;
         let has_successors = matches!(mode, Mode::Shared) && !logs_calls;
         let mut attempt = |has_successors| {
@@ -250,6 +255,7 @@ impl<'a, S: Subject> Session<'a, S> {
                 logs_calls,
                 agent: self.agent(),
                 visit,
+                pace: pace.clone(),
             };
             self.subject.record(trial, &mut goes_on)
         };

@@ -12,6 +12,7 @@ use super::case::Case;
 use super::recording::Recording;
 use super::visit::{Agent, Visit};
 use crate::case::Choices;
+use crate::progress::Pace;
 use crate::report::Report;
 
 /// Runs cases in the engine: the nodes of a Maelstrom test, or the system or suite of `ovid test`.
@@ -24,17 +25,17 @@ pub trait Subject: Sync {
     /// Judges a recorded run again, for people.
     fn report(&self, recording: &Recording<Self::Evidence>) -> Report;
 
-    /// Executes the trial.
-    fn record(&self, trial: Trial<'_>, goes_on: &mut GoesOn<'_>)
-    -> anyhow::Result<Recording<Self::Evidence>>;
+    /// Executes the trial. `goes_on` gets the time, and the time since the start of the load, and can
+    /// abandon the run.
+    fn record(
+        &self,
+        trial: Trial<'_>,
+        goes_on: &mut dyn FnMut(Time, Duration) -> bool,
+    ) -> anyhow::Result<Recording<Self::Evidence>>;
 
     /// Drops what the calling thread has kept from its runs.
     fn forget(&self) {}
 }
-
-/// Returns false to abandon a run. It gets the time, the time since the start of the load, and a way to
-/// [describe the busiest thread](Engine::describe_busiest).
-pub type GoesOn<'a> = dyn FnMut(Time, Duration, &mut dyn FnMut() -> Vec<String>) -> bool + 'a;
 
 /// One execution of a case.
 pub struct Trial<'a> {
@@ -50,6 +51,7 @@ pub struct Trial<'a> {
     pub agent: Option<Agent>,
     /// Such a trial has no successors.
     pub visit: Option<&'a Arc<Visit>>,
+    pub pace: Option<Pace>,
 }
 
 impl Trial<'_> {

@@ -26,7 +26,11 @@ impl Subject for Model {
         report(&recording.case, &recording.tape)
     }
 
-    fn record(&self, trial: Trial<'_>, _: &mut GoesOn<'_>) -> anyhow::Result<Recording<()>> {
+    fn record(
+        &self,
+        trial: Trial<'_>,
+        _: &mut dyn FnMut(Time, Duration) -> bool,
+    ) -> anyhow::Result<Recording<()>> {
         let (case, mut tape) = (trial.case, Tape::default());
         lock(&self.cases).push(case.clone());
         tape.push(Time::ZERO, Entry::Observed(format!("{case:?}")));

@@ -16,9 +16,11 @@ mod workload;
 use std::cell::{RefCell, RefMut};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::time::Duration;
 
+use ovid_agent::time::Time;
 use ovid_cluster::Context;
-use ovid_search::{Choices, GoesOn, Report, Subject, Trial};
+use ovid_search::{Choices, Report, Subject, Trial};
 
 pub(crate) use self::commands::COMMANDS;
 pub(crate) use self::reuse::SEEDS_PER_START;
@@ -51,7 +53,11 @@ impl Subject for &System {
         review(self, recording).0
     }
 
-    fn record(&self, trial: Trial<'_>, goes_on: &mut GoesOn<'_>) -> anyhow::Result<Recording> {
+    fn record(
+        &self,
+        trial: Trial<'_>,
+        goes_on: &mut dyn FnMut(Time, Duration) -> bool,
+    ) -> anyhow::Result<Recording> {
         stages::record(self, trial, goes_on)
     }
 

@@ -51,6 +51,7 @@ pub(super) fn cluster<'a>(
     let is_usable = |kept: &Kept| kept.start == start && kept.journal.is_saved();
     if let Some(kept) = KEPT.take().filter(|kept| has_successors && is_usable(kept)) {
         kept.journal.rewind(&folder.join(CAPTURE));
+        watch_pace(&kept.journal, system, trial);
         let cluster = Cluster::new(system, kept.journal.clone(), kept.hosts.clone(), folder, stop);
         KEPT.set(Some(kept));
         return Ok(cluster);
@@ -66,12 +67,20 @@ pub(super) fn cluster<'a>(
     }
     trial.prepare(&mut engine)?;
     let journal = Journal::new(engine, &folder.join(CAPTURE), storage)?;
+    watch_pace(&journal, system, trial);
     KEPT.set(home.map(|home| Kept { start, journal: journal.clone(), hosts: hosts.clone(), _home: home }));
     let mut cluster = Cluster::new(system, journal, hosts, folder, stop);
     if let Some(visit) = trial.visit.cloned() {
         cluster.on_stop(move |engine| visit.look(engine));
     }
     Ok(cluster)
+}
+
+fn watch_pace(journal: &Journal, system: &System, trial: &Trial<'_>) {
+    if let Some(pace) = trial.pace.clone() {
+        let layout = system.layout.clone();
+        journal.set_onlooker(move |engine| pace.check(engine, |host| layout.name(host)));
+    }
 }
 
 /// Saves a cluster whose servers are ready.

@@ -13,7 +13,7 @@ use ovid_cluster::hosts::CLIENTS;
 use ovid_cluster::{Executor, Kind, News, Observations};
 use ovid_engine::{Debugging, Hold, Notice};
 use ovid_maelstrom::run::{Output, Phase, Run};
-use ovid_search::{Case, Entry, GoesOn, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
+use ovid_search::{Case, Entry, LONGEST_HOLD, Selection, Symptom, Tape, Threads, Trial};
 use ovid_suites::TestResult;
 
 use super::commands::{COMMANDS, Drivers};
@@ -65,7 +65,7 @@ enum Stage {
 pub(super) fn record(
     system: &System,
     trial: Trial<'_>,
-    goes_on: &mut GoesOn<'_>,
+    goes_on: &mut dyn FnMut(Time, Duration) -> bool,
 ) -> anyhow::Result<Recording> {
     let mut stages = Stages::start(system, &trial)?;
     let is_restored = stages.is_restored;
@@ -163,11 +163,11 @@ impl<'a> Stages<'a> {
         self.trouble().is_some() || self.tape.is_abandoned()
     }
 
-    fn run_to_end(&mut self, goes_on: &mut GoesOn<'_>) -> anyhow::Result<()> {
+    fn run_to_end(&mut self, goes_on: &mut dyn FnMut(Time, Duration) -> bool) -> anyhow::Result<()> {
         while self.stage != Stage::Done && !self.is_cut_short() {
             if self.tape.is_full() {
                 self.apply(Entry::Abandoned(Some("The clients wrote more than 512 MiB.".to_owned())))?;
-            } else if goes_on(self.now, self.now.since(self.began.unwrap_or(self.now)), &mut || self.describe_busiest())
+            } else if goes_on(self.now, self.now.since(self.began.unwrap_or(self.now)))
                 // A run can end only from a snapshot on.
                 || self.tester.cluster().engine.is_repeating()
             {
@@ -177,14 +177,6 @@ impl<'a> Stages<'a> {
             }
         }
         Ok(())
-    }
-
-    fn describe_busiest(&self) -> Vec<String> {
-        let cluster = self.tester.cluster();
-        cluster
-            .engine
-            .inspect(|engine| engine.describe_busiest(|host| self.system.name(host)))
-            .unwrap_or_default()
     }
 
     fn turn(&mut self) -> anyhow::Result<()> {

@@ -15,7 +15,7 @@ use ovid_agent::time::Time;
 use ovid_checkers::history::Validity;
 use ovid_checkers::sanitizers::{Reports, Scanner};
 use ovid_engine::{CallLog, Engine, Error, Event, Notice, Program, Settings, Stream};
-use ovid_search::{Choices, Entry, GoesOn, LONGEST_HOLD, Recording, Report, Subject, Tape, Threads, Trial};
+use ovid_search::{Choices, Entry, LONGEST_HOLD, Recording, Report, Subject, Tape, Threads, Trial};
 
 use crate::cli::args::TestArgs;
 use crate::options::Options;
@@ -77,7 +77,11 @@ impl Subject for Nodes<'_> {
         self.report_on(&run, recording)
     }
 
-    fn record(&self, trial: Trial<'_>, goes_on: &mut GoesOn<'_>) -> anyhow::Result<Recording<Reports>> {
+    fn record(
+        &self,
+        trial: Trial<'_>,
+        goes_on: &mut dyn FnMut(Time, Duration) -> bool,
+    ) -> anyhow::Result<Recording<Reports>> {
         let mut engine =
             Engine::new(Settings { seed: trial.case.seed, shares_cpu: false, steps_max: u64::MAX });
         if trial.logs_calls {
@@ -109,9 +113,7 @@ impl Subject for Nodes<'_> {
         while host.run.phase() != Phase::Over {
             if host.tape.is_full() {
                 host.abandon("The nodes wrote more than a run in virtual time can record (512 MiB).")?;
-            } else if goes_on(host.now, host.now.since(Time::ZERO), &mut || {
-                host.engine.describe_busiest(|it| format!("n{it}"))
-            }) {
+            } else if goes_on(host.now, host.now.since(Time::ZERO)) {
                 host.next_event()?;
             } else {
                 host.apply(Entry::Abandoned(None))?;
@@ -157,6 +159,9 @@ impl Host<'_> {
         let end =
             timeout.or_else(after_next).context("the run has no deadline, although it has not ended")?;
         self.engine.advance(end);
+        if let Some(pace) = &self.trial.pace {
+            pace.check(&mut self.engine, |node| format!("n{node}"));
+        }
         if let Some(visit) = self.trial.visit.filter(|_| self.engine.is_stopped())
             && !visit.look(&mut self.engine)?
         {

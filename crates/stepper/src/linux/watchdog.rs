@@ -72,9 +72,8 @@ struct Stall {
 struct Laps {
     readings: u64,
     began: Duration,
-    latest: Duration,
-    /// How many in a row were much longer than the one before.
-    growing: u32,
+    longest: Duration,
+    count: u32,
 }
 
 /// The running process at an earlier check, with the host's number of calls and its own CPU time.
@@ -195,14 +194,16 @@ impl Laps {
     fn note(&mut self, readings: u64, busy: Duration) {
         if std::mem::replace(&mut self.readings, readings) != readings {
             let lap = busy.saturating_sub(std::mem::replace(&mut self.began, busy));
-            self.growing = if 2 * lap >= 3 * self.latest { self.growing + 1 } else { 0 };
-            self.latest = lap;
+            self.longest = self.longest.max(lap);
+            self.count += 1;
         }
     }
 
     fn is_calibration(&self, busy: Duration, slice: Duration) -> bool {
         let lap = busy.saturating_sub(self.began);
-        self.readings >= CALIBRATION_READINGS_MIN && self.growing >= 2 && lap >= self.latest.max(slice / 10)
+        // Single laps vary by a factor of two, so only their sum shows that they grow.
+        let have_grown = self.count > 4 && self.longest >= slice / 40 && 2 * self.began <= 7 * self.longest;
+        self.readings >= CALIBRATION_READINGS_MIN && have_grown && lap >= slice / 10
     }
 }
 
@@ -262,9 +263,10 @@ mod tests {
 
     #[test]
     fn only_many_growing_laps_are_a_calibration() {
-        assert!(is_calibration(&[20, 50, 100, 200], 20, 300));
-        assert!(!is_calibration(&[20, 50, 100, 200], 20, 250));
-        assert!(!is_calibration(&[20, 50, 100, 200], 0, 2000));
-        assert!(!is_calibration(&[200, 210, 190, 200], 20, 2000));
+        assert!(is_calibration(&[0, 10, 25, 45, 95, 110], 20, 300));
+        assert!(!is_calibration(&[0, 10, 25, 45, 95, 110], 20, 250));
+        assert!(!is_calibration(&[0, 10, 25, 45, 95, 110], 0, 2000));
+        assert!(!is_calibration(&[0, 200, 210, 190, 200], 20, 2000));
+        assert!(!is_calibration(&[0, 5, 5, 5, 20], 20, 2000));
     }
 }

@@ -92,7 +92,6 @@ def in_virtual_time(row: Path, ovid: str) -> float:
 
 
 def further_seed(bench: Bench, ovid: str, file: str, count: int = FURTHER_SEEDS) -> float:
-    """`file` can also be `--` with a command."""
     process = bench.start(f"{ovid} test --jobs 1 --seeds {2 + count} {file}")
     assert process.stdout is not None
     lines, ends = [], []

@@ -66,9 +66,9 @@ def first_seed(files: Path, command: str, ovid: str) -> float:
         return math.inf
 
 
-def seed_of_true(ovid: str) -> float:
-    with new_bench() as it:
-        return bench_busy.further_seed(it, ovid, "-- /bin/true", TRUE_COUNT)
+def seed_of_true(files: Path, ovid: str) -> float:
+    with new_bench(files=files) as it:
+        return bench_busy.further_seed(it, ovid, "true.toml", TRUE_COUNT)
 
 
 def seed_of_etcd(ovid: str) -> float:
@@ -90,8 +90,9 @@ def submission(folder: Path, lab: str, language: str) -> Path:
 
 
 def grade(files: Path, flags: str, ovid: str) -> float:
-    with new_bench(files=files) as it:
-        it.run(f"{ovid} grade . --jobs 1 {flags}")
+    with new_bench(files=files) as it, tempfile.TemporaryDirectory() as cache:
+        os.chown(cache, bench_busy.USER, bench_busy.USER)
+        it.run(f"XDG_CACHE_HOME={cache} {ovid} grade . --jobs 1 {flags}")
         return it.cpu_seconds()
 
 
@@ -108,7 +109,7 @@ class Table:
                 name, goal, partial(on_linux, files, command), partial(first_seed, files, command)
             )
         true = partial(on_linux, files, "/bin/true", TRUE_COUNT)
-        yield from self._row("a seed of `/bin/true`", "0.005 s", true, seed_of_true)
+        yield from self._row("a seed of `/bin/true`", "0.005 s", true, partial(seed_of_true, files))
         real = partial(bench.cost, partial(bench.etcd_in_real_time, self._options.ovid))
         yield from self._row("a seed of the etcd example", "1.1 times", real, seed_of_etcd)
         yield from self._busy_rows()

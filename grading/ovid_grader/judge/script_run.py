@@ -39,7 +39,7 @@ from ovid_grader.lab.lab_folder import ScriptLab
 from ovid_grader.sandbox import ports
 from ovid_grader.sandbox.order import Finished, Limits
 from ovid_grader.sandbox.work_folder import remove_tree
-from ovid_master.run import network
+from ovid_master.run import allowance, network
 from ovid_master.run.trials import PTRACE
 from ovid_master.script import lab_file, labs
 from ovid_master.script.survey import Survey
@@ -60,6 +60,7 @@ class ScriptTester(Tester):
     def __init__(self, lab: ScriptLab, submission: Submission, settings: Settings) -> None:
         super().__init__(submission, settings)
         self.lab = lab
+        self._answer_bytes = _answer_bytes(lab, self.settings.limits)
         self._machine_ports = threading.Lock()
         self._sessions = Sessions(submission, self.settings)
         # Only a pass counts in a session, so one is used only while runs pass, and have nothing to remark.
@@ -235,7 +236,7 @@ class ScriptTester(Tester):
         settings, lab = self.settings, self.lab.for_master
         assert limits.seconds is not None and settings.limits.seconds is not None
         arguments = ["--pace", pace, "--lab", lab, "--reply-framing", settings.framing or self.lab.framing]
-        arguments += ["--limit", f"{limits.seconds:g}", "--history"]
+        arguments += ["--limit", f"{limits.seconds:g}", "--history", f"--answer-limit={self._answer_bytes}"]
         arguments += ["--isolate", self.submission.isolation.level(bool(relay), labs.find(lab).separate)]
         real_seconds = limits.seconds
         if case.seed is not None:
@@ -290,6 +291,8 @@ class ScriptTester(Tester):
         outcome, came = finished.outcome, finished.stdout.decode("utf-8", "surrogateescape")
         is_killed_at_end = verdict.was_killed_at_the_end(outcome, record, case.script)
         cause = None if is_killed_at_end else verdict.cause(outcome, record, limits)
+        if cause is not None and cause.kind == report.FLOOD:
+            return self._flooded(cause, finished, record, came)
         violation = model.check(History.from_record(record.events)) if model else None
         is_promises_only = lab_model.is_promises_only(case)
         difference = None if is_promises_only else self._difference(case.expected, came, record)
@@ -330,6 +333,13 @@ class ScriptTester(Tester):
             violation=violation,
         )
 
+    def _flooded(self, flood: Finding, finished: Finished, record: verdict.Record, came: str) -> Attempt:
+        """The flood has cut the script short and filled the output, so the checkers would only find its effects."""
+        outcome = finished.outcome
+        others = [each for each in verdict.problems(record, is_provoked=True) if each != flood]
+        findings = [flood, *others, *verdict.logs(outcome), *notes(*self.submission.remarks, *outcome.notes)]
+        return Attempt(False, finished.seconds, findings, flood, came, outcome.interrupted, heard=True)
+
     def _difference(self, expected: str, came: str, record: verdict.Record) -> Finding | None:
         if self.lab.compare == lab_file.EXACT:
             return verdict.explain(expected, came, record, self.settings.hide_expected)
@@ -342,6 +352,16 @@ class ScriptTester(Tester):
         lines = [f'broken promise "{violation.promise}"'] if is_brief else lab_model.explain(violation)
         line = max((event.line for event in violation.evidence), default=None)
         return Finding(BROKEN_PROMISE, "\n".join(lines), Blame.SUBMISSION, line, promise=violation.promise)
+
+
+def _answer_bytes(lab: ScriptLab, limits: Limits) -> int:
+    """The answers of the included labs only repeat commands. Those of another lab may fill the whole output."""
+    file = lab.file
+    if file is not None:
+        included = labs.find(file.name) if file.name in labs.names() else None
+        if included is None or included.verbs != file.verbs:
+            return max(limits.output_bytes, allowance.ECHO_BYTES)
+    return allowance.ECHO_BYTES
 
 
 def _add_notices(attempt: Attempt, record: verdict.Record) -> None:

@@ -185,6 +185,8 @@ def cause(outcome: Outcome, record: Record, limits: Limits) -> Finding | None:
     """Why a test ended other than by the end of its script; None when it did end so."""
     if found := stopped(outcome, limits):
         return found
+    if floods := [problem for problem in record.problems if problem.get("receiver") == report.MASTER]:
+        return problems(Record(problems=floods))[0]
     if outcome.status is None:
         text = "master.py exited unexpectedly in the middle of the test"
     elif outcome.status < 0:

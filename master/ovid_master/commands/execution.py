@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 
 from ovid_master.commands.options import STATUS_OK, STATUS_PROBLEM
 from ovid_master.run import inspection
+from ovid_master.run.allowance import MasterFlood
 from ovid_master.run.debugging import Debugging
 from ovid_master.run.grid import Interrupted, LimitReached
 from ovid_master.run.relay_control import RelayError
@@ -74,6 +75,8 @@ def guarded(run: BaseRun, body: Callable[[], None]) -> int:
         out.problem(report.UNSUPPORTED, f"cannot continue in virtual time: {error}", error.server)
     except Stopped:
         return STATUS_PROBLEM
+    except MasterFlood as flood:
+        out.problem(report.FLOOD, str(flood), flood.server, receiver=report.MASTER)
     except Flood as flood:
         # Only an assignment that states the limit can make it a failure.
         is_stated = run.lab.fault_model.messages_max is not None

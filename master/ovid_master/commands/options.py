@@ -8,6 +8,7 @@ import sys
 from typing import NoReturn
 
 from ovid_master.run import network, trials
+from ovid_master.run.allowance import ANSWER_BYTES
 from ovid_master.run.connection import LENGTH, NEWLINE
 from ovid_master.run.runner import LAB_PACE, READY_PACE
 from ovid_master.script import labs
@@ -19,7 +20,6 @@ from ovid_master.virtual_time.engine import Lent
 
 PROGRAM = called_as("master.py")
 STATUS_OK, STATUS_PROBLEM, STATUS_USAGE = 0, 1, 2
-LIMIT_SECONDS = 120.0
 AUTO = "auto"
 
 
@@ -67,6 +67,13 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         type=positive,
         metavar="SECONDS",
         help="time limit for the whole run (default: 120; none when interactive)",
+    )
+    parser.add_argument(
+        "--answer-limit",
+        type=positive,
+        default=ANSWER_BYTES,
+        metavar="BYTES",
+        help="an answer is a flood if it is this much longer than eight times the commands so far (default: 64 MiB)",
     )
     parser.add_argument(
         "--isolate",
@@ -136,7 +143,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
 
 
 def positive(text: str) -> float:
-    """A number of seconds."""
+    """A number of seconds or bytes."""
     value = float(text)
     if not 0 < value < math.inf:
         raise argparse.ArgumentTypeError("must be greater than 0")

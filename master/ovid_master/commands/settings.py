@@ -11,12 +11,12 @@ from pathlib import Path
 
 from ovid_master.commands.isolation import isolation_level
 from ovid_master.commands.lab_choice import own_servers
-from ovid_master.commands.options import LIMIT_SECONDS, STATUS_USAGE, usage
+from ovid_master.commands.options import STATUS_USAGE, usage
 from ovid_master.run import network
 from ovid_master.run.connection import NEWLINE
 from ovid_master.run.network import Network
 from ovid_master.run.relay_control import RelayError
-from ovid_master.run.runner import Settings
+from ovid_master.run.runner import LIMIT_SECONDS, Settings
 from ovid_master.script import survey
 from ovid_master.script.lab_file import LabFile
 from ovid_master.script.labs import Lab
@@ -121,7 +121,8 @@ def make_settings(
     except RelayError as error:
         out.problem(report.NO_RELAY, f"--isolate {level}: namespaces are unavailable ({error})")
         sys.exit(STATUS_USAGE)
-    return Settings(launcher, servers, options.pace, framing, limit)
+    answer_bytes = None if script is None else int(options.answer_limit)
+    return Settings(launcher, servers, options.pace, framing, limit, answer_bytes)
 
 
 def trace_directory(path: str) -> Path:

@@ -11,6 +11,7 @@ import socket
 from collections import deque
 from dataclasses import dataclass, field
 
+from ovid_master.run.allowance import Meter
 from ovid_master.system import clock
 from ovid_master.system.text import decode, printable
 
@@ -19,6 +20,9 @@ READ_BYTES = 1 << 18
 # How much one server may say before others are served again.
 READS_PER_TURN = 16
 LENGTH_DIGITS_MAX = 12
+LINE_ENDS, LENGTH_PREFIX = re.compile(rb"[\r\n]*"), re.compile(rb"\d+-")
+# The part of a line that tells whether it can be an answer.
+HEAD_BYTES = 256
 # How much a message shows of an answer that has not ended.
 SHOWN_CHARACTERS_MAX = 200
 
@@ -43,7 +47,8 @@ class Question:
 class Connection:
     """A socket that never blocks."""
 
-    def __init__(self, sock: socket.socket, framing: str) -> None:
+    def __init__(self, sock: socket.socket, framing: str, meter: Meter | None, takes_unasked: bool) -> None:
+        """Without a `meter` nothing is a flood. `takes_unasked` says whether an answer needs no `Question`."""
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.sock = sock
@@ -53,12 +58,18 @@ class Connection:
         self.late: list[Question] = []
         # All lines except the answers to hidden questions, for the record.
         self.heard: list[bytes] = []
-        self._framing = framing
+        self._framing, self._meter, self._takes_unasked = framing, meter, takes_unasked
         self._unsent = bytearray()
         self._unread = bytearray()
         self._searched = 0
+        self._skipped = 0  # line ends since the last answer with a length prefix
         self._questions: deque[Question] = deque()
         self._last_late: Question | None = None
+
+    @property
+    def flood(self) -> str | None:
+        """How the server has exceeded its allowance. All that it sends after that is discarded."""
+        return self._meter.flood if self._meter else None
 
     def send(self, line: bytes) -> None:
         self._unsent += line + b"\n"
@@ -116,8 +127,12 @@ class Connection:
                 if not data:
                     self._end()
                     return
-                self._unread += data
-                self._take_all()
+                if not self.flood:
+                    self._unread += data
+                    self._take_all()
+                if self.flood:
+                    self._unread.clear()
+                    return
         except BlockingIOError:
             pass
         except OSError:
@@ -134,11 +149,22 @@ class Connection:
             self._unread.clear()
 
     def _take_all(self) -> None:
-        while True:
+        while not self.flood:
             line = self._cut_framed() if self._framing == LENGTH else self._cut_line()
             if line is None:
+                head = bytes(self._unread[:HEAD_BYTES])
+                prefix = LENGTH_PREFIX.match(head) if self._framing == LENGTH else None
+                begin = prefix.end() if prefix else 0
+                self._check_length(head[begin:], len(self._unread) - begin)
                 return
-            self._take(line)
+            self._check_length(line[:HEAD_BYTES], len(line))
+            self._skipped = 0
+            if not self.flood:
+                self._take(line)
+
+    def _check_length(self, head: bytes, length: int) -> None:
+        if self._meter:
+            self._meter.check_length(head, self._skipped + length)
 
     def _cut_line(self) -> bytes | None:
         end = self._unread.find(b"\n", self._searched)
@@ -152,9 +178,9 @@ class Connection:
 
     def _cut_framed(self) -> bytes | None:
         """`<length>-<answer>`, with or without a line end after it; anything else is a line to complain about."""
-        blank = len(self._unread) - len(self._unread.lstrip(b"\r\n"))
-        if blank:
-            del self._unread[:blank]
+        blank = len(LINE_ENDS.match(self._unread)[0])
+        del self._unread[:blank]
+        self._skipped += blank
         head = bytes(self._unread[: LENGTH_DIGITS_MAX + 1])
         digits, dash, _ = head.partition(b"-")
         if not digits.isdigit():
@@ -189,6 +215,10 @@ class Connection:
             # It stands where the answer to a hidden question belongs: the script's outputs must not show it.
             self._questions.popleft().spoiled = True
             return
+        if self._meter and self._takes_unasked and self._meter.allowance.is_answer(line):
+            self._meter.count_valid(line)
+        elif self._meter:
+            self._meter.count_invalid(line)
         for question in self._questions:
             question.spoiled = True
         self.heard.append(line)

@@ -13,6 +13,7 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from ovid_master.run.allowance import Allowance, MasterFlood, Meter
 from ovid_master.run.connection import Connection, Question
 from ovid_master.run.network import Network
 from ovid_master.script import faults
@@ -83,6 +84,7 @@ class Grid:
         out: Report,
         framing: str,
         limit_seconds: float | None,
+        allowance: Allowance | None,
     ) -> None:
         self.lab, self.launcher, self.network, self.out = lab, launcher, network, out
         # The servers that have spoken since the relay last caught up.
@@ -93,7 +95,7 @@ class Grid:
         self.on_line: Callable[[Server, bytes], None] = self._complain
         self.servers: dict[int, Server] = {}
         self.interrupted_by: int | None = None
-        self._framing = framing
+        self._framing, self._allowance = framing, allowance
         self._ends_at = None if limit_seconds is None else clock.now() + limit_seconds
         self._start_counts: dict[int, int] = {}
         self._ports_used: set[int] = set()
@@ -188,6 +190,8 @@ class Grid:
             self.out.problem(report.NO_START, f"cannot run {launcher.process}: {reason}", server_id)
             return None
         server = self.servers[server_id] = Server(server_id, port, process, host)
+        if self._allowance:  # Answers may list the servers.
+            self._allowance.grant(b"")
         self.out.event("start", server=server_id, text=self.out.text)
         capture = self.out.capture
         if capture:
@@ -204,7 +208,8 @@ class Grid:
 
     def adopt(self, server: Server, sock: socket.socket) -> None:
         """Takes over the connection to a server."""
-        server.connection = Connection(sock, self._framing)
+        meter = Meter(self._allowance) if self._allowance else None
+        server.connection = Connection(sock, self._framing, meter, takes_unasked=self.lab is None)
         self._selector.register(sock, selectors.EVENT_READ, lambda: self._serve(server))
         self._heard.add(server.id)
         self.out.event("ready", server=server.id)
@@ -216,6 +221,8 @@ class Grid:
             self.network.has_open_ports(self._heard.pop())
         if question is None or not question.hidden:
             self.out.event("sent", server=server.id, text=decode(line))
+            if self._allowance:
+                self._allowance.grant(line)
         if self.network.virtual:
             self.network.virtual.engine.tell("command", 0)
         if question is None:
@@ -339,6 +346,9 @@ class Grid:
             self.out.note(f"the answer to line {question.line} arrived too late", server.id)
         connection.rubbish.clear()
         connection.late.clear()
+        if connection.flood:
+            self._disconnect(server)
+            raise MasterFlood(server.id, connection.flood)
         if connection.closed:
             self._disconnect(server)
             self._record_death(server)

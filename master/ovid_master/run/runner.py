@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from ovid_master.run import inspection
 from ovid_master.run.adversary import Adversary
+from ovid_master.run.allowance import ANSWER_BYTES, Allowance
 from ovid_master.run.connection import Question
 from ovid_master.run.grid import Grid, Server
 from ovid_master.run.network import Network
@@ -22,6 +23,7 @@ from ovid_master.trace import report
 from ovid_master.trace.report import Report
 
 READY_PACE, LAB_PACE = "ready", "lab"
+LIMIT_SECONDS = 120.0
 ANSWER_SECONDS = 10.0
 # A server that has once left a question unanswered is waited for this long only.
 ANSWER_SECONDS_MUTE = 1.0
@@ -39,7 +41,9 @@ class Settings:
     network: Network
     pace: str = READY_PACE
     framing: str = "newline"
-    limit_seconds: float | None = 120.0
+    limit_seconds: float | None = LIMIT_SECONDS
+    # None for a person at a terminal, who sees a flood and can end it.
+    answer_bytes: int | None = ANSWER_BYTES
 
 
 class BaseRun:
@@ -52,7 +56,13 @@ class BaseRun:
         self.lab, self.pace, self.out = lab, settings.pace, out
         table = lab if isinstance(lab, Lab) else None
         self.grid = Grid(
-            table, settings.launcher, settings.network, out, settings.framing, settings.limit_seconds
+            table,
+            settings.launcher,
+            settings.network,
+            out,
+            settings.framing,
+            settings.limit_seconds,
+            _allowance(lab, settings),
         )
         self.is_hurried = False  # by `pace none`
         self._is_starting = True  # whether the script has only started servers so far
@@ -267,3 +277,15 @@ class Run(BaseRun):
             self.out.problem(report.NO_ANSWER, text, server.id, question.line)
         elif unended:
             self.out.problem(report.NO_ANSWER, f"no answer to `{word}`{unended}", server.id, question.line)
+
+
+def _allowance(lab: Lab | LabFile, settings: Settings) -> Allowance | None:
+    if settings.answer_bytes is None:
+        return None
+    if isinstance(lab, LabFile):
+        words = list(lab.answers)
+    else:
+        words = [verb.answer for verb in lab.verbs.values() if verb.answer]
+    # In real time, the lines for the longest possible run are granted at once, so that no clock decides.
+    limit_seconds = None if settings.network.virtual else settings.limit_seconds
+    return Allowance(words, settings.answer_bytes, max(limit_seconds or 0, LIMIT_SECONDS))

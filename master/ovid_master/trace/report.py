@@ -21,6 +21,8 @@ BAD_ANSWER, BAD_COMMAND, LIMIT, INTERNAL = "bad_answer", "bad_command", "limit",
 REFUSED, SURVIVED, NO_RELAY = "refused", "survived", "no_relay"
 NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS = "not_ready", "bad_text", "bad_port", "two_leaders"
 OVERLOAD, FLOOD = "overload", "flood"
+# The `receiver` of a flood that is not between servers.
+MASTER = "master"
 # In virtual time: the machine lacks it, a server cannot continue in it, or one call of a server was refused.
 NO_VIRTUAL_TIME, UNSUPPORTED, REFUSED_CALL = "no_virtual_time", "unsupported", "refused_call"
 WARNINGS = (NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS, OVERLOAD, REFUSED_CALL)
@@ -84,12 +86,19 @@ class Report:
         self._print(text)
 
     def problem(
-        self, kind: str, text: str, server: int | None = None, question: int | None = None, quoted: str = ""
+        self,
+        kind: str,
+        text: str,
+        server: int | None = None,
+        question: int | None = None,
+        quoted: str = "",
+        receiver: str = "",
     ) -> None:
         """`question` is the script line whose answer is missing. `quoted` is the end of the server's standard error."""
         if kind not in WARNINGS:
             self.problem_count += 1
-        more = {name: value for name, value in (("question", question), ("quoted", quoted)) if value}
+        optional = {"question": question, "quoted": quoted, "receiver": receiver}
+        more = {name: value for name, value in optional.items() if value}
         self._event("problem", line=self.line, server=server, kind=kind, text=text + quoted, **more)
         self.note(text + quoted, server)
 
